@@ -27,7 +27,7 @@ use crate::peer::{
 use crate::peer_requests::PeerRequests;
 use crate::router::Router;
 use crate::sessions::Sessions;
-use crate::shared::random;
+use crate::shared::{budget::BUDGET, random};
 use crate::telemetry::{self, AuditTrail, Metrics, Requests};
 use crate::tls::server::{Renewal, Tls};
 use anyhow::Context;
@@ -40,7 +40,11 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tokio::{sync::mpsc, task::JoinSet, time::MissedTickBehavior};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+    time::MissedTickBehavior,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// What a drain may take, unless it is said otherwise.
@@ -116,9 +120,10 @@ impl Node {
                 "without a cluster secret no other node can join, and sessions end with this process"
             );
         }
-        for exposure in config.exposures() {
-            tracing::warn!("{exposure}");
+        for warning in config.exposures().into_iter().chain(config.rule_warnings()) {
+            tracing::warn!("{warning}");
         }
+        BUDGET.set_limit(config.buffered_len_max);
         let mut sockets = Sockets::bind(&config).await?;
         let me = identify(&config, &sockets);
         let mut tasks = JoinSet::new();
@@ -177,6 +182,7 @@ impl Node {
         let front = Front {
             router: router.clone(),
             requests: Requests::of(&metrics, &routes),
+            latest_routes: watch::Sender::new(routes.clone()),
             routes,
             auth,
             hosts: AllowedHosts::new(me.listen.port(), config.allowed_hosts),
@@ -189,7 +195,14 @@ impl Node {
         };
         let front = Arc::new(ArcSwap::from_pointee(front));
         let connections = sockets.clients.table();
-        let reload = Reload { source, fixed, front: front.clone(), connections, events: events.clone() };
+        let reload = Reload {
+            source,
+            fixed,
+            has_settings: config.file_has_settings,
+            front: front.clone(),
+            connections,
+            events: events.clone(),
+        };
         tasks.spawn(reload.run());
         let (ask_to_drain, asked_to_drain) = mpsc::channel(1);
         let clients = serve_clients(sockets.clients, front);

@@ -11,6 +11,7 @@ use cluster_tests::real::http_sse::OldClient;
 use cluster_tests::real::issuer::{ISSUER, Issuer, asked_by_file};
 use cluster_tests::real::mcp::{Session, call, initialize};
 use cluster_tests::real::places;
+use cluster_tests::real::recorder::Recorder;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::wait_for;
@@ -121,6 +122,26 @@ async fn a_refused_call_is_an_error_however_the_refusal_is_written() {
     let lines = trail(&file, 2).await;
     assert!(lines.iter().all(|line| line["outcome"] == "error"), "{lines:?}");
     assert_eq!((&lines[0]["status"], &lines[1]["code"]), (&json!(429), &json!(-32602)));
+}
+
+#[tokio::test]
+async fn rejected_and_odd_calls_are_recorded() {
+    let issuer = Issuer::new().unwrap();
+    let upstream = Recorder::start().await.unwrap();
+    let file = places::scratch("audit-odd").unwrap().join("audit.jsonl");
+    let route = Route::upstreams(&[upstream.url()]).toml("audit_arguments", "true");
+    let config = format!("audit = {:?}\n{}{route}", file.to_str().unwrap(), asked_by_file(&issuer.file));
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let batch = r#"[{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"uri":1,"name":"a","name":"b","arguments":[1]}}]"#;
+    let cases = [("forged".to_owned(), 401, "error"), (issuer.token("alice"), 200, "unread")];
+    for (at, (token, status, outcome)) in cases.into_iter().enumerate() {
+        let bearer = format!("Bearer {token}");
+        http::request("POST", &cluster.url("a"), &[("authorization", &bearer)], batch).await.unwrap();
+        let line = trail(&file, at + 1).await.remove(at);
+        let found = ["name", "ambiguous", "arguments", "status", "outcome"].map(|key| &line[key]);
+        assert_eq!(json!(found), json!(["b", true, [1], status, outcome]));
+    }
+    assert_eq!(upstream.asked().iter().map(|asked| &asked.body).collect::<Vec<_>>(), [batch]);
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ mod api_keys;
 mod audit;
 mod bad_input;
 mod bare;
+mod buffers;
 mod chaos;
 mod cli;
 mod conformance;

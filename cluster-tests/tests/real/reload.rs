@@ -166,3 +166,20 @@ async fn a_node_without_a_file_goes_on_after_sighup() {
     let ended = cluster.terminate("a", TAKEN).await.unwrap();
     assert!(ended.success(), "{ended}");
 }
+
+#[tokio::test]
+async fn emptied_file_is_refused_and_new_rules_are_announced() {
+    let server = Upstream::fixture().await.unwrap();
+    let cluster = Plan::nodes(1).routes(&[one(&server)]).start().await.unwrap();
+    let url = cluster.url("a");
+    change(&cluster, "\u{feff}# generated\r\n", "refused").await;
+    let mut stream = Session::open(&url).await.unwrap().listen(&url).await.unwrap();
+    let rules = r#"[{ name = "*" }, { name = "count", calls_per_minute = 1 }]"#;
+    change(&cluster, &one(&server).toml("tools", rules).to_string(), "reloaded").await;
+    assert_eq!(stream.message(TAKEN).await.unwrap().unwrap()["method"], "notifications/tools/list_changed");
+    wait_for("the log warns of the ineffective rule", TAKEN, async || {
+        anyhow::ensure!(cluster.node("a").process.log().contains("rule 2 never applies"));
+        Ok(())
+    })
+    .await;
+}

@@ -6,16 +6,18 @@ use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::http::{self, Answer};
 use cluster_tests::real::issuer::{AUDIENCE, ISSUER, Issuer};
 use cluster_tests::real::mcp::{call, initialize};
+use cluster_tests::real::recorder::Recorder;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{self, Upstream};
 use serde_json::{Value, json};
 
 use super::principals::headers;
+use super::upstreams::{answer, server};
 
 const RULES: &str = r#"[
     { name = ["count", "add*"], calls_per_minute = 1000 },
     { name = "echo", scope = "say" },
-    { name = "*", claim = { groups = "admins" } },
+    { name = "*", claim = { org.groups = "admins" } },
 ]"#;
 
 fn auth(issuer: &Issuer) -> String {
@@ -63,7 +65,7 @@ async fn callers_have_the_tools_that_their_token_gives_them() {
     let list = json!({"jsonrpc": "2.0", "id": 5, "method": "tools/list"});
     let reader = issuer.sign(&json!({"sub": "alice"}));
     let speaker = issuer.sign(&json!({"sub": "bob", "scope": "openid say"}));
-    let admin = issuer.sign(&json!({"sub": "carol", "groups": ["staff", "admins"]}));
+    let admin = issuer.sign(&json!({"sub": "carol", "org": {"groups": ["staff", "admins"]}}));
     for path in ["/mcp", "/stdio"] {
         let [a, b] = ["a", "b"].map(|name| cluster.node(name).url(path));
         let mut seen = Vec::new();
@@ -140,4 +142,47 @@ async fn a_limit_of_calls_holds_at_all_nodes_together() {
     // One more may come while the calls run, since they are let in one at a time after the first five.
     assert!((5..=6).contains(&granted), "{granted} of 12");
     assert!(refused[0].starts_with("Too many calls of count. Try again in "), "{}", refused[0]);
+}
+
+#[tokio::test]
+async fn denied_call_never_reaches_server() {
+    let upstream = Recorder::start().await.unwrap();
+    let rules = r#"[{ name = "delete", deny = true }, { name = "*" }]"#;
+    let cluster = Plan::nodes(1)
+        .routes(&[Route::upstreams(&[upstream.url()]).toml("tools", rules)])
+        .start()
+        .await
+        .unwrap();
+    let send = async |method, path, params: &str| {
+        let body = format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#);
+        http::request(method, &cluster.node("a").url(path), &[], body).await.unwrap()
+    };
+    let deep = r#"{"params":"#.repeat(40_000) + "1" + &"}".repeat(40_000);
+    for (method, path, params, error) in [
+        ("POST", "/mcp", r#"{"uri":1,"name":"delete"}"#, "Unknown tool"),
+        ("POST", "/mcp", r#"{"name":"delete","name":"read"}"#, "name the tool once"),
+        ("POST", "/mcp", r#"["delete"]"#, "name the tool once"),
+        ("POST", "/mcp", &deep, "nested deeper"),
+        ("POST", "/token", r#"{"name":"delete"}"#, "route's path"),
+        ("DELETE", "/mcp", r#"{"name":"delete"}"#, "route's path"),
+    ] {
+        let text = send(method, path, params).await.text();
+        assert!(text.contains(error), "{method} {path} {params:.50}: {text}");
+    }
+    assert!(upstream.asked().is_empty());
+    send("POST", "/mcp", r#"{"uri":1,"name":"read"}"#).await;
+    http::request("POST", &cluster.node("a").url("/token"), &[], "code=x").await.unwrap();
+    assert_eq!(upstream.asked().len(), 2);
+}
+
+#[tokio::test]
+async fn rules_leave_results_unchanged() {
+    let result = json!({"jsonrpc": "2.0", "id": 1, "result": {"tools": [{"name": "hidden"}], "x": "X"}});
+    let event = format!("data: {result}\n\n").replace('X', &"x".repeat(17 << 20));
+    let mut response = answer(200, event.clone());
+    response.headers_mut().insert("content-type", "text/event-stream".parse().unwrap());
+    let upstream = server(move |_| std::future::ready(response.clone())).await;
+    let route = Route::upstreams(&[upstream]).toml("tools", r#"[{ name = "search" }]"#);
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    assert!(post(&cluster.url("a"), "", None, &call(1, "search", json!({}))).await.text() == event);
 }

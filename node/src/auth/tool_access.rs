@@ -3,6 +3,7 @@
 use super::caller::Identity;
 use crate::config::ToolRule;
 use serde_json::Value;
+use wildmatch::WildMatch;
 
 /// Whether a caller may use a tool.
 #[derive(Debug, PartialEq)]
@@ -20,21 +21,28 @@ pub(crate) fn access<'a>(rules: &'a [ToolRule], caller: Option<&Identity>, tool:
         if !is_for(rule, caller) {
             continue;
         }
-        if rule.scopes.is_empty() || caller.is_some_and(|caller| caller.has_scopes(&rule.scopes)) {
-            return Access::Granted(rule);
+        let has_scopes =
+            rule.scopes.is_empty() || caller.is_some_and(|caller| caller.has_scopes(&rule.scopes));
+        match (has_scopes, rule.denies) {
+            (true, false) => return Access::Granted(rule),
+            (true, true) => break,
+            (false, false) => needs = needs.or(Some(Access::Needs(&rule.scopes))),
+            (false, true) => {}
         }
-        needs = needs.or(Some(Access::Needs(&rule.scopes)));
     }
     needs.unwrap_or(Access::Denied)
 }
 
 /// Whether the rule holds for this caller, whatever scopes its token has.
 fn is_for(rule: &ToolRule, caller: Option<&Identity>) -> bool {
-    let is_named = || caller.is_some_and(|caller| rule.callers.iter().any(|name| name.matches(&caller.name)));
+    let is_named = |names: &[WildMatch]| {
+        caller.is_some_and(|caller| names.iter().any(|name| name.matches(&caller.name)))
+    };
     let claims = |name: &String, value: &String| {
         caller.and_then(|caller| caller.claims.get(name.as_str())).is_some_and(|claim| holds(claim, value))
     };
-    (rule.callers.is_empty() || is_named()) && rule.claims.iter().all(|(name, value)| claims(name, value))
+    rule.callers.as_deref().is_none_or(is_named)
+        && rule.claims.iter().all(|(name, value)| claims(name, value))
 }
 
 /// Whether a claim is this value, or a list that has it.
@@ -54,16 +62,28 @@ fn holds(claim: &Value, value: &str) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
-    use wildmatch::WildMatch;
 
     fn rule(name: &str) -> ToolRule {
-        ToolRule {
-            names: vec![WildMatch::new(name)],
-            callers: Vec::new(),
-            scopes: Vec::new(),
-            claims: Default::default(),
-            calls_per_minute: None,
-        }
+        ToolRule { names: vec![WildMatch::new(name)], ..ToolRule::default() }
+    }
+
+    #[test]
+    fn deny_rule_ends_the_search() {
+        let rules = [
+            ToolRule { callers: Some(Vec::new()), ..rule("*") },
+            ToolRule { callers: Some(vec![WildMatch::new("admin")]), ..rule("delete_*") },
+            ToolRule { scopes: vec!["write".to_owned()], ..rule("delete_draft") },
+            ToolRule { denies: true, ..rule("delete_*") },
+            ToolRule { denies: true, scopes: vec!["trial".to_owned()], ..rule("export") },
+            rule("*"),
+        ];
+        let admin = Identity::named("admin");
+        let guest = Identity { scopes: vec!["trial".into()], ..Identity::default() };
+        assert_eq!(access(&rules, Some(&admin), "delete_all"), Access::Granted(&rules[1]));
+        assert_eq!(access(&rules, Some(&admin), "export"), Access::Granted(&rules[5]));
+        assert_eq!(access(&rules, Some(&guest), "delete_all"), Access::Denied);
+        assert_eq!(access(&rules, Some(&guest), "export"), Access::Denied);
+        assert_eq!(access(&rules, Some(&guest), "delete_draft"), Access::Needs(&rules[2].scopes));
     }
 
     #[test]
@@ -72,7 +92,7 @@ mod tests {
             ToolRule { calls_per_minute: Some(3), ..rule("get_*") },
             ToolRule { scopes: vec!["write".to_owned()], ..rule("delete_*") },
             ToolRule { claims: [("groups".to_owned(), "admins".to_owned())].into(), ..rule("delete_*") },
-            ToolRule { callers: vec![WildMatch::new("build-*")], ..rule("deploy") },
+            ToolRule { callers: Some(vec![WildMatch::new("build-*")]), ..rule("deploy") },
             rule("get_secret"),
         ];
         let caller = |name: &str, scopes: &[&str], groups: Value| Identity {

@@ -2,7 +2,7 @@
 
 use super::runtime::Failure;
 use crate::config::{self, Flags, Variables};
-use crate::shared::visible;
+use crate::shared::{visible, without_mark};
 use proto::id::ClusterSecret;
 use std::path::Path;
 
@@ -15,6 +15,9 @@ pub(super) fn run(file: &Path) -> Result<(), Failure> {
         eprintln!("ringway: the environment variable {name} is no setting of this program");
     }
     match config::load_file(Some((file, &text)), flags) {
+        Ok(_) if without_mark(&text).trim_ascii().is_empty() => {
+            Err(Failure::Usage(format!("{shown}: the file is empty")))
+        }
         Ok(config) => {
             println!("{shown}: valid, {} routes", config.routes.len());
             // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
@@ -25,6 +28,7 @@ pub(super) fn run(file: &Path) -> Result<(), Failure> {
             }
             let secret = config.secret_file.as_deref().and_then(config::exposure);
             secret.iter().chain(&config.exposures()).for_each(|exposure| say(exposure));
+            config.rule_warnings().for_each(|warning| say(&format!("warning: {warning}")));
             for route in config.routes {
                 let upstreams: Vec<_> = route.upstreams.iter().map(ToString::to_string).collect();
                 say(&format!("{} -> {}", route.path, upstreams.join(", ")));

@@ -27,7 +27,7 @@ pub(super) const NODE_KEYS: [&str; 24] = [
     "route",
 ];
 
-pub(super) const LIMIT_KEYS: [&str; 8] = [
+pub(super) const LIMIT_KEYS: [&str; 9] = [
     "max_connections",
     "max_connections_per_client",
     "header_timeout",
@@ -36,6 +36,7 @@ pub(super) const LIMIT_KEYS: [&str; 8] = [
     "max_sessions",
     "new_sessions_per_second",
     "max_state_bytes",
+    "max_buffered_bytes",
 ];
 
 pub(super) fn is_key(key: &str) -> bool {

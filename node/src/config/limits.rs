@@ -1,8 +1,10 @@
 //! The limits of a node: settings, defaults and checks. `front/` and `sessions/` enforce them.
 
+use super::route::Route;
 use super::time::time;
 use super::written::{At, Mistakes, Table};
 use crate::lifecycle::open_files;
+use crate::shared::budget;
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 /// Open files for other purposes than clients: sockets and logs (some 20), the admin endpoint's connections (256),
@@ -108,6 +110,19 @@ pub(super) fn read(table: &mut Table<'_>, m: &mut Mistakes) -> (Limits, NewSessi
         }
     }
     (limits, new)
+}
+
+/// Reads `max_buffered_bytes`, which must have room for the largest request of every route.
+pub(super) fn buffered_len_max(table: &mut Table<'_>, routes: &[Route], m: &mut Mistakes) -> usize {
+    let buffered = routes.iter().filter(|route| route.speaks_mcp());
+    let body_len_max = buffered.map(|route| route.body_len_max).max().unwrap_or(0);
+    let Some(At { value, place }) = table.integer("max_buffered_bytes", m) else {
+        return budget::DEFAULT_LIMIT.max(body_len_max.saturating_mul(4));
+    };
+    if value / 2 < body_len_max {
+        m.add(place, format!("max_buffered_bytes must be at least twice max_body_bytes ({body_len_max})"));
+    }
+    value
 }
 
 /// Half of the available files, since a client may also need a connection to an upstream.

@@ -48,6 +48,7 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
     if !m.0.is_empty() {
         return Err(mistakes); // with broken syntax, further mistakes would be guesses
     }
+    let file_has_settings = !table.is_empty();
     let cluster = cluster_name(setting(&mut table, "cluster", flags.cluster, m), m);
     let name = setting(&mut table, "name", flags.name, m);
     let seeds = seeds(listed(&mut table, "seeds", m), flags.seeds, m);
@@ -94,6 +95,7 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
     let peers_behind_proxy = table.boolean("peers_behind_proxy", m).is_some_and(|at| at.value);
     let isolated = table.boolean("isolated", m).filter(|at| at.value);
     let mut routes = routes::read(table.tables("route", "a route", m), short, (auth, beside), m);
+    let buffered_len_max = limits::buffered_len_max(&mut table, &routes, m);
     let known: Vec<_> = NODE_KEYS.into_iter().chain(LIMIT_KEYS).collect();
     table.finish(&known, m);
 
@@ -124,6 +126,8 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
             routes: routes.into_iter().map(|route: Route| Arc::new(route)).collect(),
             tls,
             limits,
+            buffered_len_max,
+            file_has_settings,
             new_sessions,
             state_folders,
             allowed_hosts,

@@ -15,6 +15,7 @@ mod limits;
 mod meaning;
 mod route;
 mod routes;
+mod rule_conflicts;
 mod secrets;
 mod served;
 mod server_settings;
@@ -88,6 +89,8 @@ pub(crate) struct Config {
     /// Clients speak TLS where there is a certificate.
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) limits: Limits,
+    /// The limit for all buffered messages together.
+    pub(crate) buffered_len_max: usize,
     pub(crate) new_sessions: NewSessions,
     pub(crate) state_folders: StateFolders,
     /// Proxies whose headers about the caller are trusted.
@@ -105,9 +108,19 @@ pub(crate) struct Config {
     pub(crate) otlp: Option<Collector>,
     /// The share of requests without a trace for which one is begun.
     pub(crate) otlp_sample: f64,
+    /// False without a file, and for a file of only white space and comments.
+    pub(crate) file_has_settings: bool,
 }
 
 impl Config {
+    /// Warnings about tool rules that have no effect.
+    pub(crate) fn rule_warnings(&self) -> impl Iterator<Item = String> {
+        self.routes.iter().flat_map(|route| {
+            let conflicts = rule_conflicts::conflicts(route.tools.as_deref().unwrap_or_default());
+            conflicts.into_iter().map(|conflict| format!("tools of {}: {conflict}", route.path))
+        })
+    }
+
     /// The same warnings as of the cluster's secret, about the operators' token and the key for TLS.
     pub(crate) fn exposures(&self) -> Vec<String> {
         let token = match &self.admin_token {

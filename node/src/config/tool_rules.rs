@@ -1,26 +1,36 @@
 //! Which tools of a route callers may see and call: the setting `tools`.
 
 use super::Auth;
+use super::rule_conflicts::{Conflict, conflicts};
 use super::written::{At, Mistakes, Place, Table};
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use wildmatch::WildMatch;
 
-const KEYS: [&str; 5] = ["name", "caller", "scope", "claim", "calls_per_minute"];
+const KEYS: [&str; 6] = ["name", "deny", "caller", "scope", "claim", "calls_per_minute"];
 
-/// Lets callers see and call some tools. The first rule for a tool that holds for the caller counts; where none does, the
-/// caller has no such tool.
-#[derive(Clone, Debug, PartialEq)]
+/// Allows or denies some tools. The first rule that matches the tool and the caller decides; without a match the tool
+/// is denied.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ToolRule {
     /// Names, or patterns in which `*` stands for any text.
     pub(crate) names: Vec<WildMatch>,
-    /// Subjects of tokens, names of API keys, or names that a proxy gives, as patterns; anybody if there are none.
-    pub(crate) callers: Vec<WildMatch>,
+    pub(crate) denies: bool,
+    /// Subjects of tokens, names of API keys, or names that a proxy gives, as patterns; `None` matches every caller.
+    pub(crate) callers: Option<Vec<WildMatch>>,
     /// The caller's token has all of these.
     pub(crate) scopes: Vec<String>,
-    /// The caller's token has all of these, alone or in a list.
+    /// The caller's token has all of these, alone or in a list. A nested claim has a dotted name.
     pub(crate) claims: BTreeMap<String, String>,
     /// Of each caller, for each tool.
     pub(crate) calls_per_minute: Option<u32>,
+}
+
+impl ToolRule {
+    /// Whether the rule depends on the caller.
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.callers.is_some() || !self.scopes.is_empty() || !self.claims.is_empty()
+    }
 }
 
 /// Reads `tools` of an MCP route that has this `auth`; `None` where every caller may use every tool.
@@ -34,7 +44,16 @@ pub(super) fn read(
     }
     let tables = table.tables("tools", "a rule of tools", m); // without any, nobody may use a tool
     let place = tables.first().and_then(|at| at.place);
-    let rules = tables.into_iter().map(|at| rule(at.value, at.place, auth, m)).collect();
+    let places: Vec<_> = tables.iter().map(|at| at.place).collect();
+    let rules: Vec<_> = tables.into_iter().map(|at| rule(at.value, at.place, auth, m)).collect();
+    // Other conflicts are warnings, since released versions accept them.
+    for conflict in conflicts(&rules) {
+        if let Conflict::Shadowed { rule, .. } = conflict
+            && rules[rule - 1].denies
+        {
+            m.add(places[rule - 1], format!("tools: {conflict}"));
+        }
+    }
     Some(At { value: rules, place })
 }
 
@@ -54,7 +73,7 @@ fn rule(mut table: Table<'_>, place: Option<Place>, auth: Option<&Auth>, m: &mut
     {
         m.add(*place, "caller: the route has no auth, so nobody knows who calls");
     }
-    let (scopes, claims) = (table.strings("scope", m), table.words("claim", m));
+    let (scopes, claims) = (table.strings("scope", m), table.json("claim", m));
     let of_tokens = scopes.as_ref().map(|at| at.place).or(claims.as_ref().map(|at| at.place));
     if let Some(place) = of_tokens
         && !auth.is_some_and(Auth::reads_tokens)
@@ -65,15 +84,51 @@ fn rule(mut table: Table<'_>, place: Option<Place>, auth: Option<&Auth>, m: &mut
     if let Some(At { value: 0, place }) = limit {
         m.add(place, "calls_per_minute is 0: leave the tool out of the rules if nobody may call it");
     }
+    let denies = table.boolean("deny", m).is_some_and(|at| at.value);
+    if denies && limit.is_some() {
+        m.add(place, "a rule with deny = true allows no calls: remove calls_per_minute");
+    }
     table.finish(&KEYS, m);
-    let claims = claims.map(|at| at.value).unwrap_or_default();
+    let mut flat_claims = BTreeMap::new();
+    if let Some(At { value, place }) = claims
+        && let Err(what) = flatten("", value, &mut flat_claims)
+    {
+        m.add(place, what);
+    }
     ToolRule {
         names: patterns(names),
-        callers: patterns(strings(callers)),
+        denies,
+        callers: callers.is_some().then(|| patterns(strings(callers))),
         scopes: strings(scopes),
-        claims: claims.into_iter().map(|(name, at)| (name, at.value)).collect(),
+        claims: flat_claims,
         calls_per_minute: limit.map(|at| u32::try_from(at.value).unwrap_or(u32::MAX)),
     }
+}
+
+/// TOML reads the unquoted key `realm_access.roles` as nested tables. This restores the dotted name.
+fn flatten(
+    prefix: &str,
+    table: Map<String, Value>,
+    claims: &mut BTreeMap<String, String>,
+) -> Result<(), String> {
+    for (key, value) in table {
+        let name = format!("{prefix}{key}");
+        let text = match value {
+            Value::Object(nested) if !nested.is_empty() => {
+                flatten(&format!("{name}."), nested, claims)?;
+                continue;
+            }
+            Value::String(text) => text,
+            Value::Bool(_) | Value::Number(_) => value.to_string(),
+            Value::Null | Value::Array(_) | Value::Object(_) => {
+                return Err(format!("claim {name}: expected one value; write a rule for each alternative"));
+            }
+        };
+        if claims.insert(name.clone(), text).is_some() {
+            return Err(format!("claim {name} is set twice"));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -98,6 +153,10 @@ mod tests {
         );
         for (wrong, part) in [
             ("tools = [\"a\"]", "expected a table"),
+            ("tools = [{ name = '*' }, { name = 'a', deny = true }]", "rule 2 never applies"),
+            ("tools = [{ name = 'a', deny = true, calls_per_minute = 1 }]", "allows no calls"),
+            ("tools = [{ name = 'a', claim = { a.b = ['c'] } }]", "claim a.b: expected one value"),
+            ("tools = [{ name = 'a', claim = { a.b = 'c', 'a.b' = 'd' } }]", "claim a.b is set twice"),
             ("tools = [{}]", "names none"),
             ("tools = [{ name = \"a\", caller = \"x\" }]", "nobody knows who calls"),
             ("tools = [{ name = \"a\", scope = \"x\" }]", "the route's auth has no jwt"),

@@ -288,6 +288,10 @@ impl<'a> Table<'a> {
         Some(At { value: WordOrTable::Table(Table { source, entries, variables: None, name }), place })
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     pub(crate) fn has(&self, key: &str) -> bool {
         self.entries.contains_key(key)
     }

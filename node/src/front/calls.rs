@@ -1,189 +1,93 @@
 //! Follows the calls of a request until they are answered: counts them by tool, and writes a line of the audit trail for
 //! each.
 
-use crate::auth::caller::Identity;
-use crate::config::{Route, shown};
+mod audit;
+mod outcomes;
+
+pub(super) use audit::Audit;
+
+use crate::config::Route;
 use crate::front::state::Open;
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
-use crate::http::headers::{HOPS, NODE};
 use crate::http::response::Response;
-use crate::mcp;
-use crate::mcp::{Called, Feature, Outcome};
-use crate::telemetry::{AuditLine, AuditTrail, CallOutcome, Metrics, RequestContext, request_context};
+use crate::mcp::{self, Called, Feature};
+use crate::telemetry::Metrics;
 use bytes::Bytes;
 use hyper::{
     StatusCode,
     body::{Body, Frame, SizeHint},
-    header,
 };
+use outcomes::Outcomes;
 use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
-/// Longer arguments are left out of the trail, which says how long they were.
-const ARGUMENTS_LEN_MAX: usize = 64 * 1024;
-/// Longer names are cut off in the trail: clients may send any.
-const NAME_LEN_MAX: usize = 1_000;
-
-/// The calls of one request. When this is dropped, they have ended.
+/// The calls of one request. They are reported when this is dropped.
 pub(super) struct CallsInProgress {
-    metrics: Arc<Metrics>,
-    audit: Option<Audited>,
+    /// `None` for a caller that was not authenticated.
+    metrics: Option<Arc<Metrics>>,
+    audit: Option<Box<Audit>>,
     route: Arc<Route>,
-    calls: Vec<Called>,
+    outcomes: Outcomes,
     began: Instant,
     answered: Option<Instant>,
-    form: Form,
-    status: StatusCode,
-}
-
-/// What only the audit trail needs.
-struct Audited {
-    trail: AuditTrail,
-    context: Option<Arc<RequestContext>>,
-    identity: Option<Arc<Identity>>,
-    trace: Option<String>,
-    request: Bytes,
-    response_len: u64,
-    /// Of the node that has answered, and whether that is another one than this.
-    owner: Option<(String, bool)>,
-}
-
-/// What the response is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
-    Message,
-    Events,
-    /// It is compressed, or nobody has told this node about it.
-    Unreadable,
+    is_event_stream: bool,
 }
 
 impl CallsInProgress {
     pub(super) fn new(
-        metrics: &Arc<Metrics>,
+        metrics: Option<Arc<Metrics>>,
+        audit: Option<Box<Audit>>,
         route: &Arc<Route>,
         called: Vec<Called>,
         began: Instant,
     ) -> Self {
-        Self {
-            metrics: metrics.clone(),
-            audit: None,
-            route: route.clone(),
-            calls: called,
-            began,
-            answered: None,
-            form: Form::Unreadable,
-            status: StatusCode::OK,
-        }
+        let outcomes = Outcomes::new(called);
+        Self { metrics, audit, route: route.clone(), outcomes, began, answered: None, is_event_stream: false }
     }
 
     /// The tools that are called.
     pub(super) fn tools(&self) -> impl Iterator<Item = &str> {
-        let tools = self.calls.iter().filter(|called| called.feature == Feature::Tool);
-        tools.map(|called| &*called.name)
+        let tools = self.outcomes.calls.iter().filter(|call| call.called.feature == Feature::Tool);
+        tools.map(|call| &*call.called.name)
     }
 
-    /// Has a line written for each call.
-    pub(super) fn audit(
-        &mut self,
-        trail: &AuditTrail,
-        identity: Option<Arc<Identity>>,
-        trace: Option<String>,
-        request: &Bytes,
-    ) {
-        self.audit = Some(Audited {
-            trail: trail.clone(),
-            context: request_context::current(),
-            identity,
-            trace,
-            request: request.clone(),
-            response_len: 0,
-            owner: None,
-        });
+    /// Records that no call reaches the server, and the JSON-RPC error code if the client gets one.
+    pub(super) fn refuse(&mut self, code: Option<i64>) {
+        self.outcomes.refuse(code);
     }
 
-    /// Follows the calls to the end of their response, whose head took so long, and which is `open` until then.
+    /// Records the status of an HTTP+SSE client's POST.
+    pub(super) fn set_status(&mut self, status: StatusCode) {
+        self.outcomes.status = Some(status);
+    }
+
+    /// Records the responses that an HTTP+SSE client gets on its stream.
+    pub(super) fn read_responses(&mut self, json: &[u8]) {
+        self.outcomes.read_all(json);
+    }
+
+    /// Follows the calls to the end of their response. `took` is the time until its head.
     pub(super) fn follow(mut self, response: Response, took: Duration, open: Open) -> Response {
-        self.status = response.status();
-        let headers = response.headers();
-        self.form = match () {
-            () if headers.contains_key(header::CONTENT_ENCODING) => Form::Unreadable,
-            () if mcp::is_event_stream(headers) => Form::Events,
-            () => Form::Message,
-        };
+        self.outcomes.read_head(response.status(), response.headers());
+        self.is_event_stream = mcp::is_event_stream(response.headers());
         // Events may come long before the answer.
-        self.answered = (self.form != Form::Events).then(|| self.began + took);
-        if let Some(audited) = &mut self.audit {
-            let node = headers.get(NODE).and_then(|name| name.to_str().ok());
-            let is_other = headers.get(HOPS).is_some_and(|hops| hops == "1");
-            audited.owner = node.map(|name| (name.to_owned(), is_other));
+        self.answered = (!self.is_event_stream).then(|| self.began + took);
+        if let Some(audit) = &mut self.audit {
+            audit.read_head(response.headers());
         }
         response.map(|body| Followed { body, calls: self, _open: open }.into_body_stream())
     }
 
     fn pass(&mut self, data: &Bytes) {
-        if let Some(audited) = &mut self.audit {
-            audited.response_len += data.len() as u64;
+        if let Some(audit) = &mut self.audit {
+            audit.response_len += data.len() as u64;
         }
-        match self.form {
-            // A batch has several responses.
-            Form::Message => {
-                let may_say_error = mcp::may_say_error(data);
-                if !((may_say_error || self.calls.len() > 1) && self.hear(data)) {
-                    self.hear_part(may_say_error && mcp::part_says_error(data));
-                }
-            }
-            Form::Events => {
-                let mut events = mcp::events(data).peekable();
-                if events.peek().is_none() {
-                    return self.hear_part(mcp::part_says_error(data));
-                }
-                for event in events {
-                    self.hear(&event.data);
-                }
-            }
-            Form::Unreadable => {}
-        }
-    }
-
-    /// Notes the outcome of each call that this message answers; returns whether it answers one.
-    pub(super) fn hear(&mut self, message: &[u8]) -> bool {
-        let mut answers = false;
-        for called in &mut self.calls {
-            if let Some(found) = called.outcome(message) {
-                called.ended = Some(found);
-                answers = true;
-            }
-        }
-        if answers && self.form == Form::Events {
+        if self.outcomes.read_chunk(data) && self.is_event_stream {
             self.answered = Some(Instant::now());
-        }
-        answers
-    }
-
-    /// The same for a part of a message, or for all of one that has no error.
-    fn hear_part(&mut self, says_error: bool) {
-        for called in &mut self.calls {
-            let known = called.ended.unwrap_or(Outcome::Success);
-            called.ended = Some(if says_error { Outcome::ToolError } else { known });
-        }
-        if self.form == Form::Events {
-            self.answered = Some(Instant::now());
-        }
-    }
-
-    fn outcome(&self, called: &Called) -> CallOutcome {
-        match called.ended {
-            Some(Outcome::ToolError) => CallOutcome::ToolError,
-            Some(Outcome::Error(_)) => CallOutcome::Error,
-            // Its body may be any text.
-            Some(Outcome::Success) | None if !self.status.is_success() => CallOutcome::Error,
-            Some(Outcome::Success) => CallOutcome::Success,
-            None if self.form == Form::Unreadable => CallOutcome::Unread,
-            None => CallOutcome::Unanswered,
         }
     }
 }
@@ -191,74 +95,15 @@ impl CallsInProgress {
 impl Drop for CallsInProgress {
     fn drop(&mut self) {
         let took = self.answered.unwrap_or_else(Instant::now).saturating_duration_since(self.began);
-        for called in &self.calls {
-            let outcome = self.outcome(called);
-            if called.feature == Feature::Tool {
-                self.metrics.tool_calls.count(&self.route.path, &called.name, outcome, took);
+        for (call, outcome) in self.outcomes.reported() {
+            if let (Some(metrics), Feature::Tool) = (&self.metrics, call.called.feature) {
+                metrics.tool_calls.count(&self.route.path, &call.called.name, outcome, took);
             }
-            if let Some(audited) = &self.audit {
-                let mut line = AuditLine::new(SystemTime::now());
-                line.text("method", called.feature.method());
-                // Queries are arguments, too.
-                let is_url = called.feature == Feature::Resource && !self.route.audits_arguments;
-                let name = if is_url { shown(&called.name) } else { called.name.to_string() };
-                line.text("name", cut(&name));
-                line.text("outcome", outcome.word());
-                if let Some(Outcome::Error(code)) = called.ended {
-                    line.number("code", code);
-                }
-                line.number("status", self.status.as_u16());
-                line.number("us", u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-                audited.describe(&self.route, &mut line);
-                audited.trail.write(line);
+            if let Some(audit) = &self.audit {
+                audit.write(&self.route, call, outcome, self.outcomes.status, took);
             }
         }
     }
-}
-
-impl Audited {
-    /// Who has called, where, and what it took.
-    fn describe(&self, route: &Route, line: &mut AuditLine) {
-        if let Some(identity) = &self.identity {
-            if let Some(issuer) = &identity.issuer {
-                line.text("issuer", issuer);
-            }
-            line.text("caller", cut(&identity.name));
-        }
-        line.text("route", &route.path);
-        if let Some(context) = &self.context {
-            if let Some(client) = context.client {
-                line.address("client", client);
-            }
-            if let Some(session) = context.session() {
-                line.text("session", &session);
-            }
-            if let Some(upstream) = context.upstream() {
-                line.text("upstream", &upstream);
-            }
-        }
-        if let Some((node, is_other)) = &self.owner {
-            line.text("node", node);
-            line.number("hops", u8::from(*is_other));
-        }
-        if let Some(trace) = &self.trace {
-            line.text("trace", trace);
-        }
-        line.number("request_bytes", self.request.len());
-        line.number("response_bytes", self.response_len);
-        if route.audits_arguments {
-            let arguments = mcp::arguments(&self.request);
-            match arguments.filter(|arguments| arguments.len() <= ARGUMENTS_LEN_MAX) {
-                Some(arguments) => line.json("arguments", &arguments),
-                None => line.json("arguments", "null"),
-            }
-        }
-    }
-}
-
-/// The beginning of a name.
-fn cut(name: &str) -> &str {
-    name.char_indices().nth(NAME_LEN_MAX).map_or(name, |(end, _)| &name[..end])
 }
 
 /// A response that is read as it passes.

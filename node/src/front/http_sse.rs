@@ -219,7 +219,7 @@ impl Posted {
             match read_to_end(body).await {
                 Ok(briefs) if self.is_not_lost(owner).await => {
                     if let Some(in_progress) = &mut self.in_progress {
-                        in_progress.hear(&briefs);
+                        in_progress.read_responses(&briefs);
                     }
                     return Ok(());
                 }
@@ -290,7 +290,7 @@ impl Posted {
         }
         let error = errors::undelivered_body(&self.calls, undelivered.0, undelivered.1);
         if let Some(in_progress) = &mut self.in_progress {
-            in_progress.hear(&error);
+            in_progress.read_responses(&error);
         }
         let Affinity::Session(id) = &self.request.affinity else { return self.refuse(no_answer) };
         let affinity = Affinity::Session(id.clone());
@@ -319,6 +319,9 @@ impl Posted {
 
     /// Answers the POST; returns whether it had no answer yet.
     fn answer_post(&mut self, response: Response, outcome: &'static str) -> bool {
+        if let Some(in_progress) = &mut self.in_progress {
+            in_progress.set_status(response.status());
+        }
         self.told.take().is_some_and(|told| told.send((response, outcome)).is_ok())
     }
 }

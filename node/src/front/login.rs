@@ -3,7 +3,7 @@
 //! issuer, and passes the answers on; tokens are the issuer's own. What it has to remember meanwhile is sealed into the
 //! `state` that comes back, so any node may answer each step.
 
-use super::request::read::read_body;
+use super::request::body::read_body;
 use super::response::errors;
 use super::state::Front;
 use crate::auth::LentClient;
@@ -96,7 +96,15 @@ impl Front {
             Step::Callback => self.send_back(&login, pairs(request.uri.query())),
             Step::Register | Step::Token => {
                 let time_max = guard.limits().body_time_max;
-                match read_body(&request.headers, request.body, BODY_LEN_MAX, time_max, false).await {
+                match read_body(
+                    &request.headers,
+                    request.body,
+                    BODY_LEN_MAX,
+                    time_max,
+                    crate::shared::budget::Priority::Request,
+                )
+                .await
+                {
                     Ok(body) if login.step == Step::Register => login.register(&body),
                     Ok(body) => login.token(pairs(std::str::from_utf8(&body).ok())).await,
                     Err(refused) => return (errors::refused(refused), "bad_request"),

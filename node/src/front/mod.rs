@@ -9,6 +9,7 @@ mod login;
 pub(crate) mod request;
 pub(crate) mod response;
 mod state;
+mod tool_lists;
 mod tools;
 
 pub(crate) use crate::front::state::Front;
@@ -35,7 +36,7 @@ use proto::wire::{Reason, Refusal};
 use request::read::Reading;
 use request::rejection::Rejection;
 use std::{net::IpAddr, pin::pin, sync::Arc, time::Instant};
-use tools::Seen;
+use tool_lists::ToolView;
 
 impl Front {
     /// Answers one request of a client; returns with the head of the response.
@@ -101,11 +102,12 @@ impl Front {
                         (response::errors::refused(Rejection::NoRoute), "bad_request")
                     }
                     Ok(reading) => {
-                        let seen = route.tools.as_ref().map(|_| Seen::by(&reading));
-                        let answered = self.run(reading, &mut in_progress).await;
-                        match seen {
-                            Some(seen) => Box::pin(seen.limit(answered, &self.metrics)).await,
-                            None => answered,
+                        let view = ToolView::of(&reading);
+                        match (self.run(reading, &mut in_progress).await, view) {
+                            ((response, ANSWERED), Some(view)) => {
+                                Box::pin(view.apply(response, &self.latest_routes, &self.metrics)).await
+                            }
+                            (answered, _) => answered,
                         }
                     }
                 }
@@ -194,7 +196,7 @@ impl Front {
             }
             Rejection::Preflight(_) => "preflight",
             Rejection::Denied(..) | Rejection::Insufficient(_) | Rejection::Tool(_) => "denied",
-            Rejection::Undelivered(..) | Rejection::Full(_) => "undelivered",
+            Rejection::Undelivered(..) | Rejection::Full(_) | Rejection::BuffersFull(_) => "undelivered",
             Rejection::NoRoute
             | Rejection::Hosts
             | Rejection::Loop
@@ -208,6 +210,7 @@ impl Front {
             | Rejection::LongTarget
             | Rejection::LongHead
             | Rejection::NotRpc(_)
+            | Rejection::Ambiguous(..)
             | Rejection::NoSession(_)
             | Rejection::NoSessionId(_) => "bad_request",
         }

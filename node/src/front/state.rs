@@ -8,6 +8,7 @@ use crate::lifecycle::drain_signal::DrainSignal;
 use crate::router::Router;
 use crate::telemetry::{AuditTrail, Metrics, Requests};
 use std::sync::Arc;
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 /// Immutable: a changed configuration replaces it as a whole, and a request uses the one that it began with.
@@ -15,6 +16,8 @@ use tokio_util::task::TaskTracker;
 pub(crate) struct Front {
     pub(crate) router: Arc<Router>,
     pub(crate) routes: Arc<ServedRoutes>,
+    /// Tells open streams about the routes of later configurations.
+    pub(crate) latest_routes: watch::Sender<Arc<ServedRoutes>>,
     pub(crate) auth: Arc<Auth>,
     pub(crate) hosts: AllowedHosts,
     pub(crate) allowed_origins: Vec<String>,
@@ -41,6 +44,7 @@ impl Front {
         Self {
             router: self.router.clone(),
             requests: Requests::of(&self.metrics, &routes),
+            latest_routes: self.latest_routes.clone(),
             routes,
             auth,
             hosts: self.hosts.with(allowed_hosts),

@@ -1,7 +1,7 @@
 //! What a POST's body asks for: the same as when all of it is read.
 
 use super::reference::{Fields, Full, full};
-use crate::mcp::{self, Calls, Id, Method, Rpc, peek};
+use crate::mcp::{self, Calls, Feature, Id, Method, NotRpc, Rpc, peek};
 use bytes::Bytes;
 use serde_json::{Value, value::RawValue};
 
@@ -17,6 +17,10 @@ pub(super) const TOKENS: &[&str] = &[
     "\"params\":{\"requestId\":7}",
     "\"params\":{\"_meta\":{\"progressToken\":\"p\"}}",
     "\"result\":{}",
+    "{\"params\":",
+    "\"name\":\"b\",",
+    "\"Name\":\"c\",",
+    "\"uri\":1,",
     "[",
     "]",
     "{",
@@ -42,6 +46,7 @@ pub fn rpc(body: &[u8]) {
         match (&meant, &peeked) {
             (Full::NotJson, peeked) => assert!(peeked.is_err(), "it is no JSON"),
             (Full::Beyond, _) => {}
+            (Full::Json(Value::Array(batch)), Err(NotRpc::Exceeds(_))) => assert!(batch.len() > 1_000),
             (Full::Json(Value::Array(_)), Err(_)) if !batches => {}
             (Full::Json(Value::Array(_)), peeked) => {
                 let expected = if batches { batch(text) } else { None };
@@ -63,6 +68,25 @@ pub fn rpc(body: &[u8]) {
     }
     single(body, text, &meant);
     parts(body, &meant);
+    called(body, &meant);
+}
+
+/// Every call of a tool is found, with the name and the arguments that a server reads.
+fn called(body: &[u8], meant: &Full) {
+    let (Ok((_, intent)), Full::Json(meant)) = (mcp::read_calls(body, true), meant) else { return };
+    let messages = meant.as_array().map_or(std::slice::from_ref(meant), Vec::as_slice);
+    let mut found = intent.calls.iter().filter(|called| called.feature == Feature::Tool);
+    for message in messages.iter().filter(|message| message["method"] == "tools/call") {
+        let called = found.next().expect("no call is missed");
+        match message["params"]["name"].as_str() {
+            Some(name) => assert_eq!(name, &*called.name),
+            None => assert!(called.is_ambiguous),
+        }
+        let arguments = called.arguments.clone().and_then(|range| serde_json::from_slice(&body[range]).ok());
+        assert_eq!(arguments.as_ref(), message["params"].get("arguments"));
+        assert!(!mcp::is_login_body(body));
+    }
+    assert!(found.next().is_none());
 }
 
 /// A message, read key by key.
@@ -116,16 +140,13 @@ fn batch(text: &str) -> Option<Vec<String>> {
 }
 
 fn ids(calls: &Calls) -> Vec<String> {
-    match calls {
-        Calls::None => Vec::new(),
-        Calls::One(id) => vec![id.get().to_owned()],
-        Calls::Many(ids) => ids.iter().map(|id| id.get().to_owned()).collect(),
-    }
+    calls.ids().iter().map(|id| id.get().to_owned()).collect()
 }
 
 /// A response answers its call, and a request with the same id does not.
 fn answered(calls: &Calls) {
-    for id in ids(calls) {
+    // A client's id has at most 1,024 bytes.
+    for id in ids(calls).into_iter().filter(|id| id.len() <= 1_024).take(10) {
         let asked = format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"ping"}}"#);
         assert_eq!(ids(&calls.clone().without(asked.as_bytes())), ids(calls));
         let answer = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{{}}}}"#);
@@ -165,7 +186,9 @@ fn single(body: &[u8], text: &str, meant: &Full) {
 fn parts(body: &[u8], meant: &Full) {
     let body = Bytes::copy_from_slice(body);
     let Full::Json(meant) = meant else { return };
-    let messages = mcp::messages(&body).expect("it is JSON");
+    let Ok(messages) = mcp::messages(&body) else {
+        return assert!(meant.as_array().is_some_and(|batch| batch.len() > 10_000));
+    };
     let read = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("part of JSON");
     let parts: Vec<_> = messages.iter().map(|part| read(part)).collect();
     assert_eq!(&parts, meant.as_array().unwrap_or(&vec![meant.clone()]));

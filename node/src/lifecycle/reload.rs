@@ -8,6 +8,7 @@ use crate::config::{self, Config, Fixed, Flags, Mistakes, Place, ServedRoutes};
 use crate::events::{Event, Events};
 use crate::file_watch::Watched;
 use crate::front::{ConnectionTable, Front};
+use crate::shared::budget::BUDGET;
 use crate::telemetry;
 use arc_swap::ArcSwap;
 use std::{
@@ -40,6 +41,8 @@ pub(crate) struct Reload {
     pub(crate) source: Source,
     /// What the node was started with and can't change.
     pub(crate) fixed: Vec<Fixed>,
+    /// Whether the file in use sets anything.
+    pub(crate) has_settings: bool,
     pub(crate) front: Arc<ArcSwap<Front>>,
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) events: Arc<Events>,
@@ -108,18 +111,26 @@ impl Reload {
     }
 
     /// Applies a configuration, unless it has mistakes.
-    async fn take(&self, text: &[u8]) -> Result<(), Mistakes> {
+    async fn take(&mut self, text: &[u8]) -> Result<(), Mistakes> {
         let (front, flags, text) = (self.front.load_full(), self.source.flags.clone(), text.to_vec());
         let (path, before) = (self.path(), front.clone());
         // It reads the files that the configuration names.
         let preparing = tokio::task::spawn_blocking(move || prepare(&path, &text, flags, &before));
         let prepared = preparing.await.unwrap_or_else(|panicked| Err(mistake(&panicked)));
         let Prepared { config, routes, auth } = prepared?;
+        // A failed `command > file` leaves such a file. It would remove every route, or the `auth` of a route from flags.
+        if self.has_settings && !config.file_has_settings {
+            return Err(mistake(&"the file is empty; to serve no routes, write route = []"));
+        }
         telemetry::change_logging(&config.log, config.log_format).map_err(|error| mistake(&error))?;
         let sessions = &front.router.sessions;
         sessions.configure(&routes, &config.new_sessions);
         self.connections.set_limits(config.limits);
+        BUDGET.set_limit(config.buffered_len_max);
+        self.has_settings = config.file_has_settings;
+        config.rule_warnings().for_each(|warning| tracing::warn!("{warning}"));
         self.warn_of_fixed(&config.fixed());
+        front.latest_routes.send_replace(routes.clone());
         self.front.store(Arc::new(front.reconfigured(
             routes,
             auth,

@@ -1,274 +1,249 @@
-//! What a request calls at a server, and whether that succeeded.
+//! Reads what a request calls. Rules, rate limits, the audit trail and metrics all use this one result.
 
-use super::object::{Object, Text, object};
-use super::peek::{Envelope, same_id};
-use memchr::{
-    memchr,
-    memmem::{self, Finder},
-};
-use serde::Deserialize;
-use serde_json::value::RawValue;
-use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
+use super::id_hash::IdHash;
+use super::limits::{DEPTH_MAX, Exceeded, LIST_LEN_MAX, NAME_LEN_MAX, is_deeper_than};
+use super::object::{Bounded, for_each_member, is_lookalike, range_of, unquote, value_at};
+use super::peek::{self, Envelope, Message, NotRpc};
+use serde::de::IgnoredAny;
+use std::ops::Range;
 
-/// What servers offer to be called by name.
+/// The methods that the audit trail records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
     Tool,
     Prompt,
     Resource,
-}
-
-/// A tool, prompt or resource that a client calls.
-#[derive(Clone, Debug)]
-pub(crate) struct Called {
-    pub(crate) feature: Feature,
-    /// Its name or URI; empty where the request has none.
-    pub(crate) name: Box<str>,
-    /// The id of the call in a batch; `None` for a request of its own.
-    id: Option<Box<RawValue>>,
-    /// Noted by whoever hears its response.
-    pub(crate) ended: Option<Outcome>,
-}
-
-/// How a call ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    Success,
-    /// The tool itself says that it failed.
-    ToolError,
-    /// A JSON-RPC error with this code.
-    Error(i64),
-}
-
-#[derive(Deserialize)]
-struct Params<'a> {
-    #[serde(borrow)]
-    name: Option<Text<'a>>,
-    #[serde(borrow)]
-    uri: Option<Text<'a>>,
-}
-
-#[derive(Deserialize)]
-struct Response<'a> {
-    #[serde(borrow)]
-    id: Option<&'a RawValue>,
-    method: Option<serde::de::IgnoredAny>,
-    result: Option<Object<CallResult>>,
-    error: Option<Object<Error>>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct CallResult {
-    is_error: bool,
-}
-
-#[derive(Deserialize)]
-struct Error {
-    code: i64,
+    TaskResult,
+    TaskStatus,
+    TaskCancel,
 }
 
 impl Feature {
-    /// The method by which it is called.
+    const ALL: [Self; 6] =
+        [Self::Tool, Self::Prompt, Self::Resource, Self::TaskResult, Self::TaskStatus, Self::TaskCancel];
+
     pub(crate) fn method(self) -> &'static str {
         match self {
             Self::Tool => "tools/call",
             Self::Prompt => "prompts/get",
             Self::Resource => "resources/read",
+            Self::TaskResult => "tasks/result",
+            Self::TaskStatus => "tasks/get",
+            Self::TaskCancel => "tasks/cancel",
         }
+    }
+
+    /// The parameter that names the target.
+    fn key(self) -> &'static str {
+        match self {
+            Self::Tool | Self::Prompt => "name",
+            Self::Resource => "uri",
+            Self::TaskResult | Self::TaskStatus | Self::TaskCancel => "taskId",
+        }
+    }
+}
+
+/// One call in a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Called {
+    pub(crate) feature: Feature,
+    /// The name, URI or task id; empty if the request has none. Of several the last, as most parsers take it.
+    pub(crate) name: Box<str>,
+    /// Servers may read another target from the request than `name`.
+    pub(crate) is_ambiguous: bool,
+    /// `None` if no response can be attributed to the call: it has no id, or shares its id within a batch.
+    pub(crate) id: Option<IdHash>,
+    /// The position of the arguments in the body.
+    pub(crate) arguments: Option<Range<usize>>,
+}
+
+/// What the messages of a body ask for.
+#[derive(Debug, Default)]
+pub(crate) struct Intent {
+    pub(crate) calls: Vec<Called>,
+    pub(crate) lists_tools: bool,
+    /// A lenient server may read another method from the body.
+    pub(crate) has_ambiguous_method: bool,
+}
+
+/// Reads a client's body and checks its limits. `batches` says whether the request's revision has batches.
+pub(crate) fn read_calls(body: &[u8], batches: bool) -> Result<(Message, Intent), NotRpc> {
+    if is_deeper_than(body, DEPTH_MAX) {
+        return Err(NotRpc::Exceeds(Exceeded::Depth));
+    }
+    let mut intent = Intent::default();
+    let message = peek::read(body, batches, |envelope| intent.add(envelope, body))?;
+    for called in &mut intent.calls {
+        called.id.take_if(|id| message.calls.has_twice(*id));
+    }
+    Ok((message, intent))
+}
+
+/// The tool that a single request calls, unless that is ambiguous.
+pub(crate) fn called_tool(body: &[u8]) -> Option<String> {
+    let called = read_calls(body, false).ok()?.1.calls.pop()?;
+    (called.feature == Feature::Tool && !called.is_ambiguous).then(|| called.name.into())
+}
+
+/// Whether no server can take this body for a JSON-RPC request: it is a form, or a JSON object without a method.
+pub(crate) fn is_login_body(body: &[u8]) -> bool {
+    if body.first().is_none_or(|first| first.is_ascii_alphabetic() || *first == b'-') {
+        return true;
+    }
+    let Ok(text) = std::str::from_utf8(body) else { return false };
+    let mut has_method = false;
+    for_each_member(text, |key, _| has_method |= is_lookalike(key, "method")).is_ok() && !has_method
+}
+
+impl Intent {
+    fn add(&mut self, envelope: &Envelope<'_>, body: &[u8]) -> Result<(), Exceeded> {
+        self.has_ambiguous_method |= envelope.has_lookalike_key;
+        let Some(method) = envelope.method.as_deref() else { return Ok(()) };
+        let id = envelope.id.map(|id| id.get().as_bytes());
+        if method.len().max(id.map_or(0, <[u8]>::len)) > NAME_LEN_MAX {
+            return Err(Exceeded::Name);
+        }
+        let params = envelope.params.map_or("", |params| params.get());
+        if let Some(feature) = Feature::ALL.into_iter().find(|feature| feature.method() == method) {
+            let mut called = Called::read(feature, params, body)?;
+            called.id = id.map(IdHash::of);
+            called.is_ambiguous |= envelope.has_lookalike_key;
+            self.calls.push(called);
+        } else if is_lookalike(method.trim().as_bytes(), "tools/list") {
+            self.lists_tools = true;
+        } else if is_lookalike(method.trim().as_bytes(), "tools/call") {
+            self.has_ambiguous_method = true;
+        } else if method == "subscriptions/listen"
+            && let Some(ids) = value_at(params.as_bytes(), &["notifications", "taskIds"])
+            && let Ok(Bounded::<IgnoredAny, LIST_LEN_MAX>(None)) = serde_json::from_str(ids)
+        {
+            return Err(Exceeded::TaskIds);
+        }
+        Ok(())
     }
 }
 
 impl Called {
-    /// What this request calls, if it is a call.
-    pub(super) fn by(request: &Envelope<'_>, is_in_batch: bool) -> Option<Self> {
-        let feature = match request.method.as_deref()? {
-            "tools/call" => Feature::Tool,
-            "prompts/get" => Feature::Prompt,
-            "resources/read" => Feature::Resource,
-            _ => return None,
-        };
-        let id = request.id.filter(|_| is_in_batch).map(ToOwned::to_owned);
-        let params = request.params.map_or("", RawValue::get);
-        if let Some(name) = leading_name(params).filter(|_| feature != Feature::Resource) {
-            return Some(Self { feature, name: name.into(), id, ended: None });
-        }
-        let params = object::<Params<'_>>(params.as_bytes()).ok();
-        let name =
-            params.and_then(|params| if feature == Feature::Resource { params.uri } else { params.name });
-        Some(Self { feature, name: name.as_deref().unwrap_or_default().into(), id, ended: None })
-    }
-
-    /// How this call ended, if `message` is its response.
-    pub(crate) fn outcome(&self, message: &[u8]) -> Option<Outcome> {
-        let outcome = |response: Response<'_>| {
-            let is_its = self.id.as_ref().is_none_or(|own| response.id.is_some_and(|id| same_id(own, id)));
-            match response {
-                _ if !is_its || response.method.is_some() => None,
-                Response { error: Some(Object(error)), .. } => Some(Outcome::Error(error.code)),
-                Response { result: Some(Object(CallResult { is_error: true })), .. } => {
-                    Some(Outcome::ToolError)
+    fn read(feature: Feature, params: &str, body: &[u8]) -> Result<Self, Exceeded> {
+        let mut called = Self { feature, name: "".into(), is_ambiguous: false, id: None, arguments: None };
+        let mut name = None;
+        // Parameters that are not an object have no name.
+        let _ = for_each_member(params, |key, value| {
+            if key == b"arguments" {
+                called.arguments = Some(range_of(value, body));
+            } else if is_lookalike(key, feature.key()) {
+                let is_exact = key == feature.key().as_bytes();
+                called.is_ambiguous |= !is_exact || name.is_some_and(|name| name != value.get());
+                if is_exact || name.is_none() {
+                    name = Some(value.get());
                 }
-                Response { result: Some(_), .. } => Some(Outcome::Success),
-                Response { result: None, error: None, .. } => None,
             }
-        };
-        if let Ok(response) = object::<Response<'_>>(message) {
-            return outcome(response);
+        });
+        let name = name.and_then(|name| unquote(name.as_bytes())).unwrap_or_default();
+        if name.len() > NAME_LEN_MAX && matches!(feature, Feature::Tool | Feature::Prompt) {
+            return Err(Exceeded::Name);
         }
-        let batch = serde_json::from_slice::<Vec<Object<Response<'_>>>>(message).ok()?;
-        batch.into_iter().find_map(|Object(response)| outcome(response))
+        // URIs have no limit, but only their beginning is reported.
+        called.name = String::from_utf8_lossy(&name[..name.len().min(8 * NAME_LEN_MAX)]).into();
+        called.is_ambiguous |= name.is_empty() || name.contains(&0) || std::str::from_utf8(&name).is_err();
+        Ok(called)
     }
-}
-
-/// The name in parameters that are written as most clients write them; `None` if they have to be parsed.
-fn leading_name(params: &str) -> Option<&str> {
-    static KEY: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"name\""));
-    let from_name = params.strip_prefix("{\"name\":\"")?;
-    let (name, rest) = from_name.split_at(memchr(b'"', from_name.as_bytes())?);
-    // Another key may be the same, also by an escape.
-    let is_only = memchr(b'\\', params.as_bytes()).is_none() && KEY.find(rest.as_bytes()).is_none();
-    is_only.then_some(name)
-}
-
-/// Whether a part of a response, or all of it, may say that its call has failed. Within texts quotation marks are escaped, so
-/// this is a key, or the end of a whole text.
-pub(crate) fn may_say_error(response: &[u8]) -> bool {
-    static KEY_END: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("rror\""));
-    KEY_END.find(response).is_some()
-}
-
-/// Whether a message has a key beside those that say what it calls which differs from them only in upper and lower case. Some
-/// servers take `Name` for `name`, so they would call something else than what was checked.
-pub(crate) fn has_lookalikes(body: &[u8]) -> bool {
-    fn has(json: &[u8], keys: &[&str]) -> Option<bool> {
-        let entries: BTreeMap<Cow<'_, str>, &RawValue> = object(json).ok()?;
-        // A long s is one, too (Unicode, simple case folding).
-        let folded = |key: &str| key.to_lowercase().replace('\u{17f}', "s");
-        let is_alike = |key: &str| keys.iter().any(|known| key != *known && folded(key) == *known);
-        let within = entries.get("params").and_then(|params| has(params.get().as_bytes(), &["name", "uri"]));
-        Some(entries.keys().any(|key| is_alike(key)) || (keys.contains(&"params") && within == Some(true)))
-    }
-    const KEYS: [&str; 2] = ["method", "params"];
-    match serde_json::from_slice::<Vec<&RawValue>>(body) {
-        Ok(batch) => batch.iter().any(|one| has(one.get().as_bytes(), &KEYS) == Some(true)),
-        Err(_) => has(body, &KEYS) == Some(true),
-    }
-}
-
-/// The least of a response from which [`Called::outcome`] reads the same; `None` if the message is no response.
-pub(crate) fn brief(message: &[u8]) -> Option<String> {
-    let Response { id, method: None, result, error } = object::<Response<'_>>(message).ok()? else {
-        return None;
-    };
-    let id = id.map_or("null", RawValue::get);
-    match (error, result) {
-        (Some(Object(Error { code })), _) => Some(format!(r#"{{"id":{id},"error":{{"code":{code}}}}}"#)),
-        (None, Some(Object(CallResult { is_error }))) => {
-            Some(format!(r#"{{"id":{id},"result":{{"isError":{is_error}}}}}"#))
-        }
-        (None, None) => None,
-    }
-}
-
-/// Whether a part of a response that is too long to be read whole says that its tool has failed. Within texts quotation marks
-/// are escaped, so this is a key of the response.
-pub(crate) fn part_says_error(part: &[u8]) -> bool {
-    [b"\"isError\":true".as_slice(), b"\"isError\": true"].iter().any(|key| memmem::find(part, key).is_some())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mcp::read_calls;
+    use crate::mcp::limits::BATCH_LEN_MAX;
 
-    fn called(body: &str) -> Vec<Called> {
+    fn request(method: &str, params: &str) -> String {
+        format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#)
+    }
+
+    fn intent(body: &str) -> Intent {
         read_calls(body.as_bytes(), true).expect("JSON-RPC").1
     }
 
     #[test]
-    fn a_request_says_what_it_calls() {
-        for (method, params, expected) in [
-            ("tools/call", r#"{"name":"echo","arguments":{"name":"x"}}"#, Some((Feature::Tool, "echo"))),
-            ("prompts/get", r#"{"name":"greet"}"#, Some((Feature::Prompt, "greet"))),
-            ("resources/read", r#"{"uri":"file:///a","name":"b"}"#, Some((Feature::Resource, "file:///a"))),
-            ("tools/call", r#"{"name":"a","name":"b"}"#, Some((Feature::Tool, ""))),
-            ("tools/call", r#"{"name":"a","n\u0061me":"b"}"#, Some((Feature::Tool, ""))),
-            ("tools/call", r#"{"name":"a\"b","arguments":{"name":"x"}}"#, Some((Feature::Tool, "a\"b"))),
-            ("tools/call", r#"{"name":"a","arguments":{"x":"y"}}"#, Some((Feature::Tool, "a"))),
-            ("tools/call", r#"{ "name" : "a" }"#, Some((Feature::Tool, "a"))),
-            ("tools/call", "[]", Some((Feature::Tool, ""))),
-            ("tools/list", r#"{"name":"echo"}"#, None),
+    fn other_keys_do_not_change_the_name() {
+        for (method, params) in [
+            ("tools/call", r#"{"name":"a","arguments":{"name":"x","Name":"y"}}"#),
+            (r"tools\/call", r#"{ "n\u0061me" : "\u0061" }"#),
+            ("tools/call", r#"{"uri":1,"URI":2,"\ud800":3,"params":{"Name":4},"name":"a"}"#),
+            ("tools/call", r#"{"name":"a","name":"a"}"#),
+            ("prompts/get", r#"{"name":"a"}"#),
+            ("resources/read", r#"{"uri":"a","name":1}"#),
+            ("tasks/get", r#"{"taskId":"a"}"#),
         ] {
-            let found =
-                called(&format!(r#"{{"jsonrpc":"2.0","id":1,"method":"{method}","params":{params}}}"#));
-            let found = found.first().map(|called| (called.feature, &*called.name));
-            assert_eq!(found, expected, "{method} {params}");
+            let called = &intent(&request(method, params)).calls[0];
+            assert_eq!((&*called.name, called.is_ambiguous), ("a", false), "{params}");
         }
     }
 
     #[test]
-    fn the_outcome_is_read_from_the_calls_own_response() {
-        let one = &called(r#"{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"a"}}"#)[0];
-        for (response, expected) in [
-            (r#"{"jsonrpc":"2.0","id":1,"result":{"content":[]}}"#, Some(Outcome::Success)),
-            (r#"{"jsonrpc":"2.0","id":1,"result":{"isError":false}}"#, Some(Outcome::Success)),
-            (r#"{"result":{"content":[{"text":"error"}]},"id":1}"#, Some(Outcome::Success)),
-            (r#"{"method":"x","params":{"result":{}}}"#, None),
-            (r#"{"jsonrpc":"2.0","id":1,"result":{"content":[],"isError":true}}"#, Some(Outcome::ToolError)),
-            (
-                r#"{"jsonrpc":"2.0","id":1,"error":{"code":-32602,"message":"x"}}"#,
-                Some(Outcome::Error(-32602)),
-            ),
-            (r#"{"jsonrpc":"2.0","method":"notifications/progress","params":{"error":{"code":1}}}"#, None),
-            (r#"{"jsonrpc":"2.0","id":1,"result":{"content"#, None),
-            ("", None),
+    fn flags_ambiguous_names() {
+        for (params, name) in [
+            (r#"{"name":"a","n\u0061me":"b"}"#, "b"),
+            (r#"{"name":"a","NA\u004de":"b","\ud800":1}"#, "a"),
+            (r#"{"name\u0000":"b","name":"a"}"#, "a"),
+            (r#"{"Name":"a"}"#, "a"),
+            ("{\"name\":\"a\"},\"param\u{17f}\":{}", "a"),
+            (r#"{"name":"a\u0000"}"#, "a\0"),
+            (r#"{"name":["a"]}"#, ""),
+            (r#"["a"]"#, ""),
+            ("null", ""),
         ] {
-            assert_eq!(one.outcome(response.as_bytes()), expected, "{response}");
-            let brief = brief(response.as_bytes()).unwrap_or_default();
-            assert_eq!(one.outcome(brief.as_bytes()), expected, "{brief}");
+            let body = request("tools/call", params);
+            let called = &intent(&body).calls[0];
+            assert_eq!((&*called.name, called.is_ambiguous), (name, true), "{params}");
+            assert_eq!(called_tool(body.as_bytes()), None);
         }
     }
 
     #[test]
-    fn keys_that_some_servers_take_for_others_are_found() {
-        for (body, expected) in [
-            (r#"{"method":"tools/call","params":{"name":"a","arguments":{"Name":"b","Params":1}}}"#, false),
-            (r#"{"method":"tools/call","params":{"name":"a","Name":"b"}}"#, true),
-            (r#"{"method":"tools/call","params":{"name":"a","NA\u004de":"b"}}"#, true),
-            (r#"{"method":"tools/call","params":{"name":"a"},"Params":{"name":"b"}}"#, true),
-            ("{\"method\":\"ping\",\"param\u{17f}\":{}}", true),
-            (r#"{"method":"ping","METHOD":"tools/call"}"#, true),
-            (r#"[{"method":"ping"},{"method":"ping","Method":"tools/call"}]"#, true),
-            (r#"{"method":"tools/call","params":{"name":"a","_meta":{"params":{"Name":1}}}}"#, false),
-        ] {
-            assert_eq!(has_lookalikes(body.as_bytes()), expected, "{body}");
+    fn flags_ambiguous_methods() {
+        let second = request("ping", r#"{},"METHOD":"tools/call""#);
+        for body in [format!("[{second}]"), second, request("Tools/Call ", "{}")] {
+            assert!(intent(&body).has_ambiguous_method, "{body}");
         }
+        assert!(!intent(&request("ping", r#"{"Method":1}"#)).has_ambiguous_method);
     }
 
     #[test]
-    fn a_part_of_a_response_shows_whether_the_tool_has_failed() {
-        assert!(part_says_error(br#"..."}],"isError":true}}"#));
-        assert!(part_says_error(br#"..."}], "isError": true }}"#));
-        assert!(!part_says_error(br#"..."}],"isError":false}}"#));
-        assert!(!part_says_error(br#""text":"{\"isError\":true}""#), "a text that a tool returns");
-        for (response, may) in [
-            (r#"{"id":1,"result":{"isError":true}}"#, true),
-            (r#"{"id":1,"error":{"code":1}}"#, true),
-            (r#"{"id":1,"result":{"content":[{"text":"{\"error\":1}"}]}}"#, false),
-        ] {
-            assert_eq!(may_say_error(response.as_bytes()), may, "{response}");
-        }
-    }
-
-    #[test]
-    fn calls_of_a_batch_are_told_apart_by_their_ids() {
-        let call = |id: &str| {
-            format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"tools/call","params":{{"name":"a"}}}}"#)
+    fn limits_are_inclusive() {
+        let check = |expected, max: usize, body: &dyn Fn(usize) -> String| {
+            assert!(read_calls(body(max).as_bytes(), true).is_ok(), "{expected}");
+            let beyond = read_calls(body(max + 1).as_bytes(), true);
+            assert!(matches!(beyond, Err(NotRpc::Exceeds(found)) if found == expected), "{expected}");
         };
-        let both = called(&format!("[{},{}]", call("1"), call("\"1\"")));
-        let answers = r#"[{"jsonrpc":"2.0","id":"1","error":{"code":7,"message":""}},{"jsonrpc":"2.0","id":1,"result":{}}]"#;
-        let found: Vec<_> = both.iter().map(|one| one.outcome(answers.as_bytes())).collect();
-        assert_eq!(found, [Some(Outcome::Success), Some(Outcome::Error(7))]);
+        check(Exceeded::Depth, DEPTH_MAX, &|n| {
+            request(
+                "tools/call",
+                &format!(r#"{}"[[\"["{}"#, r#"{"params":"#.repeat(n - 1), "}".repeat(n - 1)),
+            )
+        });
+        check(Exceeded::Batch, BATCH_LEN_MAX, &|n| format!("[{}]", vec![request("ping", "{}"); n].join(",")));
+        check(Exceeded::Name, NAME_LEN_MAX, &|n| request(&"x".repeat(n), "{}"));
+        check(Exceeded::Name, NAME_LEN_MAX, &|n| request("ping", "{}").replace('1', &"1".repeat(n)));
+        check(Exceeded::Name, NAME_LEN_MAX, &|n| {
+            request("tools/call", &format!(r#"{{"name":"{}"}}"#, "x".repeat(n)))
+        });
+        check(Exceeded::TaskIds, LIST_LEN_MAX, &|n| {
+            request(
+                "subscriptions/listen",
+                &format!(r#"{{"notifications":{{"taskIds":{:?}}}}}"#, vec![""; n]),
+            )
+        });
+    }
+
+    #[test]
+    fn calls_are_not_login_bodies() {
+        for body in ["", "grant_type=refresh_token&method=x", r#"{"token_endpoint_auth_method":"none"}"#] {
+            assert!(is_login_body(body.as_bytes()), "{body}");
+        }
+        for body in
+            [r#"{"M\u0065thod":"x"}"#, "[{}]", "\u{feff}{}", r#"{"x":NaN,"method":"x"}"#, "{\0}\0", "{}{}"]
+        {
+            assert!(!is_login_body(body.as_bytes()), "{body}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! JSON-RPC errors that Ringway creates itself.
 
-use super::Calls;
+use super::{Calls, NotRpc};
 use bytes::Bytes;
 use serde_json::{json, value::RawValue};
 
@@ -15,6 +15,19 @@ pub(crate) const SESSION_NOT_FOUND: i64 = -32001;
 /// Ringway's own, outside the reserved range (-32768 to -32000, JSON-RPC 2.0, 5.1).
 pub(crate) const NOT_SERVED: i64 = -31001;
 
+/// A server's error is shortened if its copies for a batch would be longer than this together.
+const REPEATED_LEN_MAX: usize = 256 * 1024;
+
+impl NotRpc {
+    /// The JSON-RPC error code.
+    pub(crate) fn code(&self) -> i64 {
+        match self {
+            Self::NotJson(_) => PARSE_ERROR,
+            Self::Invalid(_) | Self::Exceeds(_) => INVALID_REQUEST,
+        }
+    }
+}
+
 /// The body of an error response: one error object per call, with the call's id, or one with `null` if no call is known
 /// (JSON-RPC 2.0, 5).
 pub(crate) fn error_body(calls: &Calls, code: i64, message: &str, data: Option<&serde_json::Value>) -> Bytes {
@@ -26,8 +39,8 @@ pub(crate) fn error_body(calls: &Calls, code: i64, message: &str, data: Option<&
     let text = match calls {
         Calls::None => object("null"),
         Calls::One(id) => object(id.get()),
-        Calls::Many(ids) => {
-            let objects: Vec<_> = ids.iter().map(|id| object(id.get())).collect();
+        Calls::Many(_) => {
+            let objects: Vec<_> = calls.ids().iter().map(|id| object(id.get())).collect();
             format!("[{}]", objects.join(","))
         }
     };
@@ -42,23 +55,27 @@ pub(crate) fn tool_errors(calls: &Calls, text: &str) -> Bytes {
     match calls {
         Calls::None => Bytes::new(),
         Calls::One(id) => response(id).into(),
-        Calls::Many(ids) => {
-            format!("[{}]", ids.iter().map(|id| response(id)).collect::<Vec<_>>().join(",")).into()
+        Calls::Many(_) => {
+            format!("[{}]", calls.ids().iter().map(|id| response(id)).collect::<Vec<_>>().join(",")).into()
         }
     }
 }
 
 /// The code of a JSON-RPC error.
 pub(crate) fn error_code(message: &[u8]) -> Option<i64> {
-    serde_json::from_slice::<serde_json::Value>(message).ok()?["error"]["code"].as_i64()
+    super::value_at(message, &["error", "code"])?.parse().ok()
 }
 
 /// Repeats the error in the body of a server's refusal for each of the refused calls, since servers often leave out the
 /// id. `None` if the body holds no error.
 pub(crate) fn readdressed(refusal: &[u8], calls: &Calls) -> Option<Bytes> {
+    let is_long = refusal.len() * calls.ids().len() > REPEATED_LEN_MAX;
     let refusal: serde_json::Value = serde_json::from_slice(refusal).ok()?;
     let error = refusal.get("error").filter(|_| refusal.get("jsonrpc").is_some())?;
     let (code, message) = (error.get("code")?.as_i64()?, error.get("message")?.as_str()?);
+    if is_long {
+        return Some(error_body(calls, code, &format!("{message:.200}"), None));
+    }
     Some(error_body(calls, code, message, error.get("data")))
 }
 

@@ -1,37 +1,38 @@
 //! Collects complete events from the chunks of a stream whose messages are read instead of just passed on.
 
-use super::Boundary;
-use bytes::{Bytes, BytesMut};
-
-/// rmcp's client accepts no longer events either. Four times the default limit of a request.
-pub(crate) const EVENT_LEN_MAX: usize = 16 * 1024 * 1024;
+use super::{Boundary, EVENT_LEN_MAX, Format, MessageBuffer};
+use bytes::Bytes;
 
 /// An event is longer than [`EVENT_LEN_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooLong;
 
 /// Holds the beginning of an event that is not complete yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Gather {
-    held: BytesMut,
+    held: MessageBuffer,
     boundary: Boundary,
 }
 
-impl Gather {
-    /// Whether no incomplete event is held.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.held.is_empty()
+impl Default for Gather {
+    fn default() -> Self {
+        Self { held: MessageBuffer::for_response(Format::Events), boundary: Boundary::default() }
     }
+}
 
+impl Gather {
     /// Takes a chunk and returns the events that are complete with it; empty if none is.
     pub(crate) fn take(&mut self, chunk: &[u8]) -> Result<Bytes, TooLong> {
-        let complete = self.boundary.advance(chunk);
-        let ready = if complete > 0 { self.held.len() + complete } else { 0 };
-        self.held.extend_from_slice(chunk);
-        if self.held.len() - ready > EVENT_LEN_MAX {
-            return Err(TooLong);
-        }
-        Ok(self.held.split_to(ready).freeze())
+        let Some(end) = self.boundary.next_end(chunk) else {
+            self.held.push(chunk);
+            return if self.held.len() > EVENT_LEN_MAX { Err(TooLong) } else { Ok(Bytes::new()) };
+        };
+        let (first, rest) = chunk.split_at(end);
+        self.held.push(first);
+        let first = self.held.take_or_errors();
+        let (complete, rest) = rest.split_at(self.boundary.advance(rest));
+        self.held.push(rest);
+        Ok(if complete.is_empty() { first } else { [&first, complete].concat().into() })
     }
 }
 

@@ -1,30 +1,42 @@
 //! The parts of MCP that a gateway must understand, as pure functions over bytes and headers.
 
+mod buffer;
 mod called;
 mod damaged;
 mod errors;
 mod gather;
+mod id_hash;
+mod limits;
 pub(crate) mod modern;
 mod object;
 mod peek;
 mod rpc;
+mod scan;
 mod sse;
+mod summary;
+mod tool_list;
 mod tools;
 
 pub(crate) use crate::http::headers::PROTOCOL_VERSION;
-pub(crate) use called::{Called, Feature, Outcome, brief, has_lookalikes, may_say_error, part_says_error};
+pub(crate) use buffer::{MessageBuffer, buffers_full, collect_response};
+pub(crate) use called::{Called, Feature, Intent, called_tool, is_login_body, read_calls};
 pub(crate) use damaged::instead_of;
 pub(crate) use errors::{
     HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, PARSE_ERROR,
     SESSION_NOT_FOUND, error_body, error_code, readdressed, tool_errors,
 };
 pub(crate) use gather::Gather;
-pub(crate) use peek::{Calls, Message, Method, NotRpc, peek, read_calls};
+pub(crate) use id_hash::IdHash;
+pub(crate) use limits::{EVENT_LEN_MAX, is_deeper_than};
+pub(crate) use object::value_at;
+pub(crate) use peek::{Calls, Message, Method, NotRpc, peek};
 pub(crate) use rpc::{
     About, Id, Rpc, SESSION_STATE, creates_task, messages, negotiated, offers_state, one_line, readable,
 };
-pub(crate) use sse::{Boundary, IdPrefix, event, events};
-pub(crate) use tools::{arguments, called_tool, level, repeatable_tools, uri, with_tools};
+pub(crate) use sse::{Boundary, IdPrefix, event, events, is_event_stream};
+pub(crate) use summary::{Format, Outcome, Summarizer, Summary, summarize};
+pub(crate) use tool_list::{ListFilter, Unreadable};
+pub(crate) use tools::{level, repeatable_tools, uri};
 
 use crate::http::headers::{Headers, SESSION_ID};
 
@@ -75,13 +87,10 @@ fn version(headers: &Headers) -> Option<&str> {
     headers.get(PROTOCOL_VERSION)?.to_str().ok()
 }
 
-/// Whether a response is a stream of events.
-pub(crate) fn is_event_stream(headers: &Headers) -> bool {
-    const EVENTS: &[u8] = b"text/event-stream";
-    let media_type =
-        headers.get(hyper::header::CONTENT_TYPE).map(|value| value.as_bytes().trim_ascii_start());
-    let named = media_type.and_then(|value| value.get(..EVENTS.len()));
-    named.is_some_and(|named| named.eq_ignore_ascii_case(EVENTS))
+/// Whether a server has compressed its response, although it was asked not to.
+pub(crate) fn is_compressed(headers: &Headers) -> bool {
+    let mut codings = headers.get_all(hyper::header::CONTENT_ENCODING);
+    codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
 }
 
 #[cfg(test)]

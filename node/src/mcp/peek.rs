@@ -1,11 +1,16 @@
 //! Reads the method, kind and ids of a POST body, and skips the rest.
 
-use super::called::Called;
-use super::object::{Object, Text, object};
-use super::rpc::Id;
+use super::id_hash::IdHash;
+use super::limits::{BATCH_LEN_MAX, Exceeded};
+use super::object::{Bounded, Text, is_lookalike};
+use super::summary::summarize;
 use proto::wire::RequestKind;
-use serde::Deserialize;
+use serde::{
+    Deserialize, Deserializer,
+    de::{self, IgnoredAny, MapAccess, Visitor},
+};
 use serde_json::value::RawValue;
+use std::fmt;
 
 /// The ids of the requests in a body, which need a response.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +19,14 @@ pub(crate) enum Calls {
     #[default]
     None,
     One(Box<RawValue>),
-    Many(Vec<Box<RawValue>>),
+    Many(Box<Batch>),
+}
+
+/// The ids of a batch, and their hashes in the same order.
+#[derive(Clone, Debug)]
+pub(crate) struct Batch {
+    ids: Vec<Box<RawValue>>,
+    hashes: Vec<IdHash>,
 }
 
 /// The methods that matter for routing.
@@ -67,50 +79,94 @@ pub(crate) enum NotRpc {
     NotJson(String),
     /// JSON, but not JSON-RPC 2.0 of the request's revision.
     Invalid(&'static str),
+    Exceeds(Exceeded),
 }
 
-#[derive(Deserialize)]
+impl fmt::Display for NotRpc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotJson(error) => write!(f, "Parse error: {error}"),
+            Self::Invalid(what) => write!(f, "Invalid request: {what}"),
+            Self::Exceeds(limit) => write!(f, "Invalid request: {limit}"),
+        }
+    }
+}
+
+#[derive(Default)]
 pub(super) struct Envelope<'a> {
-    #[serde(borrow)]
     pub(super) jsonrpc: Option<Text<'a>>,
-    #[serde(borrow)]
     pub(super) id: Option<&'a RawValue>,
-    #[serde(borrow)]
     pub(super) method: Option<Text<'a>>,
-    #[serde(borrow)]
     pub(super) params: Option<&'a RawValue>,
+    /// The message has another key that some servers take for `method` or `params`.
+    pub(super) has_lookalike_key: bool,
+}
+
+impl<'de> Deserialize<'de> for Envelope<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Envelope<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON-RPC message")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        const KEYS: [&str; 4] = ["jsonrpc", "id", "method", "params"];
+        let mut seen = [false; KEYS.len()];
+        while let Some(Text(key)) = map.next_key()? {
+            if let Some(at) = KEYS.iter().position(|known| *known == key)
+                && std::mem::replace(&mut seen[at], true)
+            {
+                return Err(de::Error::duplicate_field(KEYS[at]));
+            }
+            match key.as_bytes() {
+                b"jsonrpc" => self.jsonrpc = map.next_value()?,
+                b"id" => self.id = map.next_value()?,
+                b"method" => self.method = map.next_value()?,
+                b"params" => self.params = map.next_value()?,
+                other => {
+                    self.has_lookalike_key |= is_lookalike(other, "method") || is_lookalike(other, "params");
+                    map.next_value::<IgnoredAny>()?;
+                }
+            }
+        }
+        Ok(self)
+    }
 }
 
 /// Reads a body; `batches` says whether the request's revision has them.
 pub(crate) fn peek(body: &[u8], batches: bool) -> Result<Message, NotRpc> {
-    read(body, batches, |_, _| {})
+    read(body, batches, |_| Ok(()))
 }
 
-/// The same, and which tools, prompts and resources it calls.
-pub(crate) fn read_calls(body: &[u8], batches: bool) -> Result<(Message, Vec<Called>), NotRpc> {
-    let mut called = Vec::new();
-    let message =
-        read(body, batches, |request, is_in_batch| called.extend(Called::by(request, is_in_batch)))?;
-    Ok((message, called))
-}
-
-fn read(body: &[u8], batches: bool, mut each: impl FnMut(&Envelope<'_>, bool)) -> Result<Message, NotRpc> {
+/// Like [`peek`], and passes every message to `each`.
+pub(super) fn read(
+    body: &[u8],
+    batches: bool,
+    mut each: impl FnMut(&Envelope<'_>) -> Result<(), Exceeded>,
+) -> Result<Message, NotRpc> {
     let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
     if first != Some(&b'[') {
-        let Object(envelope): Object<Envelope<'_>> = parse(body)?;
+        let envelope = parse(body)?;
         let message = message(&envelope)?;
-        each(&envelope, false);
+        each(&envelope).map_err(NotRpc::Exceeds)?;
         return Ok(message);
     }
-    let envelopes: Vec<Object<Envelope<'_>>> = parse(body)?;
+    let Bounded::<Envelope<'_>, BATCH_LEN_MAX>(envelopes) = parse(body)?;
     if !batches {
         return Err(NotRpc::Invalid("this protocol version has no batches: send one message per request"));
     }
+    let envelopes = envelopes.ok_or(NotRpc::Exceeds(Exceeded::Batch))?;
     let mut calls = Vec::new();
     let mut safe = true;
-    for Object(envelope) in &envelopes {
+    for envelope in &envelopes {
         let message = message(envelope)?;
-        each(envelope, true);
+        each(envelope).map_err(NotRpc::Exceeds)?;
         if message.method == Method::Initialize {
             return Err(NotRpc::Invalid("initialize must not be part of a batch"));
         }
@@ -122,47 +178,60 @@ fn read(body: &[u8], batches: bool, mut each: impl FnMut(&Envelope<'_>, bool)) -
     if envelopes.is_empty() {
         return Err(NotRpc::Invalid("an empty batch"));
     }
-    let calls = if calls.is_empty() { Calls::None } else { Calls::Many(calls) };
+    let calls = Calls::new(calls, true);
     // What a batch lists or sets is ignored: only one old revision has batches.
     let kind = if safe { RequestKind::Repeatable } else { RequestKind::NotRepeatable };
     Ok(Message { method: Method::Other, kind, calls })
 }
 
-pub(super) fn same_id(one: &RawValue, other: &RawValue) -> bool {
-    one.get() == other.get() || Id::of(one) == Id::of(other)
-}
-
 impl Calls {
+    pub(super) fn new(ids: Vec<Box<RawValue>>, is_batch: bool) -> Self {
+        if ids.is_empty() || !is_batch {
+            return ids.into_iter().next().map_or(Self::None, Self::One);
+        }
+        let hashes = ids.iter().map(|id| IdHash::of(id.get().as_bytes())).collect();
+        Self::Many(Box::new(Batch { ids, hashes }))
+    }
+
     pub(crate) fn ids(&self) -> &[Box<RawValue>] {
         match self {
             Self::None => &[],
             Self::One(id) => std::slice::from_ref(id),
-            Self::Many(ids) => ids,
+            Self::Many(batch) => &batch.ids,
         }
     }
 
-    /// The calls that are still open after `json`, a response or a batch of them, has been delivered.
-    pub(crate) fn without(self, json: &[u8]) -> Self {
-        let answered = |call: &RawValue| {
-            let is_answer = |envelope: &Envelope<'_>| {
-                envelope.method.is_none() && envelope.id.is_some_and(|id| same_id(id, call))
-            };
-            match object::<Envelope<'_>>(json) {
-                Ok(envelope) => is_answer(&envelope),
-                Err(_) => {
-                    let batch = serde_json::from_slice::<Vec<Object<Envelope<'_>>>>(json);
-                    batch.is_ok_and(|batch| batch.iter().any(|Object(envelope)| is_answer(envelope)))
+    pub(super) fn has_twice(&self, id: IdHash) -> bool {
+        matches!(self, Self::Many(batch) if batch.hashes.iter().filter(|hash| **hash == id).count() > 1)
+    }
+
+    /// Removes the calls with this id, and returns whether there were any.
+    pub(crate) fn remove(&mut self, id: IdHash) -> bool {
+        let before = self.ids().len();
+        match self {
+            Self::One(own) if IdHash::of(own.get().as_bytes()) == id => *self = Self::None,
+            Self::None | Self::One(_) => {}
+            Self::Many(batch) => {
+                while let Some(at) = batch.hashes.iter().position(|hash| *hash == id) {
+                    batch.hashes.remove(at);
+                    batch.ids.remove(at);
+                }
+                if batch.ids.is_empty() {
+                    *self = Self::None;
                 }
             }
-        };
-        match self {
-            Self::One(call) if !answered(&call) => Self::One(call),
-            Self::None | Self::One(_) => Self::None,
-            Self::Many(mut calls) => {
-                calls.retain(|call| !answered(call));
-                if calls.is_empty() { Self::None } else { Self::Many(calls) }
-            }
         }
+        self.ids().len() < before
+    }
+
+    /// The calls that are still open after `json`, a response or a batch of them, has been delivered.
+    pub(crate) fn without(mut self, json: &[u8]) -> Self {
+        summarize(json, |summary| {
+            if let Some(id) = summary.answers() {
+                self.remove(id);
+            }
+        });
+        self
     }
 }
 
@@ -204,9 +273,9 @@ mod tests {
         match peek(body.as_bytes(), batches) {
             Ok(Message { method, calls: Calls::None, .. }) => format!("{method:?}"),
             Ok(Message { method, calls: Calls::One(id), .. }) => format!("{method:?} {id}"),
-            Ok(Message { calls: Calls::Many(ids), .. }) => format!("{ids:?}"),
+            Ok(Message { calls: Calls::Many(batch), .. }) => format!("{:?}", batch.ids),
             Err(NotRpc::NotJson(_)) => "not json".into(),
-            Err(NotRpc::Invalid(_)) => "invalid".into(),
+            Err(NotRpc::Invalid(_) | NotRpc::Exceeds(_)) => "invalid".into(),
         }
     }
 
@@ -270,7 +339,7 @@ mod tests {
         let Calls::Many(left) = calls.clone().without(br#"{"jsonrpc":"2.0","id":2,"result":{}}"#) else {
             panic!("one is left")
         };
-        assert_eq!(left.iter().map(|id| id.get()).collect::<Vec<_>>(), ["1"]);
+        assert_eq!(left.ids.iter().map(|id| id.get()).collect::<Vec<_>>(), ["1"]);
         let both = br#"[{"jsonrpc":"2.0","id":1,"result":{}},{"jsonrpc":"2.0","id":2,"error":{}}]"#;
         assert!(matches!(calls.without(both), Calls::None));
     }

@@ -1,6 +1,7 @@
 //! Reads a single JSON-RPC message: its kind, and which request it belongs to.
 
-use super::object::{Object, Text, object};
+use super::limits::LIST_LEN_MAX;
+use super::object::{Bounded, Object, Text, object, value_at};
 use super::peek::{Envelope, NotRpc, parse};
 use bytes::Bytes;
 use serde::{Deserialize, de::IgnoredAny};
@@ -75,7 +76,7 @@ struct Cancelled<'a> {
 impl<'a> Rpc<'a> {
     /// Reads one message.
     pub(crate) fn read(json: &'a [u8]) -> Result<Self, NotRpc> {
-        let Object(Envelope { jsonrpc, id, method, params }) = parse(json)?;
+        let Envelope { jsonrpc, id, method, params, .. } = parse(json)?;
         if jsonrpc.as_deref() != Some("2.0") {
             return Err(NotRpc::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
         }
@@ -121,14 +122,15 @@ pub(crate) fn messages(body: &Bytes) -> Result<Vec<Bytes>, NotRpc> {
     if first != Some(&b'[') {
         return Ok(vec![body.clone()]);
     }
-    let batch: Vec<&RawValue> = parse(body)?;
+    let Bounded::<&RawValue, LIST_LEN_MAX>(batch) = parse(body)?;
+    let batch = batch.ok_or(NotRpc::Invalid("the batch is too long"))?;
     Ok(batch.into_iter().map(|message| body.slice_ref(message.get().as_bytes())).collect())
 }
 
 /// Puts JSON on one line. Its line breaks can only be white space, since strings have them escaped.
 pub(crate) fn one_line(json: Bytes) -> Bytes {
     let breaks = |byte: &u8| matches!(byte, b'\n' | b'\r');
-    if !json.iter().any(breaks) {
+    if memchr::memchr2(b'\n', b'\r', &json).is_none() {
         return json;
     }
     json.iter().map(|byte| if breaks(byte) { b' ' } else { *byte }).collect::<Vec<_>>().into()
@@ -176,8 +178,8 @@ pub(crate) fn negotiated(response: &[u8]) -> Option<String> {
 
 /// Whether a server says in its response to `initialize` that it gives out its state and takes it (docs/session-state.md).
 pub(crate) fn offers_state(response: &[u8]) -> bool {
-    let response = serde_json::from_slice::<serde_json::Value>(response).unwrap_or_default();
-    response["result"]["capabilities"]["experimental"][SESSION_STATE].is_object()
+    let capability = value_at(response, &["result", "capabilities", "experimental", SESSION_STATE]);
+    capability.is_some_and(|json| json.starts_with('{'))
 }
 
 #[cfg(test)]
@@ -190,7 +192,7 @@ mod tests {
             Ok(Rpc::Notification { method, about }) => format!("{method} {about:?}"),
             Ok(Rpc::Response { id }) => format!("answers {id}"),
             Err(NotRpc::NotJson(_)) => "not json".into(),
-            Err(NotRpc::Invalid(_)) => "invalid".into(),
+            Err(NotRpc::Invalid(_) | NotRpc::Exceeds(_)) => "invalid".into(),
         }
     }
 

@@ -1,9 +1,19 @@
 //! Parses server-sent events (WHATWG HTML, 9.2.6). Some servers begin a stream with a byte-order mark, which may then be in
 //! the middle of what a client gets: it is ignored before any line.
 
+use crate::http::headers::Headers;
 use crate::shared::{BYTE_ORDER_MARK, without_mark};
 use bytes::{Bytes, BytesMut};
 use std::borrow::Cow;
+
+/// Whether a response is a stream of events.
+pub(crate) fn is_event_stream(headers: &Headers) -> bool {
+    const EVENTS: &[u8] = b"text/event-stream";
+    let media_type =
+        headers.get(hyper::header::CONTENT_TYPE).map(|value| value.as_bytes().trim_ascii_start());
+    let named = media_type.and_then(|value| value.get(..EVENTS.len()));
+    named.is_some_and(|named| named.eq_ignore_ascii_case(EVENTS))
+}
 
 /// Finds the ends of events in a stream of chunks. An event ends with an empty line; a line ends with LF, CRLF or CR.
 #[derive(Clone, Copy, Debug)]
@@ -25,27 +35,97 @@ impl Boundary {
     /// How many bytes of `chunk` belong to events that are complete with it: 0 if none ends here.
     pub(crate) fn advance(&mut self, chunk: &[u8]) -> usize {
         let mut complete = 0;
-        for (at, byte) in chunk.iter().enumerate() {
-            match byte {
-                // The LF of a CRLF belongs to the event that the CR has ended.
-                b'\n' if self.after_cr => {
-                    self.after_cr = false;
-                    if self.event_ended {
-                        complete = at + 1;
-                    }
-                }
-                b'\n' | b'\r' => {
-                    self.event_ended = self.line_is_empty;
-                    if self.event_ended {
-                        complete = at + 1;
-                    }
-                    self.line_is_empty = true;
-                    self.after_cr = *byte == b'\r';
-                }
-                _ => (self.line_is_empty, self.after_cr) = (false, false),
-            }
+        while let Some(len) = self.next_end(&chunk[complete..]) {
+            complete += len;
         }
         complete
+    }
+
+    /// Advances to the end of the first event that ends in `chunk`, or else to the end of the chunk.
+    pub(crate) fn next_end(&mut self, chunk: &[u8]) -> Option<usize> {
+        let mut at = 0;
+        while let Some(&byte) = chunk.get(at) {
+            let after_cr = std::mem::replace(&mut self.after_cr, byte == b'\r');
+            if !matches!(byte, b'\n' | b'\r') {
+                self.line_is_empty = false;
+                at += line_len(&chunk[at..]);
+                continue;
+            }
+            at += 1;
+            // The LF of a CRLF belongs to the line that the CR has ended.
+            if !(after_cr && byte == b'\n') {
+                self.event_ended = std::mem::replace(&mut self.line_is_empty, true);
+            }
+            if self.event_ended && !(self.after_cr && chunk.get(at) == Some(&b'\n')) {
+                return Some(at);
+            }
+        }
+        None
+    }
+}
+
+/// The number of bytes before the first line break.
+fn line_len(text: &[u8]) -> usize {
+    memchr::memchr2(b'\n', b'\r', text).unwrap_or(text.len())
+}
+
+/// Extracts the data of a stream's events without buffering it.
+#[derive(Debug, Default)]
+pub(super) struct DataLines {
+    line: Line,
+    after_cr: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Line {
+    #[default]
+    Empty,
+    /// The line has begun with this many bytes of [`DataLines::PREFIX`].
+    Prefix(usize),
+    Data,
+    Other,
+}
+
+pub(super) enum Piece<'a> {
+    /// May have white space that the event's data has not.
+    Data(&'a [u8]),
+    EndOfEvent,
+}
+
+impl DataLines {
+    /// The byte-order mark is optional.
+    const PREFIX: &[u8] = "\u{feff}data:".as_bytes();
+
+    pub(super) fn feed(&mut self, mut chunk: &[u8], mut each: impl FnMut(Piece<'_>)) {
+        while let Some(&byte) = chunk.first() {
+            let after_cr = std::mem::replace(&mut self.after_cr, byte == b'\r');
+            let mut len = 1;
+            match (self.line, byte) {
+                (_, b'\n') if after_cr => {}
+                (_, b'\n' | b'\r') => match std::mem::take(&mut self.line) {
+                    Line::Empty => each(Piece::EndOfEvent),
+                    Line::Data => each(Piece::Data(b"\n")),
+                    Line::Prefix(_) | Line::Other => {}
+                },
+                (Line::Empty, b'd') => self.match_prefix(BYTE_ORDER_MARK.len(), byte),
+                (Line::Empty, _) => self.match_prefix(0, byte),
+                (Line::Prefix(matched), _) => self.match_prefix(matched, byte),
+                (Line::Data, _) => {
+                    len = line_len(chunk);
+                    each(Piece::Data(&chunk[..len]));
+                }
+                (Line::Other, _) => len = line_len(chunk),
+            }
+            chunk = &chunk[len..];
+        }
+    }
+
+    fn match_prefix(&mut self, matched: usize, byte: u8) {
+        self.line = match Self::PREFIX[matched..] {
+            [last] if last == byte => Line::Data,
+            [next, ..] if next == byte => Line::Prefix(matched + 1),
+            _ => Line::Other,
+        };
     }
 }
 
@@ -105,9 +185,7 @@ impl IdPrefix {
             at += match self.matched {
                 Some(_) => 1,
                 // Skip the rest of a line that is no id.
-                None => {
-                    chunk[at..].iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(chunk.len())
-                }
+                None => line_len(&chunk[at..]),
             };
         }
         if copied == 0 && out.is_empty() {
@@ -191,8 +269,7 @@ impl<'a> Iterator for Lines<'a> {
         if self.0.is_empty() {
             return None;
         }
-        let len = self.0.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(self.0.len());
-        let (line, rest) = self.0.split_at(len);
+        let (line, rest) = self.0.split_at(line_len(self.0));
         self.0 = rest.strip_prefix(b"\r\n").or(rest.get(1..)).unwrap_or_default();
         Some(line)
     }

@@ -3,6 +3,7 @@
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
 use crate::http::headers::Headers;
 use crate::routed_request::Payload;
+use crate::shared::budget::{BUDGET, Priority};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::{
@@ -207,21 +208,29 @@ impl Reader {
     }
 
     /// The whole body, if it has at most `len_max` bytes.
-    pub(crate) async fn rest(&mut self, len_max: usize) -> Result<Bytes, FrameError> {
-        let Some(first) = self.chunk().await.map_err(FrameError::Read)? else { return Ok(Bytes::new()) };
-        let Some(second) = self.chunk().await.map_err(FrameError::Read)? else { return Ok(first) };
+    /// `None` if it does not fit into the memory budget.
+    pub(crate) async fn rest(&mut self, len_max: usize) -> Result<Option<Bytes>, FrameError> {
+        let mut permit = BUDGET.permit(Priority::Request);
+        let first = self.chunk().await.map_err(FrameError::Read)?.unwrap_or_default();
+        let mut len = first.len();
         // Joined only once, at the end: a growing buffer would copy its content again and again.
-        let (mut len, mut chunks) = (first.len() + second.len(), vec![first, second]);
-        while let Some(chunk) = self.chunk().await.map_err(FrameError::Read)? {
+        let mut others = Vec::new();
+        loop {
+            if permit.grow_to(len).is_err() {
+                return Ok(None);
+            }
+            let Some(chunk) = self.chunk().await.map_err(FrameError::Read)? else { break };
             len += chunk.len();
             if len > len_max {
                 return Err(FrameError::Short);
             }
-            chunks.push(chunk);
+            others.push(chunk);
         }
-        let mut whole = BytesMut::with_capacity(len);
-        chunks.iter().for_each(|chunk| whole.extend_from_slice(chunk));
-        Ok(whole.freeze())
+        if others.is_empty() {
+            return Ok(Some(permit.attach(first)));
+        }
+        others.insert(0, first);
+        Ok(Some(permit.attach(others.concat().into())))
     }
 
     /// The rest of the stream, to be passed on as it arrives.

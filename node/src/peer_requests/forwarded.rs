@@ -10,6 +10,7 @@ use crate::http::upgrade;
 use crate::peer::{Frame, FrameError, Reader, Stopped, Writer, headers};
 use crate::routed_request::{Affinity, NoAffinity, Payload, RoutedRequest, Sent};
 use crate::router::NoAnswer;
+use crate::shared::budget::pace;
 use crate::telemetry::{Kind as SpanKind, RequestContext, TRACEPARENT, request_context};
 use crate::{mcp, newer_version, routed_request};
 use bytes::Bytes;
@@ -96,7 +97,18 @@ impl PeerRequests {
         }
         let is_upgrade = upgrade::asks_for_upgrade(headers.iter());
         let body = match route.protocol {
-            Protocol::Mcp => Payload::Buffered(reader.rest(route.body_len_max).await?),
+            Protocol::Mcp => {
+                let Some(body) = reader.rest(route.body_len_max).await? else {
+                    tracing::warn!("refused a forwarded request: max_buffered_bytes is reached");
+                    let may_have_run = forward.may_have_run || forward.copies > 0;
+                    return Ok(Err(NoAnswer::Refused(Refusal::Undelivered {
+                        reason: Reason::Overloaded,
+                        may_have_run,
+                    })));
+                };
+                pace(body.len()).await;
+                Payload::Buffered(body)
+            }
             // The client's data follows once the upgrade is accepted.
             Protocol::Http if is_upgrade => Payload::streaming(reader.into_body()),
             Protocol::Http => reader.into_payload().await?,

@@ -7,6 +7,7 @@ use super::upstream_session::UpstreamSession;
 use crate::http::body::full;
 use crate::http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use crate::http::response::Response;
+use crate::mcp;
 use crate::routed_request::{Payload, RoutedRequest};
 use http_body_util::{BodyExt, Limited};
 use hyper::{Method, StatusCode, header};
@@ -41,11 +42,11 @@ impl Sessions {
             return Ok(Verdict::Lost(refusal)); // as its client wants it to be
         }
         let (mut refusal, text) = read(refusal).await?;
-        let asked = match &request.body {
-            Payload::Buffered(body) => serde_json::from_slice::<Value>(body).unwrap_or_default(),
-            Payload::Streaming(_) => Value::Null,
+        let id = match &request.body {
+            Payload::Buffered(body) => mcp::value_at(body, &["id"]).filter(|id| id.len() <= text.len()),
+            Payload::Streaming(_) => None,
         };
-        if is_answer(&text, &asked["id"]) {
+        if id.and_then(|id| serde_json::from_str(id).ok()).is_some_and(|id| is_answer(&text, &id)) {
             // A client takes a 404 in a session for the session's end.
             *refusal.status_mut() = StatusCode::OK;
             return Ok(Verdict::Lives(refusal));

@@ -253,13 +253,16 @@ async fn heard(response: Response) -> Result<Response, Refusal> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let (head, mut body) = response.into_parts();
     let mut read = BytesMut::new();
+    let mut gather = mcp::Gather::default();
     while read.len() <= READ_LEN_MAX {
         let Some(frame) = body.frame().await else {
             return Ok(Response::from_parts(head, full(read.freeze())));
         };
         let frame = frame.map_err(|_| Refusal::not_run(Reason::UpstreamBroke))?;
-        read.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if is_event_stream && mcp::events(&read).any(|event| !event.data.trim_ascii().is_empty()) {
+        let chunk = frame.into_data().unwrap_or_default();
+        read.extend_from_slice(&chunk);
+        let has_data = |events: Bytes| mcp::events(&events).any(|event| !event.data.trim_ascii().is_empty());
+        if is_event_stream && gather.take(&chunk).is_ok_and(has_data) {
             break;
         }
     }

@@ -4,10 +4,10 @@
 use super::state::{READ_LEN_MAX, Sessions};
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
 use crate::http::response::Response;
-use crate::mcp;
+use crate::mcp::{self, Format, MessageBuffer};
 use crate::routed_request::{Payload, RoutedRequest};
 use crate::shared::MutexExt;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use proto::id::Nonce;
 use proto::wire::{ON_RECORD_LEN_MAX, RequestKind};
@@ -59,17 +59,18 @@ impl Sessions {
                 response
             }
             RequestKind::ListsTools => {
-                let is_event_stream = mcp::is_event_stream(response.headers());
+                let format = Format::of(response.headers());
                 let (sessions, route) = (self.clone(), request.route.clone());
                 let done = move |body: &[u8]| {
-                    let listed = mcp::repeatable_tools(body, is_event_stream);
+                    let listed = mcp::repeatable_tools(body, format == Format::Events);
                     listed.keys().for_each(|tool| sessions.metrics.tool_calls.note(&route.path, tool));
                     if !listed.is_empty() && route.trust_annotations {
                         sessions.note_tools(nonce, &listed);
                     }
                 };
                 response.map(|body| {
-                    Overheard { body, heard: BytesMut::new(), done: Some(done) }.into_body_stream()
+                    Overheard { body, heard: MessageBuffer::for_response(format), done: Some(done) }
+                        .into_body_stream()
                 })
             }
         }
@@ -116,7 +117,7 @@ impl Sessions {
 /// Passes a body on unchanged and reads it at its end.
 struct Overheard<F> {
     body: BodyStream,
-    heard: BytesMut,
+    heard: MessageBuffer,
     done: Option<F>,
 }
 
@@ -133,12 +134,12 @@ impl<F: FnOnce(&[u8]) + Send + Unpin> Body for Overheard<F> {
             && let Some(data) = data
             && self.heard.len() + data.len() <= READ_LEN_MAX
         {
-            self.heard.extend_from_slice(data);
+            self.heard.push(data);
         }
         if (frame.is_none() || self.body.is_end_stream())
             && let Some(done) = self.done.take()
         {
-            done(&self.heard);
+            done(&self.heard.take().unwrap_or_default());
         }
         Poll::Ready(frame)
     }

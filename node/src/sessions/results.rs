@@ -11,14 +11,15 @@ pub(super) async fn read_result(response: Response) -> Option<Value> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let mut body = Limited::new(response.into_body(), READ_LEN_MAX);
     let mut read = Vec::new();
+    let mut gather = mcp::Gather::default();
     while let Some(frame) = body.frame().await {
         let Ok(bytes) = frame.ok()?.into_data() else { continue };
-        read.extend_from_slice(&bytes);
-        if is_event_stream {
-            let result = mcp::events(&read).find_map(|event| result_of(&event.data));
-            if result.is_some() {
-                return result; // the server may keep the stream open
-            }
+        if !is_event_stream {
+            read.extend_from_slice(&bytes);
+        } else if let Some(result) =
+            mcp::events(&gather.take(&bytes).ok()?).find_map(|event| result_of(&event.data))
+        {
+            return Some(result); // the server may keep the stream open
         }
     }
     result_of(&read)

@@ -12,6 +12,7 @@ use crate::mcp;
 use crate::mcp::modern;
 use crate::mcp::modern::{About, Request, Rewriter, Spot};
 use crate::routed_request::{Affinity, Payload, Pin as PinnedTo, RoutedRequest, Sent};
+use crate::shared::budget::{BUDGET, Priority, pace};
 use crate::upstream::Replica;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
@@ -22,6 +23,7 @@ use hyper::{
 use proto::id::{NodeRef, Principal, RouteId, UpstreamTag, WrapKind, Wrapped};
 use proto::wire::{Reason, Refusal};
 use std::{
+    collections::HashMap,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -93,9 +95,11 @@ impl Sessions {
         response: Response,
     ) -> Result<Response, Refusal> {
         let Payload::Buffered(body) = &request.body else { return Ok(response) };
-        let is_read =
-            mcp::is_modern(&request.headers) && !response.headers().contains_key(header::CONTENT_ENCODING);
-        let named = if is_read { Request::read(body) } else { Request::default() };
+        if !mcp::is_modern(&request.headers) || mcp::is_compressed(response.headers()) {
+            return Ok(response);
+        }
+        pace(body.len()).await;
+        let named = Request::read(body);
         if named.about == About::Nothing {
             return Ok(response);
         }
@@ -120,7 +124,7 @@ struct Names {
     principal: Principal,
     about: About,
     /// The ids in the client's request: as the upstream got them, and as the client wrote them.
-    asked: Vec<(String, String)>,
+    asked: HashMap<String, String>,
 }
 
 impl Names {
@@ -150,7 +154,7 @@ impl Names {
     fn name(&self, kind: WrapKind, own: &str) -> Option<String> {
         if kind == WrapKind::Task {
             // A client gets its task back under the id that it used in the request.
-            if let Some((_, asked)) = self.asked.iter().find(|(told, _)| told == own) {
+            if let Some(asked) = self.asked.get(own) {
                 return (asked != own).then(|| asked.clone());
             }
             if own.len() > TASK_LEN_MAX {
@@ -162,26 +166,28 @@ impl Names {
     }
 }
 
-/// Wraps the ids in a response that is a single message; one longer than any request may be passes unchanged.
+/// Wraps the ids in a response that is a single message. A response that is too large to buffer passes unchanged.
 async fn rename_message(response: Response, names: &Names, len_max: usize) -> Result<Response, Refusal> {
     let (mut head, mut body) = response.into_parts();
     let mut held = BytesMut::new();
-    while held.len() <= len_max {
+    let mut permit = BUDGET.permit(Priority::Response);
+    while held.len() <= len_max && permit.grow_to(held.len()).is_ok() {
         match body.frame().await {
             Some(Ok(frame)) => held.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Some(Err(_)) => return Err(Refusal::perhaps_run(Reason::UpstreamBroke)),
             None => {
+                pace(held.len()).await;
                 let Some(renamed) = names.rewrite(&held) else {
-                    return Ok(Response::from_parts(head, full(held.freeze())));
+                    return Ok(Response::from_parts(head, full(permit.attach(held.freeze()))));
                 };
                 if let Some(len) = head.headers.get_mut(header::CONTENT_LENGTH) {
                     *len = renamed.len().into();
                 }
-                return Ok(Response::from_parts(head, full(renamed)));
+                return Ok(Response::from_parts(head, full(permit.attach(renamed.into()))));
             }
         }
     }
-    Ok(Response::from_parts(head, resumed(held.freeze(), body)))
+    Ok(Response::from_parts(head, resumed(permit.attach(held.freeze()), body)))
 }
 
 /// An event stream whose ids are wrapped.

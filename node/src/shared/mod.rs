@@ -1,6 +1,7 @@
 //! Small pieces that many parts of the node use.
 
 mod backoff;
+pub(crate) mod budget;
 pub(crate) mod cores;
 mod counts;
 mod locked;

@@ -42,7 +42,7 @@ pub(super) const LISTED: [Listed; 50] = [
     ),
     counter(
         "ringway_tool_calls_total",
-        "route, tool, outcome = success, tool_error, error, unread, unanswered",
+        "route, tool, outcome = success, tool_error, error, unread, unanswered, task, input_required",
         "Calls of tools; those that no server is known to have, and more than 200 of a route, count as other",
     ),
     histogram("ringway_tool_seconds", "route, tool", "Time from a call's headers to its answer"),

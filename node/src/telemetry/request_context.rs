@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::id::shortened;
 use std::{
+    cell::OnceCell,
     fmt,
     net::IpAddr,
     sync::{Arc, Mutex},
@@ -40,6 +41,8 @@ struct Known {
     /// Whole, as the client holds it: only its short form is shown.
     session: Option<HeaderValue>,
     message: Bytes,
+    /// Read from `message` for the first log line.
+    tool: OnceCell<Option<String>>,
     /// The last one that was asked.
     upstream: Option<Arc<str>>,
 }
@@ -78,7 +81,7 @@ impl RequestContext {
     /// Each thing that is known, by the name of its field in a log line.
     pub(super) fn described(&self) -> Vec<(&'static str, String)> {
         let known = self.known.locked();
-        let tool = mcp::called_tool(&known.message);
+        let tool = known.tool.get_or_init(|| mcp::called_tool(&known.message)).as_ref();
         let all = [
             ("session", known.session()),
             ("route", known.route.as_ref().map(|route| route.path.clone())),
@@ -133,7 +136,10 @@ pub(crate) fn note_session(headers: &Headers) {
 
 /// Notes what the current request says.
 pub(crate) fn note_message(body: &Bytes) {
-    note(|known| known.message = body.clone());
+    note(|known| {
+        known.message = body.clone();
+        known.tool.take();
+    });
 }
 
 /// Notes which upstream the current request is sent to.

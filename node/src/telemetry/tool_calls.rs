@@ -26,14 +26,26 @@ pub(crate) enum CallOutcome {
     ToolError,
     /// A JSON-RPC error, of the server or of Ringway.
     Error,
-    /// An answer that can't be read, since it is compressed.
+    /// The response is compressed, or is not JSON-RPC.
     Unread,
     /// The client went away, or its connection broke.
     Unanswered,
+    /// The server has created a task.
+    Task,
+    /// The client has to repeat the call with more input.
+    InputRequired,
 }
 
 impl CallOutcome {
-    const ALL: [Self; 5] = [Self::Success, Self::ToolError, Self::Error, Self::Unread, Self::Unanswered];
+    const ALL: [Self; 7] = [
+        Self::Success,
+        Self::ToolError,
+        Self::Error,
+        Self::Unread,
+        Self::Unanswered,
+        Self::Task,
+        Self::InputRequired,
+    ];
 
     pub(crate) fn word(self) -> &'static str {
         match self {
@@ -42,6 +54,8 @@ impl CallOutcome {
             Self::Error => "error",
             Self::Unread => "unread",
             Self::Unanswered => "unanswered",
+            Self::Task => "task",
+            Self::InputRequired => "input_required",
         }
     }
 }
@@ -78,7 +92,8 @@ impl Default for ToolCalls {
 impl ToolCalls {
     /// Counts a call that has ended.
     pub(crate) fn count(&self, route: &str, tool: &str, outcome: CallOutcome, took: Duration) {
-        let is_real = matches!(outcome, CallOutcome::Success | CallOutcome::Unread);
+        let is_real =
+            matches!(outcome, CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired);
         let count = |numbers: &Numbers| {
             numbers.outcomes[outcome as usize].inc();
             numbers.seconds.observe(took.as_secs_f64());

@@ -273,6 +273,15 @@ fn limits_are_read_and_mistakes_in_them_named() {
 }
 
 #[test]
+fn budget_has_room_for_largest_body() {
+    let route = "[[route]]\npath = '/x'\nupstream = 'http://127.0.0.1:1/'\nmax_body_bytes = 200000000";
+    let config = load(Some((Path::new("/node.toml"), route)), Flags::default()).expect("valid");
+    assert_eq!(config.buffered_len_max, 800_000_000);
+    let found = lines(&format!("max_buffered_bytes = 399999999\n{route}"));
+    assert!(found[0].1.contains("at least twice max_body_bytes"), "{found:?}");
+}
+
+#[test]
 fn a_certificate_needs_its_key_and_files_that_are_there() {
     for (written, place, part) in [
         ("tls = { cert = \"no/such.pem\", key = \"no/such.key\" }", 2, "tls cert no/such.pem: No such file"),

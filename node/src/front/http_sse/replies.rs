@@ -3,15 +3,13 @@
 //! owner dies between the two, only the stream shows whether the client has its reply or must get an error.
 
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
-use crate::mcp;
-use crate::mcp::{Calls, Gather};
+use crate::mcp::{Calls, Format, IdHash, Summarizer};
 use crate::shared::MutexExt;
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use proto::id::Nonce;
 use std::{
     collections::HashMap,
-    mem,
     pin::Pin,
     sync::{
         Arc, Mutex,
@@ -56,13 +54,14 @@ impl Replies {
     /// Wraps the stream of that session's client, to note the replies that pass.
     pub(in crate::front) fn overhear(self: &Arc<Self>, session: Nonce, body: BodyStream) -> BodyStream {
         self.0.locked().entry(session).or_default().streams += 1;
-        Overheard { body, replies: self.clone(), session, gather: Some(Gather::default()) }.into_body_stream()
+        Overheard { body, replies: self.clone(), session, summarizer: Summarizer::new(Format::Events) }
+            .into_body_stream()
     }
 
-    fn pass(&self, session: Nonce, json: &[u8]) {
+    fn pass(&self, session: Nonce, id: IdHash) {
         let mut all = self.0.locked();
         for waiting in all.get_mut(&session).into_iter().flat_map(|of| &mut of.waiting) {
-            waiting.unanswered = mem::take(&mut waiting.unanswered).without(json);
+            waiting.unanswered.remove(id);
             if matches!(waiting.unanswered, Calls::None) {
                 waiting.has_passed.store(true, Ordering::Release);
             }
@@ -103,8 +102,7 @@ struct Overheard {
     body: BodyStream,
     replies: Arc<Replies>,
     session: Nonce,
-    /// `None` after an event too long to be read.
-    gather: Option<Gather>,
+    summarizer: Summarizer,
 }
 
 impl Drop for Overheard {
@@ -123,18 +121,14 @@ impl Body for Overheard {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let this = &mut *self;
-        if let (Some(Ok(frame)), Some(gather)) = (&frame, &mut this.gather)
+        if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
-            match gather.take(data) {
-                Ok(whole) => {
-                    mcp::events(&whole).for_each(|event| this.replies.pass(this.session, &event.data));
-                    if gather.is_empty() {
-                        *gather = Gather::default(); // also frees the last event's memory
-                    }
+            this.summarizer.feed(data, |summary| {
+                if let Some(id) = summary.answers() {
+                    this.replies.pass(this.session, id);
                 }
-                Err(_) => this.gather = None,
-            }
+            });
         }
         Poll::Ready(frame)
     }
@@ -144,6 +138,7 @@ impl Body for Overheard {
 mod tests {
     use super::*;
     use crate::http::body::full;
+    use crate::mcp;
     use http_body_util::BodyExt;
 
     fn calls(json: &str) -> Calls {

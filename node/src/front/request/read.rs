@@ -1,12 +1,14 @@
 //! Reads a client's HTTP request: what it asks for, and which session or node it is bound to.
 
+use super::ambiguity;
 use super::authorize::Unadmitted;
+use super::body::{DISCARDING_TIME_MAX, discard, read_body};
 use super::origin;
 use super::rejection::Rejection;
 use super::upgrade::{Client, Wish};
 use crate::auth::caller::Identity;
 use crate::config::{Endpoint, Route};
-use crate::front::calls::CallsInProgress;
+use crate::front::calls::{Audit, CallsInProgress};
 use crate::front::connection::table::RequestGuard;
 use crate::front::state::Front;
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
@@ -14,29 +16,21 @@ use crate::http::forwarded;
 use crate::http::headers::{Headers, SESSION_ID};
 use crate::http::request::{HEAD_LEN_MAX, IncomingBody, Request};
 use crate::http::upgrade;
-use crate::mcp::{Called, Calls, Message, NotRpc};
+use crate::mcp::{Calls, Intent, Message};
 use crate::routed_request::{Affinity, NoAffinity, Payload, RoutedRequest, Sent};
-use crate::telemetry::{request_context, trace_id};
+use crate::shared::budget::Priority;
+use crate::telemetry::request_context;
 use crate::upstream::request::strip_hop_by_hop;
 use crate::{mcp, newer_version, routed_request};
 use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::{
-    Method, Uri, Version,
-    body::Body,
-    header::{self, HeaderValue},
-};
+use http_body_util::BodyExt;
+use hyper::{Method, Uri, Version, body::Body, header};
 use proto::core::view::Phase;
 use proto::wire::{Caller, GoneWhy, Reason, RequestKind};
-use std::{
-    net::IpAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::IpAddr, sync::Arc, time::Instant};
 
-/// What is read of a body that is too long: 64 MiB, 16 times the default limit.
-const DISCARDED_LEN_MAX: usize = 64 * 1024 * 1024;
-const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
+/// A caller that is not authenticated must not flood the audit trail with batches.
+const REJECTED_CALLS_MAX: usize = 10;
 
 /// What an MCP client asks for is short; others send what people can still paste.
 const TARGET_LEN_MAX: usize = 16 * 1024;
@@ -46,6 +40,7 @@ pub(in crate::front) struct Reading {
     pub(in crate::front) request: RoutedRequest,
     /// Who waits for an answer.
     pub(in crate::front) calls: Calls,
+    pub(in crate::front) lists_tools: bool,
     pub(in crate::front) without_session: WithoutSession,
     /// Whoever wants another protocol than HTTP.
     pub(in crate::front) client: Option<Client>,
@@ -150,24 +145,19 @@ impl Front {
             Ok(authenticated) => Ok(authenticated),
             Err(Unadmitted::KeysUnknown) => Err(Reason::KeysUnknown),
             Err(Unadmitted::Rejected(rejection)) => {
-                if !request.headers.contains_key(header::EXPECT) {
-                    discard(request.body).await;
-                }
+                *in_progress = Box::pin(self.read_rejected(route, request, started)).await;
                 return Err(rejection);
             }
         };
         let wish = if is_mcp { None } else { Wish::of(&mut request) };
         let Request { method, uri, version, mut headers, body, .. } = request;
         self.auth.forget_proof(route, &mut headers);
-        if route.tools.is_some() {
-            headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity")); // lists of tools are read
-        }
         let target = target(route, &uri);
-        let expects_continue = headers.remove(header::EXPECT).is_some();
         strip_hop_by_hop(&mut headers);
         forwarded::note(&mut headers, &uri, guard.is_tls(), from);
         self.router.via.add(&mut headers, version);
         if !is_mcp {
+            headers.remove(header::EXPECT);
             guard.mark_complete().map_err(Rejection::Full)?; // its body is passed on as it comes
             let affinity = routed_request::keyed_affinity(route, &target, &headers, Caller::Anyone);
             let (body, client) = streamed(wish, &mut headers, body);
@@ -176,28 +166,37 @@ impl Front {
             let request =
                 RoutedRequest { route, affinity, kind, uid, sent, caller, method, target, headers, body };
             let (calls, without_session) = (Calls::None, WithoutSession::Fine);
-            return Ok(Reading { request, calls, without_session, client, identity: None });
+            return Ok(Reading {
+                request,
+                calls,
+                lists_tools: false,
+                without_session,
+                client,
+                identity: None,
+            });
         }
-        let body =
-            read_body(&headers, body, route.body_len_max, guard.limits().body_time_max, expects_continue)
-                .await?;
-        guard.mark_complete().map_err(Rejection::Full)?;
-        request_context::note_message(&body);
-        let (message, called) = match method {
-            Method::POST if endpoint.is_some() => {
-                let (message, called) = peek(&headers, &body)?;
-                (Some(message), called)
+        let time_max = guard.limits().body_time_max;
+        let body = match read_body(&headers, body, route.body_len_max, time_max, Priority::Request).await {
+            // An HTTP+SSE client would ignore an error under status 200.
+            Err(Rejection::BuffersFull(_)) if endpoint != Some(Endpoint::Mcp) => {
+                Err(Rejection::BuffersFull(Calls::None))
             }
-            _ => (None, Vec::new()),
-        };
+            read => read,
+        }?;
+        headers.remove(header::EXPECT);
+        guard.mark_complete().map_err(Rejection::Full)?;
+        let (message, intent) = parse(&headers, &body, method == Method::POST && endpoint.is_some())?;
         let identity = admitted.as_ref().ok().and_then(|authenticated| authenticated.identity.clone());
-        if message.is_some() && route.tools.is_some() && mcp::has_lookalikes(&body) {
-            let what = "a key differs only in upper and lower case from one that says what is called";
-            return Err(Rejection::NotRpc(NotRpc::Invalid(what)));
+        let checked =
+            route.tools.as_ref().map(|_| ambiguity::check(&headers, &body, &intent, message.is_some()));
+        if !intent.calls.is_empty() {
+            request_context::note_message(&body);
+            let audit = self.audit.as_ref().map(|trail| Audit::new(trail, identity.clone(), &headers, &body));
+            *in_progress =
+                Some(CallsInProgress::new(Some(self.metrics.clone()), audit, route, intent.calls, started));
         }
-        if !called.is_empty() {
-            let calls = CallsInProgress::new(&self.metrics, route, called, started);
-            *in_progress = Some(self.audited(calls, identity.as_ref(), (&headers, &body)));
+        if let Some(Err(what)) = checked {
+            return Err(Rejection::Ambiguous(what, message.map(|message| message.calls).unwrap_or_default()));
         }
         let caller = match admitted {
             Ok(authenticated) => authenticated.caller,
@@ -233,7 +232,14 @@ impl Front {
         let sent = Sent::default();
         let request =
             RoutedRequest { route, affinity, kind, uid, sent, caller, method, target, headers, body };
-        let reading = Reading { request, calls, without_session, client: None, identity };
+        let reading = Reading {
+            request,
+            calls,
+            lists_tools: intent.lists_tools,
+            without_session,
+            client: None,
+            identity,
+        };
         if reading.request.route.tools.is_some()
             && let Some(called) = in_progress
             && let Some(refusal) = Box::pin(self.refuse_tool(&reading, called)).await
@@ -243,16 +249,30 @@ impl Front {
         Ok(reading)
     }
 
-    fn audited(
+    /// Consumes the body of a caller that is not let in, and returns its calls if there is an audit trail.
+    async fn read_rejected(
         &self,
-        mut calls: CallsInProgress,
-        identity: Option<&Arc<Identity>>,
-        (headers, body): (&Headers, &Bytes),
-    ) -> CallsInProgress {
-        if let Some(trail) = &self.audit {
-            calls.audit(trail, identity.cloned(), trace_id(headers), body);
-        }
-        calls
+        route: &Arc<Route>,
+        request: Request,
+        started: Instant,
+    ) -> Option<CallsInProgress> {
+        let Request { headers, body, .. } = request;
+        let Some(trail) = &self.audit else {
+            discard(&headers, body).await;
+            return None;
+        };
+        let body = read_body(&headers, body, route.body_len_max, DISCARDING_TIME_MAX, Priority::Rejected)
+            .await
+            .ok()?;
+        let mut calls = mcp::read_calls(&body, true).ok()?.1.calls;
+        calls.truncate(REJECTED_CALLS_MAX);
+        Some(CallsInProgress::new(
+            None,
+            Some(Audit::new(trail, None, &headers, &body)),
+            route,
+            calls,
+            started,
+        ))
     }
 
     fn affinity(
@@ -338,54 +358,14 @@ fn methods(endpoint: Endpoint) -> &'static str {
     }
 }
 
-fn peek(headers: &Headers, body: &[u8]) -> Result<(Message, Vec<Called>), Rejection> {
-    mcp::read_calls(body, mcp::has_batches(headers)).map_err(Rejection::NotRpc)
-}
-
-/// Reads a body whole. One that is too long is read to its end all the same, within reason, and
-/// thrown away: a connection closed on a client that is still sending shows it a reset, not the 413.
-pub(in crate::front) async fn read_body(
-    headers: &Headers,
-    mut body: IncomingBody,
-    len_max: usize,
-    time_max: Duration,
-    expects_continue: bool,
-) -> Result<Bytes, Rejection> {
-    if let IncomingBody::Buffered(whole) = &mut body {
-        let whole = std::mem::take(whole);
-        return if whole.len() <= len_max { Ok(whole) } else { Err(Rejection::TooLarge { len_max }) };
+/// Reads the message of a request. Where no message belongs, a call in the body is still audited: some servers
+/// ignore the path.
+fn parse(headers: &Headers, body: &[u8], is_message: bool) -> Result<(Option<Message>, Intent), Rejection> {
+    match mcp::read_calls(body, mcp::has_batches(headers) || !is_message) {
+        Ok((message, intent)) => Ok((is_message.then_some(message), intent)),
+        Err(error) if is_message => Err(Rejection::NotRpc(error)),
+        Err(_) => Ok((None, Intent::default())),
     }
-    let announced =
-        headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse::<usize>().ok());
-    if announced.is_some_and(|len| len > len_max) {
-        if !expects_continue {
-            discard(body).await;
-        }
-        return Err(Rejection::TooLarge { len_max });
-    }
-    let reading = tokio::time::timeout(time_max, Limited::new(&mut body, len_max).collect());
-    let Ok(read) = reading.await else { return Err(Rejection::SlowBody(time_max)) };
-    match read {
-        Ok(whole) => Ok(whole.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => {
-            discard(body).await;
-            Err(Rejection::TooLarge { len_max })
-        }
-        Err(_) => Err(Rejection::Unread),
-    }
-}
-
-async fn discard(mut body: IncomingBody) {
-    let discarding = async {
-        let mut left = DISCARDED_LEN_MAX;
-        while let Some(Ok(frame)) = body.frame().await {
-            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
-            if left == 0 {
-                break;
-            }
-        }
-    };
-    let _ = tokio::time::timeout(DISCARDING_TIME_MAX, discarding).await;
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Why this node rejects a request before any node is asked to serve it.
 
+use super::ambiguity::Ambiguity;
 use crate::front::connection::table::Full;
 use crate::http::response::Response;
 use crate::mcp::{Calls, NotRpc};
@@ -32,6 +33,9 @@ pub(in crate::front) enum Rejection {
     LongTarget,
     LongHead,
     NotRpc(NotRpc),
+    Ambiguous(Ambiguity, Calls),
+    /// The body does not fit into `max_buffered_bytes` now.
+    BuffersFull(Calls),
     NoSession(Calls),
     /// The same, of a client that speaks HTTP+SSE.
     NoSessionId(Calls),

@@ -7,7 +7,7 @@ use crate::http::body::full;
 use crate::http::headers::JSON;
 use crate::http::response::Response;
 use crate::mcp::{
-    Calls, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, NotRpc, PARSE_ERROR, SESSION_NOT_FOUND, error_body,
+    Calls, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND, buffers_full, error_body,
 };
 use crate::router::NoAnswer;
 use crate::telemetry::{Metrics, WhyLabels};
@@ -69,11 +69,16 @@ pub(in crate::front) fn refused(refused: Rejection) -> Response {
             json_rpc(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &nobody, INVALID_REQUEST, message)
         }
         Rejection::Unread => plain(StatusCode::BAD_REQUEST, "the request body is incomplete\n"),
-        Rejection::NotRpc(NotRpc::NotJson(error)) => {
-            json_rpc(StatusCode::BAD_REQUEST, &nobody, PARSE_ERROR, &format!("Parse error: {error}"))
+        Rejection::NotRpc(error) => {
+            json_rpc(StatusCode::BAD_REQUEST, &nobody, error.code(), &error.to_string())
         }
-        Rejection::NotRpc(NotRpc::Invalid(what)) => {
-            json_rpc(StatusCode::BAD_REQUEST, &nobody, INVALID_REQUEST, &format!("Invalid request: {what}"))
+        Rejection::Ambiguous(what, calls) => {
+            tracing::info!("refused on a route with tool rules: {what}");
+            json_rpc(StatusCode::BAD_REQUEST, &calls, what.code(), &format!("Invalid request: {what}"))
+        }
+        Rejection::BuffersFull(calls) => {
+            tracing::warn!("refused a request: max_buffered_bytes is reached");
+            not_served(&calls, buffers_full(&calls, false))
         }
         Rejection::NoSession(calls) => no_session(&calls),
         Rejection::NoSessionId(calls) => {
@@ -194,9 +199,13 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
 }
 
 fn undelivered(calls: &Calls, reason: Reason, may_have_run: bool) -> Response {
+    not_served(calls, undelivered_body(calls, reason, may_have_run))
+}
+
+fn not_served(calls: &Calls, error: Bytes) -> Response {
     // Clients accept a 200 with an error, but fail for good on a 5xx to a POST that waits for an answer.
     let status = if matches!(calls, Calls::None) { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    let mut response = json(status, undelivered_body(calls, reason, may_have_run));
+    let mut response = json(status, error);
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }

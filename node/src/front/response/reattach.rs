@@ -13,7 +13,6 @@ use crate::router::{NoAnswer, Router};
 use crate::shared::Backoff;
 use crate::telemetry::{Metrics, OutcomeLabels};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Limited};
 use hyper::{
     Method, StatusCode,
     body::{Body, Frame},
@@ -41,8 +40,6 @@ const WAITED_TIME_MAX_ONCE_HEARD: Duration = Duration::from_secs(5);
 /// which has been noticed by then (after 30 s, `connection::listener`). Two live clients would otherwise displace
 /// each other every second; so they alternate once in this time.
 const DISPLACED_TIME: Duration = Duration::from_secs(60);
-/// The largest message that is turned into an event.
-const MESSAGE_LEN_MAX: usize = 4 * 1024 * 1024;
 /// The pause between two attempts; doubles with each.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -330,7 +327,7 @@ async fn as_events(response: Response) -> Result<Response, NoAnswer> {
     }
     let (mut head, body) = response.into_parts();
     let lost = |_| NoAnswer::Refused(Refusal::perhaps_run(Reason::OwnerBroke));
-    let message = Limited::new(body, MESSAGE_LEN_MAX).collect().await.map_err(lost)?.to_bytes();
+    let message = mcp::collect_response(body).await.map_err(lost)?;
     head.headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
     Ok(Response::from_parts(head, full(mcp::event(&mcp::one_line(message)))))
 }

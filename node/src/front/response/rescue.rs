@@ -89,8 +89,7 @@ impl Front {
             return Ok(Kept::Response(self.plain(response, &request.method)));
         }
         // Compressed events can't be read.
-        let is_read = mcp::is_event_stream(response.headers())
-            && !response.headers().contains_key(header::CONTENT_ENCODING);
+        let is_read = mcp::is_event_stream(response.headers()) && !mcp::is_compressed(response.headers());
         if is_read && (waited_for || request.method == Method::GET) {
             let (mut head, body) = response.into_parts();
             // An error event may be added, which changes the length.
@@ -167,8 +166,7 @@ async fn read_short(body: BodyStream) -> Option<Bytes> {
 async fn discovered(response: Response, request: &RoutedRequest, calls: &Calls) -> Response {
     let (head, body) = response.into_parts();
     let Some(body) = read_short(body).await else { return errors::method_not_found(calls) };
-    let error = serde_json::from_slice::<serde_json::Value>(&body).ok();
-    let code = error.and_then(|error| error["error"]["code"].as_i64());
+    let code = mcp::error_code(&body);
     let is_modern = |code: i64| match &request.body {
         // A server that knows the method does not reject the parameters of a complete request.
         Payload::Buffered(asked) if code == mcp::INVALID_PARAMS => !modern::is_complete(asked),

@@ -1,6 +1,7 @@
 //! Rewrites the messages in a stream of events as they pass through.
 
 use crate::mcp::sse::{self, Boundary};
+use crate::shared::budget::{BUDGET, Permit, Priority};
 use crate::shared::without_mark;
 use bytes::{Bytes, BytesMut};
 
@@ -9,53 +10,90 @@ use bytes::{Bytes, BytesMut};
 const HELD_LEN_MAX: usize = 1024 * 1024;
 
 /// Rewrites a stream, wherever its chunks are cut.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Rewriter {
     boundary: Boundary,
     /// The beginning of an incomplete event.
     held: BytesMut,
-    /// Whether the beginning of a too long event has been passed on.
+    permit: Permit,
+    /// The beginning of the current event has been passed on, so the event can't be rewritten.
     committed: bool,
 }
 
-impl Rewriter {
-    /// Takes a chunk and returns what can be passed on. Each complete message is replaced by the result of `rewrite`,
-    /// or left unchanged if that is `None`.
-    pub(crate) fn advance(&mut self, chunk: &Bytes, rewrite: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Bytes {
-        let complete = self.boundary.advance(chunk);
-        if self.committed {
-            // The end of the long event can't be told from complete ones after it, so all pass unchanged.
-            self.committed = complete == 0;
-            self.held.extend_from_slice(&chunk[complete..]);
-            return if self.committed { self.held.split().freeze() } else { chunk.slice(..complete) };
-        }
-        let before = self.held.len();
-        self.held.extend_from_slice(chunk);
-        let whole = if complete > 0 { self.held.split_to(before + complete).freeze() } else { Bytes::new() };
-        let mut passed = rewritten_events(whole, rewrite);
-        if self.held.len() > HELD_LEN_MAX {
-            self.committed = true;
-            passed.unsplit(self.held.split());
-        }
-        passed.freeze()
-    }
-
-    /// The rest after a stream that ended within an event.
-    pub(crate) fn rest(&mut self) -> Bytes {
-        self.held.split().freeze()
+impl Default for Rewriter {
+    fn default() -> Self {
+        let permit = BUDGET.permit(Priority::Response);
+        Self { boundary: Boundary::default(), held: BytesMut::new(), permit, committed: false }
     }
 }
 
-/// Complete events, each with the message that `rewrite` makes of its own, or unchanged if that is `None`.
-pub(crate) fn rewritten_events(whole: Bytes, rewrite: impl Fn(&[u8]) -> Option<Vec<u8>>) -> BytesMut {
-    let mut passed = BytesMut::with_capacity(whole.len());
-    for event in sse::events(&whole) {
-        match rewrite(&event.data) {
-            Some(message) => with_data(event.text, &message, &mut passed),
-            None => passed.extend_from_slice(event.text),
-        }
+impl Rewriter {
+    /// Like [`Self::push`], and passes an event on unchanged if it is too long to hold.
+    pub(crate) fn advance(&mut self, chunk: &Bytes, rewrite: impl FnMut(&[u8]) -> Option<Vec<u8>>) -> Bytes {
+        let passed = self.push(chunk, rewrite);
+        if self.reserve(HELD_LEN_MAX) { passed } else { [passed, self.rest()].concat().into() }
     }
-    passed
+
+    /// Takes a chunk and returns what can be passed on. Each complete message is replaced by the result of `rewrite`,
+    /// or left unchanged if that is `None`. The caller has to [`reserve`](Self::reserve) room for the remainder.
+    pub(crate) fn push(&mut self, chunk: &Bytes, rewrite: impl FnMut(&[u8]) -> Option<Vec<u8>>) -> Bytes {
+        let mut from = 0;
+        if self.committed {
+            let Some(end) = self.boundary.next_end(chunk) else { return chunk.clone() };
+            self.committed = false;
+            from = end;
+        }
+        let complete = from + self.boundary.advance(&chunk[from..]);
+        let whole = if self.held.is_empty() || complete == 0 {
+            chunk.slice(..complete)
+        } else {
+            self.held.extend_from_slice(&chunk[..complete]);
+            std::mem::take(&mut self.held).freeze()
+        };
+        self.held.extend_from_slice(&chunk[complete..]);
+        if whole.is_empty() { whole } else { self.permit.attach(rewrite_events(whole, from, rewrite)) }
+    }
+
+    /// Counts the incomplete event against the memory budget. Returns whether the event fits, and is within `len_max`.
+    pub(crate) fn reserve(&mut self, len_max: usize) -> bool {
+        self.held.len() <= len_max && self.permit.grow_to(self.held.len()).is_ok()
+    }
+
+    /// The beginning of the incomplete event.
+    pub(crate) fn held(&self) -> &[u8] {
+        &self.held
+    }
+
+    /// Takes the beginning of the incomplete event. The remainder of the event will pass unchanged.
+    pub(crate) fn rest(&mut self) -> Bytes {
+        self.committed |= !self.held.is_empty();
+        self.permit.attach(std::mem::take(&mut self.held).freeze())
+    }
+
+    /// Whether only complete events have been passed on.
+    pub(crate) fn is_between_events(&self) -> bool {
+        !self.committed
+    }
+}
+
+/// Rewrites the complete events of `text[from..]`. Copies nothing if no event changes.
+fn rewrite_events(text: Bytes, from: usize, mut rewrite: impl FnMut(&[u8]) -> Option<Vec<u8>>) -> Bytes {
+    let mut output = BytesMut::new();
+    let mut copied = 0;
+    let mut at = from;
+    for event in sse::events(&text[from..]) {
+        if let Some(message) = rewrite(&event.data) {
+            output.extend_from_slice(&text[copied..at]);
+            with_data(event.text, &message, &mut output);
+            copied = at + event.text.len();
+        }
+        at += event.text.len();
+    }
+    if copied == 0 {
+        return text;
+    }
+    output.extend_from_slice(&text[copied..]);
+    output.freeze()
 }
 
 /// Replaces an event's data: the first of its data lines gets the new data, the others are removed.
@@ -125,7 +163,7 @@ mod tests {
         let mut pass = |chunk: &str| rewriter.advance(&Bytes::copy_from_slice(chunk.as_bytes()), double);
         assert_eq!(pass(&long), long);
         assert_eq!(pass("a"), "a");
-        assert_eq!(pass("a\n\ndata: a"), "a\n\n");
+        assert_eq!(pass("a\n\ndata: a\n\ndata: a"), "a\n\ndata: bb\n\n");
         assert_eq!(pass("a\n\n"), "data: bbbb\n\n");
     }
 }

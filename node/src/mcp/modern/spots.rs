@@ -1,6 +1,7 @@
 //! Finds and replaces task ids and request states in messages of 2026-07-28 (SEP-2663, SEP-2322).
 
-use crate::mcp::object::{Object, object};
+use crate::mcp::limits::LIST_LEN_MAX;
+use crate::mcp::object::{Bounded, Object, object, range_of};
 use proto::id::WrapKind;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -66,7 +67,7 @@ struct Params<'a> {
 #[serde(rename_all = "camelCase")]
 struct Filter<'a> {
     #[serde(borrow)]
-    task_ids: Option<Vec<&'a RawValue>>,
+    task_ids: Option<Bounded<&'a RawValue, LIST_LEN_MAX>>,
 }
 
 impl<'a> Call<'a> {
@@ -87,7 +88,7 @@ impl<'a> Call<'a> {
 }
 
 fn listed(filter: Option<Object<Filter<'_>>>) -> Vec<(WrapKind, Option<&RawValue>)> {
-    let ids = filter.and_then(|Object(filter)| filter.task_ids).unwrap_or_default();
+    let ids = filter.and_then(|Object(filter)| filter.task_ids?.0).unwrap_or_default();
     ids.into_iter().map(|id| (WrapKind::Task, Some(id))).collect()
 }
 
@@ -160,12 +161,6 @@ fn spots(found: Vec<(WrapKind, Option<&RawValue>)>, text: &[u8]) -> Vec<Spot> {
         Some(Spot { kind, range: range_of(value, text), text: serde_json::from_str(value.get()).ok()? })
     };
     found.into_iter().filter_map(spot).collect()
-}
-
-/// The position of a value in the text that it was borrowed from.
-pub(super) fn range_of(value: &RawValue, text: &[u8]) -> Range<usize> {
-    let start = value.get().as_ptr() as usize - text.as_ptr() as usize;
-    start..start + value.get().len()
 }
 
 #[cfg(test)]

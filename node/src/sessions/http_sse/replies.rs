@@ -11,7 +11,7 @@ use crate::routed_request::RoutedRequest;
 use crate::sessions::Sessions;
 use crate::sessions::table::live::InUse;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::{
     body::{Body, Frame},
     header::HeaderValue,
@@ -27,8 +27,6 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// The longest response that is one JSON document: as long as one event may be (`mcp::Gather`).
-const JSON_LEN_MAX: usize = 16 * 1024 * 1024;
 /// A server may end a response's stream at any time and have its client resume it (SEP-1699). One that does
 /// so every second is followed for 10 minutes.
 const RESUMES_MAX: u32 = 600;
@@ -136,8 +134,8 @@ impl Hearing {
     }
 
     async fn json(&mut self, body: BodyStream) -> Result<(), BodyError> {
-        let body = Limited::new(body, JSON_LEN_MAX).collect().await.map_err(|_| BodyError::Upstream)?;
-        self.messages(&body.to_bytes()).await
+        let body = mcp::collect_response(body).await.map_err(|_| BodyError::Upstream)?;
+        self.messages(&body).await
     }
 
     async fn messages(&mut self, json: &Bytes) -> Result<(), BodyError> {
@@ -150,8 +148,11 @@ impl Hearing {
             if !self.outbox.put(&message).await {
                 return Err(BodyError::Moved);
             }
-            self.unanswered = std::mem::take(&mut self.unanswered).without(&message);
-            self.briefs.extend(mcp::brief(&message));
+            mcp::summarize(&message, |summary| {
+                if summary.answers().is_some_and(|id| self.unanswered.remove(id)) {
+                    self.briefs.extend(summary.brief());
+                }
+            });
         }
         Ok(())
     }

@@ -7,8 +7,7 @@ use crate::http::body::{BodyStream, IntoBodyStream, full};
 use crate::http::headers::{EVENT_STREAM, JSON, SESSION_ID};
 use crate::http::response::Response;
 use crate::mcp::{
-    Calls, HEADER_MISMATCH, INVALID_REQUEST, METHOD_NOT_FOUND, NotRpc, PARSE_ERROR, SESSION_NOT_FOUND,
-    error_body, event,
+    Calls, HEADER_MISMATCH, INVALID_REQUEST, METHOD_NOT_FOUND, NotRpc, SESSION_NOT_FOUND, error_body, event,
 };
 use bytes::Bytes;
 use hyper::{
@@ -55,12 +54,7 @@ pub(super) fn refused(why: Refused, calls: &Calls) -> Response {
             INVALID_REQUEST,
             "Not Acceptable: Accept must list application/json and text/event-stream".into(),
         ),
-        Refused::NotRpc(NotRpc::NotJson(error)) => {
-            (StatusCode::BAD_REQUEST, PARSE_ERROR, format!("Parse error: {error}"))
-        }
-        Refused::NotRpc(NotRpc::Invalid(what)) => {
-            (StatusCode::BAD_REQUEST, INVALID_REQUEST, format!("Invalid request: {what}"))
-        }
+        Refused::NotRpc(error) => (StatusCode::BAD_REQUEST, error.code(), error.to_string()),
         Refused::Version(version) => (
             StatusCode::BAD_REQUEST,
             INVALID_REQUEST,

@@ -5,6 +5,7 @@ use super::guarded::{Guarded, Reports};
 use super::lines::{Lines, TooLong, message};
 use super::log::{Name, Noise, log_stderr};
 use crate::mcp;
+use crate::shared::budget::pace;
 use crate::upstream::pipe::Told;
 use bytes::{Buf, Bytes};
 use std::{pin::pin, time::Duration};
@@ -141,6 +142,7 @@ struct Voice<'a> {
 impl Voice<'_> {
     async fn say(&mut self, line: Bytes, ends: &Ends) {
         let Some(said) = &self.said else { return };
+        pace(line.len()).await;
         let message = match message(line.clone()) {
             Some(message) => {
                 if std::str::from_utf8(&line).is_err() {

@@ -1,6 +1,6 @@
-//! Splits the output of a child into lines. Pure.
+//! Splits the output of a child into lines.
 
-use crate::mcp;
+use crate::mcp::{self, Format, MessageBuffer};
 use bytes::{Buf, Bytes, BytesMut};
 use serde::de::IgnoredAny;
 
@@ -11,54 +11,52 @@ const READ_LEN: usize = 8 * 1024;
 #[derive(Debug, PartialEq)]
 pub(crate) struct TooLong;
 
-/// A buffer that has grown beyond this is not kept after a long line. A pipe holds no more, so little of the
-/// next line needs to be copied.
-const BUFFER_KEPT: usize = 64 * 1024;
+/// The size of a read within a long line: all that a pipe holds.
+const LONG_READ_LEN: usize = 64 * 1024;
 
 /// Takes bytes and returns complete lines. Each is a copy, so that a short line does not keep the buffer in
 /// memory.
 #[derive(Debug)]
 pub(crate) struct Lines {
     buffer: BytesMut,
-    /// The buffer has no line break up to here.
-    searched: usize,
+    line: MessageBuffer,
     len_max: usize,
 }
 
 impl Lines {
     pub(crate) fn new(len_max: usize) -> Self {
-        Self { buffer: BytesMut::new(), searched: 0, len_max }
+        Self { buffer: BytesMut::new(), line: MessageBuffer::for_response(Format::Json), len_max }
     }
 
     /// The buffer to read into.
     pub(crate) fn room(&mut self) -> &mut BytesMut {
-        self.buffer.reserve(READ_LEN); // grows by doubling
+        self.buffer.reserve(self.line.len().clamp(READ_LEN, LONG_READ_LEN));
         &mut self.buffer
     }
 
     /// The next complete line, without its line break.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, TooLong> {
-        let end = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
-        let len = self.searched + end.unwrap_or(self.buffer.len() - self.searched);
-        if len > self.len_max {
+        let end = memchr::memchr(b'\n', &self.buffer);
+        let len = end.unwrap_or(self.buffer.len());
+        if self.line.len() + len > self.len_max {
             return Err(TooLong);
         }
+        self.line.push(&self.buffer[..len]);
         if end.is_none() {
-            self.searched = len;
+            self.buffer.clear();
             return Ok(None);
         }
-        self.searched = 0;
-        let line = Bytes::copy_from_slice(&self.buffer[..len]);
         self.buffer.advance(len + 1);
-        if len > BUFFER_KEPT {
-            self.buffer = BytesMut::from(&self.buffer[..]);
+        if self.line.len() > READ_LEN {
+            self.buffer = BytesMut::from(&self.buffer[..]); // frees the larger buffer
         }
-        Ok(Some(line))
+        Ok(Some(self.line.take_or_errors()))
     }
 
     /// The beginning of a line that was never completed.
-    pub(crate) fn rest(self) -> Bytes {
-        self.buffer.freeze()
+    pub(crate) fn rest(mut self) -> Bytes {
+        self.line.push(&self.buffer);
+        self.line.take_or_errors()
     }
 }
 
@@ -158,7 +156,7 @@ mod tests {
         lines.room().extend_from_slice(&[b'x'; 1024 * 1024]);
         lines.room().extend_from_slice(b"\nnext");
         assert_eq!(lines.next().map(|line| line.map(|line| line.len())), Ok(Some(1024 * 1024)));
-        assert!(lines.room().capacity() <= BUFFER_KEPT);
+        assert!(lines.room().capacity() < LONG_READ_LEN);
         assert_eq!(lines.rest(), &b"next"[..]);
     }
 

@@ -1,0 +1,151 @@
+//! Writes the audit line of a call (docs/operations.md#audit-trail).
+
+use super::outcomes::Call;
+use crate::auth::caller::Identity;
+use crate::config::{Route, shown};
+use crate::http::headers::{HOPS, Headers, NODE};
+use crate::mcp::{self, Called, Feature, Outcome};
+use crate::telemetry::{AuditLine, AuditTrail, CallOutcome, RequestContext, request_context, trace_id};
+use bytes::Bytes;
+use hyper::StatusCode;
+use ring::digest::{SHA256, digest};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+/// Longer arguments are left out.
+const ARGUMENTS_LEN_MAX: usize = 64 * 1024;
+/// Deeper arguments are left out: common JSON parsers would reject the whole line from 128 levels on.
+const ARGUMENTS_DEPTH_MAX: usize = 100;
+/// Longer URIs and names of callers are cut off.
+const NAME_LEN_MAX: usize = 1_024;
+/// Sealed task ids, which give access to a task without a session, are longer than this.
+const PLAIN_TASK_LEN_MAX: usize = 64;
+/// nginx's status for a client that left before the response.
+const CLIENT_CLOSED: u16 = 499;
+
+/// What the lines of one request have in common.
+pub(in crate::front) struct Audit {
+    trail: AuditTrail,
+    context: Option<Arc<RequestContext>>,
+    identity: Option<Arc<Identity>>,
+    trace: Option<String>,
+    request: Bytes,
+    pub(super) response_len: u64,
+    /// The node that has answered, and whether the request was forwarded there.
+    owner: Option<(String, bool)>,
+}
+
+impl Audit {
+    pub(in crate::front) fn new(
+        trail: &AuditTrail,
+        identity: Option<Arc<Identity>>,
+        headers: &Headers,
+        request: &Bytes,
+    ) -> Box<Self> {
+        Box::new(Self {
+            trail: trail.clone(),
+            context: request_context::current(),
+            identity,
+            trace: trace_id(headers),
+            request: request.clone(),
+            response_len: 0,
+            owner: None,
+        })
+    }
+
+    pub(super) fn read_head(&mut self, headers: &Headers) {
+        let node = headers.get(NODE).and_then(|name| name.to_str().ok());
+        let was_forwarded = headers.get(HOPS).is_some_and(|hops| hops == "1");
+        self.owner = node.map(|name| (name.to_owned(), was_forwarded));
+    }
+
+    pub(super) fn write(
+        &self,
+        route: &Route,
+        call: &Call,
+        outcome: CallOutcome,
+        status: Option<StatusCode>,
+        took: Duration,
+    ) {
+        let Call { called, ended, task } = call;
+        let mut line = AuditLine::new(SystemTime::now());
+        line.text("method", called.feature.method());
+        let mut task = task.as_deref().map(task_label);
+        match called.feature {
+            // Queries are arguments, too.
+            Feature::Resource if !route.audits_arguments => line.text("name", cut(&shown(&called.name))),
+            Feature::Tool | Feature::Prompt | Feature::Resource => line.text("name", cut(&called.name)),
+            Feature::TaskResult | Feature::TaskStatus | Feature::TaskCancel => {
+                line.text("name", task.insert(task_label(&called.name)));
+            }
+        }
+        if called.is_ambiguous {
+            line.json("ambiguous", "true");
+        }
+        line.text("outcome", outcome.word());
+        if let Some(task) = &task {
+            line.text("task", task);
+        }
+        if let Some(Outcome::Error(Some(code))) = ended {
+            line.number("code", *code);
+        }
+        line.number("status", status.map_or(CLIENT_CLOSED, u16::from));
+        line.number("us", u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
+        self.describe(route, &mut line);
+        if route.audits_arguments {
+            line.json("arguments", self.arguments(called).as_deref().unwrap_or("null"));
+        }
+        self.trail.write(line);
+    }
+
+    /// Who has called, where, and what it took.
+    fn describe(&self, route: &Route, line: &mut AuditLine) {
+        if let Some(identity) = &self.identity {
+            if let Some(issuer) = &identity.issuer {
+                line.text("issuer", issuer);
+            }
+            line.text("caller", cut(&identity.name));
+        }
+        line.text("route", &route.path);
+        if let Some(context) = &self.context {
+            if let Some(client) = context.client {
+                line.address("client", client);
+            }
+            if let Some(session) = context.session() {
+                line.text("session", &session);
+            }
+            if let Some(upstream) = context.upstream() {
+                line.text("upstream", &upstream);
+            }
+        }
+        if let Some((node, is_other)) = &self.owner {
+            line.text("node", node);
+            line.number("hops", u8::from(*is_other));
+        }
+        if let Some(trace) = &self.trace {
+            line.text("trace", trace);
+        }
+        line.number("request_bytes", self.request.len());
+        line.number("response_bytes", self.response_len);
+    }
+
+    fn arguments(&self, called: &Called) -> Option<String> {
+        let json = self.request.slice(called.arguments.clone()?);
+        let fits = json.len() <= ARGUMENTS_LEN_MAX && !mcp::is_deeper_than(&json, ARGUMENTS_DEPTH_MAX);
+        fits.then(|| String::from_utf8_lossy(&mcp::one_line(json)).into_owned())
+    }
+}
+
+/// Links the lines of one task.
+fn task_label(id: &str) -> String {
+    if id.len() <= PLAIN_TASK_LEN_MAX {
+        return id.to_owned();
+    }
+    data_encoding::HEXLOWER.encode(&digest(&SHA256, id.as_bytes()).as_ref()[..16])
+}
+
+fn cut(name: &str) -> &str {
+    name.char_indices().nth(NAME_LEN_MAX).map_or(name, |(end, _)| &name[..end])
+}

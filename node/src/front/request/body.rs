@@ -1,0 +1,78 @@
+//! Reads a request's body within its limits of size, time and memory.
+
+use super::rejection::Rejection;
+use crate::http::headers::Headers;
+use crate::http::request::IncomingBody;
+use crate::mcp::{Format, MessageBuffer};
+use crate::shared::budget::{BUDGET, Priority, pace};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::{body::Body, header};
+use std::time::Duration;
+
+/// How much of a rejected body is read: 16 times the default limit.
+const DISCARDED_LEN_MAX: usize = 64 * 1024 * 1024;
+pub(super) const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
+
+pub(in crate::front) async fn read_body(
+    headers: &Headers,
+    mut body: IncomingBody,
+    len_max: usize,
+    time_max: Duration,
+    priority: Priority,
+) -> Result<Bytes, Rejection> {
+    if body.size_hint().lower() > len_max as u64 {
+        discard(headers, body).await;
+        return Err(Rejection::TooLarge { len_max });
+    }
+    let mut permit = BUDGET.permit(priority);
+    let bytes = if let IncomingBody::Buffered(bytes) = &mut body
+        && permit.grow_to(bytes.len()).is_ok()
+    {
+        permit.attach(std::mem::take(bytes))
+    } else {
+        let collecting = collect(body, MessageBuffer::new(Format::Json, permit), len_max);
+        Box::pin(tokio::time::timeout(time_max, collecting))
+            .await
+            .map_err(|_| Rejection::SlowBody(time_max))??
+    };
+    pace(bytes.len()).await;
+    Ok(bytes)
+}
+
+async fn collect(
+    mut body: IncomingBody,
+    mut buffer: MessageBuffer,
+    len_max: usize,
+) -> Result<Bytes, Rejection> {
+    while let Some(frame) = body.frame().await {
+        let chunk = frame.map_err(|_| Rejection::Unread)?.into_data().unwrap_or_default();
+        if buffer.len() + chunk.len() > len_max {
+            drop(buffer);
+            drain(body).await;
+            return Err(Rejection::TooLarge { len_max });
+        }
+        buffer.push(&chunk);
+    }
+    buffer.take().map_err(|overflow| Rejection::BuffersFull(overflow.calls()))
+}
+
+/// Drops a rejected body. A client that is still sending would see a reset instead of the response.
+pub(super) async fn discard(headers: &Headers, body: IncomingBody) {
+    // A client that waits for 100 Continue sends nothing.
+    if !headers.contains_key(header::EXPECT) {
+        drain(body).await;
+    }
+}
+
+async fn drain(mut body: IncomingBody) {
+    let draining = async {
+        let mut len = 0;
+        while len < DISCARDED_LEN_MAX
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            len += frame.data_ref().map_or(0, Bytes::len);
+        }
+    };
+    let _ = tokio::time::timeout(DISCARDING_TIME_MAX, draining).await;
+}

@@ -1,0 +1,278 @@
+//! Hides tools in the lists that a caller receives, and tells listening clients when a route's rules change.
+
+use super::request::read::Reading;
+use super::response::errors;
+use super::response::events::{HELD_LEN_MAX, reason};
+use crate::auth::caller::Identity;
+use crate::auth::tool_access::{Access, access};
+use crate::config::{Route, ServedRoutes, ToolRule};
+use crate::http::body::{BodyError, BodyStream, IntoBodyStream, full};
+use crate::http::response::Response;
+use crate::mcp::modern::Rewriter;
+use crate::mcp::{self, Calls, EVENT_LEN_MAX, Format, ListFilter, Summarizer, Unreadable};
+use crate::router::NoAnswer;
+use crate::telemetry::{ANSWERED, Metrics};
+use bytes::Bytes;
+use hyper::{
+    Method,
+    body::{Body, Frame},
+    header::{self, HeaderValue},
+};
+use proto::wire::{Reason, Refusal, RequestKind};
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+use tokio::sync::watch;
+
+const LIST_CHANGED: &str = r#""jsonrpc":"2.0","method":"notifications/tools/list_changed""#;
+
+type Routes = watch::Sender<Arc<ServedRoutes>>;
+
+/// The tools that the caller of one request may see.
+pub(super) struct ToolView {
+    route: Arc<Route>,
+    identity: Option<Arc<Identity>>,
+    calls: Calls,
+    source: Source,
+}
+
+/// What the response carries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The answer to `tools/list`.
+    List,
+    /// The answers to a batch with `tools/list` in it.
+    Batch,
+    /// Any message of a session: a GET stream may resume a call, and has all responses for HTTP+SSE clients.
+    Stream,
+    /// The notifications of `subscriptions/listen`.
+    Subscription,
+}
+
+impl ToolView {
+    /// `None` if the response can't have a list to filter or a notification to add.
+    pub(super) fn of(reading: &Reading) -> Option<Box<Self>> {
+        let Reading { request, calls, identity, lists_tools, .. } = reading;
+        let source = if request.kind == RequestKind::Listens {
+            Source::Subscription
+        } else if request.method == Method::GET && request.route.speaks_mcp() {
+            Source::Stream
+        } else if !lists_tools || request.route.tools.is_none() {
+            return None;
+        } else if calls.ids().len() > 1 {
+            Source::Batch
+        } else {
+            Source::List
+        };
+        Some(Box::new(Self {
+            route: request.route.clone(),
+            identity: identity.clone(),
+            calls: calls.clone(),
+            source,
+        }))
+    }
+
+    /// Returns the response for this caller, and its outcome for the metrics.
+    pub(super) async fn apply(
+        self,
+        response: Response,
+        routes: &Routes,
+        metrics: &Metrics,
+    ) -> (Response, &'static str) {
+        let calls = self.calls.clone();
+        match self.filter_response(response, routes).await {
+            Ok(response) => (response, ANSWERED),
+            Err(reason) => {
+                errors::no_answer(&NoAnswer::Refused(Refusal::perhaps_run(reason)), &calls, metrics)
+            }
+        }
+    }
+
+    async fn filter_response(self, mut response: Response, routes: &Routes) -> Result<Response, Reason> {
+        let is_list = matches!(self.source, Source::List | Source::Batch);
+        let is_stream = mcp::is_event_stream(response.headers());
+        if !is_list && !is_stream {
+            return Ok(response);
+        }
+        if mcp::is_compressed(response.headers()) {
+            let may_have_list = self.route.tools.is_some() && response.status().is_success();
+            return if may_have_list { Err(withhold("it is compressed")) } else { Ok(response) };
+        }
+        let headers = response.headers_mut();
+        headers.remove(header::CONTENT_LENGTH);
+        if is_list {
+            headers.retain(|name| !matches!(name.as_str(), "etag" | "content-digest" | "repr-digest"));
+            if self.is_private() {
+                headers.insert(
+                    header::CACHE_CONTROL,
+                    HeaderValue::from_static("private, no-cache, no-transform"),
+                );
+            }
+        }
+        if is_stream {
+            return Ok(
+                response.map(|body| FilteredEvents::new(body, self, routes.clone()).into_body_stream())
+            );
+        }
+        let (head, body) = response.into_parts();
+        let json = mcp::collect_response(body).await.map_err(|broke| {
+            if broke == BodyError::Response { Reason::UpstreamInvalid } else { reason(broke) }
+        })?;
+        let json = match self.filter(&json) {
+            Ok(None) => json,
+            Ok(Some(filtered)) => filtered.into(),
+            // An error page, such as the one that asks a client to log in.
+            Err(Unreadable) if !head.status.is_success() => json,
+            Err(Unreadable) => return Err(withhold("it is not JSON-RPC")),
+        };
+        Ok(Response::from_parts(head, full(json)))
+    }
+
+    fn is_private(&self) -> bool {
+        self.route.tools.iter().flatten().any(ToolRule::is_conditional)
+    }
+
+    fn filter(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Unreadable> {
+        let Some(rules) = &self.route.tools else { return Ok(None) };
+        let is_visible =
+            |tool: &str| matches!(access(rules, self.identity.as_deref(), tool), Access::Granted(_));
+        ListFilter { is_visible, is_private: self.is_private(), may_be_call: self.source != Source::List }
+            .apply(json)
+    }
+
+    /// Like [`Self::filter`], but replaces an event that can't be read and may be a list.
+    fn filter_event(&self, data: &[u8]) -> Option<Vec<u8>> {
+        self.filter(data).unwrap_or_else(|Unreadable| {
+            memchr::memmem::find(data, b"tools")?;
+            withhold("it is not JSON-RPC");
+            Some(mcp::instead_of(data).unwrap_or_default().into())
+        })
+    }
+
+    /// Whether the event that begins with these bytes has to be filtered.
+    fn may_be_list(&self, beginning: &[u8]) -> bool {
+        let mut summarizer = Summarizer::new(Format::Events);
+        summarizer.feed(beginning, |_| {});
+        self.source == Source::List || !summarizer.is_inside_non_list()
+    }
+}
+
+fn withhold(why: &str) -> Reason {
+    tracing::warn!("withheld a server's response that may list hidden tools: {why}");
+    Reason::UpstreamInvalid
+}
+
+/// An event stream that follows the route's current rules.
+struct FilteredEvents {
+    body: BodyStream,
+    rewriter: Rewriter,
+    view: ToolView,
+    routes: Routes,
+    next_rules: Pin<Box<dyn Future<Output = Arc<Route>> + Send>>,
+    /// The `params` of the notification for changed rules; `None` if this stream gets no such notification.
+    notice_params: Option<String>,
+    owes_notice: bool,
+}
+
+impl FilteredEvents {
+    fn new(body: BodyStream, view: ToolView, routes: Routes) -> Self {
+        Self {
+            body,
+            rewriter: Rewriter::default(),
+            next_rules: Box::pin(next_rules(routes.clone(), view.route.clone())),
+            notice_params: (view.source == Source::Stream).then(|| "{}".to_owned()),
+            owes_notice: false,
+            view,
+            routes,
+        }
+    }
+
+    fn pass(&mut self, chunk: &Bytes) -> Result<Bytes, BodyError> {
+        let Self { rewriter, view, notice_params, .. } = self;
+        let held_before = rewriter.held().len();
+        let passed = rewriter.push(chunk, |data| {
+            if view.source == Source::Subscription && notice_params.is_none() {
+                *notice_params = subscription_params(data);
+            }
+            view.filter_event(data)
+        });
+        // A long event is examined once, when it becomes long.
+        let is_newly_long =
+            rewriter.held().len() > HELD_LEN_MAX && (held_before <= HELD_LEN_MAX || !passed.is_empty());
+        let fits = rewriter.reserve(EVENT_LEN_MAX);
+        if (is_newly_long || !fits) && (view.route.tools.is_none() || !view.may_be_list(rewriter.held())) {
+            return Ok([passed, rewriter.rest()].concat().into());
+        }
+        if fits {
+            return Ok(passed);
+        }
+        let reason = withhold("it is larger than 16 MiB, or max_buffered_bytes is reached");
+        if view.source != Source::List {
+            return Err(BodyError::Response);
+        }
+        *rewriter = Rewriter::default();
+        self.body = full(mcp::event(&errors::undelivered_body(&view.calls, reason, true)));
+        Ok(passed)
+    }
+}
+
+impl Body for FilteredEvents {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = &mut *self;
+        while let Poll::Ready(route) = this.next_rules.as_mut().poll(cx) {
+            this.next_rules = Box::pin(next_rules(this.routes.clone(), route.clone()));
+            this.view.route = route;
+            this.owes_notice = true;
+        }
+        if let Some(params) = &this.notice_params
+            && this.rewriter.is_between_events()
+            && std::mem::take(&mut this.owes_notice)
+        {
+            let notice = format!(r#"{{{LIST_CHANGED},"params":{params}}}"#);
+            return Poll::Ready(Some(Ok(Frame::data(mcp::event(notice.as_bytes())))));
+        }
+        loop {
+            let chunk = match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
+                Some(Ok(frame)) => frame.into_data().unwrap_or_default(), // trailers are dropped
+                // An incomplete event is dropped, as clients do (WHATWG HTML, 9.2.6).
+                ended => return Poll::Ready(ended),
+            };
+            let passed = this.pass(&chunk)?;
+            if !passed.is_empty() {
+                return Poll::Ready(Some(Ok(Frame::data(passed))));
+            }
+        }
+    }
+}
+
+/// Waits until a route has other rules than `current`.
+async fn next_rules(routes: Routes, current: Arc<Route>) -> Arc<Route> {
+    let mut receiver = routes.subscribe();
+    loop {
+        let route = receiver.borrow_and_update().by_id(current.id).cloned();
+        if let Some(route) = route.filter(|route| route.tools != current.tools) {
+            return route;
+        }
+        receiver.changed().await.expect("this function holds a sender");
+    }
+}
+
+/// The `params` for notifications, if this message acknowledges a subscription to changes of the tool list.
+fn subscription_params(message: &[u8]) -> Option<String> {
+    const ID: &str = "io.modelcontextprotocol/subscriptionId";
+    mcp::value_at(message, &["params", "notifications", "toolsListChanged"])
+        .filter(|json| *json == "true")?;
+    let id = mcp::value_at(message, &["params", "_meta", ID])?;
+    Some(format!(r#"{{"_meta":{{"{ID}":{id}}}}}"#))
+}
+
+#[cfg(test)]
+mod tests;

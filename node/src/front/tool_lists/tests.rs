@@ -1,0 +1,80 @@
+use super::*;
+use crate::config::{Flags, load};
+use crate::http::body::resumed;
+use http_body_util::BodyExt;
+use std::path::Path;
+
+const LIST: &str = "data: {\"id\":1,\"result\":{\"tools\":[{\"name\":\"a\"},{\"name\":\"b\"}]}}\n\n";
+const ONLY_A: &str = "data: {\"id\":1,\"result\":{\"tools\":[{\"name\":\"a\"}]}}\n\n";
+const RULES: &str = "tools = [{ name = 'a' }]";
+
+fn routes(settings: &str) -> Arc<ServedRoutes> {
+    let text = format!("[[route]]\npath = '/x'\nupstream = 'http://127.0.0.1:1/'\n{settings}");
+    let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid");
+    Arc::new(ServedRoutes::default().next(&config.routes))
+}
+
+fn stream(source: Source, settings: &str, chunks: &[&str]) -> FilteredEvents {
+    let routes = routes(settings);
+    let calls = mcp::peek(br#"{"jsonrpc":"2.0","id":1,"method":"a"}"#, false).expect("a request").calls;
+    let view = ToolView { route: routes[0].clone(), identity: None, calls, source };
+    let body = chunks.iter().rfold(full(""), |rest, chunk| resumed(chunk.to_string().into(), rest));
+    FilteredEvents::new(body, view, Routes::new(routes))
+}
+
+async fn next(stream: &mut FilteredEvents) -> String {
+    let frame = stream.frame().await.expect("a frame").expect("no error");
+    String::from_utf8(frame.into_data().expect("data").into()).expect("text")
+}
+
+#[tokio::test]
+async fn open_stream_follows_new_rules() {
+    let mut stream = stream(Source::Stream, "", &[LIST, LIST, LIST]);
+    assert_eq!(next(&mut stream).await, LIST);
+    stream.routes.send_replace(routes("audit_arguments = true"));
+    assert_eq!(next(&mut stream).await, LIST);
+    stream.routes.send_replace(routes(RULES));
+    assert!(next(&mut stream).await.contains(LIST_CHANGED));
+    assert_eq!(next(&mut stream).await, ONLY_A);
+}
+
+#[tokio::test]
+async fn long_result_passes_uninterrupted() {
+    let beginning = format!("data: {{\"result\":{{\"content\":\"{}", "x".repeat(EVENT_LEN_MAX));
+    let mut stream = stream(Source::Stream, "tools = []", &[&beginning, &format!("\"}}}}\n\n{LIST}")]);
+    assert!(next(&mut stream).await == beginning);
+    stream.routes.send_replace(routes(RULES));
+    assert_eq!(next(&mut stream).await, format!("\"}}}}\n\n{ONLY_A}"));
+    assert!(next(&mut stream).await.contains(LIST_CHANGED));
+}
+
+#[tokio::test]
+async fn list_after_long_result_in_batch_is_filtered() {
+    let beginning = format!("data: [{{\"result\":{{\"content\":\"{}", "x".repeat(HELD_LEN_MAX));
+    let end = "\"}},{\"result\":{\"tools\":[{\"name\":\"b\"}]}}]\n\n";
+    let mut stream = stream(Source::Batch, RULES, &[&beginning, end]);
+    assert!(next(&mut stream).await.ends_with("\"tools\":[]}}]\n\n"));
+}
+
+#[tokio::test]
+async fn unreadable_list_becomes_error() {
+    let too_long = format!("data: {{\"result\":{{\"tools\":[\"{}", "x".repeat(EVENT_LEN_MAX));
+    for event in [too_long, LIST.replace(']', "")] {
+        let error = next(&mut stream(Source::List, RULES, &[&event])).await;
+        assert!(error.contains(r#""id":1,"error""#) && !error.contains("\"b\""), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn only_subscribers_to_tools_are_notified() {
+    let meta = r#""_meta":{"io.modelcontextprotocol/subscriptionId":1}"#;
+    for (key, is_notified) in [("toolsListChanged", true), ("promptsListChanged", false)] {
+        let acknowledged =
+            format!("data: {{\"params\":{{{meta},\"notifications\":{{\"{key}\":true}}}}}}\n\n");
+        let mut stream = stream(Source::Subscription, "", &[&acknowledged, ": \n\n"]);
+        stream.routes.send_replace(routes(RULES));
+        assert_eq!(next(&mut stream).await, acknowledged);
+        let event = next(&mut stream).await;
+        assert_eq!(event.contains(LIST_CHANGED) && event.contains(meta), is_notified, "{event}");
+    }
+}
