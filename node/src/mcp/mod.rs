@@ -22,8 +22,8 @@ pub(crate) use buffer::{MessageBuffer, buffers_full, collect_response};
 pub(crate) use called::{Called, Feature, Intent, called_tool, is_login_body, read_calls};
 pub(crate) use damaged::instead_of;
 pub(crate) use errors::{
-    HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, PARSE_ERROR,
-    SESSION_NOT_FOUND, error_body, error_code, readdressed, tool_errors,
+    HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND,
+    error_body, error_code, readdressed, tool_errors,
 };
 pub(crate) use gather::Gather;
 pub(crate) use id_hash::IdHash;
