@@ -19,7 +19,7 @@ const NAMED_BY: [(&str, &[&str]); 12] = [
     ("jsonwebtoken", &["node/src/auth/"]),
     ("prometheus_client", &["node/src/telemetry/", "node/src/peer/"]),
     ("hickory_resolver", &["node/src/shared/names.rs", "node/src/upstream/names.rs"]),
-    ("h2", &["node/src/upstream/http/http_2.rs"]),
+    ("h2", &["node/src/upstream/http/http_2/"]),
     ("cookie", &["node/src/http/cookies.rs"]),
     ("tar", &["node/src/upstream/stdio/folder/archive.rs"]),
 ];

@@ -41,7 +41,7 @@ pub(crate) use meaning::{load, load_file};
 pub(crate) use route::{Endpoint, Route, route_at};
 pub(crate) use secrets::{exposure, parse as parse_secrets};
 pub(crate) use served::ServedRoutes;
-pub(crate) use server_settings::{HeaderText, ServerSettings};
+pub(crate) use server_settings::{HeaderText, HttpVersion, ServerSettings};
 pub(crate) use token::{AdminToken, admin_token};
 pub(crate) use tool_rules::ToolRule;
 pub(crate) use upstream::{ChildCommand, HttpServer, SavedBy, ToolCall, Upstream};
