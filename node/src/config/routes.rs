@@ -14,7 +14,7 @@ use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
-const ROUTE_KEYS: [&str; 27] = [
+const ROUTE_KEYS: [&str; 28] = [
     "path",
     "upstream",
     "transport",
@@ -31,6 +31,7 @@ const ROUTE_KEYS: [&str; 27] = [
     "authorization",
     "upstream_tls",
     "health_check",
+    "http_version",
     "protocol",
     "affinity",
     "on_loss",
@@ -214,7 +215,7 @@ fn served_by(
         if of_servers.is_some() {
             m.add(
                 of_servers,
-                "headers, authorization, upstream_tls and health_check are for upstreams; a command has env",
+                "headers, authorization, upstream_tls, http_version and health_check are for upstreams; a command has env",
             );
         }
         if let Some(transport) = transport {

@@ -1,4 +1,5 @@
-//! How a route's HTTP servers are reached, besides their URLs: headers such as a token, TLS, and a health check.
+//! How a route's HTTP servers are reached, besides their URLs: headers such as a token, TLS, the HTTP version, and a
+//! health check.
 
 use super::written::{At, Mistakes, Place, Table, WordOrTable};
 use crate::tls::client::{Authorities, Identity};
@@ -25,6 +26,28 @@ pub(crate) struct ServerSettings {
     pub(crate) tls_name: Option<String>,
     /// The path of a GET that a healthy server answers with a status below 400.
     pub(crate) health_check: Option<String>,
+    pub(crate) http_version: HttpVersion,
+}
+
+/// The HTTP version of requests to a route's servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HttpVersion {
+    /// HTTP/2 if the server offers it in the TLS handshake, otherwise HTTP/1.1.
+    Auto,
+    Http1,
+    /// Without TLS this is HTTP/2 with prior knowledge (h2c).
+    Http2,
+}
+
+impl HttpVersion {
+    fn parse(text: &str) -> Option<Self> {
+        match text.trim().to_ascii_lowercase().trim_start_matches("http").trim_start_matches('/') {
+            "auto" => Some(Self::Auto),
+            "1.1" | "1" => Some(Self::Http1),
+            "2" | "2.0" | "h2" => Some(Self::Http2),
+            _ => None,
+        }
+    }
 }
 
 impl Default for ServerSettings {
@@ -36,6 +59,7 @@ impl Default for ServerSettings {
             identity: None,
             tls_name: None,
             health_check: None,
+            http_version: HttpVersion::Auto,
         }
     }
 }
@@ -87,6 +111,7 @@ impl HeaderText {
     }
 
     /// The value as it is now. Line ends around it are left out, as editors and secret stores add them.
+    /// A blank file is an error: it is usually left by a failed attempt to renew a token.
     pub(crate) fn read(&self) -> Result<HeaderValue, String> {
         let mut text = String::new();
         for part in &self.0 {
@@ -95,7 +120,10 @@ impl HeaderText {
                 Part::File(path) => {
                     let read = std::fs::read_to_string(path);
                     let read = read.map_err(|error| format!("{}: {error}", path.display()))?;
-                    text.push_str(read.trim_start_matches('\u{feff}').trim());
+                    match read.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}') {
+                        "" => return Err(format!("{}: the file is empty", path.display())),
+                        content => text.push_str(content),
+                    }
                 }
             }
         }
@@ -113,8 +141,8 @@ impl fmt::Debug for HeaderText {
     }
 }
 
-/// Reads a route's `headers`, `authorization`, `upstream_tls` and `health_check`; paths are relative to the folder
-/// `beside`. Returns the line of the first of them, if there is one.
+/// Reads a route's `headers`, `authorization`, `upstream_tls`, `http_version` and `health_check`; paths are relative
+/// to the folder `beside`. Returns the line of the first of them, if there is one.
 pub(super) fn read(
     table: &mut Table<'_>,
     beside: Option<&Path>,
@@ -124,11 +152,13 @@ pub(super) fn read(
     let (headers, authorization) = (table.words("headers", m), table.string("authorization", m));
     let (tls, check) =
         (table.word_or_table("upstream_tls", "upstream_tls", m), table.string("health_check", m));
+    let version = table.string("http_version", m);
     let lines = [
         headers.as_ref().map(|at| at.place),
         authorization.as_ref().map(|at| at.place),
         tls.as_ref().map(|at| at.place),
         check.as_ref().map(|at| at.place),
+        version.as_ref().map(|at| at.place),
     ];
     let headers = headers.map(|at| read_headers(at.value, &beside, m)).unwrap_or_default();
     let mut settings = ServerSettings { headers, ..ServerSettings::default() };
@@ -153,6 +183,12 @@ pub(super) fn read(
             m.add(at.place, format!("health_check {:?} is not a path such as \"/health\"", at.value));
         }
         settings.health_check = Some(at.value);
+    }
+    if let Some(At { value, place }) = version {
+        match HttpVersion::parse(&value) {
+            Some(version) => settings.http_version = version,
+            None => m.add(place, format!("http_version {value:?} is not \"auto\", \"1.1\" or \"2\"")),
+        }
     }
     (settings, lines.into_iter().flatten().next().flatten())
 }
@@ -254,7 +290,21 @@ mod tests {
         );
         assert_eq!(settings.files(), std::slice::from_ref(&file));
         assert!(!format!("{settings:?}").contains("secret"));
+        for blank in ["", " \r\n\t", "\u{feff}", "\u{feff}\r\n"] {
+            std::fs::write(&file, blank).expect("it can be written");
+            assert!(self::settings(&text).expect_err(blank).contains("the file is empty"));
+        }
         std::fs::remove_file(file).expect("it is ours");
+    }
+
+    #[test]
+    fn reads_http_versions() {
+        use HttpVersion::{Auto, Http1, Http2};
+        for (text, version) in
+            [("auto", Auto), ("1.1", Http1), ("HTTP/1.1", Http1), ("2", Http2), ("h2", Http2)]
+        {
+            assert_eq!(settings(&format!("http_version = {text:?}")).expect(text).http_version, version);
+        }
     }
 
     #[test]
@@ -268,6 +318,7 @@ mod tests {
             ("headers = { \"a b\" = \"s3cret\" }", "not a header's name"),
             ("headers = { Content-Length = \"7\" }", "itself sets"),
             ("authorization = \"no\"", "neither \"pass\" nor \"drop\""),
+            ("http_version = \"3\"", "\"1.1\" or \"2\""),
             ("health_check = \"health\"", "not a path"),
             ("upstream_tls = \"ca.pem\"", "expected {"),
             ("upstream_tls = { cert = \"a.pem\" }", "needs both"),

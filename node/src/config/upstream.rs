@@ -16,11 +16,18 @@ pub(crate) enum Upstream {
 }
 
 /// A server that is reached by HTTP.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub(crate) struct HttpServer {
     pub(crate) url: UpstreamUrl,
     /// Those of the route.
     pub(crate) settings: Arc<ServerSettings>,
+}
+
+/// The URL identifies a server: with other settings it still has the same sessions.
+impl PartialEq for HttpServer {
+    fn eq(&self, other: &Self) -> bool {
+        self.url == other.url
+    }
 }
 
 impl From<UpstreamUrl> for HttpServer {
@@ -63,6 +70,14 @@ pub(crate) struct ToolCall {
 }
 
 impl Upstream {
+    /// `None` for child processes.
+    pub(crate) fn server(&self) -> Option<&HttpServer> {
+        match self {
+            Self::Http(server) | Self::HttpSse(server) => Some(server),
+            Self::Stdio(_) => None,
+        }
+    }
+
     /// Its name in session ids and records. Child processes have none of their own, since it would mean nothing on
     /// another node.
     pub(crate) fn name(&self) -> Arc<str> {

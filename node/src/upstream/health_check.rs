@@ -3,7 +3,7 @@
 
 use super::Replica;
 use std::{sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::{task::JoinSet, time::timeout};
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// A health check that takes longer has failed.
@@ -12,16 +12,17 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(3);
 /// Never returns, unless `replicas` has none to give any more.
 pub(super) async fn keep_checking(path: String, replicas: impl Fn() -> Option<Vec<Arc<Replica>>>) {
     while let Some(replicas) = replicas() {
+        let mut checks = JoinSet::new(); // aborted with this task, when the settings change
         for replica in replicas {
             let path = path.clone();
-            tokio::spawn(async move { check(&replica, &path).await });
+            checks.spawn(async move { check(&replica, &path).await });
         }
         tokio::time::sleep(CHECK_EVERY).await;
     }
 }
 
 async fn check(replica: &Replica, path: &str) {
-    let Some(http) = &replica.http else { return };
+    let Some(http) = replica.http() else { return };
     let failure = match timeout(CHECK_TIME_MAX, http.get(path)).await {
         Ok(Ok(status)) if status.as_u16() < 400 => None,
         Ok(Ok(status)) => Some(format!("its health check {path} answers {status}")),

@@ -95,7 +95,7 @@ impl Upstreams {
         replica: &Arc<Replica>,
         request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        match (&replica.upstream, &replica.http) {
+        match (&replica.upstream, replica.http()) {
             (Upstream::Http(_), Some(http)) => http.send(request).await,
             (Upstream::Stdio(command), _) => Box::pin(self.send_to_child(command, request.whole())).await,
             (Upstream::Http(_) | Upstream::HttpSse(_), _) => {

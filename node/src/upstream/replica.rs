@@ -5,6 +5,7 @@ use super::http::{Http, credentials::Credentials, dial::Place};
 use crate::config::Upstream;
 use crate::shared::{MutexExt, cores::PerCore};
 use crate::telemetry::Histogram;
+use arc_swap::ArcSwapOption;
 use proto::id::UpstreamTag;
 use proto::wire::{Ms, ReplicaState};
 use std::{
@@ -27,6 +28,7 @@ pub(crate) const GONE_AFTER_MS: Ms = 5_000;
 /// Times are those of [`clock::now`](crate::clock::now); 0 means none.
 #[derive(Debug)]
 pub(crate) struct Replica {
+    /// Identifies the server. The settings in use are those of `http`.
     pub(crate) upstream: Upstream,
     /// Which of the addresses behind the upstream's name it is; `None` where the configuration names the server itself.
     pub(crate) address: Option<SocketAddr>,
@@ -34,8 +36,8 @@ pub(crate) struct Replica {
     name: PerCore<Arc<str>>,
     pub(super) place: Option<Place>,
     tag: UpstreamTag,
-    /// `None` for child processes.
-    pub(super) http: Option<Http>,
+    /// `None` for child processes. Replaced when the route's settings change.
+    http: ArcSwapOption<Http>,
     sessions: AtomicUsize,
     /// Sessions that it was asked to open but has not answered yet.
     opening: AtomicUsize,
@@ -78,26 +80,19 @@ impl Replica {
         credentials: Option<&Arc<Credentials>>,
         place: Option<&Place>,
     ) -> Self {
-        let last_error = Arc::<ErrorNote>::default();
-        let http = match (upstream, credentials) {
-            (Upstream::Http(server) | Upstream::HttpSse(server), Some(credentials)) => {
-                Some(Http::new(server, credentials.clone(), place, last_error.clone()))
-            }
-            (Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Stdio(_), _) => None,
-        };
         let address = place.map(|place| place.address);
         let tag = address.map_or_else(
             || upstream.tag(),
             |address| UpstreamTag::of(&format!("{} {address}", upstream.name())),
         );
         let name = address.map_or_else(|| upstream.to_string(), |address| format!("{upstream} at {address}"));
-        Self {
+        let replica = Self {
             upstream: upstream.clone(),
             address,
             name: PerCore::new(|| name.as_str().into()),
             place: place.cloned(),
             tag,
-            http,
+            http: ArcSwapOption::empty(),
             sessions: AtomicUsize::new(0),
             opening: AtomicUsize::new(0),
             overdue: AtomicUsize::new(0),
@@ -106,18 +101,30 @@ impl Replica {
             fails_health_check: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
-            last_error,
+            last_error: Arc::default(),
             seconds: OnceLock::new(),
-        }
+        };
+        replica.configure(upstream, credentials);
+        replica
     }
 
     #[cfg(test)]
     pub(crate) fn new(upstream: &Upstream) -> Self {
-        let credentials = match upstream {
-            Upstream::Http(server) | Upstream::HttpSse(server) => Some(Credentials::of(server)),
-            Upstream::Stdio(_) => None,
-        };
-        Self::at(upstream, credentials.as_ref(), None)
+        Self::at(upstream, upstream.server().map(Credentials::of).as_ref(), None)
+    }
+
+    /// Applies the upstream's settings to new requests. Requests in progress keep their connections.
+    pub(super) fn configure(&self, upstream: &Upstream, credentials: Option<&Arc<Credentials>>) {
+        let Some((server, credentials)) = upstream.server().zip(credentials) else { return };
+        let http = Http::new(server, credentials.clone(), self.place.as_ref(), self.last_error.clone());
+        self.http.store(Some(Arc::new(http)));
+        if server.settings.health_check.is_none() {
+            self.note_health_check(true);
+        }
+    }
+
+    pub(super) fn http(&self) -> Option<Arc<Http>> {
+        self.http.load_full()
     }
 
     pub(crate) fn name(&self) -> &Arc<str> {

@@ -66,6 +66,18 @@ struct Listed {
     tasks: Vec<AbortHandle>,
 }
 
+impl Listed {
+    fn has_settings_of(&self, upstream: &Upstream) -> bool {
+        self.upstream.server().map(|own| &own.settings) == upstream.server().map(|other| &other.settings)
+    }
+
+    /// Takes over the replicas of the same server with earlier settings.
+    fn inherit(&mut self, earlier: &Self) {
+        self.replicas.clone_from(&earlier.replicas);
+        self.is_unknown = earlier.is_unknown;
+    }
+}
+
 impl Drop for Listed {
     fn drop(&mut self) {
         self.tasks.iter().for_each(AbortHandle::abort);
@@ -121,18 +133,28 @@ impl Replicas {
         })
     }
 
-    /// Sets the upstreams of the route's configuration. Replicas of those that it had before stay as they are; others
-    /// are retired.
+    /// Sets the upstreams of the route's configuration. Replicas of those that it had before keep their sessions and
+    /// get the new settings; others are retired.
     pub(crate) fn configure(&self, upstreams: &[Upstream]) {
         self.0.write(|lists| {
             let mut before = std::mem::take(&mut lists.upstreams);
             for upstream in upstreams {
                 let known = before.iter().position(|listed| listed.upstream == *upstream);
-                let listed = known.map(|at| before.remove(at)).unwrap_or_else(|| {
-                    let mut listed = self.0.list(upstream);
-                    lists.take_back(&mut listed);
-                    listed
-                });
+                let listed = match known.map(|at| before.remove(at)) {
+                    Some(known) if known.has_settings_of(upstream) => known,
+                    known => {
+                        let mut listed = self.0.list(upstream);
+                        match known {
+                            Some(known) => listed.inherit(&known),
+                            None => lists.take_back(&mut listed),
+                        }
+                        let former = lists.former.iter().filter(|replica| replica.upstream == *upstream);
+                        for replica in listed.replicas.iter().chain(former) {
+                            replica.configure(upstream, listed.credentials.as_ref());
+                        }
+                        listed
+                    }
+                };
                 lists.upstreams.push(listed);
             }
             for replica in before.iter().flat_map(|listed| &listed.replicas) {
@@ -193,10 +215,7 @@ impl Shared {
     /// An upstream that is new in the configuration. Until its name has been looked up, the system does that for each
     /// connection.
     fn list(self: &Arc<Self>, upstream: &Upstream) -> Listed {
-        let server = match upstream {
-            Upstream::Http(server) | Upstream::HttpSse(server) => Some(server),
-            Upstream::Stdio(_) => None,
-        };
+        let server = upstream.server();
         let credentials = server.map(Credentials::of);
         let name = server.and_then(|server| match server.url.server() {
             Server::Tcp { address, .. } if names::is_name(address) => Some(address.clone()),

@@ -1,8 +1,10 @@
 //! Opens connections to a server: TCP, TLS over TCP, or a Unix socket.
 
 use super::credentials::Credentials;
-use crate::config::{HttpServer, Server};
+use crate::config::{HttpServer, HttpVersion, Server};
 use crate::tls::client::{TlsStream, is_http_2};
+use hyper::http::uri::Scheme;
+use socket2::{SockRef, TcpKeepalive};
 use std::{
     io,
     net::SocketAddr,
@@ -18,7 +20,12 @@ use tokio::{
 };
 
 /// A listening server accepts within a round trip; a host that is down does not answer at all.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Probes keep a NAT's entry alive, and end a silent connection to a dead host after 15 + 9 x 5 = 60 s.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(9);
 
 /// One of the servers behind an upstream's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +41,7 @@ pub(super) struct Dialer {
     to: To,
     /// The name that the server has to prove, if it speaks TLS.
     tls_name: Option<String>,
+    version: HttpVersion,
     credentials: Arc<Credentials>,
 }
 
@@ -62,16 +70,25 @@ impl Dialer {
             }
             Server::Tcp { is_tls: false, .. } | Server::Unix(_) => None,
         };
-        Self { to, tls_name, credentials }
+        let version = match server.settings.http_version {
+            HttpVersion::Auto if tls_name.is_none() => HttpVersion::Http1, // only TLS negotiates
+            version @ (HttpVersion::Auto | HttpVersion::Http1 | HttpVersion::Http2) => version,
+        };
+        Self { to, tls_name, version, credentials }
     }
 
-    pub(super) fn is_tls(&self) -> bool {
-        self.tls_name.is_some()
+    pub(super) fn scheme(&self) -> Scheme {
+        if self.tls_name.is_some() { Scheme::HTTPS } else { Scheme::HTTP }
     }
 
-    /// `may_be_http_2` lets a server that speaks TLS choose that; then [`Stream::is_http_2`].
-    pub(super) async fn connect(&self, may_be_http_2: bool) -> io::Result<Stream> {
-        tokio::time::timeout(CONNECT_TIMEOUT, self.open(may_be_http_2)).await.map_err(io::Error::from)?
+    /// The version for all requests but upgrades.
+    pub(super) fn version(&self) -> HttpVersion {
+        self.version
+    }
+
+    /// Unless `version` is HTTP/1.1, a TLS server is offered both versions: see [`Stream::has_declined_http_2`].
+    pub(super) async fn connect(&self, version: HttpVersion) -> io::Result<Stream> {
+        tokio::time::timeout(CONNECT_TIMEOUT, self.open(version != HttpVersion::Http1)).await?
     }
 
     async fn open(&self, may_be_http_2: bool) -> io::Result<Stream> {
@@ -81,6 +98,7 @@ impl Dialer {
             To::Address(address) => TcpStream::connect(address).await?,
         };
         stream.set_nodelay(true)?;
+        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE); // some sandboxes lack these options
         let Some(name) = &self.tls_name else { return Ok(Stream::Tcp(stream)) };
         let connector =
             self.credentials.tls().ok_or_else(|| io::Error::other("its TLS settings can't be read"))?;
@@ -110,10 +128,22 @@ pub(super) enum Stream {
 }
 
 impl Stream {
-    pub(super) fn is_http_2(&self) -> bool {
-        match self {
-            Self::Tls(stream) => is_http_2(stream),
-            Self::Tcp(_) | Self::Unix(_) => false,
+    /// Whether a TLS handshake has ended without agreeing on HTTP/2.
+    pub(super) fn has_declined_http_2(&self) -> bool {
+        matches!(self, Self::Tls(stream) if !is_http_2(stream))
+    }
+
+    /// Fails the connection when data or probes stay unacknowledged for 30 s, instead of 15 minutes. Not for HTTP/1.1,
+    /// where it would also end an upload that the server is slow to read.
+    pub(super) fn limit_retransmissions(&self) {
+        #[cfg(target_os = "linux")]
+        {
+            let tcp = match self {
+                Self::Tcp(stream) => stream,
+                Self::Tls(stream) => stream.get_ref().0,
+                Self::Unix(_) => return,
+            };
+            let _ = SockRef::from(tcp).set_tcp_user_timeout(Some(Duration::from_secs(30)));
         }
     }
 

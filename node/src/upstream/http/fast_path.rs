@@ -6,8 +6,9 @@
 //! for it. Here an idle one holds its socket, and a buffer only while half a chunk's head is in it.
 
 use super::dial::Stream;
-use super::framing::{Framing, HEAD_LEN_MAX, malformed, parse_head};
+use super::framing::{Framing, HEAD_LEN_MAX, malformed, needs_length, parse_head};
 use super::pool::{Failure, Pool, Reusable};
+use crate::config::HttpVersion;
 use crate::http::body::{BodyError, IntoBodyStream, full};
 use crate::http::headers;
 use crate::http::headers::{Changed, Headers};
@@ -74,7 +75,7 @@ pub(super) async fn send(pool: &Arc<Pool<Stream>>, request: Whole<'_>) -> Result
         }
     }
     // Boxed, since it is rare, and needs more room than all the rest of a call.
-    let connected = Box::pin(pool.server.connect(false)).await;
+    let connected = Box::pin(pool.server.connect(HttpVersion::Http1)).await;
     let stream = connected.map_err(|error| Failure::Unreachable(error, ()))?;
     exchange(pool, stream, written, request.method).await
 }
@@ -90,8 +91,7 @@ impl Whole<'_> {
         for part in [self.method.as_str(), " ", self.target, " HTTP/1.1\r\n"] {
             head.extend_from_slice(part.as_bytes());
         }
-        // Some servers insist on a length even of nothing (411).
-        if !self.body.is_empty() || !matches!(*self.method, Method::GET | Method::HEAD | Method::DELETE) {
+        if needs_length(self.method, self.body.len() as u64) {
             headers::write_length(self.body.len(), &mut head);
         }
         headers::write(self.headers.iter(), &mut head);
@@ -294,7 +294,9 @@ mod tests {
                 );
                 Ok((status, body))
             }
-            Err(Failure::Broken(error)) | Err(Failure::Unreachable(error, _)) => Err(error.to_string()),
+            Err(Failure::Broken(error) | Failure::Refused(error) | Failure::Unreachable(error, _)) => {
+                Err(error.to_string())
+            }
         }
     }
 

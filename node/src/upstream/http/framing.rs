@@ -6,7 +6,7 @@ use crate::http::headers::Headers;
 use crate::http::response::ResponseHead;
 use bytes::{Bytes, BytesMut};
 use hyper::{
-    StatusCode, Version,
+    Method, StatusCode, Version,
     header::{self, HeaderValue},
 };
 use std::{io, mem::MaybeUninit};
@@ -40,6 +40,11 @@ pub(crate) fn parse_head(held: &mut BytesMut) -> io::Result<Option<ResponseHead>
         *value = HeaderValue::from_maybe_shared(head.slice(at..at + len)).map_err(malformed)?;
     }
     Ok(Some(ResponseHead { status, version, headers, ..ResponseHead::default() }))
+}
+
+/// Whether a request gets a `Content-Length`. Some servers require one even for an empty POST (411).
+pub(super) fn needs_length(method: &Method, body_len: u64) -> bool {
+    body_len > 0 || !matches!(*method, Method::GET | Method::HEAD | Method::DELETE)
 }
 
 /// How a body ends (RFC 9112, 6.3).

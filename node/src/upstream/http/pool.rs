@@ -12,7 +12,7 @@ use std::{
 
 /// Node's and uvicorn's servers close idle connections after 5 s, the shortest default in use. A second less
 /// avoids that a request meets the server's close.
-const IDLE_MAX: Ms = 4_000;
+pub(super) const IDLE_MAX: Ms = 4_000;
 /// Enough for a burst; further connections are closed.
 const IDLE_COUNT_MAX: usize = 256;
 
@@ -46,6 +46,8 @@ struct Idle<C> {
 pub(super) enum Failure<R = ()> {
     /// Nothing was sent; returns the request.
     Unreachable(io::Error, R),
+    /// An HTTP/2 server has declined the request without processing it.
+    Refused(io::Error),
     /// Some of it may have arrived.
     Broken(io::Error),
 }

@@ -3,6 +3,7 @@
 
 use super::dial::Dialer;
 use super::pool::{Failure, Pool, Reusable};
+use crate::config::HttpVersion;
 use crate::http::body::BodyStream;
 use bytes::Bytes;
 use hyper::{
@@ -76,7 +77,7 @@ async fn exchange(
 }
 
 async fn begin(server: &Dialer) -> io::Result<Sender> {
-    let stream = server.connect(false).await?;
+    let stream = server.connect(HttpVersion::Http1).await?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     // Errors are reported to the request that waits on the connection.
     tokio::spawn(async move { connection.with_upgrades().await.unwrap_or_default() });

@@ -124,7 +124,7 @@ impl Speaking {
     }
 
     async fn send(&self, json: Bytes, by: Option<&Client>) -> Result<Response, Refusal> {
-        let http = self.replica.http.as_ref().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
+        let http = self.replica.http().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
         let sent = self.headers(by);
         let mut headers = Changed::of(&sent);
         let cookie = self.cookies.locked().header(&self.endpoint, false, headers.get(header::COOKIE));
@@ -132,7 +132,7 @@ impl Speaking {
             headers.insert(header::COOKIE, cookie);
         }
         let response = http.send_to(&self.endpoint, Method::POST, headers, &Payload::Buffered(json)).await?;
-        self.take_cookies(http, &response);
+        self.take_cookies(&http, &response);
         Ok(response)
     }
 
