@@ -2,7 +2,7 @@
 //!
 //! `cluster` and `upstream` start the processes, with the routes that `route` writes. `clients` drives SDKs against
 //! them and `tours` takes SDKs through whole servers; `http`, `https`, `mcp` and `http_sse` speak by hand, `balancer` stands in
-//! front, `haproxy` behind. `install`, `chromium`, `binaries` and `releases` bring the programs, `conformance` runs the official suites, `wait` waits
+//! front, `haproxy` and `nginx` behind. `install`, `chromium`, `binaries` and `releases` bring the programs, `conformance` runs the official suites, `wait` waits
 //! for conditions, `name_server` resolves names, `marked` finds what was left behind, `recorder` keeps what it is asked, `prometheus` scrapes,
 //! `late_server` is a server with the habits of the old transport.
 
@@ -24,6 +24,7 @@ pub mod marked;
 pub mod mcp;
 pub mod metrics;
 pub mod name_server;
+pub mod nginx;
 pub mod places;
 pub mod process;
 pub mod prometheus;

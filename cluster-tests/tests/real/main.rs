@@ -26,6 +26,7 @@ mod forged;
 mod get_streams;
 mod http_sse;
 mod http_sse_servers;
+mod http_versions;
 mod isolated;
 mod join;
 mod join_names;

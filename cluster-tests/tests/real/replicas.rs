@@ -14,7 +14,7 @@ use cluster_tests::real::wait::wait_for;
 use serde_json::{Value, json};
 
 use super::prepare::{Parts, counting_cluster};
-use super::upstreams::{answer, mcp_answer, server};
+use super::upstreams::{answer, cluster_over, mcp_answer, over_both_versions, server};
 
 /// A replica is taken for gone after 5 s of refused connections; the rest is for a busy machine.
 const DECIDED: Duration = Duration::from_secs(20);
@@ -59,10 +59,9 @@ async fn sessions_of_a_replica_that_is_gone_end_where_the_route_says_so() {
     assert!((1..4).contains(&ended), "{ended} of 4 lived at the replica that is gone");
 }
 
-#[tokio::test]
-async fn a_restarted_replica_has_forgotten_its_sessions_and_their_clients_do_not_notice() {
+async fn a_restarted_replica_has_forgotten_its_sessions_and_their_clients_do_not_notice(version: &str) {
     let mut replica = Upstream::fixture().await.unwrap();
-    let cluster = Cluster::start(2, std::slice::from_ref(&replica.url)).await.unwrap();
+    let cluster = cluster_over(version, 2, std::slice::from_ref(&replica.url)).await.unwrap();
     let [session, listened, deleted, also_deleted] = &opened(&cluster, 4).await[..] else { panic!("four") };
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);
     let address = replica.address().unwrap().to_string();
@@ -83,8 +82,7 @@ async fn a_restarted_replica_has_forgotten_its_sessions_and_their_clients_do_not
     }
 }
 
-#[tokio::test]
-async fn a_server_that_keeps_no_session_is_not_asked_for_one_again_and_again() {
+async fn a_server_that_keeps_no_session_is_not_asked_for_one_again_and_again(version: &str) {
     // It forgets each session after one call.
     let (begun, is_known) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     let counted = begun.clone();
@@ -103,7 +101,7 @@ async fn a_server_that_keeps_no_session_is_not_asked_for_one_again_and_again() {
         async { told }
     })
     .await;
-    let cluster = Cluster::start(1, &[format!("{url}/mcp")]).await.unwrap();
+    let cluster = cluster_over(version, 1, &[format!("{url}/mcp")]).await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     for number in 1.. {
         let told = session.post(&cluster.url("a"), &call(number, "count", json!({}))).await.unwrap();
@@ -181,15 +179,14 @@ async fn a_slow_server_opens_sessions_where_no_other_does() {
     first.await.unwrap();
 }
 
-#[tokio::test]
-async fn a_replica_that_fails_to_open_a_session_is_passed_over_and_nothing_has_run() {
+async fn a_replica_that_fails_to_open_a_session_is_passed_over_and_nothing_has_run(version: &str) {
     let broken = format!("{}/mcp", server(async |_| answer(500, "out of order")).await);
     let good = Upstream::fixture().await.unwrap();
-    let cluster = Cluster::start(1, &[broken.clone(), good.url.clone()]).await.unwrap();
+    let cluster = cluster_over(version, 1, &[broken.clone(), good.url.clone()]).await.unwrap();
     for _ in 0..6 {
         open(cluster.url("a")).await;
     }
-    let cluster = Cluster::start(2, &[broken]).await.unwrap();
+    let cluster = cluster_over(version, 2, &[broken]).await.unwrap();
     for url in cluster.urls() {
         let told = http::request("POST", &url, &POST_HEADERS, initialize(1).to_string()).await.unwrap();
         let data = json!({"reason": "upstream_status", "status": 500, "mayHaveRun": false});
@@ -210,3 +207,9 @@ async fn opened(cluster: &Cluster, count: usize) -> Vec<Session> {
     }
     sessions
 }
+
+over_both_versions!(
+    a_restarted_replica_has_forgotten_its_sessions_and_their_clients_do_not_notice,
+    a_server_that_keeps_no_session_is_not_asked_for_one_again_and_again,
+    a_replica_that_fails_to_open_a_session_is_passed_over_and_nothing_has_run,
+);

@@ -2,7 +2,7 @@
 //! the reasons that it gives, and its own authorization.
 
 use bytes::Bytes;
-use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::http::{self, Answer};
 use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize};
 use cluster_tests::real::recorder::Recorder;
@@ -11,14 +11,13 @@ use http_body_util::Full;
 use hyper::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::upstreams::{answer, mcp_answer, server};
+use super::upstreams::{answer, cluster_over, mcp_answer, over_both_versions, server};
 
 async fn post(url: &str, message: &Value) -> Answer {
     http::request("POST", url, &POST_HEADERS, message.to_string()).await.unwrap()
 }
 
-#[tokio::test]
-async fn a_route_is_served_with_and_without_its_last_slash() {
+async fn a_route_is_served_with_and_without_its_last_slash(version: &str) {
     let url = server(async |request: Request<Bytes>| match request.uri().path() {
         "/mcp" => mcp_answer(&request),
         path => answer(404, format!("there is no {path}")),
@@ -30,6 +29,7 @@ async fn a_route_is_served_with_and_without_its_last_slash() {
         Route::upstreams(&[upstream]).at("/slash/"),
         Route::upstreams(&[format!("{url}/mcp")]).at("/plain/").text("affinity", "none"),
     ];
+    let routes = routes.map(|route| route.text("http_version", version));
     let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
     for path in ["/mcp", "/mcp/", "/slash", "/slash/"] {
         let session = Session::open(&cluster.node("a").url(path)).await.unwrap();
@@ -45,8 +45,7 @@ async fn a_route_is_served_with_and_without_its_last_slash() {
     assert_eq!((below.status, below.text()), (404, "there is no /mcp/x".to_owned()));
 }
 
-#[tokio::test]
-async fn clients_without_a_session_go_on_beside_those_that_have_one() {
+async fn clients_without_a_session_go_on_beside_those_that_have_one(version: &str) {
     let url = server(async |request: Request<Bytes>| {
         let message: Value = serde_json::from_slice(request.body()).unwrap_or_default();
         let mut answer = mcp_answer(&request);
@@ -56,7 +55,7 @@ async fn clients_without_a_session_go_on_beside_those_that_have_one() {
         answer
     })
     .await;
-    let cluster = Cluster::start(2, &[format!("{url}/mcp")]).await.unwrap();
+    let cluster = cluster_over(version, 2, &[format!("{url}/mcp")]).await.unwrap();
     let mut old = initialize(1);
     old["params"]["protocolVersion"] = json!("2025-03-26");
     for url in cluster.urls() {
@@ -83,8 +82,7 @@ fn refusing(request: &Request<Bytes>) -> Response<Full<Bytes>> {
     }
 }
 
-#[tokio::test]
-async fn a_refusal_reaches_the_client_as_the_server_wrote_it() {
+async fn a_refusal_reaches_the_client_as_the_server_wrote_it(version: &str) {
     let with_sessions = server(async |request: Request<Bytes>| refusing(&request)).await;
     let without = server(async |request: Request<Bytes>| {
         let mut answer = refusing(&request);
@@ -93,6 +91,7 @@ async fn a_refusal_reaches_the_client_as_the_server_wrote_it() {
     })
     .await;
     let routes = [Route::upstreams(&[with_sessions]), Route::upstreams(&[without]).at("/free")];
+    let routes = routes.map(|route| route.text("http_version", version));
     let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     for name in cluster.names() {
@@ -185,3 +184,9 @@ async fn a_request_that_has_been_through_the_cluster_is_refused_by_all_its_nodes
     assert_eq!(passed.status, 200, "one cluster may stand before another");
     assert_eq!(recorder.asked().last().unwrap().headers.get_all("via").iter().count(), 2);
 }
+
+over_both_versions!(
+    a_route_is_served_with_and_without_its_last_slash,
+    clients_without_a_session_go_on_beside_those_that_have_one,
+    a_refusal_reaches_the_client_as_the_server_wrote_it,
+);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::http;
 use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize};
+use cluster_tests::real::route::Route;
 use cluster_tests::real::wait::wait_for;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -15,7 +16,8 @@ use hyper::client;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -24,13 +26,36 @@ use super::prepare::{Parts, counting_cluster};
 
 const SOON: Duration = Duration::from_secs(15);
 
+/// Makes two tests of each function, which takes a value of the route setting `http_version`.
+macro_rules! over_both_versions {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[tokio::test]
+            async fn http_1() {
+                super::$test("1.1").await;
+            }
+
+            #[tokio::test]
+            async fn http_2() {
+                super::$test("2").await;
+            }
+        }
+    )+};
+}
+pub(crate) use over_both_versions;
+
+/// A cluster that speaks this HTTP version to its upstreams.
+pub(crate) async fn cluster_over(version: &str, nodes: usize, urls: &[String]) -> anyhow::Result<Cluster> {
+    Plan::nodes(nodes).routes(&[Route::upstreams(urls).text("http_version", version)]).start().await
+}
+
 /// An address that refuses connections: bound for a moment, so that nothing else has it.
 pub(crate) async fn refusing() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
 
-/// An HTTP server that answers as `answer` says; it ends with the test's runtime. Gives its URL.
+/// A server of HTTP/1.1 and HTTP/2 that answers as `answer` says; it ends with the test's runtime. Gives its URL.
 pub(crate) async fn server<F, Answering>(answer: F) -> String
 where
     F: Fn(Request<Bytes>) -> Answering + Send + Sync + 'static,
@@ -50,9 +75,8 @@ where
                     Ok::<_, hyper::Error>(answer(Request::from_parts(head, body)).await)
                 }
             });
-            tokio::spawn(
-                hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
-            );
+            let builder = auto::Builder::new(TokioExecutor::new());
+            tokio::spawn(builder.serve_connection(TokioIo::new(stream), service).into_owned());
         }
     });
     url
@@ -77,13 +101,13 @@ pub(crate) fn mcp_answer(request: &Request<Bytes>) -> Response<Full<Bytes>> {
     answer
 }
 
-#[tokio::test]
-async fn a_replica_that_refuses_connections_is_passed_over() {
+async fn a_replica_that_refuses_connections_is_passed_over(version: &str) {
     let (dead, good) = (refusing().await, server(async |_| answer(200, "{}")).await);
     let config = format!(
         "[[route]]\npath = \"/free\"\naffinity = \"none\"\nupstream = [\"{dead}\", \"{good}\"]\n\
          [[route]]\npath = \"/keyed\"\naffinity = {{ query = \"k\" }}\nupstream = [\"{dead}\", \"{good}\"]\n"
     );
+    let config = config.replace("[[route]]", &format!("[[route]]\nhttp_version = {version:?}"));
     let cluster = Plan::nodes(2).config(config).start().await.unwrap();
     for number in 0..8 {
         for node in ["a", "b"] {
@@ -161,13 +185,12 @@ async fn a_server_with_one_connection_at_a_time_serves_clients_in_turn() {
     }
 }
 
-#[tokio::test]
-async fn a_server_without_a_stream_of_its_own_keeps_its_session() {
+async fn a_server_without_a_stream_of_its_own_keeps_its_session(version: &str) {
     let url = server(async |request: Request<Bytes>| match *request.method() {
         Method::POST => mcp_answer(&request),
         _ => answer(404, "Cannot GET /mcp"),
     });
-    let cluster = Cluster::start(2, &[format!("{}/mcp", url.await)]).await.unwrap();
+    let cluster = cluster_over(version, 2, &[format!("{}/mcp", url.await)]).await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     for url in cluster.urls() {
         assert_eq!(session.listen(&url).await.unwrap().status, 405, "which every client accepts");
@@ -175,8 +198,7 @@ async fn a_server_without_a_stream_of_its_own_keeps_its_session() {
     }
 }
 
-#[tokio::test]
-async fn what_an_upstream_forgot_is_not_found_and_its_failures_are_told_honestly() {
+async fn what_an_upstream_forgot_is_not_found_and_its_failures_are_told_honestly(version: &str) {
     let has_forgotten = Arc::new(AtomicBool::new(false));
     let url = server(move |request: Request<Bytes>| {
         let message: Value = serde_json::from_slice(request.body()).unwrap_or_default();
@@ -191,7 +213,7 @@ async fn what_an_upstream_forgot_is_not_found_and_its_failures_are_told_honestly
         };
         async { told }
     });
-    let cluster = Cluster::start(2, &[format!("{}/mcp", url.await)]).await.unwrap();
+    let cluster = cluster_over(version, 2, &[format!("{}/mcp", url.await)]).await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     for url in cluster.urls() {
         let reply = session.post(&url, &call(5, "busy", json!({}))).await.unwrap();
@@ -291,3 +313,9 @@ async fn a_page_of_this_machine_may_call_and_is_told_so() {
     let refused = http::request("OPTIONS", &url, &foreign, "").await.unwrap();
     assert_eq!((refused.status, refused.header("access-control-allow-origin")), (403, None));
 }
+
+over_both_versions!(
+    a_replica_that_refuses_connections_is_passed_over,
+    a_server_without_a_stream_of_its_own_keeps_its_session,
+    what_an_upstream_forgot_is_not_found_and_its_failures_are_told_honestly,
+);
