@@ -3,6 +3,7 @@
 use crate::config::{Key, Route, is_mirrored};
 use crate::http::headers::Headers;
 use crate::mcp::modern;
+use crate::shared::client_network;
 use hyper::header::AUTHORIZATION;
 use proto::core::ring::Position;
 use proto::id::Principal;
@@ -42,14 +43,14 @@ fn principal(headers: &Headers) -> Principal {
 /// The client whose sessions are counted together: the same credentials or, without any, the same address.
 pub(crate) fn client(headers: &Headers, from: IpAddr) -> Principal {
     match principal(headers) {
-        Principal::ANYONE => digest(from.to_canonical().to_string().as_bytes()),
+        Principal::ANYONE => digest(client_network(from).to_string().as_bytes()),
         known => known,
     }
 }
 
 /// All clients at an address together, whatever credentials they show.
 pub(crate) fn neighbours(address: IpAddr) -> Principal {
-    digest(format!("all at {}", address.to_canonical()).as_bytes())
+    digest(format!("all at {}", client_network(address)).as_bytes())
 }
 
 fn digest(of: &[u8]) -> Principal {
@@ -147,5 +148,15 @@ mod tests {
         let caller_of = |headers| who(&route(Protocol::Mcp, by()), "/x", headers, Caller::Anyone);
         assert!(caller_of(&one).is_some());
         assert_ne!(caller_of(&one), caller_of(&other));
+    }
+
+    #[test]
+    fn sessions_are_counted_by_ipv6_network() {
+        let [one, same, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|text| {
+            let address = text.parse().expect("an address");
+            (client(&Headers::new(), address), neighbours(address))
+        });
+        assert_eq!(one, same);
+        assert!(one.0 != other.0 && one.1 != other.1);
     }
 }

@@ -1,6 +1,7 @@
 //! Small pieces that many parts of the node use.
 
 mod backoff;
+mod client_network;
 pub(crate) mod cores;
 mod counts;
 mod locked;
@@ -10,6 +11,7 @@ mod seldom;
 mod text;
 
 pub(crate) use backoff::Backoff;
+pub(crate) use client_network::client_network;
 pub(crate) use counts::Counts;
 pub(crate) use locked::MutexExt;
 pub(crate) use random::random;

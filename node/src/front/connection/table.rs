@@ -13,11 +13,11 @@ pub(crate) use guards::RequestGuard;
 pub(in crate::front) use guards::{ConnectionHandle, ConnectionPermit};
 
 use crate::config::Limits;
-use crate::shared::{Counts, MutexExt};
+use crate::shared::{Counts, MutexExt, client_network};
 use arc_swap::ArcSwap;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
@@ -133,7 +133,7 @@ impl ConnectionTable {
 
     /// A slot for a connection from that address; evicts another one if need be.
     pub(in crate::front) fn admit(self: &Arc<Self>, from: IpAddr) -> Result<ConnectionPermit, Full> {
-        let (client, now_ms) = (one_client(from), self.now_ms());
+        let (client, now_ms) = (client_network(from), self.now_ms());
         let mut state = self.state.locked();
         state.make_room_for(client, now_ms)?;
         let connection = Arc::new(Connection::new(client, 0, now_ms));
@@ -146,7 +146,7 @@ impl ConnectionTable {
     /// Takes a connection that was not admitted; it may complete a request for a moment, like an evicted one.
     pub(in crate::front) fn turn_away(self: &Arc<Self>, from: IpAddr, full: Full) -> ConnectionPermit {
         let now_ms = self.now_ms();
-        let connection = Arc::new(Connection::new(one_client(from), EVICTED, now_ms));
+        let connection = Arc::new(Connection::new(client_network(from), EVICTED, now_ms));
         let mut state = self.state.locked();
         let id = state.next_id();
         let evicted = Evicted { connection: connection.clone(), full };
@@ -397,18 +397,6 @@ impl Connection {
     /// Whether it is between two requests.
     fn is_idle(&self) -> bool {
         self.has_arrived.load(Ordering::Relaxed) && self.served.load(Ordering::Relaxed) == 0
-    }
-}
-
-/// Identifies a client: an IPv4 address, or the IPv6 network that one household gets.
-fn one_client(from: IpAddr) -> IpAddr {
-    match from.to_canonical() {
-        IpAddr::V6(address) => {
-            let mut segments = address.segments();
-            segments[4..].fill(0);
-            IpAddr::V6(Ipv6Addr::from(segments))
-        }
-        v4 @ IpAddr::V4(_) => v4,
     }
 }
 

@@ -85,11 +85,10 @@ fn the_limit_per_client_evicts_only_its_own_connections() {
 
 #[test]
 fn a_network_of_ipv6_is_one_client() {
-    let client = |text: &str| one_client(text.parse().expect("an address"));
-    assert_eq!(client("2001:db8:1:2:3::4"), client("2001:db8:1:2:ffff::"));
-    assert_ne!(client("2001:db8:1:2::"), client("2001:db8:1:3::"));
-    assert_eq!(client("::ffff:192.0.2.1"), client("192.0.2.1"));
-    assert_ne!(client("192.0.2.1"), client("192.0.2.2"));
+    let table = ConnectionTable::new(limits(9, Some(9)));
+    let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+    let _permits = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|from| table.admit(address(from)));
+    assert_eq!(table.state.locked().by_client.get(&address("2001:db8::")), 2);
 }
 
 #[test]
