@@ -1,6 +1,6 @@
 //! Limits and counts connections that have not authenticated (yet). They get nothing but a handshake.
 
-use crate::shared::{Counts, MutexExt};
+use crate::shared::{Counts, MutexExt, client_network};
 use quinn::Incoming;
 use std::{
     net::{IpAddr, SocketAddr},
@@ -86,7 +86,7 @@ impl UnauthenticatedPeers {
     /// Admits a connection to the handshake. Otherwise it is asked to prove its address, or ignored; a peer
     /// that is ignored sends its first packet again after 60 ms, and so on until there is room.
     pub(super) fn admit(self: &Arc<Self>, incoming: Incoming) -> Option<(Incoming, ConnectionSlot)> {
-        let address = incoming.remote_address().ip();
+        let address = client_network(incoming.remote_address().ip());
         let is_shown = incoming.remote_address_validated() || !incoming.may_retry();
         match self.place(address, is_shown) {
             Ok(place) => Some((incoming, place)),
