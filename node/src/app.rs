@@ -179,7 +179,7 @@ impl Node {
             requests: Requests::of(&metrics, &routes),
             routes,
             auth,
-            hosts: AllowedHosts::new(me.listen.port(), config.allowed_hosts),
+            hosts: AllowedHosts::new(me.listen, config.allowed_hosts),
             allowed_origins: config.allowed_origins,
             audit: audit.clone(),
             metrics: metrics.clone(),

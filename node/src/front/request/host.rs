@@ -1,10 +1,13 @@
 //! By which names a node on this machine may be called. A web page whose name leads to a loopback address (DNS rebinding) is
 //! of the same origin as the node, so a browser lets it read every answer, and sends no `Origin` with a GET: only `Host`
 //! tells such a request from others.
+//!
+//! The guard is on for a node that listens on loopback. Any other node is meant to be called by public names, which a sidecar
+//! passes on over loopback, so its guard is on only if `allowed_hosts` lists those names.
 
 use crate::http::request::Request;
 use hyper::{header, http::uri::Authority};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 #[derive(Clone, Debug)]
 pub(crate) struct AllowedHosts {
@@ -13,13 +16,20 @@ pub(crate) struct AllowedHosts {
     /// The node's own. A page can only reach it under this one, while a proxy on this machine passes the name and port of its
     /// own address.
     port: u16,
+    listens_on_loopback: bool,
     /// Of the configuration, with or without a port.
     names: Vec<String>,
 }
 
 impl AllowedHosts {
-    pub(crate) fn new(port: u16, names: Vec<String>) -> Self {
-        Self { usual: ["127.0.0.1", "localhost"].map(|name| format!("{name}:{port}")), port, names }
+    pub(crate) fn new(listen: SocketAddr, names: Vec<String>) -> Self {
+        let (port, listens_on_loopback) = (listen.port(), listen.ip().to_canonical().is_loopback());
+        Self {
+            usual: ["127.0.0.1", "localhost"].map(|name| format!("{name}:{port}")),
+            port,
+            listens_on_loopback,
+            names,
+        }
     }
 
     /// The same with other names.
@@ -29,7 +39,8 @@ impl AllowedHosts {
 
     /// Whether the request may come from `peer` under the name that it calls. Over TLS the certificate has proved the name.
     pub(in crate::front) fn allow(&self, request: &Request, peer: IpAddr, is_tls: bool) -> bool {
-        if is_tls || !peer.to_canonical().is_loopback() {
+        let is_on = self.listens_on_loopback || !self.names.is_empty();
+        if !is_on || is_tls || !peer.to_canonical().is_loopback() {
             return true;
         }
         match request.uri.authority() {
@@ -79,7 +90,10 @@ mod tests {
 
     #[test]
     fn a_web_site_whose_name_leads_to_loopback_can_not_call() {
-        let hosts = AllowedHosts::new(8080, vec!["mcp.test".to_owned(), "gw.example:8080".to_owned()]);
+        let hosts = AllowedHosts::new(
+            ([127, 0, 0, 1], 8080).into(),
+            vec!["mcp.test".to_owned(), "gw.example:8080".to_owned()],
+        );
         let [here, elsewhere] = [IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1])];
         for (host, may) in [
             ("evil.example:8080", false),
@@ -107,5 +121,29 @@ mod tests {
         let mut http_2 = request(None);
         http_2.uri = Uri::from_static("http://evil.example:8080/mcp");
         assert!(!hosts.allow(&http_2, here, false));
+    }
+
+    #[test]
+    fn guards_loopback_listeners_and_listed_hosts() {
+        let allows =
+            |hosts: &AllowedHosts, host| hosts.allow(&request(Some(host)), [127, 0, 0, 6].into(), false);
+        for (address, is_open) in [
+            ("127.0.0.2", false),
+            ("[::1]", false),
+            ("[::ffff:127.0.0.1]", false),
+            ("0.0.0.0", true),
+            ("[::]", true),
+            ("10.0.0.1", true),
+        ] {
+            let default =
+                AllowedHosts::new(format!("{address}:8080").parse().expect("an address"), Vec::new());
+            assert_eq!(allows(&default, "gw.example:8080"), is_open, "{address}");
+            let listed = default.with(vec!["gw.example".to_owned()]);
+            assert!(
+                allows(&listed, "gw.example:8080") && !allows(&listed, "other.example:8080"),
+                "{address}"
+            );
+            assert_eq!(allows(&listed.with(Vec::new()), "other.example:8080"), is_open, "{address}");
+        }
     }
 }
