@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_tests::real::balancer::Balancer;
 use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::http;
 use cluster_tests::real::install::{self, or_left_out};
 use cluster_tests::real::places;
 use cluster_tests::real::process::{Process, Ready, die_with_parent};
@@ -47,6 +48,19 @@ impl User {
     }
 }
 
+async fn refuses_other_flows(url: &str) {
+    let authorize = "authorize?code_challenge=c&redirect_uri=http://localhost";
+    for (method, step, body, cause) in [
+        ("POST", "token".to_owned(), "grant_type=client_credentials", "grant_type must be"),
+        ("GET", format!("{authorize}&response_type=token"), "", "response_type must be"),
+        ("GET", format!("{authorize}&redirect_uri=https://other.test"), "", "more than once"),
+        ("GET", format!("{authorize}.other.test"), "", "not in the route's redirects"),
+    ] {
+        let answer = http::request(method, &format!("{url}/{step}"), &[], body.to_owned()).await.unwrap();
+        assert!(answer.status == 400 && answer.text().contains(cause), "{step}: {}", answer.text());
+    }
+}
+
 #[tokio::test]
 async fn people_log_in_where_the_issuer_lets_no_client_register_itself() {
     let test = "people_log_in_where_the_issuer_lets_no_client_register_itself";
@@ -70,6 +84,8 @@ async fn people_log_in_where_the_issuer_lets_no_client_register_itself() {
         command.args(urls.each_ref().map(|url| format!("{url}/callback")));
         let dir = places::scratch("issuer").unwrap();
         let _issuer = Process::spawn("issuer", command, &dir, Ready::Stdout("ready"), STARTED).await.unwrap();
+
+        refuses_other_flows(&urls[0]).await;
 
         let mut typescript = Command::new("node");
         typescript.arg(login.dir.join("login.mjs"));

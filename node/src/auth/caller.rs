@@ -20,7 +20,9 @@ pub(crate) struct Identity {
     /// The token's subject, the API key's name, or what the trusted proxy says.
     pub(crate) name: Box<str>,
     pub(crate) scopes: Vec<Box<str>>,
-    /// Those of the token's claims that the configuration asks for.
+    /// The URIs of the route's API, if the issuer may have omitted them from `scopes`.
+    pub(crate) apis: Arc<[String]>,
+    /// The token's claims that rules ask for, under the names that the rules use.
     pub(crate) claims: BTreeMap<Box<str>, Value>,
 }
 
@@ -29,9 +31,11 @@ impl Identity {
         Arc::new(Self { name: name.into(), ..Self::default() })
     }
 
-    /// Whether the caller's token was issued with all of these.
+    /// Whether the caller's token was issued with all of these. Entra's `write` counts as `api://tools/write` too.
     pub(super) fn has_scopes(&self, scopes: &[String]) -> bool {
-        scopes.iter().all(|scope| self.scopes.iter().any(|one| **one == **scope))
+        let has = |scope: &str| self.scopes.iter().any(|one| **one == *scope);
+        let has_short = |(api, name): (&str, &str)| self.apis.iter().any(|own| own == api) && has(name);
+        scopes.iter().all(|scope| has(scope) || scope.rsplit_once('/').is_some_and(has_short))
     }
 }
 

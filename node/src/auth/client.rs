@@ -1,17 +1,21 @@
 //! The client that an operator has registered at an issuer, for MCP clients that can't register themselves there. Ringway
 //! lends it to them, and stands for the issuer where that would not accept what they say (`front::login`).
 
+use super::client_secret::ClientSecret;
 use super::fetch::{Authorities, exchange, fetch};
+use super::login_forms::Pairs;
+use super::redirects;
+use super::scopes::Scopes;
 use crate::config::{Jwt, RegisteredClient};
 use bytes::Bytes;
-use hyper::{StatusCode, Uri};
+use hyper::StatusCode;
 use serde::Deserialize;
 use std::{
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::Mutex;
-use wildmatch::WildMatch;
 
 /// Issuers hardly ever move their endpoints.
 const KNOWN_TIME: Duration = Duration::from_secs(10 * 60);
@@ -28,37 +32,34 @@ pub(crate) struct Endpoints {
 #[derive(Debug)]
 pub(crate) struct LentClient {
     pub(crate) id: String,
-    pub(crate) scopes: Vec<String>,
-    secret_file: Option<PathBuf>,
+    pub(crate) audiences: Vec<String>,
+    pub(crate) scopes: Scopes,
+    pub(super) secret: Option<Arc<ClientSecret>>,
     /// Where logins may lead back to, besides this machine of the user.
-    redirects: Vec<WildMatch>,
+    redirects: Vec<String>,
     issuer: String,
     ca: Option<PathBuf>,
     known: Mutex<Option<(Instant, Endpoints)>>,
 }
 
 impl LentClient {
-    pub(super) fn new(jwt: &Jwt, client: &RegisteredClient) -> Self {
-        Self {
+    pub(super) fn new(jwt: &Jwt, client: &RegisteredClient, scopes: Scopes) -> anyhow::Result<Self> {
+        let secret = client.secret_file.as_deref().map(ClientSecret::read).transpose();
+        Ok(Self {
             id: client.id.clone(),
-            scopes: jwt.scopes.clone(),
-            secret_file: client.secret_file.clone(),
-            redirects: client.redirects.iter().map(|one| WildMatch::new(one)).collect(),
+            audiences: jwt.audiences.clone(),
+            scopes,
+            secret: secret.map_err(anyhow::Error::msg)?.map(Arc::new),
+            redirects: client.redirects.clone(),
             issuer: jwt.issuer.clone(),
             ca: jwt.ca.clone(),
             known: Mutex::default(),
-        }
+        })
     }
 
-    /// Whether a login may lead back there. A page elsewhere could send somebody here and get a token in his name, so only
-    /// his own machine may, and what the configuration names.
+    /// Whether a login may redirect there. Whoever receives the code can get a token in the user's name.
     pub(crate) fn may_lead_to(&self, redirect: &str) -> bool {
-        let uri = redirect.parse::<Uri>().ok();
-        let is_own_machine = uri.filter(|uri| uri.scheme_str() == Some("http")).is_some_and(|uri| {
-            let is_plain = uri.authority().is_some_and(|authority| !authority.as_str().contains('@'));
-            is_plain && matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]"))
-        });
-        is_own_machine || self.redirects.iter().any(|allowed| allowed.matches(redirect))
+        redirects::is_allowed(&self.redirects, redirect)
     }
 
     /// The issuer's endpoints, from its metadata (RFC 8414; OpenID Connect Discovery).
@@ -86,13 +87,11 @@ impl LentClient {
     }
 
     /// Asks the issuer for a token; returns its answer, whatever that is.
-    pub(crate) async fn token(&self, mut form: Vec<(String, String)>) -> Result<(StatusCode, Bytes), String> {
+    pub(crate) async fn token(&self, mut form: Pairs) -> Result<(StatusCode, Bytes), String> {
         let endpoint = self.endpoints().await?.token;
         let uri = endpoint.parse().map_err(|error| format!("{endpoint}: {error}"))?;
-        if let Some(file) = &self.secret_file {
-            let secret =
-                std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
-            form.push(("client_secret".to_owned(), secret.trim().to_owned()));
+        if let Some(secret) = &self.secret {
+            form.push(("client_secret", secret.current().await));
         }
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         exchange(&uri, &self.authorities()?, Some(body.into())).await
@@ -118,39 +117,6 @@ fn metadata_urls(issuer: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_login_leads_back_to_the_users_machine_or_where_the_configuration_says() {
-        let client = LentClient {
-            id: "x".to_owned(),
-            scopes: Vec::new(),
-            secret_file: None,
-            redirects: vec![
-                WildMatch::new("https://app.example/callback"),
-                WildMatch::new("editor://login/*"),
-            ],
-            issuer: "https://id.example".to_owned(),
-            ca: None,
-            known: Mutex::default(),
-        };
-        for (redirect, may) in [
-            ("http://localhost:33418/", true),
-            ("http://127.0.0.1:1/callback?x=1", true),
-            ("http://[::1]:8/x", true),
-            ("https://app.example/callback", true),
-            ("editor://login/7", true),
-            ("https://app.example/callback/../x", false),
-            ("https://app.example.evil/callback", false),
-            ("http://localhost.evil.example/", false),
-            ("http://localhost@evil.example/", false),
-            ("http://localhost:80@evil.example/", false),
-            ("https://evil.example/?http://localhost/", false),
-            ("javascript:alert(1)", false),
-            ("", false),
-        ] {
-            assert_eq!(client.may_lead_to(redirect), may, "{redirect}");
-        }
-    }
 
     #[test]
     fn an_issuer_has_its_metadata_in_one_of_two_places() {

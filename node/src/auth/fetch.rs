@@ -63,6 +63,8 @@ async fn ask_over(
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let mut request = Request::get(path)
         .header(header::HOST, uri.authority().map_or("", |authority| authority.as_str()))
+        // Web application firewalls block requests without one.
+        .header(header::USER_AGENT, concat!("ringway/", env!("CARGO_PKG_VERSION")))
         .header(header::ACCEPT, "application/jwk-set+json, application/json");
     if form.is_some() {
         request =

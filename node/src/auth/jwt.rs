@@ -3,8 +3,11 @@
 
 use super::bearer::token;
 use super::caller::{Denied, Identity, Known as Caller, principal};
+use super::claims::Claims;
 use super::client::LentClient;
-use super::keys::{KeySet, Keys, Known};
+use super::key_set::KeySet;
+use super::keys::{Keys, Known, Miss};
+use super::scopes::Scopes;
 use super::signatures::ALGORITHMS;
 use crate::config::Jwt;
 use crate::http::headers::Headers;
@@ -12,8 +15,7 @@ use crate::shared::MutexExt;
 use jsonwebtoken::{Validation, decode, decode_header, errors::ErrorKind};
 use lru::LruCache;
 use ring::digest::{SHA256, digest};
-use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Number;
 use std::{
     collections::BTreeSet,
     num::NonZeroUsize,
@@ -31,10 +33,7 @@ const VERIFIED_MAX: usize = 10_000;
 pub(super) struct Tokens {
     pub(super) issuer: String,
     pub(super) audiences: Vec<String>,
-    /// What clients are told to ask the issuer for.
-    pub(super) scopes: Vec<String>,
-    /// What a token must have been issued with. Some issuers leave out a part of what was asked for, or shorten it.
-    required_scopes: Vec<String>,
+    pub(super) scopes: Scopes,
     pub(super) lent_client: Option<Arc<LentClient>>,
     /// The claims that rules about callers ask for.
     claims: Mutex<BTreeSet<String>>,
@@ -51,38 +50,21 @@ struct Verified {
     version: u64,
 }
 
-/// The claims that are used. A token with another type for one of them is refused.
-#[derive(Deserialize)]
-struct Claims {
-    iss: String,
-    sub: String,
-    exp: f64,
-    #[serde(default)]
-    nbf: Option<f64>,
-    /// Separated by spaces (RFC 9068, 2.2.3).
-    #[serde(default)]
-    scope: Value,
-    /// The same at Microsoft and at Okta, there as a list.
-    #[serde(default)]
-    scp: Value,
-    #[serde(flatten)]
-    others: Map<String, Value>,
-}
-
 /// Why a token is not accepted.
 enum Wrong {
     /// No known key fits; a newer one may.
-    NoKey,
+    Key(Miss),
     Bad(&'static str),
 }
 
 impl Tokens {
     pub(super) fn new(jwt: &Jwt) -> anyhow::Result<Self> {
         let keys = Keys::new(&jwt.jwks, jwt.ca.as_ref())?;
+        let scopes = Scopes::new(&jwt.scopes, &jwt.required_scopes, &jwt.audiences);
+        let lent_client = jwt.client.as_ref().map(|client| LentClient::new(jwt, client, scopes.clone()));
         Ok(Self {
-            scopes: jwt.scopes.clone(),
-            required_scopes: jwt.required_scopes.clone(),
-            lent_client: jwt.client.as_ref().map(|client| Arc::new(LentClient::new(jwt, client))),
+            scopes,
+            lent_client: lent_client.transpose()?.map(Arc::new),
             ..Self::with_keys(jwt.issuer.clone(), jwt.audiences.clone(), keys)
         })
     }
@@ -91,9 +73,8 @@ impl Tokens {
         let room = NonZeroUsize::new(VERIFIED_MAX).unwrap_or(NonZeroUsize::MIN);
         Self {
             issuer,
+            scopes: Scopes::new(&[], &[], &audiences),
             audiences,
-            scopes: Vec::new(),
-            required_scopes: Vec::new(),
             lent_client: None,
             claims: Mutex::default(),
             keys,
@@ -101,10 +82,11 @@ impl Tokens {
         }
     }
 
-    /// Keeps these claims of callers' tokens.
+    /// Keeps these claims of callers' tokens too. Names are never removed: requests in progress still use the earlier rules.
     pub(super) fn keep_claims(&self, claims: &BTreeSet<String>) {
-        if *self.claims.locked() != *claims {
-            self.claims.locked().clone_from(claims);
+        let mut kept = self.claims.locked();
+        if !kept.is_superset(claims) {
+            kept.extend(claims.iter().cloned());
             self.verified.locked().clear(); // those that are known lack some
         }
     }
@@ -117,24 +99,34 @@ impl Tokens {
         if let Some(caller) = self.remembered(&name, known.version) {
             return self.with_scopes(caller);
         }
+        let (arrival, claims_kept) = (known.clone(), self.claims.locked().len());
         let mut read = self.read(token, known.set.as_ref());
-        if let Err(Wrong::NoKey) = read {
-            known = self.keys.newer(&known).await;
+        while let Err(Wrong::Key(miss)) = read
+            && let Some(newer) = Box::pin(self.keys.newer(&arrival, &known, miss)).await
+        {
+            known = newer;
             read = self.read(token, known.set.as_ref());
         }
         match read {
             Ok((caller, until_s)) => {
-                self.remember(name, Verified { caller: caller.clone(), until_s, version: known.version });
+                // A caller that lacks the claims of rules added meanwhile must not be cached.
+                let kept = self.claims.locked();
+                if kept.len() == claims_kept {
+                    self.remember(name, Verified { caller: caller.clone(), until_s, version: known.version });
+                }
                 self.with_scopes(caller)
             }
             Err(Wrong::Bad(why)) => Err(Denied::Unproven(why)),
-            Err(Wrong::NoKey) => Err(unknown_key(&known)),
+            Err(Wrong::Key(Miss::UnknownKey)) => Err(unknown_key(&known)),
+            Err(Wrong::Key(Miss::Signature)) => {
+                Err(Denied::Unproven("The token's signature is not the issuer's"))
+            }
         }
     }
 
     /// The caller, if its token was issued with all that the route requires.
     fn with_scopes(&self, caller: Caller) -> Result<Caller, Denied> {
-        if caller.identity.has_scopes(&self.required_scopes) { Ok(caller) } else { Err(Denied::Insufficient) }
+        if caller.identity.has_scopes(&self.scopes.required) { Ok(caller) } else { Err(Denied::Insufficient) }
     }
 
     fn remembered(&self, name: &[u8; 32], version: u64) -> Option<Caller> {
@@ -165,13 +157,16 @@ impl Tokens {
         validation.validate_nbf = true;
         validation.set_issuer(&[&self.issuer]);
         validation.set_audience(&self.audiences);
-        validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        let keys = keys.ok_or(Wrong::NoKey)?;
-        let mut wrong = Wrong::NoKey;
+        validation.set_required_spec_claims(&["exp", "iss", "sub"]); // `believe` requires an audience
+        let keys = keys.ok_or(Wrong::Key(Miss::UnknownKey))?;
+        let mut wrong = Wrong::Key(Miss::UnknownKey);
         for key in keys.of(header.kid.as_deref(), header.alg) {
             match decode::<Claims>(token, &key.key, &validation) {
                 Ok(decoded) => return self.believe(&decoded.claims),
-                Err(error) => wrong = Wrong::Bad(in_words(error.kind())),
+                Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {
+                    wrong = Wrong::Key(Miss::Signature)
+                }
+                Err(error) => return Err(Wrong::Bad(in_words(error.kind()))),
             }
         }
         Err(wrong)
@@ -179,23 +174,25 @@ impl Tokens {
 
     /// The last checks of a verified token: the library also accepts an `iss` with several values, for example.
     fn believe(&self, claims: &Claims) -> Result<(Caller, u64), Wrong> {
-        // Logout tokens and other notices (RFC 8417), and what Keycloak says of a token that only gets others.
-        let keycloak = claims.others.get("typ").and_then(Value::as_str);
-        if claims.others.contains_key("events") || matches!(keycloak, Some("Refresh" | "Offline" | "Logout"))
-        {
+        if !claims.may_be_access_token() {
             return Err(Wrong::Bad(ANOTHER_KIND));
         }
-        let is_in_time = claims.nbf.is_none_or(|nbf| nbf <= (now_s() + LEEWAY_S) as f64);
+        if !claims.is_for(&self.audiences) {
+            return Err(Wrong::Bad(in_words(&ErrorKind::InvalidAudience)));
+        }
+        let is_in_time =
+            claims.nbf.as_ref().and_then(Number::as_f64).is_none_or(|nbf| nbf <= (now_s() + LEEWAY_S) as f64);
         if claims.iss != self.issuer || claims.sub.is_empty() || !is_in_time {
             return Err(Wrong::Bad("The token's claims are not accepted"));
         }
-        let until_s = (claims.exp.clamp(0.0, u32::MAX as f64) as u64).saturating_add(LEEWAY_S);
-        let asked_for = |name: &String| Some((name.as_str().into(), claims.others.get(name)?.clone()));
+        let until_s =
+            (claims.exp.as_f64().unwrap_or(0.0).clamp(0.0, u32::MAX as f64) as u64).saturating_add(LEEWAY_S);
         let identity = Identity {
             issuer: Some(claims.iss.as_str().into()),
             name: claims.sub.as_str().into(),
-            scopes: [&claims.scope, &claims.scp].into_iter().flat_map(scopes_in).collect(),
-            claims: self.claims.locked().iter().filter_map(asked_for).collect(),
+            scopes: claims.scopes(),
+            apis: if claims.has_short_scopes() { self.scopes.apis.clone() } else { Arc::default() },
+            claims: claims.select(&self.claims.locked()),
         };
         let principal = principal("jwt", [claims.iss.as_bytes(), claims.sub.as_bytes()]);
         Ok((Caller { principal, identity: Arc::new(identity) }, until_s))
@@ -212,17 +209,6 @@ fn is_of_another_kind(typ: &str) -> bool {
     typ.ends_with("+jwt") && typ != "at+jwt"
 }
 
-fn scopes_in(claim: &Value) -> Vec<Box<str>> {
-    let words = |text: &str| text.split_ascii_whitespace().map(Box::from).collect();
-    match claim {
-        Value::String(text) => words(text),
-        Value::Array(list) => {
-            list.iter().filter_map(Value::as_str).flat_map(words as fn(&str) -> Vec<_>).collect()
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => Vec::new(),
-    }
-}
-
 fn unknown_key(known: &Known) -> Denied {
     match known.set {
         None => Denied::KeysUnknown,
@@ -237,8 +223,7 @@ fn in_words(kind: &ErrorKind) -> &'static str {
         ErrorKind::ImmatureSignature => "The token is not valid yet",
         ErrorKind::InvalidIssuer => "The token is from another issuer",
         ErrorKind::InvalidAudience => "The token is for another audience",
-        ErrorKind::MissingRequiredClaim(_) => "The token lacks one of exp, iss, aud and sub",
-        ErrorKind::InvalidSignature => "The token's signature is not the issuer's",
+        ErrorKind::MissingRequiredClaim(_) => "The token lacks one of exp, iss and sub",
         _ => "The token is malformed",
     }
 }

@@ -1,26 +1,19 @@
 //! Keeps an issuer's keys up to date: from a file, which is reloaded when it changes, or from a URL, which is fetched
-//! every few minutes and when a token names an unknown key. While the issuer does not answer, the known keys stay
-//! valid.
+//! every few minutes and when no key verifies a token. Concurrent requests share one fetch. While the issuer does not
+//! answer, the known keys stay valid.
 
 use super::fetch::{Authorities, FETCH_TIME_MAX, fetch};
-use super::signatures::ALGORITHMS;
+use super::key_set::KeySet;
 use crate::config::Jwks;
 use crate::file_watch::follow;
-use crate::shared::{MutexExt, text};
+use crate::shared::MutexExt;
 use hyper::Uri;
-use jsonwebtoken::{
-    Algorithm, DecodingKey,
-    jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse},
-};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
 };
-use tokio::{
-    sync::{Notify, watch},
-    time::Instant,
-};
+use tokio::{sync::watch, time::Instant};
 
 /// How soon a withdrawn key is noticed. New keys are fetched when a token names them.
 const FETCH_EVERY: Duration = Duration::from_secs(5 * 60);
@@ -29,78 +22,6 @@ const FETCH_AGAIN: Duration = Duration::from_secs(10);
 /// Limits fetches for unknown keys, since anybody can make up their names: five at once, then one every 10 s.
 const ASKED_AT_ONCE: u32 = 5;
 const ASK_EVERY: Duration = Duration::from_secs(10);
-/// Issuers have a handful. A token without a key id is tried with all that fit its algorithm.
-const KEYS_MAX: usize = 100;
-
-/// An issuer's usable keys.
-#[derive(Debug)]
-pub(crate) struct KeySet(Vec<Key>);
-
-#[derive(Debug)]
-pub(super) struct Key {
-    id: Option<String>,
-    algorithms: Vec<Algorithm>,
-    pub(super) key: DecodingKey,
-}
-
-impl KeySet {
-    /// Parses a JSON Web Key Set (RFC 7517, 5). Keys of other kinds and for other uses are ignored.
-    ///
-    /// # Errors
-    /// If it is no key set, or holds no usable key.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        #[derive(serde::Deserialize)]
-        struct Written {
-            keys: Vec<serde_json::Value>,
-        }
-        let written: Written =
-            serde_json::from_str(text(bytes)?).map_err(|error| format!("is no JSON Web Key Set: {error}"))?;
-        if written.keys.len() > KEYS_MAX {
-            return Err(format!("holds {} keys, at most {KEYS_MAX} are read", written.keys.len()));
-        }
-        let keys: Vec<_> = written.keys.into_iter().filter_map(Key::read).collect();
-        if keys.is_empty() {
-            return Err(
-                "holds no key that tokens are signed with (RSA, EC P-256 or P-384, Ed25519)".to_owned()
-            );
-        }
-        Ok(Self(keys))
-    }
-
-    /// The keys that may have signed a token with this key id and algorithm.
-    pub(super) fn of(&self, id: Option<&str>, algorithm: Algorithm) -> impl Iterator<Item = &Key> {
-        let fits = move |key: &&Key| {
-            key.algorithms.contains(&algorithm) && (id.is_none() || key.id.as_deref() == id)
-        };
-        self.0.iter().filter(fits)
-    }
-}
-
-impl Key {
-    fn read(written: serde_json::Value) -> Option<Self> {
-        let jwk: Jwk = serde_json::from_value(written).ok()?;
-        if !matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature)) {
-            return None;
-        }
-        let fits = |algorithm: &&Algorithm| match (&jwk.algorithm, algorithm) {
-            (AlgorithmParameters::RSA(_), algorithm) => {
-                algorithm.family() == jsonwebtoken::AlgorithmFamily::Rsa
-            }
-            (AlgorithmParameters::EllipticCurve(key), Algorithm::ES256) => key.curve == EllipticCurve::P256,
-            (AlgorithmParameters::EllipticCurve(key), Algorithm::ES384) => key.curve == EllipticCurve::P384,
-            (AlgorithmParameters::OctetKeyPair(key), Algorithm::EdDSA) => key.curve == EllipticCurve::Ed25519,
-            _ => false, // shared secrets, and unknown kinds
-        };
-        // A key that names its algorithm is used for no other.
-        let is_said = |algorithm: &&Algorithm| {
-            let said = jwk.common.key_algorithm;
-            said.is_none_or(|said| said.to_string() == format!("{algorithm:?}"))
-        };
-        let algorithms: Vec<_> = ALGORITHMS.iter().filter(fits).filter(is_said).copied().collect();
-        let key = DecodingKey::from_jwk(&jwk).ok().filter(|_| !algorithms.is_empty())?;
-        Some(Self { id: jwk.common.key_id, algorithms, key })
-    }
-}
 
 /// The currently known keys.
 #[derive(Clone, Debug, Default)]
@@ -108,8 +29,18 @@ pub(super) struct Known {
     pub(super) set: Option<Arc<KeySet>>,
     /// Grows with every change; tokens verified with an older version have to be verified again.
     pub(super) version: u64,
-    /// How often the keys were fetched, successfully or not.
-    looks: u64,
+    /// Counts of fetches, successful or not. One runs at a time: `finished <= started <= requested <= finished + 1`.
+    requested: u64,
+    started: u64,
+    finished: u64,
+}
+
+/// Why the known keys did not verify a token. Each cause has its own limit of fetches.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Miss {
+    UnknownKey,
+    /// Some issuers replace a key under the same id, or use no ids.
+    Signature,
 }
 
 /// The keys of one issuer.
@@ -117,8 +48,7 @@ pub(super) struct Known {
 pub(super) struct Keys {
     source: Source,
     known: watch::Sender<Known>,
-    wanted: Notify,
-    allowance: Mutex<Allowance>,
+    allowances: Mutex<[Allowance; 2]>,
 }
 
 #[derive(Debug)]
@@ -139,6 +69,7 @@ impl Keys {
                 Source::File(path.clone())
             }
             Jwks::Url(uri) => {
+                known.requested = 1; // `keep` begins with a fetch
                 let authorities = match ca {
                     Some(path) => Authorities::read(path).map_err(anyhow::Error::msg)?,
                     None => Authorities::of_this_machine(),
@@ -146,41 +77,60 @@ impl Keys {
                 Source::Url { uri: uri.clone(), authorities, ca: ca.cloned() }
             }
         };
-        let (known, _) = watch::channel(known);
-        Ok(Self {
+        Ok(Self::with(source, known))
+    }
+
+    fn with(source: Source, known: Known) -> Self {
+        Self {
             source,
-            known,
-            wanted: Notify::new(),
-            allowance: Mutex::new(Allowance::new(Instant::now())),
-        })
+            known: watch::Sender::new(known),
+            allowances: Mutex::new([Allowance::new(Instant::now()); 2]),
+        }
     }
 
     pub(super) fn known(&self) -> Known {
         self.known.borrow().clone()
     }
 
-    /// Fetches the keys again, if the limit allows it, because those in `before` did not fit. Returns the known keys.
-    pub(super) async fn newer(&self, before: &Known) -> Known {
-        let is_first = before.looks == 0;
-        let may_ask = match self.source {
-            Source::File(_) => false,
-            // The first fetch is in progress in any case.
-            Source::Url { .. } if is_first => true,
-            Source::Url { .. } => self.may_ask(),
-        };
-        if may_ask {
-            if !is_first {
-                self.wanted.notify_one();
-            }
-            let mut known = self.known.subscribe();
-            let looked = known.wait_for(|known| known.looks > before.looks);
-            let _ = tokio::time::timeout(FETCH_TIME_MAX, looked).await; // then with the known keys
+    /// Newer keys than `tried`, for a token that arrived when `arrival` was current. `None` once the token was tried with keys
+    /// that were read after its arrival: a fetch that was already in progress may have missed the new key.
+    pub(super) async fn newer(&self, arrival: &Known, tried: &Known, miss: Miss) -> Option<Known> {
+        if tried.finished > arrival.started {
+            return None;
         }
-        self.known()
+        match &self.source {
+            Source::Url { .. } => {
+                self.next_fetch(tried, miss).await.filter(|known| known.version > tried.version)
+            }
+            // `keep` applies a change only once the file is stable, so these keys get a version that is never current.
+            Source::File(path) => {
+                let set = KeySet::parse(&tokio::fs::read(path).await.ok()?).ok()?;
+                Some(Known {
+                    set: Some(Arc::new(set)),
+                    version: u64::MAX,
+                    requested: 1,
+                    started: 1,
+                    finished: 1,
+                })
+            }
+        }
     }
 
-    fn may_ask(&self) -> bool {
-        self.allowance.locked().take(Instant::now())
+    /// Waits for the fetch after `tried`, and requests it unless another request has. `None` beyond the limit.
+    async fn next_fetch(&self, tried: &Known, miss: Miss) -> Option<Known> {
+        self.known.send_if_modified(|known| {
+            let requests = known.requested == tried.finished
+                && self.allowances.locked()[miss as usize].take(Instant::now());
+            known.requested += u64::from(requests);
+            requests
+        });
+        let mut known = self.known.subscribe();
+        if known.borrow().requested == tried.finished {
+            return None;
+        }
+        let fetched = known.wait_for(|known| known.finished > tried.finished);
+        // A reload of the configuration restarts the fetch.
+        Some(tokio::time::timeout(2 * FETCH_TIME_MAX, fetched).await.ok()?.ok()?.clone())
     }
 
     /// Keeps the keys up to date, for ever.
@@ -200,6 +150,10 @@ impl Keys {
             if let Some(Ok(read)) = ca.map(Authorities::read) {
                 authorities = read;
             }
+            self.known.send_modify(|known| {
+                known.started = known.finished + 1;
+                known.requested = known.started;
+            });
             let fetched = fetch(uri, &authorities).await;
             let learnt = fetched.and_then(|bytes| KeySet::parse(&bytes));
             if let Err(error) = &learnt
@@ -211,24 +165,23 @@ impl Keys {
             }
             is_well = learnt.is_ok();
             self.known.send_modify(|known| {
-                known.looks += 1;
+                known.finished += 1;
                 if let Ok(set) = learnt {
                     known.set = Some(Arc::new(set));
                     known.version += 1;
                 }
             });
             let pause = if is_well { FETCH_EVERY } else { FETCH_AGAIN };
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                () = self.wanted.notified() => {}
-            }
+            let mut known = self.known.subscribe();
+            let _ =
+                tokio::time::timeout(pause, known.wait_for(|known| known.requested > known.finished)).await;
         }
     }
 
     fn learn(&self, bytes: &[u8], from: &dyn std::fmt::Display) {
         match KeySet::parse(bytes) {
             Ok(set) => {
-                tracing::info!(%from, keys = set.0.len(), "the issuer's keys were loaded");
+                tracing::info!(%from, keys = set.len(), "the issuer's keys were loaded");
                 self.known.send_modify(|known| {
                     known.set = Some(Arc::new(set));
                     known.version += 1;
@@ -242,7 +195,7 @@ impl Keys {
 }
 
 /// A token bucket.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Allowance {
     left: u32,
     since: Instant,
@@ -269,59 +222,20 @@ impl Allowance {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::auth::key_set::tests::ED;
+    use jsonwebtoken::Algorithm;
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    const ED: &str = "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo";
+    use tokio::net::{TcpListener, TcpStream};
 
     pub(in crate::auth) fn fixed(set: &serde_json::Value) -> Keys {
         let set = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
-        let (known, _) = watch::channel(Known { set: Some(Arc::new(set)), ..Known::default() });
-        let source = Source::File("fixed".into());
-        let allowance = Mutex::new(Allowance::new(Instant::now()));
-        Keys { source, known, wanted: Notify::new(), allowance }
+        Keys::with(Source::File("fixed".into()), Known { set: Some(Arc::new(set)), ..Known::default() })
     }
 
     impl Keys {
         pub(in crate::auth) fn replace(&self, set: &serde_json::Value) {
             self.learn(set.to_string().as_bytes(), &"a test");
-        }
-    }
-
-    #[test]
-    fn a_key_is_used_for_its_own_algorithm_only_and_unusable_keys_are_ignored() {
-        let set = json!({"keys": [
-            {"kty": "OKP", "crv": "Ed25519", "x": ED, "kid": "ed"},
-            {"kty": "OKP", "crv": "X25519", "x": ED, "kid": "x"},
-            {"kty": "oct", "k": "c2VjcmV0", "kid": "shared"},
-            {"kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "rsa", "alg": "RS256", "use": "sig"},
-            {"kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "any"},
-            {"kty": "RSA", "n": "AQAB", "e": "AQAB", "kid": "enc", "use": "enc"},
-            {"kty": "EC", "crv": "P-256", "x": ED, "y": ED, "kid": "ec"},
-            {"kty": "EC", "crv": "secp256k1", "x": ED, "y": ED, "kid": "coin"},
-            {"kty": "new"}, 7,
-        ]});
-        let set = KeySet::parse(set.to_string().as_bytes()).expect("some are of use");
-        let of = |id: &str, algorithm| set.of(Some(id), algorithm).count();
-        assert_eq!((of("ed", Algorithm::EdDSA), of("ed", Algorithm::ES256)), (1, 0));
-        assert_eq!((of("rsa", Algorithm::RS256), of("rsa", Algorithm::PS256)), (1, 0));
-        assert_eq!((of("any", Algorithm::RS256), of("any", Algorithm::PS512)), (1, 1));
-        assert_eq!((of("ec", Algorithm::ES256), of("ec", Algorithm::ES384)), (1, 0));
-        for id in ["x", "shared", "enc", "coin"] {
-            assert!(ALGORITHMS.iter().all(|algorithm| of(id, *algorithm) == 0), "{id}");
-        }
-        assert_eq!(of("shared", Algorithm::HS256), 0);
-        assert_eq!(set.of(None, Algorithm::RS256).count(), 2);
-    }
-
-    #[test]
-    fn an_invalid_key_set_is_refused_with_the_reason() {
-        let many = json!({"keys": vec![json!({}); KEYS_MAX + 1]}).to_string();
-        for (text, part) in
-            [("", "no JSON"), ("{}", "no JSON"), ("{\"keys\":[]}", "holds no key"), (&many, "at most 100")]
-        {
-            let error = KeySet::parse(text.as_bytes()).expect_err(text);
-            assert!(error.contains(part), "{error}");
         }
     }
 
@@ -337,44 +251,82 @@ pub(super) mod tests {
         assert_eq!((0..100).filter(|_| allowance.take(at(3_600))).count(), 5);
     }
 
-    #[tokio::test]
-    async fn keys_are_fetched_again_and_kept_when_the_issuer_fails() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let uri: Uri =
-            format!("http://{}/jwks", listener.local_addr().expect("bound")).parse().expect("a URL");
-        let keys = Keys::new(&Jwks::Url(uri), None).expect("nothing is read yet");
-        let issuer = async {
-            for (at, kid) in ["one", "two", ""].into_iter().enumerate() {
-                let (mut connection, _) = listener.accept().await.expect("asked");
-                let mut asked = Vec::new();
-                while !asked.ends_with(b"\r\n\r\n") {
-                    assert_ne!(connection.read_buf(&mut asked).await.expect("a request"), 0);
-                }
-                let body =
-                    json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": ED, "kid": kid}]}).to_string();
-                let status = if at == 2 { "503 Away" } else { "200 OK" };
-                let response = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-                connection.write_all(response.as_bytes()).await.expect("answered");
+    fn key_set(kid: &str) -> String {
+        json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": ED, "kid": kid}]}).to_string()
+    }
+
+    /// Looks for a key on behalf of a token that arrives now.
+    fn find(keys: &Arc<Keys>, kid: &'static str) -> impl Future<Output = bool> + use<> {
+        let (keys, arrival) = (keys.clone(), keys.known());
+        let task = tokio::spawn(async move {
+            let mut known = arrival.clone();
+            while known.set.as_ref().is_none_or(|set| set.of(Some(kid), Algorithm::EdDSA).count() == 0) {
+                known = keys.newer(&arrival, &known, Miss::UnknownKey).await?;
             }
-            std::future::pending::<()>().await;
-        };
-        let has = |known: &Known, kid| {
-            known.set.as_ref().is_some_and(|set| set.of(Some(kid), Algorithm::EdDSA).count() == 1)
-        };
-        let asks = async {
-            let nothing = keys.known();
-            assert!(nothing.set.is_none());
-            let first = keys.newer(&nothing).await;
-            assert!(has(&first, "one") && !has(&first, "two"));
-            let second = keys.newer(&first).await;
-            assert!(has(&second, "two") && !has(&second, "one") && second.version > first.version);
-            let third = keys.newer(&second).await;
-            assert!(has(&third, "two") && third.version == second.version, "kept when the issuer is away");
-        };
-        tokio::select! {
-            () = keys.keep() => {}
-            () = issuer => {}
-            () = asks => {}
+            Some(())
+        });
+        async { task.await.expect("no panic").is_some() }
+    }
+
+    async fn issuer() -> (TcpListener, Arc<Keys>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let uri = format!("http://{}/jwks", listener.local_addr().expect("bound")).parse().expect("a URL");
+        let keys = Arc::new(Keys::new(&Jwks::Url(uri), None).expect("nothing is read yet"));
+        let kept = keys.clone();
+        tokio::spawn(async move { kept.keep().await });
+        (listener, keys)
+    }
+
+    async fn accept(listener: &TcpListener) -> TcpStream {
+        let accepted = tokio::time::timeout(Duration::from_secs(30), listener.accept()).await;
+        let (mut connection, mut head) = (accepted.expect("a fetch").expect("a connection").0, Vec::new());
+        while !head.ends_with(b"\r\n\r\n") {
+            assert_ne!(connection.read_buf(&mut head).await.expect("a request"), 0);
         }
+        assert!(String::from_utf8_lossy(&head).contains("user-agent: ringway/"));
+        connection
+    }
+
+    async fn publish(mut connection: TcpStream, kid: &str) {
+        let response = format!("HTTP/1.0 200 OK\r\n\r\n{}", key_set(kid));
+        connection.write_all(response.as_bytes()).await.expect("sent");
+    }
+
+    #[tokio::test]
+    async fn tokens_with_a_new_key_share_a_fetch() {
+        let (listener, keys) = issuer().await;
+        let stale = accept(&listener).await;
+        let mut calls: Vec<_> = (0..30).map(|_| find(&keys, "new")).collect();
+        publish(stale, "old").await;
+        let fresh = accept(&listener).await;
+        calls.extend((0..30).map(|_| find(&keys, "new")));
+        publish(fresh, "new").await;
+        for call in calls {
+            assert!(call.await);
+        }
+        assert_eq!(keys.known().requested, 2);
+    }
+
+    #[tokio::test]
+    async fn keys_stay_when_the_issuer_fails() {
+        let (listener, keys) = issuer().await;
+        publish(accept(&listener).await, "old").await;
+        assert!(find(&keys, "old").await);
+        let call = find(&keys, "new");
+        drop(accept(&listener).await);
+        assert!(!call.await);
+        assert!(find(&keys, "old").await);
+    }
+
+    #[tokio::test]
+    async fn new_key_file_applies_at_once_unless_empty() {
+        let file = std::env::temp_dir().join(format!("ringway-jwks-{}", std::process::id()));
+        std::fs::write(&file, key_set("old")).expect("a temporary file");
+        let keys = Arc::new(Keys::new(&Jwks::File(file.clone()), None).expect("keys"));
+        std::fs::write(&file, key_set("new")).expect("a temporary file");
+        assert!(find(&keys, "new").await && !find(&keys, "other").await);
+        std::fs::remove_file(&file).expect("it exists");
+        keys.learn(b"", &"a test");
+        assert!(find(&keys, "old").await);
     }
 }

@@ -37,8 +37,8 @@ pub(super) fn document(tokens: &Tokens, path: &str, at: (&str, Option<&str>)) ->
         "authorization_servers": [if tokens.lent_client.is_some() { &resource } else { &tokens.issuer }],
         "bearer_methods_supported": ["header"],
     });
-    if !tokens.scopes.is_empty() {
-        document["scopes_supported"] = json!(tokens.scopes);
+    if !tokens.scopes.advertised.is_empty() {
+        document["scopes_supported"] = json!(tokens.scopes.advertised);
     }
     document
 }
@@ -59,7 +59,7 @@ pub(super) fn challenge(
     error: Option<TokenError<'_>>,
 ) -> HeaderValue {
     let mut parts = Vec::new();
-    let mut scopes = &tokens.scopes[..];
+    let mut scopes = &tokens.scopes.advertised[..];
     match error {
         Some(TokenError::Invalid(why)) => {
             parts.push(format!("error=\"invalid_token\", error_description=\"{why}\""));
@@ -208,7 +208,7 @@ mod tests {
     fn scopes_are_in_the_challenge_and_in_the_document() {
         let mut tokens = tokens_for(&["https://gw.example/mcp"]);
         assert!(document(&tokens, "/mcp", ("http", None)).get("scopes_supported").is_none());
-        tokens.scopes = ["openid", "mcp"].map(str::to_owned).into();
+        tokens.scopes.advertised = ["openid", "mcp"].map(str::to_owned).into();
         assert_eq!(document(&tokens, "/mcp", ("http", None))["scopes_supported"], json!(["openid", "mcp"]));
         let challenge = challenge(&tokens, "/mcp", ("http", None), None);
         assert!(challenge.to_str().expect("text").contains("scope=\"openid mcp\", "), "{challenge:?}");

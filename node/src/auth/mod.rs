@@ -9,19 +9,26 @@
 pub(crate) mod api_keys;
 mod bearer;
 pub(crate) mod caller;
+pub(crate) mod claims;
 mod client;
+mod client_secret;
 mod fetch;
 mod header;
 mod jwt;
+mod key_set;
 mod keys;
+pub(crate) mod login_forms;
 mod metadata;
+pub(crate) mod redirects;
+pub(crate) mod scopes;
 mod signatures;
 pub(crate) mod tool_access;
 
 use crate::auth::caller::{Denied, Identity};
 pub(crate) use crate::tls::client::Authorities;
 pub(crate) use client::LentClient;
-pub(crate) use keys::KeySet;
+pub(crate) use client_secret::ClientSecret;
+pub(crate) use key_set::KeySet;
 
 use crate::config;
 use crate::config::{Route, Upstream};
@@ -177,13 +184,7 @@ impl Auth {
         let Some(tokens) = self.routes.get(&route.id).and_then(Proof::tokens) else {
             return HeaderValue::from_static("Bearer error=\"insufficient_scope\"");
         };
-        let known = identity.into_iter().flat_map(|identity| &identity.scopes).map(|scope| scope.to_string());
-        let mut scopes: Vec<String> = tokens.scopes.clone();
-        for scope in known.chain(needed.iter().cloned()) {
-            if !scopes.contains(&scope) {
-                scopes.push(scope);
-            }
-        }
+        let scopes = tokens.scopes.step_up(identity, needed);
         metadata::challenge(tokens, &route.path, at, Some(TokenError::InsufficientScope(&scopes)))
     }
 
@@ -250,6 +251,11 @@ impl Auth {
         for (_, proof) in &self.made {
             if let Some(tokens) = proof.tokens().cloned() {
                 keeping.spawn(async move { tokens.keys.keep().await });
+            }
+            if let Some(secret) =
+                proof.tokens().and_then(|tokens| tokens.lent_client.as_ref()?.secret.clone())
+            {
+                keeping.spawn(async move { secret.keep().await });
             }
             if let Proof::ApiKey(keys, _) = proof {
                 let keys = keys.clone();

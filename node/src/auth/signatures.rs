@@ -54,6 +54,8 @@ impl Verifier {
         match &self.key {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
                 let Some(rsa) = rsa(self.algorithm) else { return false };
+                // Some issuers publish signed integers, whose leading zero ring refuses (RFC 7518, 6.3.1.1).
+                let [n, e] = [n, e].map(|int| &int[int.iter().take_while(|byte| **byte == 0).count()..]);
                 RsaPublicKeyComponents { n, e }.verify(rsa, message, signature).is_ok()
             }
             DecodingKeyKind::SecretOrDer(key) => {

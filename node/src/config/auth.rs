@@ -2,7 +2,7 @@
 
 use super::url::shown;
 use super::written::{At, Mistakes, Place, Table, WordOrTable};
-use crate::auth::{Authorities, KeySet, api_keys::parse as parse_api_keys};
+use crate::auth::{Authorities, ClientSecret, KeySet, api_keys::parse as parse_api_keys};
 use hyper::{Uri, header::HeaderName};
 use ipnet::IpNet;
 use std::{
@@ -50,7 +50,7 @@ pub(crate) struct Jwt {
 pub(crate) struct RegisteredClient {
     pub(crate) id: String,
     pub(crate) secret_file: Option<PathBuf>,
-    /// Where logins may lead back to, besides the user's own machine; `*` stands for any text.
+    /// Where logins may lead back to, besides the user's own machine; patterns of `auth::redirects`.
     pub(crate) redirects: Vec<String>,
 }
 
@@ -246,8 +246,8 @@ fn client(
     }
     let secret_file = secret_file.map(|at| {
         let path = beside.map_or_else(|| PathBuf::from(&at.value), |folder| folder.join(&at.value));
-        if let Err(error) = std::fs::read(&path) {
-            m.add(at.place, format!("client_secret_file {}: {error}", path.display()));
+        if let Err(error) = ClientSecret::read(&path) {
+            m.add(at.place, error);
         }
         path
     });

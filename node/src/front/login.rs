@@ -7,6 +7,7 @@ use super::request::read::read_body;
 use super::response::errors;
 use super::state::Front;
 use crate::auth::LentClient;
+use crate::auth::login_forms::{Form, GRANTS, Invalid, Pairs, Registration};
 use crate::cluster::seconds_since_epoch;
 use crate::config::Route;
 use crate::front::connection::table::RequestGuard;
@@ -44,8 +45,6 @@ pub(super) struct Login {
     /// The route's URL, as clients know it.
     url: String,
 }
-
-type Pairs = Vec<(String, String)>;
 
 impl Front {
     /// The login that a request belongs to, if it belongs to one.
@@ -90,24 +89,25 @@ impl Front {
         if request.method != method {
             return (problem("invalid_request", "this step of a login needs another method"), "bad_request");
         }
+        let query = Form::parse(request.uri.query().unwrap_or_default().as_bytes());
         let done = match login.step {
             Step::Metadata => Ok(json_answer(StatusCode::OK, &login.metadata())),
-            Step::Authorize => self.send_to_issuer(&login, pairs(request.uri.query())).await,
-            Step::Callback => self.send_back(&login, pairs(request.uri.query())),
+            Step::Authorize => self.send_to_issuer(&login, &query).await,
+            Step::Callback => self.send_back(&login, &query),
             Step::Register | Step::Token => {
                 let time_max = guard.limits().body_time_max;
                 match read_body(&request.headers, request.body, BODY_LEN_MAX, time_max, false).await {
                     Ok(body) if login.step == Step::Register => login.register(&body),
-                    Ok(body) => login.token(pairs(std::str::from_utf8(&body).ok())).await,
+                    Ok(body) => login.token(&Form::parse(&body)).await,
                     Err(refused) => return (errors::refused(refused), "bad_request"),
                 }
             }
         };
         match done {
             Ok(response) => (response, "answered"),
-            Err(Failure::Client(error, what)) => {
+            Err(Failure::Client(Invalid(error, what))) => {
                 tracing::info!(what, "login refused");
-                (problem(error, what), "bad_request")
+                (problem(error, &what), "bad_request")
             }
             Err(Failure::Issuer(why)) => {
                 tracing::warn!(why, "the issuer can't be asked to log somebody in");
@@ -119,56 +119,56 @@ impl Front {
     }
 
     /// The user goes to the issuer, which does not get to know where the client waits.
-    async fn send_to_issuer(&self, login: &Login, mut asked: Pairs) -> Result<Response, Failure> {
-        let redirect = take(&mut asked, "redirect_uri").unwrap_or_default();
-        if !login.client.may_lead_to(&redirect) {
-            return Err(Failure::Client(
-                "invalid_request",
-                "redirect_uri is not on the user's machine, and not in the route's redirects",
-            ));
-        }
-        if !asked.iter().any(|(key, value)| key == "code_challenge" && !value.is_empty()) {
-            return Err(Failure::Client("invalid_request", "code_challenge is missing (PKCE)"));
-        }
+    async fn send_to_issuer(&self, login: &Login, query: &Form) -> Result<Response, Failure> {
+        let (redirect, state) = (query.require("redirect_uri")?, query.get("state")?);
+        login.check_redirect(redirect)?;
+        let mut pairs = query.authorization(&login.registration())?;
         let endpoints = login.client.endpoints().await.map_err(Failure::Issuer)?;
-        let state = take(&mut asked, "state");
         let value = json!([seconds_since_epoch(), redirect, state]).to_string();
         let wrapped = Wrapped { home: self.router.cluster.me(), upstream: UpstreamTag(0), value };
         let state = self.router.cluster.seal().wrap(WrapKind::State, login.route.id, LOGIN, &wrapped);
-        // Some issuers refuse a login that names a resource (RFC 8707); the scopes say what the token is for.
-        asked.retain(|(key, _)| !matches!(key.as_str(), "resource" | "client_id"));
-        if !asked.iter().any(|(key, _)| key == "scope") && !login.client.scopes.is_empty() {
-            asked.push(("scope".to_owned(), login.client.scopes.join(" ")));
-        }
-        let own =
-            [("client_id", login.client.id.clone()), ("redirect_uri", login.callback()), ("state", state)];
-        asked.extend(own.map(|(key, value)| (key.to_owned(), value)));
-        redirect_to(&endpoints.authorization, asked)
+        pairs.push(("state", state));
+        redirect_to(&endpoints.authorization, pairs)
     }
 
     /// The user comes from the issuer, and goes back to the client.
-    fn send_back(&self, login: &Login, mut told: Pairs) -> Result<Response, Failure> {
-        let state = take(&mut told, "state").unwrap_or_default();
+    fn send_back(&self, login: &Login, query: &Form) -> Result<Response, Failure> {
+        let state = query.get("state")?.unwrap_or_default();
         let seal = self.router.cluster.seal();
-        let opened = seal.open_wrapped(WrapKind::State, login.route.id, LOGIN, &state);
+        let opened = seal.open_wrapped(WrapKind::State, login.route.id, LOGIN, state);
         let begun = opened
             .and_then(|wrapped| serde_json::from_str::<(u32, String, Option<String>)>(&wrapped.value).ok());
         let Some((since, redirect, state)) = begun else {
-            return Err(Failure::Client("invalid_request", "this login was not begun here"));
+            return Err(Invalid::request("this login was not begun here").into());
         };
         if seconds_since_epoch().saturating_sub(since) > LOGIN_TIME_MAX_S {
-            return Err(Failure::Client("invalid_request", "this login has taken too long: begin it again"));
+            return Err(Invalid::request("this login has taken too long: begin it again").into());
         }
-        told.retain(|(key, _)| key != "iss"); // to the client the issuer is this route
-        told.extend(state.map(|state| ("state".to_owned(), state)));
-        told.push(("iss".to_owned(), login.url.clone()));
-        redirect_to(&redirect, told)
+        // The login may have begun under another configuration or version.
+        login.check_redirect(&redirect)?;
+        let mut pairs = query.result()?;
+        pairs.extend(state.map(|state| ("state", state)));
+        pairs.push(("iss", login.url.clone())); // to the client the issuer is this route
+        redirect_to(&redirect, pairs)
     }
 }
 
 impl Login {
-    fn callback(&self) -> String {
-        format!("{}/callback", self.url.trim_end_matches('/'))
+    fn registration(&self) -> Registration<'_> {
+        Registration {
+            client_id: &self.client.id,
+            callback: format!("{}/callback", self.url.trim_end_matches('/')),
+            audiences: &self.client.audiences,
+            scopes: &self.client.scopes,
+            rule_scopes: self.route.tools.iter().flatten().flat_map(|rule| rule.scopes.clone()).collect(),
+        }
+    }
+
+    fn check_redirect(&self, uri: &str) -> Result<(), Invalid> {
+        if self.client.may_lead_to(uri) {
+            return Ok(());
+        }
+        Err(Invalid::request("redirect_uri is not on the user's machine, and not in the route's redirects"))
     }
 
     /// RFC 8414.
@@ -179,9 +179,9 @@ impl Login {
             "authorization_endpoint": format!("{base}/authorize"),
             "token_endpoint": format!("{base}/token"),
             "registration_endpoint": format!("{base}/register"),
-            "scopes_supported": self.client.scopes,
+            "scopes_supported": self.client.scopes.advertised,
             "response_types_supported": ["code"],
-            "grant_types_supported": ["authorization_code", "refresh_token"],
+            "grant_types_supported": GRANTS.map(|(grant, _)| grant),
             "token_endpoint_auth_methods_supported": ["none"],
             "code_challenge_methods_supported": ["S256"],
             "authorization_response_iss_parameter_supported": true,
@@ -191,19 +191,17 @@ impl Login {
     /// Gives out the operator's client (RFC 7591).
     fn register(&self, body: &[u8]) -> Result<Response, Failure> {
         let asked: Value = serde_json::from_slice(body)
-            .map_err(|_| Failure::Client("invalid_client_metadata", "the body is not JSON"))?;
+            .map_err(|_| Invalid("invalid_client_metadata", "the body is not JSON".to_owned()))?;
         let redirects = asked["redirect_uris"].as_array().cloned().unwrap_or_default();
         let is_allowed = |uri: &Value| uri.as_str().is_some_and(|uri| self.client.may_lead_to(uri));
         if !redirects.iter().all(is_allowed) {
-            return Err(Failure::Client(
-                "invalid_redirect_uri",
-                "a redirect URI is not on the user's machine, and not in the route's redirects",
-            ));
+            let what = "a redirect URI is not on the user's machine, and not in the route's redirects";
+            return Err(Invalid("invalid_redirect_uri", what.to_owned()).into());
         }
         let mut client = json!({
             "client_id": self.client.id,
             "redirect_uris": redirects,
-            "grant_types": ["authorization_code", "refresh_token"],
+            "grant_types": GRANTS.map(|(grant, _)| grant),
             "response_types": ["code"],
             "token_endpoint_auth_method": "none",
         });
@@ -213,13 +211,8 @@ impl Login {
         Ok(json_answer(StatusCode::CREATED, &client))
     }
 
-    async fn token(&self, mut form: Pairs) -> Result<Response, Failure> {
-        let is_code = take(&mut form, "redirect_uri").is_some();
-        form.retain(|(key, _)| !matches!(key.as_str(), "resource" | "client_id" | "client_secret"));
-        form.push(("client_id".to_owned(), self.client.id.clone()));
-        if is_code {
-            form.push(("redirect_uri".to_owned(), self.callback()));
-        }
+    async fn token(&self, form: &Form) -> Result<Response, Failure> {
+        let form = form.token(&self.registration())?;
         let (status, body) = self.client.token(form).await.map_err(Failure::Issuer)?;
         let mut response = Response::new(full(body));
         *response.status_mut() = status;
@@ -231,18 +224,14 @@ impl Login {
 }
 
 enum Failure {
-    /// An error code of OAuth, and what is wrong.
-    Client(&'static str, &'static str),
+    Client(Invalid),
     Issuer(String),
 }
 
-fn pairs(encoded: Option<&str>) -> Pairs {
-    form_urlencoded::parse(encoded.unwrap_or_default().as_bytes()).into_owned().collect()
-}
-
-fn take(pairs: &mut Pairs, key: &str) -> Option<String> {
-    let at = pairs.iter().position(|(name, _)| name == key)?;
-    Some(pairs.remove(at).1)
+impl From<Invalid> for Failure {
+    fn from(invalid: Invalid) -> Self {
+        Self::Client(invalid)
+    }
 }
 
 fn redirect_to(url: &str, pairs: Pairs) -> Result<Response, Failure> {
@@ -251,7 +240,7 @@ fn redirect_to(url: &str, pairs: Pairs) -> Result<Response, Failure> {
     let between = if url.contains('?') { '&' } else { '?' };
     let end = if fragment.is_empty() { String::new() } else { format!("#{fragment}") };
     let location = HeaderValue::from_str(&format!("{url}{between}{query}{end}"))
-        .map_err(|_| Failure::Client("invalid_request", "redirect_uri is no URL"))?;
+        .map_err(|_| Invalid::request("redirect_uri is no URL"))?;
     let mut response = Response::new(full(""));
     *response.status_mut() = StatusCode::FOUND;
     response.headers_mut().insert(header::LOCATION, location);

@@ -1,7 +1,7 @@
 //! Tokens that are believed, and all others.
 
 use super::super::bearer::TOKEN_LEN_MAX;
-use super::super::{keys::tests::fixed, signatures};
+use super::super::{keys::tests::fixed, scopes::tests::words, signatures};
 use super::*;
 use crate::http::headers::Headers;
 use data_encoding::BASE64URL_NOPAD;
@@ -279,8 +279,7 @@ fn what_was_verified_is_forgotten_with_the_keys_and_with_its_time() {
 #[test]
 fn a_token_needs_the_scopes_that_are_required_however_the_issuer_writes_them() {
     let pair = Pair::ed();
-    let tokens =
-        Tokens { required_scopes: ["read", "write"].map(str::to_owned).into(), ..tokens(&[pair.jwk("1")]) };
+    let tokens = Tokens { scopes: Scopes::new(&[], &words("read write"), &[]), ..tokens(&[pair.jwk("1")]) };
     for (name, value, is_enough) in [
         ("scope", json!("openid write read"), true),
         ("scp", json!("read write"), true),
@@ -306,6 +305,8 @@ fn a_caller_is_known_by_name_and_by_the_claims_that_rules_ask_for() {
     assert!(identity(&token).claims.is_empty());
     tokens.keep_claims(&["groups".to_owned(), "sub".to_owned()].into());
     assert_eq!(identity(&token).claims.get("groups"), Some(&json!(["admins"])));
+    tokens.keep_claims(&["iat".to_owned()].into());
+    assert_eq!(identity(&token).claims.len(), 3, "requests under the earlier rules need their claims");
 }
 
 #[test]
@@ -322,10 +323,59 @@ fn tokens_that_give_no_access_are_told_from_those_that_do() {
     for typ in ["logout+jwt", "application/secevent+jwt", "DPoP+JWT"] {
         assert_eq!(check(&tokens, &with_typ(json!(typ))), Err(Denied::Unproven(ANOTHER_KIND)), "{typ}");
     }
-    for (name, value) in [("events", json!({})), ("typ", json!("Refresh"))] {
+    for (name, value) in
+        [("events", json!({})), ("typ", json!("Refresh")), ("typ", json!("ID")), ("token_use", json!("id"))]
+    {
         assert!(check(&tokens, &pair.token("1", &with(name, value))).is_err(), "{name}");
     }
     assert!(check(&tokens, &pair.token("1", &with("typ", json!("Bearer")))).is_ok());
+}
+
+#[test]
+fn cognito_client_id_replaces_a_missing_audience() {
+    let pair = Pair::ed();
+    let tokens = tokens(&[pair.jwk("1")]);
+    for (aud, client_id, token_use, is_valid) in [
+        (None, AUDIENCE, Some("access"), true),
+        (Some(AUDIENCE), "other", Some("access"), true),
+        (None, "other", Some("access"), false),
+        (Some("other"), AUDIENCE, Some("access"), false),
+        (None, AUDIENCE, None, false),
+    ] {
+        let mut claims = with("aud", json!(aud));
+        claims["client_id"] = json!(client_id);
+        claims["token_use"] = json!(token_use);
+        assert_eq!(check(&tokens, &pair.token("1", &claims)).is_ok(), is_valid, "{claims}");
+    }
+}
+
+#[test]
+fn entra_scopes_match_in_both_spellings() {
+    let pair = Pair::ed();
+    let tokens =
+        Tokens { scopes: Scopes::new(&words("api://tools/call"), &[], &[]), ..tokens(&[pair.jwk("1")]) };
+    let has = |claim, needed| {
+        let caller = known(&tokens, &pair.token("1", &with(claim, json!("write"))));
+        caller.expect("valid").identity.has_scopes(&words(needed))
+    };
+    assert!(has("scp", "write api://tools/write"));
+    assert!(
+        !has("scp", "api://other/write") && !has("scp", "admin/write") && !has("scp", "api://tools/call")
+    );
+    assert!(!has("scope", "api://tools/write"));
+}
+
+#[test]
+fn key_may_be_replaced_under_the_same_id() {
+    let file = std::env::temp_dir().join(format!("ringway-same-kid-{}", std::process::id()));
+    let publish = |pair: &Pair| std::fs::write(&file, json!({"keys": [pair.jwk("1")]}).to_string());
+    let (old, new) = (Pair::ed(), Pair::ed());
+    publish(&old).expect("a temporary file");
+    let keys = Keys::new(&crate::config::Jwks::File(file.clone()), None).expect("keys");
+    let tokens = Tokens { keys, ..tokens(&[old.jwk("1")]) };
+    publish(&new).expect("a temporary file");
+    assert!(check(&tokens, &new.token("1", &claims())).is_ok());
+    std::fs::remove_file(&file).expect("it exists");
 }
 
 /// RFC 7515, A.2: the only signature here that this file has not made.
@@ -335,11 +385,13 @@ fn an_rsa_signature_is_checked_as_the_specification_shows() {
     let n = "ofgWCuLjybRlzo0tZWJjNiuSfb4p4fAkd_wWJcyQoTbji9k0l8W26mPddxHmfHQp-Vaw-4qPCJrcS2mJPMEzP1Pt0Bm4d4QlL-yRT-SFd2lZS-pCgNMsD1W_YpRPEwOWvG6b32690r2jZ47soMZo9wGzjb_7OMg0LOL-bSf63kpaSHSXndS5z5rexMdbBYUsLA9e-KXBdQOS-UTo7WTBEMa2R2CapHg665xsmtdVMTBQY4uDZlxvb3qCo5ZwKh9kG4LT6_I5IhlJH7aGhyxXFvUK-DWNmoudF8NAco9_h9iaGNj8q2ethFkMLs91kzk2PAcDTW9gb54h4FRWyuXpoQ";
     let signed = "eyJhbGciOiJSUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ";
     let signature = "cC4hiUPoj9Eetdgtv3hF80EGrhuB__dzERat0XF9g2VtQgr9PJbu3XOiZj5RZmh7AAuHIm4Bh-0Qc_lF5YKt_O8W2Fp5jujGbds9uJdbF9CUAr7t1dnZcAcQjbKBYNX4BAynRFdiuB--f_nZLgrnbyTyWzO75vRK5h6xBArLIARNPvkSjtQBMHlb1L07Qe7K0GarZRmB_eSN9383LcOLn6_dO--xi12jzDwusC-eOkHWEsqtFZESc6BfI7noOPqvhJ1phCnvWh6IeYI2w9QOYEUipUTI8np6LbgGY9Fs98rqVt5AXLIhWkWywlVmtVrBp0igcN_IoypGlUPQGe77Rw";
-    let set = json!({"keys": [{"kty": "RSA", "n": n, "e": "AQAB"}]});
+    // Four letters are three leading zeros.
+    let keys = ["", "AAAA"].map(|zeros| json!({"kty": "RSA", "n": format!("{zeros}{n}"), "e": "AQAB"}));
+    let set = json!({ "keys": keys });
     let set = KeySet::parse(set.to_string().as_bytes()).expect("a key");
-    let key = set.of(None, jsonwebtoken::Algorithm::RS256).next().expect("it fits");
     let is_good = |signed: &str, algorithm| {
-        jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.key, algorithm).expect("a verifier")
+        let verify = |key| jsonwebtoken::crypto::verify(signature, signed.as_bytes(), key, algorithm);
+        set.of(None, algorithm).all(|key| verify(&key.key).expect("a verifier"))
     };
     assert!(is_good(signed, jsonwebtoken::Algorithm::RS256));
     assert!(!is_good(signed, jsonwebtoken::Algorithm::RS384));
