@@ -14,6 +14,7 @@ mod tools;
 pub(crate) use crate::front::state::Front;
 use crate::front::state::Open;
 use crate::http::request::Request;
+pub(crate) use connection::fast_path::take as take_request;
 pub(crate) use connection::listener::{Listener, bind};
 pub(crate) use request::host::AllowedHosts;
 

@@ -19,12 +19,12 @@ pub(super) fn all(chitchat: &Chitchat) -> Vec<NodeRef> {
 }
 
 /// `TAG.INCARNATION`, separated by spaces.
-fn written(forgotten: &[NodeRef]) -> String {
+pub(crate) fn written(forgotten: &[NodeRef]) -> String {
     forgotten.iter().map(NodeRef::to_string).collect::<Vec<_>>().join(" ")
 }
 
 /// Ignores what can't be parsed.
-fn read(text: &str) -> impl Iterator<Item = NodeRef> {
+pub(crate) fn read(text: &str) -> impl Iterator<Item = NodeRef> {
     text.split(' ').filter_map(|word| {
         let (tag, inc) = word.split_once('.')?;
         let tag = Tag(u32::from_str_radix(tag, 16).ok()?);

@@ -2,7 +2,7 @@
 //! nodes; no other folder names chitchat. It decides nothing: `membership` hands its findings to the cluster.
 
 mod carrier;
-mod forgotten;
+pub(crate) mod forgotten;
 mod limit;
 pub(crate) mod members;
 mod retired;

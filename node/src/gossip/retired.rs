@@ -51,7 +51,7 @@ impl Retirements {
     }
 
     /// Ignores what can't be parsed.
-    fn read(text: &str) -> Self {
+    pub(crate) fn read(text: &str) -> Self {
         let words = text.split(' ').filter_map(|entry| {
             let mut parts = entry.splitn(4, ',');
             let mut next = || parts.next();

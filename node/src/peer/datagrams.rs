@@ -243,7 +243,7 @@ impl AsyncUdpSocket for QuicSocket {
 /// Removes the control datagrams from a buffer, which the kernel may have filled with several datagrams of
 /// one sender (GRO): each `stride` long, the last one perhaps shorter. The others are moved together and keep
 /// that form.
-fn take_out(buffer: &mut [u8], meta: &mut RecvMeta, mut take: impl FnMut(&mut [u8])) {
+pub(super) fn take_out(buffer: &mut [u8], meta: &mut RecvMeta, mut take: impl FnMut(&mut [u8])) {
     let stride = meta.stride.max(1);
     // Nearly always everything is QUIC, and this check reads only each packet's first byte.
     if buffer[..meta.len].chunks(stride).all(is_quic) {
@@ -282,7 +282,7 @@ impl SharedKeys {
 }
 
 /// The keys that seal and open datagrams: the first seals, all open.
-struct ControlKeys {
+pub(super) struct ControlKeys {
     keys: Vec<(u8, aead::LessSafeKey)>,
     /// How many datagrams each key has opened; the first key's are not counted.
     opened: Vec<AtomicU64>,
@@ -296,7 +296,7 @@ impl fmt::Debug for ControlKeys {
 }
 
 impl ControlKeys {
-    fn new(secrets: &[ClusterSecret], cluster: &ClusterName) -> Self {
+    pub(super) fn new(secrets: &[ClusterSecret], cluster: &ClusterName) -> Self {
         let cluster = cluster.as_str();
         let derive = |secret: &ClusterSecret| {
             let bytes = secret.derive("control", cluster);
@@ -309,7 +309,7 @@ impl ControlKeys {
         Self { keys: secrets.iter().map(derive).collect(), opened, dice: SystemRandom::new() }
     }
 
-    fn seal(&self, payload: &[u8]) -> Vec<u8> {
+    pub(super) fn seal(&self, payload: &[u8]) -> Vec<u8> {
         let (ver_kid, key) = &self.keys[0];
         let mut nonce = [0; NONCE_LEN];
         self.dice.fill(&mut nonce).expect("the system's random source works after start-up");
@@ -325,7 +325,7 @@ impl ControlKeys {
     }
 
     /// Opens a datagram in place, which destroys its bytes.
-    fn open(&self, datagram: &mut [u8]) -> Option<Bytes> {
+    pub(super) fn open(&self, datagram: &mut [u8]) -> Option<Bytes> {
         let (head, sealed) = datagram.split_at_mut_checked(HEAD_LEN)?;
         let ver_kid = head[0];
         let nonce = *head.last_chunk::<NONCE_LEN>()?;

@@ -102,7 +102,11 @@ pub(super) async fn carry(
     tracing::debug!(%peer, ?ended, "tunnel closed");
 }
 
-async fn receive(tunnels: &Tunnels, peer: SocketAddr, stream: impl AsyncRead + Unpin) -> io::Result<()> {
+pub(super) async fn receive(
+    tunnels: &Tunnels,
+    peer: SocketAddr,
+    stream: impl AsyncRead + Unpin,
+) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(WRITTEN_MAX, stream);
     loop {
         let (stride, len) = (stream.read_u16().await?, stream.read_u16().await?);

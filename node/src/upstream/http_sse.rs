@@ -2,7 +2,7 @@
 //! whose first event names the URL to which messages for the server are POSTed. [`listening`] reads that stream,
 //! [`speaking`] POSTs the messages.
 
-mod endpoint;
+pub(crate) mod endpoint;
 mod listening;
 mod replies;
 mod speaking;

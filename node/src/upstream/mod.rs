@@ -6,13 +6,13 @@
 mod bridge;
 mod health_check;
 mod http;
-mod http_sse;
+pub(crate) mod http_sse;
 mod names;
 mod pipe;
 mod replica;
 mod replicas;
 pub(crate) mod request;
-mod stdio;
+pub(crate) mod stdio;
 
 pub(crate) use http::framing;
 pub(crate) use replica::{GONE_AFTER_MS, LastError, Replica};

@@ -122,10 +122,10 @@ async fn end(socket: &mut Socket) -> Left {
 }
 
 /// It is hyper's.
-struct NotMine;
+pub(crate) struct NotMine;
 
 /// Takes a request off, once it is whole.
-fn take(held: &mut BytesMut) -> Result<Option<Request>, NotMine> {
+pub(crate) fn take(held: &mut BytesMut) -> Result<Option<Request>, NotMine> {
     if held.is_empty() {
         return Ok(None);
     }

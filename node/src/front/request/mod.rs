@@ -2,9 +2,9 @@
 
 mod authorize;
 pub(crate) mod host;
-pub(super) mod origin;
-pub(super) mod read;
+pub(crate) mod origin;
+pub(crate) mod read;
 pub(super) mod rejection;
-pub(super) mod upgrade;
+pub(crate) mod upgrade;
 
 pub(super) use authorize::called;

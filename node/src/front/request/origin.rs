@@ -24,7 +24,7 @@ const REMEMBERED_S: HeaderValue = HeaderValue::from_static("7200");
 /// from this machine or from an origin that the configuration allows. Without TLS the `Host` header proves
 /// nothing: in a rebinding attack it names the attacker, as the origin does. Over TLS the certificate has
 /// proved the host, so a page from the same host is allowed.
-pub(in crate::front) fn is_allowed(request: &Request, allowed: &[String], is_tls: bool) -> bool {
+pub(crate) fn is_allowed(request: &Request, allowed: &[String], is_tls: bool) -> bool {
     let mut origins = request.headers.get_all(header::ORIGIN);
     origins.all(|origin| {
         origin.to_str().is_ok_and(|origin| {

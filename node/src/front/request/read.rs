@@ -96,7 +96,7 @@ fn check_host(request: &Request) -> Result<(), Rejection> {
 
 /// Whether a server may take a part of the path for a step to another folder (RFC 3986, 5.2.4): `.` or `..`, as it is or
 /// encoded, between slashes of any kind, with or without parameters.
-fn has_dot_segment(path: &str) -> bool {
+pub(crate) fn has_dot_segment(path: &str) -> bool {
     if !path.contains('%') && !path.contains("/.") && !path.contains("\\.") {
         return false;
     }

@@ -84,7 +84,7 @@ impl Front {
 }
 
 /// The requested protocol, if it is allowed.
-fn protocol(version: Version, headers: &Headers) -> Option<HeaderValue> {
+pub(crate) fn protocol(version: Version, headers: &Headers) -> Option<HeaderValue> {
     let listed = headers.get_all(header::CONNECTION).filter_map(|list| list.to_str().ok());
     let is_asked =
         listed.flat_map(|list| list.split(',')).any(|name| name.trim().eq_ignore_ascii_case("upgrade"));

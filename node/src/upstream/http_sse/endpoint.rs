@@ -11,7 +11,7 @@ pub(super) fn of_stream(url: &UpstreamUrl) -> String {
 /// Path and query of the URL that the server names; `None` if it is none of HTTP. Its host does not matter: many
 /// servers know only an internal name of theirs or a public one, and the client's credentials go nowhere but to the
 /// configured one.
-pub(super) fn of_messages(url: &UpstreamUrl, named: &str) -> Option<String> {
+pub(crate) fn of_messages(url: &UpstreamUrl, named: &str) -> Option<String> {
     let named = named.split('#').next().unwrap_or_default();
     let target = match named.split_once("//") {
         Some((scheme, rest)) if is_http(scheme) => {

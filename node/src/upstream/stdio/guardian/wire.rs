@@ -26,7 +26,7 @@ const ORDER_LEN_MAX: u32 = 12 * 1024 * 1024;
 
 /// The child to start.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(in super::super) struct Order {
+pub(crate) struct Order {
     pub(in super::super) program: String,
     pub(in super::super) arguments: Vec<String>,
     /// Added to the node's own environment.
@@ -41,14 +41,14 @@ impl Order {
     /// # Errors
     ///
     /// If it is longer than any system would accept.
-    pub(in super::super) fn to_bytes(&self) -> io::Result<Vec<u8>> {
+    pub(crate) fn to_bytes(&self) -> io::Result<Vec<u8>> {
         let json = serde_json::to_vec(self)?;
         let len = u32::try_from(json.len()).ok().filter(|len| *len <= ORDER_LEN_MAX);
         let len = len.ok_or_else(|| io::Error::from(io::ErrorKind::ArgumentListTooLong))?;
         Ok([&len.to_be_bytes()[..], &json].concat())
     }
 
-    pub(super) fn read(mut from: impl Read) -> io::Result<Self> {
+    pub(crate) fn read(mut from: impl Read) -> io::Result<Self> {
         let mut len = [0; 4];
         from.read_exact(&mut len)?;
         let len = u32::from_be_bytes(len).min(ORDER_LEN_MAX);
@@ -60,7 +60,7 @@ impl Order {
 
 /// A warden's reports.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in super::super) enum Report {
+pub(crate) enum Report {
     /// The child's pid.
     Started(i32),
     /// The child could not be started: the system's error number.
@@ -72,7 +72,7 @@ pub(in super::super) enum Report {
 impl Report {
     pub(in super::super) const LEN: usize = 5;
 
-    pub(super) fn to_bytes(self) -> [u8; Self::LEN] {
+    pub(crate) fn to_bytes(self) -> [u8; Self::LEN] {
         let (tag, [a, b, c, d]) = match self {
             Self::Started(pid) => (0, pid.to_be_bytes()),
             Self::Failed(errno) => (1, errno.to_be_bytes()),
@@ -81,7 +81,7 @@ impl Report {
         [tag, a, b, c, d]
     }
 
-    pub(in super::super) fn from_bytes([tag, number @ ..]: [u8; Self::LEN]) -> Option<Self> {
+    pub(crate) fn from_bytes([tag, number @ ..]: [u8; Self::LEN]) -> Option<Self> {
         let number = i32::from_be_bytes(number);
         match tag {
             0 => Some(Self::Started(number)),
