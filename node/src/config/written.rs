@@ -4,7 +4,7 @@
 use super::variables::{Variables, name_of};
 use crate::shared::visible;
 use serde_json::{Number, Value as Json};
-use std::{borrow::Cow, collections::BTreeMap, fmt, ops::Range, str::FromStr};
+use std::{borrow::Cow, collections::BTreeMap, fmt, ops::Range, rc::Rc, str::FromStr};
 use toml::{
     Spanned,
     de::{DeArray, DeTable, DeValue},
@@ -94,17 +94,18 @@ pub(crate) enum WordOrTable<'a> {
 }
 
 /// What a value was read from.
-#[derive(Clone, Copy)]
-enum Source<'a> {
-    File(&'a str),
+#[derive(Clone)]
+enum Source {
+    /// The offsets of the file's line ends.
+    File(Rc<[usize]>),
     /// The variable for this key.
     Variable(&'static str),
 }
 
-impl Source<'_> {
-    fn place(self, span: &Range<usize>) -> Option<Place> {
+impl Source {
+    fn place(&self, span: &Range<usize>) -> Option<Place> {
         Some(match self {
-            Self::File(text) => Place::Line(text[..span.start.min(text.len())].matches('\n').count() + 1),
+            Self::File(ends) => Place::Line(ends.partition_point(|end| *end < span.start) + 1),
             Self::Variable(key) => Place::Variable(key),
         })
     }
@@ -139,7 +140,7 @@ impl Form {
 
 /// A table from which keys are taken out as they are read; those left over are unknown.
 pub(crate) struct Table<'a> {
-    source: Source<'a>,
+    source: Source,
     entries: DeTable<'a>,
     /// They win over the entries.
     variables: Option<&'a Variables>,
@@ -151,7 +152,7 @@ impl<'a> Table<'a> {
     /// Parses the whole file. Syntax errors become mistakes, and the rest is still read.
     pub(crate) fn parse(text: &'a str, variables: &'a Variables, mistakes: &mut Mistakes) -> Self {
         let (table, errors) = DeTable::parse_recoverable(text);
-        let source = Source::File(text);
+        let source = Source::File(memchr::memchr_iter(b'\n', text.as_bytes()).collect());
         for error in errors {
             mistakes.add(error.span().and_then(|span| source.place(&span)), error.message());
         }
@@ -311,7 +312,10 @@ impl<'a> Table<'a> {
             let place = source.place(&item.span());
             let found = item.get_ref().type_str();
             if let DeValue::Table(entries) = item.into_inner() {
-                tables.push(At { value: Table { source, entries, variables: None, name }, place });
+                tables.push(At {
+                    value: Table { source: source.clone(), entries, variables: None, name },
+                    place,
+                });
             } else {
                 mistakes.add(place, format!("{key}: expected a table, found {found}"));
             }
@@ -344,8 +348,8 @@ impl<'a> Table<'a> {
     }
 
     /// Takes a key out; its variable wins over what the file says.
-    fn remove(&mut self, key: &'static str, form: Form) -> Option<(Spanned<DeValue<'a>>, Source<'a>)> {
-        let written = self.entries.remove_entry(key).map(|(_, value)| (value, self.source));
+    fn remove(&mut self, key: &'static str, form: Form) -> Option<(Spanned<DeValue<'a>>, Source)> {
+        let written = self.entries.remove_entry(key).map(|(_, value)| (value, self.source.clone()));
         match self.variables.and_then(|variables| variables.get(key)) {
             Some(text) => Some((Spanned::new(0..0, form.read(text)), Source::Variable(key))),
             None => written,
