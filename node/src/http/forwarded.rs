@@ -46,7 +46,7 @@ pub(crate) fn note(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
         // A proxy in front may have ended TLS.
         let scheme = first(headers, &FORWARDED_PROTO).filter(|_| !is_tls);
         said_scheme = scheme.and_then(|scheme| HeaderValue::from_str(scheme).ok());
-        for proxies in headers.get_all(FORWARDED_FOR).filter_map(|line| line.to_str().ok()) {
+        for proxies in headers.get_all(FORWARDED_FOR).map(ascii_end) {
             path.push_str(proxies);
             path.push_str(", ");
         }
@@ -82,7 +82,7 @@ fn write_address(address: IpAddr, text: &mut String) {
 /// The client's address after [`note`]: the last one that is not a proxy's own. What stands before it, the client may
 /// have made up.
 pub(crate) fn client(headers: &Headers, peer: IpAddr, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
-    let lines = headers.get_all(FORWARDED_FOR).filter_map(|line| line.to_str().ok());
+    let lines = headers.get_all(FORWARDED_FOR).map(ascii_end);
     let mut client = peer;
     for said in lines.rev().flat_map(|line| line.rsplit(',')) {
         let Some(address) = address(said.trim()) else { break };
@@ -92,6 +92,17 @@ pub(crate) fn client(headers: &Headers, peer: IpAddr, is_proxy: impl Fn(IpAddr) 
         }
     }
     client
+}
+
+/// The entries after the last one that is not ASCII. A proxy appends to the line that the client sent, so skipping the whole
+/// line would let the client hide its address.
+fn ascii_end(line: &HeaderValue) -> &str {
+    let line = line.as_bytes();
+    let end = match line.iter().rposition(|byte| !byte.is_ascii()) {
+        Some(at) => line[at..].splitn(2, |byte| *byte == b',').nth(1).unwrap_or(b"unknown").trim_ascii(),
+        None => line,
+    };
+    std::str::from_utf8(end).unwrap_or_default()
 }
 
 /// Some proxies add the port.
