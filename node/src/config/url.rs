@@ -166,9 +166,10 @@ impl UpstreamUrl {
 
     /// The path and query of a `Location` header, if that is at this server.
     pub(crate) fn own_target<'a>(&self, location: &'a str) -> Option<&'a str> {
-        let Some((scheme, rest)) = location.split_once("://") else {
-            return location.starts_with('/').then_some(location).filter(|target| !target.starts_with("//"));
-        };
+        if location.starts_with('/') {
+            return (!location.starts_with("//")).then_some(location);
+        }
+        let (scheme, rest) = location.split_once("://")?;
         // A server behind a proxy that ends TLS does not know that it is called by https.
         if !scheme.eq_ignore_ascii_case("http") && !scheme.eq_ignore_ascii_case("https") {
             return None;

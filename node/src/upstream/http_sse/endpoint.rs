@@ -16,7 +16,7 @@ pub(crate) fn of_messages(url: &UpstreamUrl, named: &str) -> Option<String> {
     let target = match named.split_once("//") {
         Some((scheme, rest)) if is_http(scheme) => {
             let uri: Uri = format!("http://{rest}").parse().ok()?;
-            uri.path_and_query().map_or("/", PathAndQuery::as_str).to_owned()
+            uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()))
         }
         _ if named.split(['/', '?']).next().is_some_and(|first| first.contains(':')) => return None,
         _ => {
