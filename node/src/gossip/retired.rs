@@ -35,7 +35,7 @@ impl Retirements {
 
     /// Takes an upstream out of service, or back. This counts even if an earlier word came from a clock that is ahead.
     pub(crate) fn say(&mut self, which: Which, is_retired: bool, now_ms: u64) {
-        let after = self.0.get(&which).map_or(0, |word| word.at_ms + 1);
+        let after = self.0.get(&which).map_or(0, |word| word.at_ms.saturating_add(1));
         self.0.insert(which, Word { at_ms: now_ms.max(after), is_retired });
     }
 
@@ -46,7 +46,7 @@ impl Retirements {
             let known = self.0.entry(which).or_insert(word);
             *known = word.max(*known);
         }
-        self.0.retain(|_, word| word.is_retired || word.at_ms + UNDONE_MS > now_ms);
+        self.0.retain(|_, word| word.is_retired || word.at_ms.saturating_add(UNDONE_MS) > now_ms);
         *self != before
     }
 
