@@ -1,5 +1,6 @@
 //! A short run of every fuzz target on a stable compiler: the corpus unchanged, and inputs derived from it
-//! with a fixed seed. Long runs use libFuzzer (`cluster-tests/fuzz`) with the same targets and corpus.
+//! with a fixed seed, among them deep and wide ones.
+//! Long runs use libFuzzer (`cluster-tests/fuzz`) with the same targets and corpus.
 
 #![allow(clippy::unwrap_used)] // a test that can't prepare itself has failed
 
@@ -14,7 +15,9 @@ use std::time::{Duration, Instant};
 
 /// So that all targets together take some seconds in a debug build. `RINGWAY_FUZZ_RUNS` is another number.
 const RUNS: u64 = 20_000;
-/// The slowest takes a millisecond; one that takes this long hangs, or grows with its input as it must not.
+/// One deep and two wide inputs for this many short ones.
+const RUNS_PER_LARGE: u64 = 2_500;
+/// A large input takes a fraction of a second; one that takes this long hangs, or grows with its input as it must not.
 const RUN_TIME_MAX: Duration = Duration::from_secs(5);
 /// A fixed seed, so that a failure is due to a change in the code; `RINGWAY_FUZZ_SEED` sets another.
 const SEED: u64 = 20_261_128;
@@ -60,14 +63,34 @@ fn run(name: &str) {
     for run in 0..runs {
         let input = mutator.next();
         if let Err(what) = tried(target, &input) {
-            let found = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../fuzz");
-            std::fs::create_dir_all(&found).unwrap();
-            let path = found.join(format!("{name}-{seed}-{run}"));
-            std::fs::write(&path, &input).unwrap();
+            let path = save(&format!("{name}-{seed}-{run}"), &input);
             panic!("{name}: run {run} of seed {seed} {what}; its input is {}", path.display());
         }
     }
     println!("{name}: {} of the corpus and {runs} more, {:.1?}", inputs.len(), started.elapsed());
+}
+
+fn run_large(name: &str) {
+    let target = TARGETS.iter().find(|target| target.name == name).unwrap();
+    let inputs: Vec<_> = corpus(target).into_iter().map(|(_, input)| input).collect();
+    let mut mutator =
+        Mutator::new(variable("RINGWAY_FUZZ_SEED", SEED), &inputs, target.tokens, target.len_max);
+    let check = |input: Vec<u8>| {
+        // Saved first, because a stack overflow ends the process.
+        let path = save(&format!("{name}-large"), &input);
+        tried(target, &input).unwrap_or_else(|what| panic!("{name}: {} {what}", path.display()));
+    };
+    target.tokens.iter().for_each(|token| check(mutator.with_run(token)));
+    for _ in 0..variable("RINGWAY_FUZZ_RUNS", RUNS) / RUNS_PER_LARGE {
+        [mutator.deep(), mutator.wide(), mutator.wide()].into_iter().for_each(check);
+    }
+}
+
+fn save(name: &str, input: &[u8]) -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../fuzz");
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(folder.join(name), input).unwrap();
+    folder.join(name)
 }
 
 macro_rules! short_runs {
@@ -76,11 +99,31 @@ macro_rules! short_runs {
             $(#[test] fn $name() { super::run(stringify!($name)); })+
         }
 
+        mod deep_and_wide {
+            $(#[test] fn $name() { super::run_large(stringify!($name)); })+
+        }
+
         const TESTED: &[&str] = &[$(stringify!($name)),+];
     };
 }
 
-short_runs!(codec, config, events, heads, lines, modern, names, rpc, seal);
+short_runs!(
+    codec,
+    config,
+    credentials,
+    events,
+    headers,
+    heads,
+    lines,
+    logins,
+    modern,
+    names,
+    peers,
+    requests,
+    rpc,
+    seal,
+    urls
+);
 
 #[test]
 fn the_programs_the_corpus_and_the_tests_are_of_the_targets_and_no_others() {
@@ -113,4 +156,15 @@ fn an_input_that_panics_or_hangs_is_found() {
     let mut mutator = Mutator::new(1, &inputs, failing.tokens, failing.len_max);
     let found = (0..1_000).any(|_| tried(&failing, &mutator.next()).is_err());
     assert!(found, "a thousand inputs of at most ten bytes, and none of three");
+}
+
+#[test]
+fn large_inputs_can_be_valid_json() {
+    let inputs = [br#"{"params":{"a":1}}"#.to_vec()];
+    let mut mutator = Mutator::new(1, &inputs, &["x"], 0);
+    let nested = br#"{"params":"#.repeat(10_000);
+    let deep = (0..50).map(|_| mutator.deep()).find(|input| input.starts_with(&nested)).unwrap();
+    serde_json::from_slice::<&serde_json::value::RawValue>(&deep).unwrap();
+    let mut wide = (0..50).filter_map(|_| serde_json::from_slice::<serde_json::Value>(&mutator.wide()).ok());
+    assert!(wide.any(|json| json["params"].as_object().unwrap().len() > 10_000));
 }

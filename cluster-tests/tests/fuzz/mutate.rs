@@ -1,8 +1,12 @@
 //! Derives inputs from others: changes, removes, inserts and duplicates bytes, joins pieces of two inputs,
-//! and inserts words of a format. The same seed gives the same inputs.
+//! and inserts words of a format. Also grows inputs to be deep or wide. The same seed gives the same inputs.
+
+use std::ops::Range;
 
 /// What may be done to an input at once; most often it is one or two things.
 const CHANGES_MAX: usize = 6;
+/// What a deep or wide input grows by: enough to overflow a stack, or to make quadratic work take seconds.
+const GROWTH: usize = 128 * 1024;
 
 pub(crate) struct Mutator<'a> {
     state: u64,
@@ -24,6 +28,62 @@ impl<'a> Mutator<'a> {
         }
         input.truncate(self.len_max);
         input
+    }
+
+    /// An input with a long run of `token`.
+    pub(crate) fn with_run(&mut self, token: &str) -> Vec<u8> {
+        let input = self.pick(self.inputs);
+        let at = *self.pick(&boundaries(input));
+        [&input[..at], &token.as_bytes().repeat(GROWTH / token.len()), &input[at..]].concat()
+    }
+
+    /// An input in which a slice is repeated, mostly a whole element of a list. In every other input the copies are numbered,
+    /// which makes keys and ids distinct.
+    pub(crate) fn wide(&mut self) -> Vec<u8> {
+        let input = self.pick(self.inputs);
+        let (bounds, groups) = (boundaries(input), groups(input));
+        let (start, unit) = if !groups.is_empty() && self.below(2) == 0 {
+            let group = self.pick(&groups);
+            (group.start + 1, [&input[group.start + 1..group.end - 1], b","].concat())
+        } else {
+            let first = self.below(bounds.len() - 1);
+            let last = (first + 1 + self.below(3)).min(bounds.len() - 1);
+            (bounds[first], input[bounds[first]..bounds[last]].to_vec())
+        };
+        let word = unit.iter().position(u8::is_ascii_alphanumeric).filter(|_| self.below(2) == 0);
+        let (before, after) = unit.split_at(word.map_or(0, |at| at + 1));
+        let mut grown = input[..start].to_vec();
+        while !unit.is_empty() && grown.len() < start + GROWTH {
+            let number = word.map(|_| grown.len().to_string()).unwrap_or_default();
+            grown.extend([before, number.as_bytes(), after].concat());
+        }
+        [&grown, &input[start..]].concat()
+    }
+
+    /// An input in which the text around a bracketed group is repeated on both sides, so that valid JSON stays valid. Without
+    /// an enclosing group, that text is `[` and `]`.
+    pub(crate) fn deep(&mut self) -> Vec<u8> {
+        let input = self.pick(self.inputs);
+        let groups = groups(input);
+        let inner = if groups.is_empty() { 0..input.len() } else { self.pick(&groups).clone() };
+        let outer = groups.iter().find(|outer| outer.start < inner.start && inner.end < outer.end);
+        let (open, close) = match outer.filter(|_| self.below(3) > 0) {
+            Some(outer) => (&input[outer.start..inner.start], &input[inner.end..outer.end]),
+            None => (&b"["[..], &b"]"[..]),
+        };
+        let depth = GROWTH / (open.len() + close.len());
+        [
+            &input[..inner.start],
+            &open.repeat(depth),
+            &input[inner.clone()],
+            &close.repeat(depth),
+            &input[inner.end..],
+        ]
+        .concat()
+    }
+
+    fn pick<'b, T>(&mut self, items: &'b [T]) -> &'b T {
+        &items[self.below(items.len())]
     }
 
     fn change(&mut self, input: &mut Vec<u8>) {
@@ -66,4 +126,23 @@ impl<'a> Mutator<'a> {
     fn below(&mut self, count: usize) -> usize {
         (self.roll() % count as u64) as usize
     }
+}
+
+/// Both ends of an input, and the positions after its separators.
+fn boundaries(input: &[u8]) -> Vec<usize> {
+    let inner = (1..input.len()).filter(|at| b"\n,;&/ ".contains(&input[at - 1]));
+    [0].into_iter().chain(inner).chain([input.len()]).collect()
+}
+
+/// The ranges from each opening bracket to its closing one, inner ranges first.
+fn groups(input: &[u8]) -> Vec<Range<usize>> {
+    let (mut open, mut groups) = (Vec::new(), Vec::new());
+    for (at, byte) in input.iter().enumerate() {
+        match byte {
+            b'[' | b'{' => open.push(at),
+            b']' | b'}' => groups.extend(open.pop().map(|start| start..at + 1)),
+            _ => {}
+        }
+    }
+    groups
 }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 /// The owner and the two nodes behind it on the ring.
 const SUCCESSORS_SHOWN: usize = 3;
 
-pub(super) enum Question {
+pub(crate) enum Question {
     Session(String),
     Key(String),
 }
 
 /// Reads `session=ID` or `key=K`.
-pub(super) fn question(query: &str) -> Result<Question, &'static str> {
+pub(crate) fn question(query: &str) -> Result<Question, &'static str> {
     let value = |name: &str| {
         let mut pairs = form_urlencoded::parse(query.as_bytes());
         pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())

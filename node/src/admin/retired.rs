@@ -21,7 +21,7 @@ const BODY_LEN_MAX: usize = 4_096;
 /// What is to be retired, or put back.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Asked {
+pub(crate) struct Asked {
     /// Its URL, as in the configuration or as nodes show it.
     upstream: String,
     /// One of the addresses behind the URL's name; without it, all of them.
@@ -89,7 +89,7 @@ fn silent(unreachable: &BTreeSet<NodeName>) -> String {
 }
 
 /// Reads `upstream=URL&address=IP:PORT`.
-pub(super) fn asked_to_restore(query: &str) -> Option<Asked> {
+pub(crate) fn asked_to_restore(query: &str) -> Option<Asked> {
     let (mut upstream, mut address) = (None, None);
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
         match &*key {

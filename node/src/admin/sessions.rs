@@ -19,7 +19,7 @@ const LIMIT_DEFAULT: usize = 100;
 
 /// The parameters of a list.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(crate) struct Wanted {
     everywhere: bool,
     limit: usize,
     /// The first nonce to list; `None` behind the last one.
@@ -28,7 +28,7 @@ pub(super) struct Wanted {
 }
 
 /// Reads `scope=node|cluster&limit=&after=&full=1`.
-pub(super) fn wanted(query: &str) -> Result<Wanted, String> {
+pub(crate) fn wanted(query: &str) -> Result<Wanted, String> {
     let mut wanted =
         Wanted { everywhere: false, limit: LIMIT_DEFAULT, from: Some(Nonce([0; 12])), full: false };
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {

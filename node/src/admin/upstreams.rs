@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Reads `scope=cluster|node`: whether all nodes are asked.
-pub(super) fn is_for_all(query: &str) -> Result<bool, &'static str> {
+pub(crate) fn is_for_all(query: &str) -> Result<bool, &'static str> {
     let mut is_for_all = true;
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
         is_for_all = match (&*key, &*value) {

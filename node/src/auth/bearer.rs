@@ -15,7 +15,7 @@ pub(super) fn shows_token(headers: &Headers) -> bool {
 }
 
 /// The request's token. It must be in a single `Authorization` header.
-pub(super) fn token(headers: &Headers) -> Result<&str, Denied> {
+pub(crate) fn token(headers: &Headers) -> Result<&str, Denied> {
     let mut shown = headers.get_all(AUTHORIZATION);
     let (first, more) = (shown.next(), shown.next());
     let Some(first) = first else { return Err(Denied::Unproven("A bearer token is required")) };

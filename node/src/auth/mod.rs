@@ -7,7 +7,7 @@
 //! outlive the token that it was opened with.
 
 pub(crate) mod api_keys;
-mod bearer;
+pub(crate) mod bearer;
 pub(crate) mod caller;
 pub(crate) mod claims;
 mod client;

@@ -7,23 +7,35 @@
 
 mod codec;
 mod config;
+mod credentials;
 mod cuts;
 mod events;
+mod headers;
 mod heads;
 mod ids;
 mod lines;
+mod logins;
 mod modern;
+mod peers;
 mod reference;
+mod requests;
 mod rpc;
+mod urls;
 
 pub use codec::codec;
 pub use config::config;
+pub use credentials::credentials;
 pub use events::events;
+pub use headers::headers;
 pub use heads::heads;
 pub use ids::{names, seal};
 pub use lines::lines;
+pub use logins::logins;
 pub use modern::modern;
+pub use peers::peers;
+pub use requests::requests;
 pub use rpc::rpc;
+pub use urls::urls;
 
 /// One of the functions, and what makes inputs that get far into it.
 #[derive(Clone, Copy, Debug)]
@@ -32,18 +44,24 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Pieces that inputs are made of.
     pub tokens: &'static [&'static str],
-    /// Inputs need not be longer: all bounds that matter are below it, or are passed in.
+    /// The length of mutated inputs. Deep and wide inputs are far longer.
     pub len_max: usize,
 }
 
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: &[Target] = &[
     Target { name: "codec", run: codec, tokens: codec::TOKENS, len_max: 1_024 },
     Target { name: "config", run: config, tokens: config::TOKENS, len_max: 1_024 },
+    Target { name: "credentials", run: credentials, tokens: credentials::TOKENS, len_max: 512 },
     Target { name: "events", run: events, tokens: events::TOKENS, len_max: 1_024 },
+    Target { name: "headers", run: headers, tokens: headers::TOKENS, len_max: 512 },
     Target { name: "heads", run: heads, tokens: heads::TOKENS, len_max: 1_024 },
     Target { name: "lines", run: lines, tokens: lines::TOKENS, len_max: 512 },
+    Target { name: "logins", run: logins, tokens: logins::TOKENS, len_max: 512 },
     Target { name: "modern", run: modern, tokens: modern::TOKENS, len_max: 2_048 },
     Target { name: "names", run: names, tokens: ids::TOKENS, len_max: 512 },
+    Target { name: "peers", run: peers, tokens: peers::TOKENS, len_max: 512 },
+    Target { name: "requests", run: requests, tokens: requests::TOKENS, len_max: 512 },
     Target { name: "rpc", run: rpc, tokens: rpc::TOKENS, len_max: 2_048 },
     Target { name: "seal", run: seal, tokens: ids::TOKENS, len_max: 512 },
+    Target { name: "urls", run: urls, tokens: urls::TOKENS, len_max: 512 },
 ];

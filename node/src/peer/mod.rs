@@ -18,6 +18,7 @@ mod datagrams;
 mod endpoint;
 mod forward;
 mod frames;
+pub(crate) mod fuzzing;
 mod gossip;
 mod identity;
 mod lifeline;

@@ -58,7 +58,7 @@ fn digest(of: &[u8]) -> Principal {
     Principal(*digest.as_ref().first_chunk().expect("a SHA-256 digest has 32 bytes"))
 }
 
-fn cookie(headers: &Headers, name: &str) -> Option<Vec<u8>> {
+pub(crate) fn cookie(headers: &Headers, name: &str) -> Option<Vec<u8>> {
     let lines = headers.get_all(hyper::header::COOKIE);
     let mut pairs = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
     pairs.find_map(|pair| {
@@ -66,7 +66,7 @@ fn cookie(headers: &Headers, name: &str) -> Option<Vec<u8>> {
     })
 }
 
-pub(super) fn query(target: &str, name: &str) -> Option<Vec<u8>> {
+pub(crate) fn query(target: &str, name: &str) -> Option<Vec<u8>> {
     let (_, query) = target.split_once('?')?;
     query
         .split('&')

@@ -1,6 +1,6 @@
 //! A request, read and classified: its route, its caller, and its affinity, which ties it to a node.
 
-mod key;
+pub(crate) mod key;
 mod session_id_cache;
 
 use crate::config::{Endpoint, Route};

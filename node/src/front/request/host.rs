@@ -38,7 +38,7 @@ impl AllowedHosts {
     }
 
     /// Whether the request may come from `peer` under the name that it calls. Over TLS the certificate has proved the name.
-    pub(in crate::front) fn allow(&self, request: &Request, peer: IpAddr, is_tls: bool) -> bool {
+    pub(crate) fn allow(&self, request: &Request, peer: IpAddr, is_tls: bool) -> bool {
         let is_on = self.listens_on_loopback || !self.names.is_empty();
         if !is_on || is_tls || !peer.to_canonical().is_loopback() {
             return true;
