@@ -185,7 +185,7 @@ impl Node {
             latest_routes: watch::Sender::new(routes.clone()),
             routes,
             auth,
-            hosts: AllowedHosts::new(me.listen.port(), config.allowed_hosts),
+            hosts: AllowedHosts::new(me.listen, config.allowed_hosts),
             allowed_origins: config.allowed_origins,
             audit: audit.clone(),
             metrics: metrics.clone(),

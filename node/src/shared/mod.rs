@@ -2,6 +2,7 @@
 
 mod backoff;
 pub(crate) mod budget;
+mod client_network;
 pub(crate) mod cores;
 mod counts;
 mod locked;
@@ -11,6 +12,7 @@ mod seldom;
 mod text;
 
 pub(crate) use backoff::Backoff;
+pub(crate) use client_network::client_network;
 pub(crate) use counts::Counts;
 pub(crate) use locked::MutexExt;
 pub(crate) use random::random;
