@@ -120,6 +120,7 @@ short_runs!(
     names,
     peers,
     requests,
+    responses,
     rpc,
     seal,
     urls

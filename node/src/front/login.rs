@@ -14,6 +14,7 @@ use crate::front::connection::table::RequestGuard;
 use crate::http::body::full;
 use crate::http::request::Request;
 use crate::http::response::Response;
+use crate::shared::budget::Priority;
 use hyper::{
     Method, StatusCode,
     header::{self, HeaderValue},
@@ -96,14 +97,8 @@ impl Front {
             Step::Callback => self.send_back(&login, &query),
             Step::Register | Step::Token => {
                 let time_max = guard.limits().body_time_max;
-                match read_body(
-                    &request.headers,
-                    request.body,
-                    BODY_LEN_MAX,
-                    time_max,
-                    crate::shared::budget::Priority::Request,
-                )
-                .await
+                match read_body(&request.headers, request.body, BODY_LEN_MAX, time_max, Priority::Request)
+                    .await
                 {
                     Ok(body) if login.step == Step::Register => login.register(&body),
                     Ok(body) => login.token(&Form::parse(&body)).await,

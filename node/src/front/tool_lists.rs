@@ -11,6 +11,7 @@ use crate::http::response::Response;
 use crate::mcp::modern::Rewriter;
 use crate::mcp::{self, Calls, EVENT_LEN_MAX, Format, ListFilter, Summarizer, Unreadable};
 use crate::router::NoAnswer;
+use crate::shared::budget::{BUDGET, Priority};
 use crate::telemetry::{ANSWERED, Metrics};
 use bytes::Bytes;
 use hyper::{
@@ -120,14 +121,17 @@ impl ToolView {
         let json = mcp::collect_response(body).await.map_err(|broke| {
             if broke == BodyError::Response { Reason::UpstreamInvalid } else { reason(broke) }
         })?;
-        let json = match self.filter(&json) {
-            Ok(None) => json,
-            Ok(Some(filtered)) => filtered.into(),
-            // An error page, such as the one that asks a client to log in.
-            Err(Unreadable) if !head.status.is_success() => json,
-            Err(Unreadable) => return Err(withhold("it is not JSON-RPC")),
+        let filtered = match self.filter(&json) {
+            Ok(Some(filtered)) => filtered,
+            Err(Unreadable) if head.status.is_success() => return Err(withhold("it is not JSON-RPC")),
+            // An error page passes: it may ask the client to log in.
+            Ok(None) | Err(Unreadable) => json.to_vec(),
         };
-        Ok(Response::from_parts(head, full(json)))
+        drop(json);
+        // The list stays in memory until the client has read it.
+        let mut permit = BUDGET.permit(Priority::Response);
+        permit.grow_to(filtered.len()).map_err(|_| Reason::Overloaded)?;
+        Ok(Response::from_parts(head, full(permit.attach(filtered.into()))))
     }
 
     fn is_private(&self) -> bool {

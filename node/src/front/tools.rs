@@ -9,6 +9,7 @@ use crate::config::Endpoint;
 use crate::http::forwarded;
 use crate::http::response::Response;
 use crate::mcp;
+use crate::shared::client_network;
 use crate::telemetry::request_context;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -83,14 +84,14 @@ impl Front {
     }
 }
 
-/// Identifies a caller and a tool of its route. Where nobody knows who calls, those of one address are one.
+/// Identifies a caller and a tool of its route. Without authentication, an IPv4 address or an IPv6 /64 is one caller.
 fn key(reading: &Reading, tool: &str) -> Vec<u8> {
     let request = &reading.request;
     let client = request_context::current().and_then(|context| context.client);
     let caller = match request.caller {
         Caller::Known(principal) => principal.0.to_vec(),
         Caller::Anyone | Caller::Counted(_) => {
-            client.map_or_else(Vec::new, |client| client.to_string().into())
+            client.map_or_else(Vec::new, |client| client_network(client).to_string().into())
         }
     };
     let route = request.route.id.0.to_be_bytes();

@@ -19,6 +19,7 @@ mod modern;
 mod peers;
 mod reference;
 mod requests;
+mod responses;
 mod rpc;
 mod urls;
 
@@ -34,6 +35,7 @@ pub use logins::logins;
 pub use modern::modern;
 pub use peers::peers;
 pub use requests::requests;
+pub use responses::responses;
 pub use rpc::rpc;
 pub use urls::urls;
 
@@ -61,6 +63,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "names", run: names, tokens: ids::TOKENS, len_max: 512 },
     Target { name: "peers", run: peers, tokens: peers::TOKENS, len_max: 512 },
     Target { name: "requests", run: requests, tokens: requests::TOKENS, len_max: 512 },
+    Target { name: "responses", run: responses, tokens: responses::TOKENS, len_max: 512 },
     Target { name: "rpc", run: rpc, tokens: rpc::TOKENS, len_max: 2_048 },
     Target { name: "seal", run: seal, tokens: ids::TOKENS, len_max: 512 },
     Target { name: "urls", run: urls, tokens: urls::TOKENS, len_max: 512 },
