@@ -22,7 +22,8 @@ pub(crate) struct Identity {
     pub(crate) scopes: Vec<Box<str>>,
     /// The URIs of the route's API, if the issuer may have omitted them from `scopes`.
     pub(crate) apis: Arc<[String]>,
-    /// The token's claims that rules ask for, under the names that the rules use.
+    /// The token's claims that rules ask for, under the names that the rules use. A claim is null if the caller
+    /// does not have it, and missing if its value is unknown.
     pub(crate) claims: BTreeMap<Box<str>, Value>,
 }
 

@@ -49,13 +49,18 @@ impl Claims {
         !self.scp.is_null()
     }
 
-    /// The values of the named claims that the token has.
+    /// The values of the named claims; null for a claim that the caller does not have. A claim is left out if the
+    /// token only points to its value (OpenID Connect Core, 5.6.2), as Entra's do for users with many groups.
     pub(crate) fn select(&self, names: &BTreeSet<String>) -> BTreeMap<Box<str>, Value> {
         if names.is_empty() {
             return BTreeMap::new();
         }
         let all = serde_json::to_value(self).expect("claims were parsed from JSON");
-        names.iter().filter_map(|name| Some((name.as_str().into(), find(&all, name)?.clone()))).collect()
+        let is_elsewhere = |name: &str| {
+            !all["_claim_names"][name].is_null() || (name == "groups" && all["hasgroups"] == true)
+        };
+        let value = |name| find(&all, name).cloned().or((!is_elsewhere(name)).then_some(Value::Null));
+        names.iter().filter_map(|name| Some((name.as_str().into(), value(name)?))).collect()
     }
 
     fn text(&self, name: &str) -> Option<&str> {
@@ -84,7 +89,7 @@ mod tests {
     fn selects_literal_nested_and_registered_claims() {
         let claims = Claims::deserialize(json!({
             "iss": "i", "sub": "ann", "exp": 7, "scope": "a b",
-            "a.b": "literal", "a": {"b": "nested"},
+            "_claim_names": {"groups": "src1"}, "a.b": "literal", "a": {"b": "nested"},
             "realm_access": {"roles": ["admin"]},
             "resource_access": {"my.client": {"roles": 1}, "my": {"client": {"other": 2}}},
             "https://corp.test/app": {"tier": 3},
@@ -92,9 +97,10 @@ mod tests {
         let expected = json!({
             "iss": "i", "sub": "ann", "exp": 7, "scope": "a b", "a.b": "literal", "realm_access.roles": ["admin"],
             "resource_access.my.client.roles": 1, "resource_access.my.client.other": 2, "https://corp.test/app.tier": 3,
+            "nbf": null, "scp": null, "roles": null, "sub.x": null, "a.": null, ".": null, "": null,
         });
-        let absent = ["nbf", "scp", "roles", "sub.x", "a.", ".", ""].map(str::to_owned);
-        let names = expected.as_object().expect("an object").keys().cloned().chain(absent).collect();
+        let names =
+            expected.as_object().expect("an object").keys().cloned().chain(["groups".to_owned()]).collect();
         assert_eq!(json!(claims.expect("valid").select(&names)), expected);
     }
 }

@@ -74,7 +74,11 @@ impl Form {
         let audience =
             self.get("audience")?.filter(|audience| route.audiences.iter().any(|own| own == audience));
         pairs.extend(audience.map(|audience| ("audience", audience.to_owned())));
-        let mut scopes = self.scopes(route)?;
+        let mut scopes = match route.scopes.advertised.is_empty() {
+            // Only the client knows which scopes the route's server needs. The user still has to log in.
+            true => self.get("scope")?.into_iter().map(str::to_owned).collect(),
+            false => self.scopes(route)?,
+        };
         if names_no_api(&scopes) {
             scopes.retain(|scope| !route.scopes.advertised.contains(scope));
             scopes.extend_from_slice(&route.scopes.advertised);
@@ -138,7 +142,11 @@ mod tests {
 
     /// The parameters that are passed on, or the error code.
     fn run(step: Step, form: &str) -> String {
-        let (audiences, scopes) = (&words("tools"), &Scopes::new(&words("read"), &[], &[]));
+        run_with_scopes("read", step, form)
+    }
+
+    fn run_with_scopes(advertised: &str, step: Step, form: &str) -> String {
+        let (audiences, scopes) = (&words("tools"), &Scopes::new(&words(advertised), &[], &[]));
         let route = Registration {
             client_id: "app",
             callback: "cb".to_owned(),
@@ -152,6 +160,13 @@ mod tests {
             }
             Err(Invalid(code, _)) => code.to_owned(),
         }
+    }
+
+    #[test]
+    fn client_chooses_scopes_if_route_has_none() {
+        assert!(
+            run_with_scopes("", Form::authorization, "code_challenge=x&scope=a+b").ends_with("&scope=a b")
+        );
     }
 
     #[test]

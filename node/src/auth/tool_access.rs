@@ -39,7 +39,11 @@ fn is_for(rule: &ToolRule, caller: Option<&Identity>) -> bool {
         caller.is_some_and(|caller| names.iter().any(|name| name.matches(&caller.name)))
     };
     let claims = |name: &String, value: &String| {
-        caller.and_then(|caller| caller.claims.get(name.as_str())).is_some_and(|claim| holds(claim, value))
+        caller.is_some_and(|caller| match caller.claims.get(name.as_str()) {
+            Some(claim) => holds(claim, value),
+            // The token may have any value for this claim. Callers without a token have no claims.
+            None => rule.denies && caller.issuer.is_some(),
+        })
     };
     rule.callers.as_deref().is_none_or(is_named)
         && rule.claims.iter().all(|(name, value)| claims(name, value))
@@ -65,6 +69,16 @@ mod tests {
 
     fn rule(name: &str) -> ToolRule {
         ToolRule { names: vec![WildMatch::new(name)], ..ToolRule::default() }
+    }
+
+    #[test]
+    fn unknown_claim_is_denied() {
+        let claims = [("groups".to_owned(), "guests".to_owned())].into();
+        let rules = [ToolRule { denies: true, claims, ..rule("*") }, rule("*")];
+        let mut caller = Identity { issuer: Some("issuer".into()), ..Identity::default() };
+        assert_eq!(access(&rules, Some(&caller), "a"), Access::Denied);
+        caller.claims.insert("groups".into(), Value::Null);
+        assert_eq!(access(&rules, Some(&caller), "a"), Access::Granted(&rules[1]));
     }
 
     #[test]

@@ -61,7 +61,7 @@ fn claims(claims: &Claims, json: &Value) {
     let selected = claims.select(&["sub", "a.b"].map(str::to_owned).into());
     assert_eq!(selected.get("sub"), json.get("sub"));
     assert_eq!(
-        selected.get("a.b"),
+        selected.get("a.b").filter(|value| !value.is_null()),
         [&json["a.b"], &json["a"]["b"]].into_iter().find(|value| !value.is_null())
     );
 }
