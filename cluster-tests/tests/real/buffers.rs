@@ -1,4 +1,4 @@
-//! All buffered messages of a node share one memory budget.
+//! Limits on the memory and the work of buffered messages.
 
 use std::time::Duration;
 
@@ -7,9 +7,11 @@ use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::wait::wait_for;
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use super::upstreams::{mcp_answer, server};
+use super::upstreams::{mcp_answer, refusing, server};
 
 #[tokio::test]
 async fn full_budget_refuses_only_large_calls() {
@@ -49,4 +51,17 @@ async fn full_budget_refuses_only_large_calls() {
         let is_served = async || session.call(url, 5, "count", large.clone()).await.map(drop);
         wait_for("finished calls release the budget", Duration::from_secs(20), is_served).await;
     }
+}
+
+#[tokio::test]
+async fn too_many_chunks_are_refused() {
+    let cluster = Plan::nodes(1).upstreams(&[refusing().await]).start().await.unwrap();
+    let head =
+        "POST /mcp HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
+    let request = format!("{head}{}0\r\n\r\n", "1\r\n \r\n".repeat(131_073));
+    let mut client = TcpStream::connect(cluster.listen("a")).await.unwrap();
+    client.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 413") && response.contains("131072 chunks"), "{response}");
 }

@@ -206,6 +206,7 @@ impl Front {
             | Rejection::ForeignHost
             | Rejection::Method(_)
             | Rejection::TooLarge { .. }
+            | Rejection::TooManyChunks { .. }
             | Rejection::Unread
             | Rejection::SlowBody(_)
             | Rejection::LongTarget

@@ -2,9 +2,11 @@
 //! that say whose they are.
 
 use super::{cuts::cut, reference};
-use crate::mcp::{self, Gather, IdPrefix};
+use crate::front::response::events::{Events, Kind};
+use crate::mcp::{self, Calls, Gather, IdPrefix};
 use crate::sessions::event_ids::Mark;
 use crate::sessions::stream_readers::Stream;
+use crate::upstream::EventId;
 use bytes::Bytes;
 
 pub(super) const TOKENS: &[&str] = &[
@@ -26,6 +28,7 @@ pub(super) const TOKENS: &[&str] = &[
     "rw1c1f.",
     "{\"jsonrpc\":\"2.0\"}",
     "retry: 1",
+    "\nid: ab-3-1\n",
     "\u{feff}",
 ];
 
@@ -35,6 +38,17 @@ pub fn events(input: &[u8]) {
     assert_eq!(whole, split, "the same events wherever they are cut");
     let expected: Vec<_> = reference::events(text).into_iter().filter(says_something).collect();
     assert_eq!(whole, expected, "the events that the standard says");
+
+    let mut relay = Events::new(Kind::Own, Calls::None);
+    let relayed: Vec<u8> =
+        pieces.iter().filter_map(|piece| relay.take(Bytes::copy_from_slice(piece))).flatten().collect();
+    assert!(
+        text.starts_with(&relayed) && gathered(&[&relayed]) == whole,
+        "the client gets every complete event"
+    );
+    for id in whole.iter().filter_map(|event| EventId::read(event.id.as_ref()?)) {
+        assert_eq!(EventId::read(id.to_string().as_bytes()), Some(id));
+    }
 
     let mark =
         Mark { renewals: u32::from(input.first().copied().unwrap_or_default()), stream: Stream::Call(31) };

@@ -68,6 +68,14 @@ impl MessageBuffer {
         overflow.read(chunk);
     }
 
+    /// Like [`Self::push`], but waits for a turn if the chunk has to be scanned instead of copied.
+    pub(crate) async fn push_paced(&mut self, chunk: &[u8]) {
+        if self.overflow.is_some() {
+            pace(chunk.len()).await;
+        }
+        self.push(chunk);
+    }
+
     /// Takes the message, which counts against the budget until it is dropped.
     pub(crate) fn take(&mut self) -> Result<Bytes, Box<Overflow>> {
         self.len = 0;
@@ -90,7 +98,7 @@ impl MessageBuffer {
 pub(crate) async fn collect_response(mut body: BodyStream) -> Result<Bytes, BodyError> {
     let mut buffer = MessageBuffer::for_response(Format::Json);
     while let Some(frame) = body.frame().await {
-        buffer.push(&frame?.into_data().unwrap_or_default());
+        buffer.push_paced(&frame?.into_data().unwrap_or_default()).await;
         if buffer.len() > EVENT_LEN_MAX {
             tracing::warn!(len_max = EVENT_LEN_MAX, "a server's response is too large to buffer");
             return Err(BodyError::Response);

@@ -14,6 +14,7 @@ mod replicas;
 pub(crate) mod request;
 pub(crate) mod stdio;
 
+pub(crate) use bridge::stream::EventId;
 pub(crate) use http::framing;
 pub(crate) use replica::{GONE_AFTER_MS, LastError, Replica};
 pub(crate) use replicas::Replicas;

@@ -13,6 +13,8 @@ use std::time::Duration;
 /// How much of a rejected body is read: 16 times the default limit.
 const DISCARDED_LEN_MAX: usize = 64 * 1024 * 1024;
 pub(super) const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
+/// A chunk costs as much CPU as a hundred bytes, so their number has its own limit. It grows with a larger body limit.
+const CHUNKS_MAX: usize = 128 * 1024;
 
 pub(in crate::front) async fn read_body(
     headers: &Headers,
@@ -45,16 +47,25 @@ async fn collect(
     mut buffer: MessageBuffer,
     len_max: usize,
 ) -> Result<Bytes, Rejection> {
-    while let Some(frame) = body.frame().await {
+    let chunks_max = CHUNKS_MAX.max(len_max / 32);
+    let mut chunks = 0;
+    let rejection = loop {
+        let Some(frame) = body.frame().await else {
+            return buffer.take().map_err(|overflow| Rejection::BuffersFull(overflow.calls()));
+        };
         let chunk = frame.map_err(|_| Rejection::Unread)?.into_data().unwrap_or_default();
-        if buffer.len() + chunk.len() > len_max {
-            drop(buffer);
-            drain(body).await;
-            return Err(Rejection::TooLarge { len_max });
+        chunks += 1;
+        if chunks > chunks_max {
+            break Rejection::TooManyChunks { chunks_max };
         }
-        buffer.push(&chunk);
-    }
-    buffer.take().map_err(|overflow| Rejection::BuffersFull(overflow.calls()))
+        if buffer.len() + chunk.len() > len_max {
+            break Rejection::TooLarge { len_max };
+        }
+        buffer.push_paced(&chunk).await;
+    };
+    drop(buffer);
+    drain(body).await;
+    Err(rejection)
 }
 
 /// Drops a rejected body. A client that is still sending would see a reset instead of the response.
@@ -71,7 +82,7 @@ async fn drain(mut body: IncomingBody) {
         while len < DISCARDED_LEN_MAX
             && let Some(Ok(frame)) = body.frame().await
         {
-            len += frame.data_ref().map_or(0, Bytes::len);
+            len += frame.data_ref().map_or(0, Bytes::len).max(DISCARDED_LEN_MAX / CHUNKS_MAX);
         }
     };
     let _ = tokio::time::timeout(DISCARDING_TIME_MAX, draining).await;

@@ -26,6 +26,9 @@ pub(in crate::front) enum Rejection {
     TooLarge {
         len_max: usize,
     },
+    TooManyChunks {
+        chunks_max: usize,
+    },
     /// The client broke off in the middle of its request.
     Unread,
     /// Its body has not come in the time that it has.

@@ -56,6 +56,10 @@ pub(in crate::front) fn refused(refused: Rejection) -> Response {
             let message = format!("Request body is larger than {len_max} bytes");
             json_rpc(StatusCode::PAYLOAD_TOO_LARGE, &nobody, INVALID_REQUEST, &message)
         }
+        Rejection::TooManyChunks { chunks_max } => {
+            let message = format!("Request body has more than {chunks_max} chunks");
+            json_rpc(StatusCode::PAYLOAD_TOO_LARGE, &nobody, INVALID_REQUEST, &message)
+        }
         Rejection::SlowBody(time) => {
             let message = format!("The request body was not complete within {time:?} (body_timeout)");
             json_rpc(StatusCode::REQUEST_TIMEOUT, &nobody, INVALID_REQUEST, &message)

@@ -2,7 +2,7 @@
 
 use super::{respond::Refused, stream::Form};
 use crate::http::headers::Headers;
-use crate::mcp::{self, Calls, Rpc};
+use crate::mcp::{self, Calls};
 use bytes::Bytes;
 use hyper::header;
 use proto::wire::RequestKind;
@@ -19,8 +19,7 @@ pub(super) struct Posted {
 
 impl Posted {
     pub(super) fn is_initialize(&self) -> bool {
-        let method = self.messages.first().map(|message| Rpc::read(message));
-        !self.is_batch && matches!(method, Some(Ok(Rpc::Request { method, .. })) if method == "initialize")
+        self.method == mcp::Method::Initialize && matches!(self.calls, Calls::One(_))
     }
 }
 

@@ -35,14 +35,14 @@ pub(super) enum Form {
 /// a client whose session was reinitialized may come with ids of the previous one, and would get the wrong
 /// events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EventId {
+pub(crate) struct EventId {
     pub(super) session: u32,
     pub(super) stream: StreamNo,
     pub(super) seq: u64,
 }
 
 impl EventId {
-    pub(super) fn read(text: &[u8]) -> Option<Self> {
+    pub(crate) fn read(text: &[u8]) -> Option<Self> {
         let (session, place) = std::str::from_utf8(text).ok()?.split_once('-')?;
         let (stream, seq) = place.split_once('-')?;
         Some(Self {
