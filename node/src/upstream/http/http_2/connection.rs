@@ -25,6 +25,8 @@ use tokio::{
 
 /// The unread data of one stalled response, and the most that a response receives per round trip (5 MB/s at 50 ms).
 const STREAM_WINDOW: u32 = 256 * 1024;
+/// The window on connections that are opened while a server has many streams, all of which might stall.
+const BUSY_STREAM_WINDOW: u32 = 64 * 1024;
 /// Bounds the requests that one broken connection takes with it.
 const STREAMS_MAX: usize = 100;
 /// More than all stream windows together, so stalled streams never exhaust it. The factor is for h2, which closes a
@@ -71,12 +73,14 @@ pub(super) struct BulkPermit(Arc<Usage>);
 
 impl Connection {
     /// Waits for the server's settings: a request beyond its stream limit would queue behind event streams for ever.
+    /// `other_streams` counts the streams on other connections to this server.
     pub(super) async fn handshake(
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        other_streams: usize,
     ) -> io::Result<Self> {
         let usage = Arc::<Usage>::default();
         let handshake = Builder::new()
-            .initial_window_size(STREAM_WINDOW)
+            .initial_window_size(if other_streams < STREAMS_MAX { STREAM_WINDOW } else { BUSY_STREAM_WINDOW })
             .initial_connection_window_size(CONNECTION_WINDOW)
             .initial_max_send_streams(0)
             .max_header_list_size(HEAD_LEN_MAX as u32)
@@ -112,11 +116,15 @@ impl Connection {
         let ready = self.sender.poll_ready(&mut Context::from_waker(Waker::noop()));
         matches!(ready, Poll::Ready(Ok(())))
             && !self.usage.has_refused.load(Relaxed)
-            && (self.usage.streams.load(Relaxed) > 0 || !self.is_silent())
+            && (self.streams() > 0 || !self.is_silent())
+    }
+
+    pub(super) fn streams(&self) -> usize {
+        self.usage.streams.load(Relaxed)
     }
 
     pub(super) fn is_available(&self) -> bool {
-        self.usage.streams.load(Relaxed) < self.sender.current_max_send_streams().min(STREAMS_MAX)
+        self.streams() < self.sender.current_max_send_streams().min(STREAMS_MAX)
             && !self.usage.has_bulk_request.load(Relaxed)
             && !self.is_silent()
     }

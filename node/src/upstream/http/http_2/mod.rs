@@ -186,7 +186,8 @@ impl Client {
             return Ok(Negotiated::Http1(Some(stream)));
         }
         stream.limit_retransmissions();
-        Connection::handshake(stream).await.map(Negotiated::Http2)
+        let other_streams = self.state.locked().open.iter().map(Connection::streams).sum();
+        Connection::handshake(stream, other_streams).await.map(Negotiated::Http2)
     }
 }
 

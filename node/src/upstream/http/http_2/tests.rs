@@ -115,7 +115,7 @@ async fn result(call: Call) -> Result<Response, Refusal> {
 /// A connection in memory, for tests with a paused clock.
 async fn in_memory() -> (Connection, Peer<DuplexStream>) {
     let (client, server) = tokio::io::duplex(4096);
-    let (connection, peer) = tokio::join!(Connection::handshake(client), Peer::greet(server));
+    let (connection, peer) = tokio::join!(Connection::handshake(client, 0), Peer::greet(server));
     (connection.expect("a handshake"), peer)
 }
 
@@ -264,6 +264,20 @@ async fn shared_connect_outlives_its_request() {
             assert_eq!(response.err(), (!succeeds).then_some(Refusal::not_run(Reason::UpstreamUnreachable)));
         }
         assert!(listener.into_std().expect("a socket").accept().is_err(), "a second connection");
+    }
+}
+
+#[tokio::test]
+async fn windows_shrink_with_many_streams() {
+    let (http, listener) = client(HttpVersion::Http2).await;
+    let _calls: JoinSet<_> = (0..101).map(|_| post(http.clone(), "/", message())).collect();
+    let mut peers = Vec::new();
+    for window in [256 * 1024_u32, 64 * 1024] {
+        let mut peer = accept(&listener).await;
+        let (_, _, settings) = soon(peer.next(SETTINGS)).await.expect("the client's settings");
+        let initial_window = settings.chunks(6).find_map(|setting| setting.strip_prefix(&[0, 4]));
+        assert_eq!(initial_window, Some(&window.to_be_bytes()[..]));
+        peers.push(peer);
     }
 }
 
