@@ -1,6 +1,6 @@
 # Three nodes in front of an MCP server:
 #
-#   export RINGWAY_SECRET=$(docker run --rm ringway:0.2.0 secret)
+#   export RINGWAY_SECRET=$(docker run --rm ringway:0.3.0 secret)
 #   docker compose -f deploy/compose.yaml up --scale ringway=3
 #
 # Containers beside them use http://ringway:8080/mcp, which is all nodes; from outside, each node has a port of its own that
@@ -9,7 +9,7 @@
 
 services:
   ringway:
-    image: ringway:0.2.0
+    image: ringway:0.3.0
     environment:
       RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file}
       RINGWAY_SEEDS: ringway:7400
@@ -21,7 +21,7 @@ services:
 
   # Your MCP server in place of the demo's.
   mcp:
-    image: ringway:0.2.0
+    image: ringway:0.3.0
     command: ["mcp-demo", "--http", "0.0.0.0:3001"]
     healthcheck:
       disable: true

@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringway
     app.kubernetes.io/instance: ringway
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   podSelector:
     matchLabels:
@@ -40,7 +40,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringway
     app.kubernetes.io/instance: ringway
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -57,7 +57,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringway
     app.kubernetes.io/instance: ringway
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   type: ClusterIP
   selector:
@@ -75,7 +75,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringway
     app.kubernetes.io/instance: ringway
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -95,7 +95,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ringway
     app.kubernetes.io/instance: ringway
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   serviceName: ringway-peers
   replicas: 3
@@ -110,7 +110,7 @@ spec:
       labels:
         app.kubernetes.io/name: ringway
         app.kubernetes.io/instance: ringway
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
       annotations:
         # A sidecar that accepts connections for a dead pod hides its death.
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
@@ -135,7 +135,7 @@ spec:
               app.kubernetes.io/instance: ringway
       containers:
         - name: ringway
-          image: "ringway:0.2.0"
+          image: "ringway:0.3.0"
           imagePullPolicy: IfNotPresent
           args: [node]
           env:

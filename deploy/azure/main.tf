@@ -2,7 +2,7 @@
 # replicas, so that clients that drop cookies stay at their replica of the server.
 #
 #   terraform init
-#   terraform apply -var server_image=REGISTRY/my-mcp-server:1.0 -var ringway_image=REGISTRY/ringway:0.2.0
+#   terraform apply -var server_image=REGISTRY/my-mcp-server:1.0 -var ringway_image=REGISTRY/ringway:0.3.0
 #
 # Replicas of an app can't reach each other there, so the nodes are isolated: each serves any session from its id. For
 # the same reason the server has to speak Streamable HTTP.
