@@ -10,11 +10,19 @@ use super::{binaries, places};
 
 /// 0.1.0.
 const FIRST: &str = "54386e402ceaeebdeac1de57e7c8dc3007008920";
+/// 0.2.0.
+const SECOND: &str = "acb2ad52069c1558c6192fe702924497180fd841";
 
 /// The `ringway` of 0.1.0. Fails with `install::Missing` where the history or a crate of that time can't be had.
 pub async fn first() -> anyhow::Result<PathBuf> {
     static BUILT: OnceCell<PathBuf> = OnceCell::const_new();
     BUILT.get_or_try_init(|| build(FIRST)).await.cloned()
+}
+
+/// The same for 0.2.0.
+pub async fn second() -> anyhow::Result<PathBuf> {
+    static BUILT: OnceCell<PathBuf> = OnceCell::const_new();
+    BUILT.get_or_try_init(|| build(SECOND)).await.cloned()
 }
 
 async fn build(commit: &str) -> anyhow::Result<PathBuf> {

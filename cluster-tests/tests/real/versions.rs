@@ -1,5 +1,5 @@
 //! A cluster is upgraded node by node while it serves, and rolled back: until all nodes have followed, those
-//! of 0.1.0 and those of the current version form one cluster, and take over each other's sessions.
+//! of a release and those of the current version form one cluster, and take over each other's sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,12 +31,21 @@ const TODAY: &str = env!("CARGO_PKG_VERSION");
 #[tokio::test]
 async fn three_nodes_are_upgraded_and_rolled_back_and_nobody_notices() {
     let test = "three_nodes_are_upgraded_and_rolled_back_and_nobody_notices";
-    let Some((first, sdks)) = first_and_sdks(test).await else { return };
-    let (cluster, _upstreams) = cluster_of(3, &first).await;
+    upgrade_three_nodes(test, releases::first().await).await;
+}
+
+#[tokio::test]
+async fn upgrades_from_0_2_0_and_rolls_back() {
+    upgrade_three_nodes("upgrades_from_0_2_0_and_rolls_back", releases::second().await).await;
+}
+
+async fn upgrade_three_nodes(test: &str, release: anyhow::Result<PathBuf>) {
+    let Some((release, sdks)) = with_sdks(test, release).await else { return };
+    let (cluster, _upstreams) = cluster_of(3, &release).await;
     let names = cluster.names();
     let rolling = Rolling::begin(cluster, &names, &sdks, 6, PACE).await;
     let today = ringway().await.unwrap();
-    upgrade_and_roll_back(rolling, &names, (&first, &today), true).await;
+    upgrade_and_roll_back(rolling, &names, (&release, &today), true).await;
 }
 
 /// That version adds a field and a variant to every message, fields to records and ids, and messages.
@@ -62,7 +71,7 @@ async fn three_nodes_are_upgraded_to_a_made_up_next_version_and_back() {
 #[tokio::test]
 async fn nine_nodes_are_upgraded_and_rolled_back_and_nobody_at_the_new_ones_notices() {
     let test = "nine_nodes_are_upgraded_and_rolled_back_and_nobody_at_the_new_ones_notices";
-    let Some((first, sdks)) = first_and_sdks(test).await else { return };
+    let Some((first, sdks)) = with_sdks(test, releases::first().await).await else { return };
     let (mut cluster, _upstreams) = cluster_of(9, &first).await;
     cluster.start_with(ringway().await.unwrap());
     cluster.terminate("a", SOON).await.unwrap();
@@ -78,14 +87,22 @@ async fn nine_nodes_are_upgraded_and_rolled_back_and_nobody_at_the_new_ones_noti
 async fn nodes_of_today_take_over_from_one_of_0_1_0() {
     let test = "nodes_of_today_take_over_from_one_of_0_1_0";
     let Some(first) = or_left_out(test, releases::first().await) else { return };
-    take_over(&first, &ringway().await.unwrap()).await;
+    take_over("0.1.0", &first, &ringway().await.unwrap()).await;
 }
 
 #[tokio::test]
 async fn nodes_of_0_1_0_take_over_from_one_of_today() {
     let test = "nodes_of_0_1_0_take_over_from_one_of_today";
     let Some(first) = or_left_out(test, releases::first().await) else { return };
-    take_over(&ringway().await.unwrap(), &first).await;
+    take_over("0.1.0", &ringway().await.unwrap(), &first).await;
+}
+
+#[tokio::test]
+async fn takeovers_work_with_0_2_0() {
+    let Some(second) = or_left_out("takeovers_work_with_0_2_0", releases::second().await) else { return };
+    let today = ringway().await.unwrap();
+    take_over("0.2.0", &second, &today).await;
+    take_over("0.2.0", &today, &second).await;
 }
 
 #[tokio::test]
@@ -106,10 +123,10 @@ async fn a_node_of_0_1_0_reaches_the_sessions_of_all_todays_nodes_however_many()
     }
 }
 
-/// The program of 0.1.0, and clients; `None` where one of the two is left out.
-async fn first_and_sdks(test: &str) -> Option<(PathBuf, Vec<Sdk>)> {
-    let (first, sdks) = (or_left_out(test, releases::first().await)?, sdks(test).await);
-    (!sdks.is_empty()).then_some((first, sdks))
+/// The program of a release, and clients; `None` where one of the two is left out.
+async fn with_sdks(test: &str, release: anyhow::Result<PathBuf>) -> Option<(PathBuf, Vec<Sdk>)> {
+    let (release, sdks) = (or_left_out(test, release)?, sdks(test).await);
+    (!sdks.is_empty()).then_some((release, sdks))
 }
 
 /// That many nodes of a program, and the servers that they stand in front of.
@@ -210,7 +227,7 @@ impl Listening {
 
 /// A node of one version is killed beside two of another. Some of its sessions live at a server that stays, others at one
 /// that dies with the node and have to begin anew at another.
-async fn take_over(killed: &Path, others: &Path) {
+async fn take_over(release: &str, killed: &Path, others: &Path) {
     let shared = Upstream::fixture().await.unwrap();
     let route = Route::upstreams(std::slice::from_ref(&shared.url)).at("/shared");
     let mut cluster = Plan::nodes(0).routes(&[route]).start().await.unwrap();
@@ -222,7 +239,7 @@ async fn take_over(killed: &Path, others: &Path) {
         own.insert(name, server);
     }
     cluster.settled().await.unwrap();
-    assert_eq!(versions(&cluster).await, ["0.1.0", TODAY]);
+    assert_eq!(versions(&cluster).await, [release, TODAY]);
 
     let mut kept = Vec::new();
     for path in ["/shared", "/mcp", "/shared", "/mcp", "/shared", "/mcp"] {

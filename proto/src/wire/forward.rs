@@ -143,6 +143,9 @@ pub enum NotHereWhy {
     NoUpstream,
 }
 
+/// The value of [`Field::Entry`].
+pub(super) type EntryField = (Option<IpAddr>, bool);
+
 impl Message for Forward<'_> {
     const KIND: Kind = Kind::Forward;
 
@@ -155,7 +158,7 @@ impl Message for Forward<'_> {
     }
 
     fn take_fields(&mut self, fields: &Fields) {
-        (self.client, self.wants_upstream) = fields.get(Field::Entry).unwrap_or_default();
+        (self.client, self.wants_upstream) = fields.get::<EntryField>(Field::Entry).unwrap_or_default();
     }
 }
 

@@ -187,6 +187,9 @@ impl Message for List {
     const KIND: Kind = Kind::List;
 }
 
+/// The value of [`Field::Servers`]: rows by their position.
+pub(super) type ServersField = Vec<(u32, ServerSeen)>;
+
 impl Message for Listed {
     const KIND: Kind = Kind::Listed;
 
@@ -201,7 +204,7 @@ impl Message for Listed {
     }
 
     fn take_fields(&mut self, fields: &Fields) {
-        for (at, server) in fields.get::<Vec<(u32, ServerSeen)>>(Field::Servers).unwrap_or_default() {
+        for (at, server) in fields.get::<ServersField>(Field::Servers).unwrap_or_default() {
             if let Some(seen) = self.sessions.get_mut(at as usize) {
                 seen.server = server;
             }

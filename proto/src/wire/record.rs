@@ -138,7 +138,7 @@ pub struct Recalled {
 }
 
 /// A record's position in the message, its own fields, and those of its session's id.
-type OfRecord = (u32, Fields, Fields);
+pub(super) type OfRecord = (u32, Fields, Fields);
 
 fn fields_of<'a>(records: impl Iterator<Item = Option<&'a Arc<Record>>>) -> Fields {
     let of = |(at, record): (u32, Option<&'a Arc<Record>>)| {

@@ -1,36 +1,76 @@
-//! The format of every message, record and session id: the part that 0.1.0 reads never changes.
+//! The format of every message, record and session id: what a released version reads never changes.
 
 use super::*;
-use crate::id::Birth;
+use crate::id::{Birth, UpstreamPlace};
 use serde::Serialize;
 use serde_reflection::{ContainerFormat, Registry, Samples, Tracer, TracerConfig};
-use std::net::SocketAddr;
-
-const RELEASED: &str = include_str!("released.txt");
+use std::net::{IpAddr, SocketAddr};
 
 const RULE: &str = "\
-Nodes of earlier versions read these forms (wire/released.txt) and no others:
+Nodes of earlier versions read these forms (wire/released*.txt) and no others:
 - a new field is a `Field`, not a member of the type;
 - a new variant is at the end, and `Message::earlier` says what it is to whoever does not know it; then add its line.
 Nothing else may change, except names: those of types, variants and members are not on the wire.";
 
-#[test]
-fn what_0_1_0_reads_stays_as_it_is() {
-    let now = listed(&registry());
-    let changed = now.lines().zip(RELEASED.lines()).find(|(now, released)| now != released);
-    assert!(now == RELEASED, "{RULE}\nFirst difference (now, released): {changed:?}\n\n{now}");
+macro_rules! trace {
+    ($tracer:ident: $($type:ty),+ $(,)?) => {[$(
+        $tracer.trace_type::<$type>(&Samples::new()).expect(stringify!($type)).0
+    ),+]};
 }
 
-fn registry() -> Registry {
-    let config = TracerConfig::default().default_string_value("a".into()).default_borrowed_str_value("a");
-    let mut tracer = Tracer::new(config);
-    let samples = Samples::new();
-    macro_rules! trace {
-        ($($type:ty),+ $(,)?) => {$(
-            tracer.trace_type::<$type>(&samples).unwrap_or_else(|error| panic!("{}: {error}", stringify!($type)));
+#[test]
+fn what_0_1_0_reads_stays_as_it_is() {
+    assert_unchanged(&listed(&registry()), include_str!("released.txt"));
+}
+
+#[test]
+fn additions_of_0_2_0_are_unchanged() {
+    let (mut tracer, mut now) = (tracer(), String::new());
+    let _ = trace!(tracer: IpAddr, SocketAddr, ReplicaState);
+    macro_rules! messages {
+        ($($type:ty),+) => {$(
+            now += &format!("Kind {} {}\n", <$type>::KIND as u8, json(&trace!(tracer: $type)[0]));
         )+};
     }
-    trace!(
+    messages!(
+        ListUpstreams,
+        UpstreamsListed,
+        TakeCall,
+        CallTaken,
+        AskHistory,
+        History,
+        FetchFolder,
+        FolderFetched
+    );
+    for (field, [format]) in [
+        (Field::OfRecords, trace!(tracer: Vec<record::OfRecord>)),
+        (Field::UpstreamPlace, trace!(tracer: (u64, UpstreamPlace))),
+        (Field::Entry, trace!(tracer: forward::EntryField)),
+        (Field::Upstream, trace!(tracer: String)),
+        (Field::SavedText, trace!(tracer: SavedText)),
+        (Field::FolderCopy, trace!(tracer: FolderCopy)),
+        (Field::Servers, trace!(tracer: listing::ServersField)),
+    ] {
+        now += &format!("Field {} {}\n", field as u32, json(&format));
+    }
+    let (earlier, mut added) = (registry(), tracer.registry().expect("every variant of every enum was met"));
+    added.retain(|name, _| !earlier.contains_key(name));
+    assert_unchanged(&(now + &listed(&added)), include_str!("released_0_2_0.txt"));
+}
+
+fn assert_unchanged(now: &str, released: &str) {
+    let changed = now.lines().zip(released.lines()).find(|(now, released)| now != released);
+    assert!(now == released, "{RULE}\nFirst difference (now, released): {changed:?}\n\n{now}");
+}
+
+fn tracer() -> Tracer {
+    Tracer::new(TracerConfig::default().default_string_value("a".into()).default_borrowed_str_value("a"))
+}
+
+/// The types of 0.1.0.
+fn registry() -> Registry {
+    let mut tracer = tracer();
+    let _ = trace!(tracer:
         Hello,
         HelloAck,
         Forward<'_>,

@@ -4,7 +4,8 @@
 use cluster_tests::real::{metrics, places};
 
 /// Labels whose values are names, paths, versions and numbers; those of all others are words of the program.
-const FREE: [&str; 8] = ["route", "peer", "node", "fingerprint", "version", "le", "upstream", "address"];
+const FREE: [&str; 9] =
+    ["tool", "route", "peer", "node", "fingerprint", "version", "le", "upstream", "address"];
 
 /// Names, types, labels, and the words that these are said to take.
 pub(super) fn listed() -> Vec<String> {

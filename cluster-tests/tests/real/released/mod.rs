@@ -1,11 +1,12 @@
-//! Everything that a released version offered still exists. `cluster-tests/released/` has two files for each
-//! version: a list of what its users type and read, one item per line, and a configuration with all settings.
+//! Everything that a released version offered still exists. `cluster-tests/released/` has for each
+//! version a list of what its users type and read, one item per line, and configurations with its settings.
 //!
-//! `RINGWAY_WRITE_RELEASED=0.2.0 cargo test -p cluster-tests --test real released` writes the list for a
-//! version that is about to be released: what it offers and no earlier one did.
+//! `RINGWAY_WRITE_RELEASED=0.3.0 cargo test -p cluster-tests --test real what_was_offered` writes the list for a
+//! version that is about to be released: what it offers and no earlier one did (docs/compatibility.md).
 
 mod clients;
 mod cluster;
+mod gateway;
 mod help;
 mod metrics;
 mod operators;
@@ -16,9 +17,9 @@ mod words;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use cluster_tests::real::binaries::run_ringway;
+use cluster_tests::real::binaries::{run_ringway, use_ringway};
 use cluster_tests::real::https::Authority;
-use cluster_tests::real::issuer::Issuer;
+use cluster_tests::real::issuer::{Issuer, api_key};
 use cluster_tests::real::places;
 
 const RULE: &str = "What was released stays: add, and leave what is there under its name and of its type";
@@ -42,7 +43,11 @@ fn missing<'a>(released: &'a str, offered: &BTreeSet<String>) -> Vec<&'a str> {
 
 #[tokio::test]
 async fn what_was_offered_still_is() {
-    let mut offered = cluster::offered().await;
+    if let Some(program) = std::env::var_os("RINGWAY_RELEASED_PROGRAM") {
+        use_ringway(program.into()).unwrap();
+    }
+    let (mut offered, gateway) = tokio::join!(cluster::offered(), gateway::offered());
+    offered.extend(gateway);
     offered.extend(help::offered().await);
     offered.extend(metrics::listed());
     offered.extend(words::offered());
@@ -72,6 +77,7 @@ async fn what_was_a_valid_configuration_still_is() {
     std::fs::copy(&issuer.file, dir.join("jwks.json")).unwrap();
     std::fs::write(dir.join("admin.token"), "0123456789abcdef").unwrap();
     std::fs::write(dir.join("cluster.key"), run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
+    std::fs::write(dir.join("api-keys"), api_key("alice").await.unwrap().1).unwrap();
     let files = released("toml");
     assert!(!files.is_empty(), "no version has been released");
     for path in files {

@@ -1,0 +1,106 @@
+//! A single node with the features of 0.2.0: the audit trail, login metadata, saved state, session histories, and the
+//! administration of upstreams.
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use cluster_tests::real::binaries::ringway;
+use cluster_tests::real::cluster::{Cluster, Plan, SETTLE_DEADLINE};
+use cluster_tests::real::issuer::{AUDIENCE, ISSUER, Issuer};
+use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize};
+use cluster_tests::real::route::Route;
+use cluster_tests::real::wait::wait_for;
+use cluster_tests::real::{http, places};
+use serde_json::{Value, json};
+
+use super::operators;
+use super::shape::Shape;
+use super::told::Told;
+use crate::upstreams::{answer, mcp_answer, refusing, server};
+
+pub(super) async fn offered() -> Vec<String> {
+    let (issuer, trail) = (Issuer::new().unwrap(), places::scratch("audit").unwrap().join("audit.jsonl"));
+    let healthy = server(async |request| mcp_answer(&request)).await;
+    let broken = [refusing().await, server(async |_| answer(500, "")).await];
+    let jwt = format!("issuer = {ISSUER:?}, audience = {AUDIENCE:?}, jwks = {:?}", issuer.file);
+    let guarded = Route::upstreams(std::slice::from_ref(&healthy))
+        .toml("auth", &format!("{{ jwt = {{ {jwt}, scopes = [\"tools\"], client_id = \"lent\" }} }}"))
+        .toml("tools", "[{ name = \"count\" }]")
+        .toml("audit_arguments", "true");
+    let demo = [ringway().await.unwrap().display().to_string(), "mcp-demo".to_owned()];
+    let (stdio, broken) = (Route::command(&demo).at("/stdio"), Route::upstreams(&broken).at("/broken"));
+    let config = format!("audit = {trail:?}\n{guarded}{stdio}{broken}");
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+
+    let mut offered = audit_trail(&cluster, &issuer.token("alice"), &trail).await;
+    for document in ["oauth-protected-resource", "oauth-authorization-server"] {
+        let answer =
+            http::get(&cluster.node("a").url(&format!("/.well-known/{document}/mcp"))).await.unwrap();
+        offered.extend(keys(&format!("metadata {document}"), &answer.json().unwrap()));
+    }
+    offered.extend(upstreams(&cluster, &healthy).await);
+    offered.extend(saved_session(&cluster).await);
+    offered
+}
+
+fn keys(what: &str, value: &Value) -> Vec<String> {
+    Shape::of(value).lines().map(|line| format!("{what} {line}")).collect()
+}
+
+/// The lines of an allowed call and a forbidden one.
+async fn audit_trail(cluster: &Cluster, token: &str, trail: &Path) -> Vec<String> {
+    let (url, bearer) = (cluster.url("a"), format!("Bearer {token}"));
+    let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let mut headers = [POST_HEADERS, [("authorization", bearer.as_str()), ("traceparent", trace)]].concat();
+    let opened = http::request("POST", &url, &headers, initialize(1).to_string()).await.unwrap();
+    headers.push(("mcp-session-id", opened.header("mcp-session-id").unwrap()));
+    for tool in ["count", "forbidden"] {
+        http::request("POST", &url, &headers, call(2, tool, json!({"n": 1})).to_string()).await.unwrap();
+    }
+    let lines = wait_for("both calls are in the trail", SETTLE_DEADLINE, async || {
+        let lines: Vec<Value> =
+            std::fs::read_to_string(trail)?.lines().map(str::parse).collect::<Result<_, _>>()?;
+        ensure!(lines.len() >= 2, "{lines:?}");
+        Ok(lines)
+    })
+    .await;
+    lines.iter().flat_map(|line| keys(&format!("audit outcome={}", line["outcome"]), line)).collect()
+}
+
+async fn upstreams(cluster: &Cluster, healthy: &str) -> Vec<String> {
+    let mut told = Told::listen(cluster.node("a"), &[]).await;
+    assert!(Session::open(&cluster.node("a").url("/broken")).await.is_err());
+    told.until("upstream_unreachable").await;
+    told.until("upstream_failing").await;
+    let mut offered =
+        keys("command upstreams --json", &operators::run(cluster, "a", &["upstreams", "--json"]).await[0]);
+    for (method, path, query, body) in [
+        ("POST", "/v1/retired", String::new(), json!({"upstream": healthy}).to_string()),
+        ("GET", "/v1/upstreams", String::new(), String::new()),
+        ("DELETE", "/v1/retired", format!("?upstream={healthy}"), String::new()),
+        ("POST", "/v1/forget", String::new(), json!({"name": "gone"}).to_string()),
+    ] {
+        let url = cluster.node("a").admin_url(&format!("{path}{query}"));
+        let answer = http::request(method, &url, &[], body).await.unwrap();
+        assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
+        offered.extend(keys(&format!("admin {method} {path}"), &answer.json().unwrap()));
+    }
+    told.until("upstream_restored").await;
+    offered.extend(told.offered());
+    offered
+}
+
+async fn saved_session(cluster: &Cluster) -> Vec<String> {
+    let url = cluster.node("a").url("/stdio");
+    let session = Session::open(&url).await.unwrap();
+    session.call(&url, 2, "count", json!({})).await.unwrap();
+    let row = wait_for("the state is saved", SETTLE_DEADLINE, async || {
+        let page = cluster.admin_json("a", "/v1/sessions").await?;
+        let mut rows = page["sessions"].as_array().into_iter().flatten();
+        rows.find(|row| row["saved"].is_object()).cloned().with_context(|| page.to_string())
+    })
+    .await;
+    let history = cluster.admin_json("a", &format!("/v1/sessions/{}", session.id)).await.unwrap();
+    [keys("admin GET /v1/sessions with saved state", &row), keys("admin GET /v1/sessions/ID", &history)]
+        .concat()
+}
