@@ -58,10 +58,37 @@ async fn too_many_chunks_are_refused() {
     let cluster = Plan::nodes(1).upstreams(&[refusing().await]).start().await.unwrap();
     let head =
         "POST /mcp HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n";
-    let request = format!("{head}{}0\r\n\r\n", "1\r\n \r\n".repeat(131_073));
+    let request = format!("{head}{}0\r\n\r\n", "1\r\n \r\n".repeat(65_537));
     let mut client = TcpStream::connect(cluster.listen("a")).await.unwrap();
     client.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     client.read_to_string(&mut response).await.unwrap();
-    assert!(response.starts_with("HTTP/1.1 413") && response.contains("131072 chunks"), "{response}");
+    assert!(response.starts_with("HTTP/1.1 413") && response.contains("65536 chunks"), "{response}");
+}
+
+#[tokio::test]
+async fn unread_stdio_result_keeps_its_share() {
+    const SERVER: &str = r#"while read -r line; do case "$line" in
+        *'"initialize"'*) echo '{"jsonrpc":"2.0","id":1,"result":{"protocolVersion":"2025-11-25"}}';;
+        *large*) printf '{"jsonrpc":"2.0","id":2,"result":{"x":"'; head -c 20000000 /dev/zero | tr '\0' x; echo '"}}';;
+        *count*) echo '{"jsonrpc":"2.0","id":3,"result":{"content":[{"text":"1"}]}}';;
+    esac; done"#;
+    let route = Route::command(&["sh", "-c", SERVER].map(str::to_owned));
+    let cluster =
+        Plan::nodes(1).config(format!("max_buffered_bytes = 30000000\n{route}")).start().await.unwrap();
+    let url = cluster.url("a");
+    let large = call(2, "large", json!({}));
+    let stalled = Session::open(&url).await.unwrap();
+    let body = large.to_string();
+    let headers = format!("mcp-session-id: {}\r\ncontent-length: {}", stalled.id, body.len());
+    let types = "content-type: application/json\r\naccept: text/event-stream";
+    let mut client = TcpStream::connect(cluster.listen("a")).await.unwrap();
+    let request = format!("POST /mcp HTTP/1.1\r\nhost: localhost\r\n{types}\r\n{headers}\r\n\r\n{body}");
+    client.write_all(request.as_bytes()).await.unwrap();
+    client.read_exact(&mut [0; 2_000]).await.unwrap();
+
+    let session = Session::open(&url).await.unwrap();
+    let reply = session.post(&url, &large).await.unwrap().reply().unwrap();
+    assert_eq!(reply["error"]["data"]["limit"], "max_buffered_bytes");
+    assert_eq!(session.count(&url, 3).await.unwrap(), 1);
 }

@@ -4,6 +4,7 @@ use std::slice::from_ref;
 
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::http::{self, Answer};
+use cluster_tests::real::http_sse::OldClient;
 use cluster_tests::real::issuer::{AUDIENCE, ISSUER, Issuer};
 use cluster_tests::real::mcp::{call, initialize};
 use cluster_tests::real::recorder::Recorder;
@@ -185,4 +186,15 @@ async fn rules_leave_results_unchanged() {
     let route = Route::upstreams(&[upstream]).toml("tools", r#"[{ name = "search" }]"#);
     let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
     assert!(post(&cluster.url("a"), "", None, &call(1, "search", json!({}))).await.text() == event);
+}
+
+#[tokio::test]
+async fn http_sse_client_gets_filtered_list() {
+    let server = Upstream::fixture().await.unwrap();
+    let route = Route::upstreams(from_ref(&server.url)).toml("tools", r#"[{ name = "count" }]"#);
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let base = cluster.node("a").url("");
+    let list = json!({"jsonrpc": "2.0", "id": 5, "method": "tools/list"});
+    let reply = OldClient::open(&base).await.unwrap().ask(&base, &list).await.unwrap();
+    assert_eq!(tools(&reply), ["count"]);
 }

@@ -7,8 +7,10 @@ use wildmatch::WildMatch;
 /// Rules are numbered from 1.
 #[derive(Debug, PartialEq)]
 pub(super) enum Conflict {
-    /// An earlier rule decides for all callers and tools of a restriction.
+    /// An earlier rule decides for all callers and tools of a rule.
     Shadowed { rule: usize, by: usize, tools: String },
+    /// An earlier rule allows some of the tools that a rule denies, and does not look like an exception.
+    Preempted { rule: usize, by: usize, tools: String },
     /// Callers that a rule leaves out get the same tools from a later rule.
     Voided { rule: usize, by: usize, tools: String },
 }
@@ -22,6 +24,9 @@ impl fmt::Display for Conflict {
                     "rule {rule} never applies to {tools:?}, because rule {by} matches first: move it up"
                 )
             }
+            Self::Preempted { rule, by, tools } => {
+                write!(f, "rule {rule} denies {tools:?}, but rule {by} allows some of these tools first")
+            }
             Self::Voided { rule, by, tools } => write!(
                 f,
                 "rule {rule} restricts {tools:?}, but rule {by} allows other callers too: \
@@ -34,17 +39,18 @@ impl fmt::Display for Conflict {
 pub(super) fn conflicts(rules: &[ToolRule]) -> Vec<Conflict> {
     let mut found = Vec::new();
     for (at, rule) in rules.iter().enumerate() {
-        if !(rule.denies || rule.is_conditional() || rule.calls_per_minute.is_some()) {
-            continue;
-        }
+        let restricts = rule.denies || rule.is_conditional() || rule.calls_per_minute.is_some();
         for pattern in &rule.names {
             let tools = pattern.to_string();
             let shadows =
                 |earlier: &ToolRule| covers(&earlier.names, &tools) && includes_callers(earlier, rule);
             match rules[..at].iter().position(shadows) {
-                Some(by) if rules[by].denies && rule.denies => {}
+                Some(by) if rules[by].denies == rule.denies && (rule.denies || !restricts) => {}
                 Some(by) => found.push(Conflict::Shadowed { rule: at + 1, by: by + 1, tools }),
-                None if rule.denies => {}
+                None if rule.denies => {
+                    let by = rules[..at].iter().position(|earlier| preempts(earlier, rule, pattern));
+                    found.extend(by.map(|by| Conflict::Preempted { rule: at + 1, by: by + 1, tools }));
+                }
                 None => found.extend(
                     (at + 1..rules.len())
                         .find(|by| voids(&rules[..*by], &rules[*by], rule, pattern))
@@ -56,6 +62,15 @@ pub(super) fn conflicts(rules: &[ToolRule]) -> Vec<Conflict> {
     found
 }
 
+fn preempts(earlier: &ToolRule, rule: &ToolRule, pattern: &WildMatch) -> bool {
+    let crosses = |other: &WildMatch| overlap(pattern, other).is_some() && !is_narrower(other, pattern);
+    !earlier.denies && includes_callers(earlier, rule) && earlier.names.iter().any(crosses)
+}
+
+fn is_narrower(pattern: &WildMatch, than: &WildMatch) -> bool {
+    covers(std::slice::from_ref(than), &pattern.to_string())
+}
+
 /// Whether `later`, which follows the rules `before`, allows a tool of `pattern` to callers that `rule` leaves out.
 fn voids(before: &[ToolRule], later: &ToolRule, rule: &ToolRule, pattern: &WildMatch) -> bool {
     if later.denies || !includes_callers(later, rule) || includes_callers(rule, later) {
@@ -65,7 +80,7 @@ fn voids(before: &[ToolRule], later: &ToolRule, rule: &ToolRule, pattern: &WildM
         // Narrower names are a deliberate exception, and the same names with another rate are a second tier.
         let is_deliberate = match other == pattern {
             true => later.calls_per_minute.is_some() && later.calls_per_minute != rule.calls_per_minute,
-            false => covers(std::slice::from_ref(pattern), &other.to_string()),
+            false => is_narrower(other, pattern),
         };
         let is_decided =
             |tools: &str| before.iter().any(|one| covers(&one.names, tools) && includes_callers(one, later));
@@ -131,6 +146,9 @@ mod tests {
             ("!delete_* delete_all@admin", "2 shadowed by 1"),
             ("delete_*@admin !delete_* *", ""),
             ("*_secret@admin !*_secret get_*", ""),
+            ("get_* !*_secret", "2 preempted by 1"),
+            ("!* search", "2 shadowed by 1"),
+            ("delete_draft !delete_* *", ""),
             ("*@admin get_*", ""),
             ("delete_*@admin get_* *@root", ""),
             ("search@admin search/5 *", ""),
@@ -140,6 +158,7 @@ mod tests {
             let found = conflicts(&rules.split(' ').map(rule).collect::<Vec<_>>());
             let found = found.iter().map(|conflict| match conflict {
                 Conflict::Shadowed { rule, by, .. } => format!("{rule} shadowed by {by}"),
+                Conflict::Preempted { rule, by, .. } => format!("{rule} preempted by {by}"),
                 Conflict::Voided { rule, by, .. } => format!("{rule} voided by {by}"),
             });
             assert_eq!(found.collect::<String>(), expected, "{rules}");

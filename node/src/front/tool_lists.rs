@@ -5,15 +5,16 @@ use super::response::errors;
 use super::response::events::{HELD_LEN_MAX, reason};
 use crate::auth::caller::Identity;
 use crate::auth::tool_access::{Access, access};
-use crate::config::{Route, ServedRoutes, ToolRule};
-use crate::http::body::{BodyError, BodyStream, IntoBodyStream, full};
+use crate::config::{Endpoint, Route, ServedRoutes, ToolRule};
+use crate::http::body::{BodyError, BodyStream, IntoBodyStream, full, resumed};
 use crate::http::response::Response;
 use crate::mcp::modern::Rewriter;
 use crate::mcp::{self, Calls, EVENT_LEN_MAX, Format, ListFilter, Summarizer, Unreadable};
 use crate::router::NoAnswer;
-use crate::shared::budget::{BUDGET, Priority};
+use crate::shared::budget::BUDGET;
 use crate::telemetry::{ANSWERED, Metrics};
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::{
     Method,
     body::{Body, Frame},
@@ -46,6 +47,8 @@ enum Source {
     List,
     /// The answers to a batch with `tools/list` in it.
     Batch,
+    /// The answer to another request. SDK servers send a list there if the request reuses the id of a running `tools/list`.
+    Call,
     /// Any message of a session: a GET stream may resume a call, and has all responses for HTTP+SSE clients.
     Stream,
     /// The notifications of `subscriptions/listen`.
@@ -60,8 +63,13 @@ impl ToolView {
             Source::Subscription
         } else if request.method == Method::GET && request.route.speaks_mcp() {
             Source::Stream
-        } else if !lists_tools || request.route.tools.is_none() {
+        } else if request.route.tools.is_none()
+            || (calls.ids().is_empty() && !lists_tools)
+            || request.endpoint() == Endpoint::Messages
+        {
             return None;
+        } else if !lists_tools {
+            Source::Call
         } else if calls.ids().len() > 1 {
             Source::Batch
         } else {
@@ -92,13 +100,25 @@ impl ToolView {
     }
 
     async fn filter_response(self, mut response: Response, routes: &Routes) -> Result<Response, Reason> {
-        let is_list = matches!(self.source, Source::List | Source::Batch);
+        let mut is_list = matches!(self.source, Source::List | Source::Batch);
         let is_stream = mcp::is_event_stream(response.headers());
+        if self.source == Source::Call && !is_stream {
+            // `rescue` has joined the first 64 KiB into one frame.
+            let (head, mut body) = response.into_parts();
+            let first = body.frame().await.transpose().map_err(reason)?;
+            let first = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+            is_list = mcp::begins_like_tool_list(Format::Json, &first);
+            response = Response::from_parts(
+                head,
+                if body.is_end_stream() { full(first) } else { resumed(first, body) },
+            );
+        }
         if !is_list && !is_stream {
             return Ok(response);
         }
         if mcp::is_compressed(response.headers()) {
-            let may_have_list = self.route.tools.is_some() && response.status().is_success();
+            let may_have_list =
+                self.source != Source::Call && self.route.tools.is_some() && response.status().is_success();
             return if may_have_list { Err(withhold("it is compressed")) } else { Ok(response) };
         }
         let headers = response.headers_mut();
@@ -122,16 +142,12 @@ impl ToolView {
             if broke == BodyError::Response { Reason::UpstreamInvalid } else { reason(broke) }
         })?;
         let filtered = match self.filter(&json) {
-            Ok(Some(filtered)) => filtered,
+            Ok(Some(filtered)) => BUDGET.count_copy(filtered.into()),
             Err(Unreadable) if head.status.is_success() => return Err(withhold("it is not JSON-RPC")),
             // An error page passes: it may ask the client to log in.
-            Ok(None) | Err(Unreadable) => json.to_vec(),
+            Ok(None) | Err(Unreadable) => json,
         };
-        drop(json);
-        // The list stays in memory until the client has read it.
-        let mut permit = BUDGET.permit(Priority::Response);
-        permit.grow_to(filtered.len()).map_err(|_| Reason::Overloaded)?;
-        Ok(Response::from_parts(head, full(permit.attach(filtered.into()))))
+        Ok(Response::from_parts(head, full(filtered)))
     }
 
     fn is_private(&self) -> bool {
@@ -148,6 +164,9 @@ impl ToolView {
 
     /// Like [`Self::filter`], but replaces an event that can't be read and may be a list.
     fn filter_event(&self, data: &[u8]) -> Option<Vec<u8>> {
+        if self.source == Source::Call && !mcp::begins_like_tool_list(Format::Json, data) {
+            return None;
+        }
         self.filter(data).unwrap_or_else(|Unreadable| {
             memchr::memmem::find(data, b"tools")?;
             withhold("it is not JSON-RPC");
@@ -157,6 +176,12 @@ impl ToolView {
 
     /// Whether the event that begins with these bytes has to be filtered.
     fn may_be_list(&self, beginning: &[u8]) -> bool {
+        if self.route.tools.is_none() {
+            return false;
+        }
+        if self.source == Source::Call {
+            return mcp::begins_like_tool_list(Format::Events, beginning);
+        }
         let mut summarizer = Summarizer::new(Format::Events);
         summarizer.feed(beginning, |_| {});
         self.source == Source::List || !summarizer.is_inside_non_list()
@@ -206,18 +231,23 @@ impl FilteredEvents {
         let is_newly_long =
             rewriter.held().len() > HELD_LEN_MAX && (held_before <= HELD_LEN_MAX || !passed.is_empty());
         let fits = rewriter.reserve(EVENT_LEN_MAX);
-        if (is_newly_long || !fits) && (view.route.tools.is_none() || !view.may_be_list(rewriter.held())) {
+        if (is_newly_long || !fits) && !view.may_be_list(rewriter.held()) {
             return Ok([passed, rewriter.rest()].concat().into());
         }
         if fits {
             return Ok(passed);
         }
-        let reason = withhold("it is larger than 16 MiB, or max_buffered_bytes is reached");
+        let error = if rewriter.held().len() > EVENT_LEN_MAX {
+            errors::undelivered_body(&view.calls, withhold("it is larger than 16 MiB"), true)
+        } else {
+            withhold("max_buffered_bytes is reached");
+            mcp::buffers_full(&view.calls, true)
+        };
         if view.source != Source::List {
             return Err(BodyError::Response);
         }
         *rewriter = Rewriter::default();
-        self.body = full(mcp::event(&errors::undelivered_body(&view.calls, reason, true)));
+        self.body = full(mcp::event(&error));
         Ok(passed)
     }
 }
@@ -246,7 +276,11 @@ impl Body for FilteredEvents {
         loop {
             let chunk = match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
                 Some(Ok(frame)) => frame.into_data().unwrap_or_default(), // trailers are dropped
-                // An incomplete event is dropped, as clients do (WHATWG HTML, 9.2.6).
+                // Some clients read a last event that lacks its empty line.
+                None if !this.rewriter.held().is_empty() && !this.view.may_be_list(this.rewriter.held()) => {
+                    this.body = full("");
+                    return Poll::Ready(Some(Ok(Frame::data(this.rewriter.rest()))));
+                }
                 ended => return Poll::Ready(ended),
             };
             let passed = this.pass(&chunk)?;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
 use hyper::body::{Body, Frame, SizeHint};
 use std::{
+    collections::VecDeque,
     fmt,
     pin::Pin,
     task::{Context, Poll},
@@ -100,6 +101,14 @@ pub(crate) fn holding<T: Send + Unpin + 'static>(body: BodyStream, held: T) -> B
     Holding { body, _held: held }.into_body_stream()
 }
 
+/// Takes the next frame from a queue. A large message leaves in slices, so that later stages, which may copy a frame,
+/// never hold a second copy outside the memory budget.
+pub(crate) fn next_frame(queue: &mut VecDeque<Bytes>) -> Option<Frame<Bytes>> {
+    const LEN_MAX: usize = 64 * 1024;
+    let first = queue.front_mut()?;
+    Some(Frame::data(if first.len() > LEN_MAX { first.split_to(LEN_MAX) } else { queue.pop_front()? }))
+}
+
 /// A body whose first part has been read already.
 pub(crate) fn resumed(first: Bytes, rest: BodyStream) -> BodyStream {
     Resumed { first: Some(first), rest }.into_body_stream()
@@ -147,5 +156,20 @@ impl<T: Unpin> Body for Holding<T> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+/// A body that has no data and never ends.
+pub(crate) struct Silence;
+
+impl Body for Silence {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        Poll::Pending
     }
 }

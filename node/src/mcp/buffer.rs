@@ -4,14 +4,12 @@ use super::limits::{BATCH_LEN_MAX, EVENT_LEN_MAX};
 use super::summary::{Format, Summarizer};
 use super::{Calls, NOT_SERVED, error_body};
 use crate::http::body::{BodyError, BodyStream};
-use crate::shared::budget::{BUDGET, Permit, Priority, pace};
+use crate::shared::budget::{BUDGET, Permit, Priority, REPLAYED_LEN_MAX, pace};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use proto::wire::Reason;
 use serde_json::{json, value::RawValue};
 
-/// A complete server message up to this size moves into a session's replay buffer, which has its own limit.
-const REPLAYED_LEN_MAX: usize = 4 * 1024 * 1024;
 /// The ids of a dropped batch are outside the budget, so longer ids are not kept.
 const BATCH_ID_LEN_MAX: usize = 64;
 
@@ -87,10 +85,15 @@ impl MessageBuffer {
 
     /// Takes a server's message. A dropped message is replaced by errors for the calls that it answered.
     pub(crate) fn take_or_errors(&mut self) -> Bytes {
+        self.take().unwrap_or_else(|overflow| overflow.errors(self.format))
+    }
+
+    /// Like [`Self::take_or_errors`], for a message that goes into a replay buffer.
+    pub(crate) fn take_for_replay(&mut self) -> Bytes {
         if self.len <= REPLAYED_LEN_MAX {
             self.permit.release();
         }
-        self.take().unwrap_or_else(|overflow| overflow.errors(self.format))
+        self.take_or_errors()
     }
 }
 

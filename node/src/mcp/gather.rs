@@ -1,6 +1,7 @@
 //! Collects complete events from the chunks of a stream whose messages are read instead of just passed on.
 
 use super::{Boundary, EVENT_LEN_MAX, Format, MessageBuffer};
+use crate::shared::budget::BUDGET;
 use bytes::Bytes;
 
 /// An event is longer than [`EVENT_LEN_MAX`].
@@ -32,7 +33,7 @@ impl Gather {
         let first = self.held.take_or_errors();
         let (complete, rest) = rest.split_at(self.boundary.advance(rest));
         self.held.push(rest);
-        Ok(if complete.is_empty() { first } else { [&first, complete].concat().into() })
+        Ok(if complete.is_empty() { first } else { BUDGET.count_copy([&first, complete].concat().into()) })
     }
 }
 

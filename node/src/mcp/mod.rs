@@ -34,7 +34,7 @@ pub(crate) use rpc::{
     About, Id, Rpc, SESSION_STATE, creates_task, messages, negotiated, offers_state, one_line, readable,
 };
 pub(crate) use sse::{Boundary, IdPrefix, event, events, is_event_stream};
-pub(crate) use summary::{Format, Outcome, Summarizer, Summary, summarize};
+pub(crate) use summary::{Format, Outcome, Summarizer, Summary, begins_like_tool_list, summarize};
 pub(crate) use tool_list::{ListFilter, Unreadable};
 pub(crate) use tools::{level, repeatable_tools, uri};
 

@@ -47,6 +47,7 @@ pub(crate) struct Summary {
     has_result: bool,
     is_error: bool,
     has_content: bool,
+    has_tools: bool,
     /// The result has a `task` object (2025-11-25).
     has_task: bool,
     /// Set if `resultType` says that the result is not final (2026-07-28).
@@ -114,6 +115,18 @@ impl Summary {
 /// Calls `each` for every complete message of a JSON document.
 pub(crate) fn summarize(json: &[u8], each: impl FnMut(&Summary)) {
     Summarizer::new(Format::Json).feed(json, each);
+}
+
+/// Whether the beginning of a response has the form of a real list of tools, which no valid result of a call has.
+pub(crate) fn begins_like_tool_list(format: Format, beginning: &[u8]) -> bool {
+    if memchr::memmem::find(beginning, b"\"inputSchema\"").is_none() {
+        return false;
+    }
+    let is_list = |summary: &Summary| summary.has_tools && !summary.has_content;
+    let mut found = false;
+    let mut summarizer = Summarizer::new(format);
+    summarizer.feed(beginning, |summary| found |= is_list(summary));
+    found || summarizer.pending.iter().chain([&summarizer.summary]).any(is_list)
 }
 
 /// Reads a body in chunks of any size, without buffering it.
@@ -196,6 +209,7 @@ impl<F: FnMut(Summary)> Visitor for Builder<'_, F> {
             (Field::Result, b'{') => summary.has_result = true,
             (Field::IsError, _) => summary.is_error = true,
             (Field::Content, _) => summary.has_content = true,
+            (Field::Tools, b'[') => summary.has_tools = true,
             (Field::Task, b'{') => summary.has_task = true,
             (Field::TaskResult, b'{') => summary.task_result = Some(Outcome::Success),
             (Field::TaskIsError, _) => summary.task_result = Some(Outcome::ToolError),

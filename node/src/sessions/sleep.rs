@@ -5,21 +5,13 @@ use super::sole_reader;
 use super::state::{BREATH, Sessions};
 use super::stream_readers::Stream;
 use super::table::live::{InUse, Live};
-use crate::http::body::{BodyError, IntoBodyStream};
+use crate::http::body::{IntoBodyStream, Silence};
 use crate::http::headers::EVENT_STREAM;
 use crate::http::response::Response;
 use crate::telemetry::SESSION;
-use bytes::Bytes;
-use hyper::{
-    body::{Body, Frame},
-    header,
-};
+use hyper::header;
 use proto::wire::{Reason, Refusal};
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::sync::Arc;
 
 impl Sessions {
     pub(super) async fn put_to_sleep(self: &Arc<Self>) {
@@ -49,18 +41,4 @@ pub(super) fn silence(live: &Live, in_use: InUse) -> Result<Response, Refusal> {
     let mut response = Response::new(sole_reader::read(reading, Silence.into_body_stream(), in_use));
     response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
     Ok(response)
-}
-
-struct Silence;
-
-impl Body for Silence {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Poll::Pending // whoever ends the reading wakes its task
-    }
 }

@@ -14,6 +14,8 @@ pub(crate) const DEFAULT_LIMIT: usize = 128 * 1024 * 1024;
 const FREE_LEN: usize = 8 * 1024;
 /// A request above this size leaves a quarter of the budget to smaller requests and to responses.
 const LARGE_LEN: usize = 64 * 1024;
+/// A complete response up to this size may stay in a session's replay buffer, which has its own limit.
+pub(crate) const REPLAYED_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// Memory belongs to the process, so there is one budget.
 pub(crate) static BUDGET: Budget = Budget::new(DEFAULT_LIMIT);
@@ -46,6 +48,18 @@ impl Budget {
     /// Existing permits stay valid.
     pub(crate) fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// Counts a copy that replaces an admitted message, even beyond the limit.
+    pub(crate) fn count_copy(&'static self, copy: Bytes) -> Bytes {
+        let len = copy.len();
+        self.used.fetch_add(len, Ordering::Relaxed);
+        Permit { budget: self, priority: Priority::Response, len }.attach(copy)
+    }
+
+    /// Like [`Self::count_copy`], for a copy that goes into a replay buffer.
+    pub(crate) fn count_unless_replayed(&'static self, copy: Bytes) -> Bytes {
+        if copy.len() > REPLAYED_LEN_MAX { self.count_copy(copy) } else { copy }
     }
 
     /// Returns an empty permit.
@@ -149,7 +163,10 @@ mod tests {
         assert_eq!(permit.grow_to(MIB), Ok(()));
         let slice = permit.attach(vec![0; MIB].into()).slice(..1);
         assert_eq!(permit.grow_to(MIB), Err(Exhausted));
+        let copy = BUDGET.count_copy(slice.to_vec().into());
         drop(slice);
+        assert_eq!(permit.grow_to(MIB), Err(Exhausted));
+        drop(copy);
         assert_eq!(permit.grow_to(MIB), Ok(()));
     }
 

@@ -142,6 +142,7 @@ mod tests {
             ("", "unanswered"),
             ("data: {\"id\":1,\"result\":{}}\n", "unanswered"),
             (r#"{"id":1,"result":{}}<br>"#, "unread"),
+            (r#"{"result":{},"id":0.1e1}"#, "success"),
             ("{}", "unread"),
             ("<html>Please log in</html>", "unread"),
         ] {

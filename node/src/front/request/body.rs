@@ -14,7 +14,7 @@ use std::time::Duration;
 const DISCARDED_LEN_MAX: usize = 64 * 1024 * 1024;
 pub(super) const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
 /// A chunk costs as much CPU as a hundred bytes, so their number has its own limit. It grows with a larger body limit.
-const CHUNKS_MAX: usize = 128 * 1024;
+const CHUNKS_MAX: usize = 64 * 1024;
 
 pub(in crate::front) async fn read_body(
     headers: &Headers,
@@ -47,7 +47,7 @@ async fn collect(
     mut buffer: MessageBuffer,
     len_max: usize,
 ) -> Result<Bytes, Rejection> {
-    let chunks_max = CHUNKS_MAX.max(len_max / 32);
+    let chunks_max = CHUNKS_MAX.max(len_max / 64);
     let mut chunks = 0;
     let rejection = loop {
         let Some(frame) = body.frame().await else {

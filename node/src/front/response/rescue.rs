@@ -190,6 +190,9 @@ async fn hold(response: Response, request: &RoutedRequest) -> Result<Kept, NoAns
                 Ok(bytes) if held.is_empty() && body.is_end_stream() => {
                     return Ok(Kept::Response(Response::from_parts(head, full(bytes))));
                 }
+                Ok(bytes) if held.is_empty() && bytes.len() > HELD_LEN_MAX => {
+                    return Ok(Kept::Response(Response::from_parts(head, resumed(bytes, body))));
+                }
                 Ok(bytes) => held.extend_from_slice(&bytes),
                 Err(_) => {}
             },

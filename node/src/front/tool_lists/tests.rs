@@ -1,7 +1,5 @@
 use super::*;
 use crate::config::{Flags, load};
-use crate::http::body::resumed;
-use http_body_util::BodyExt;
 use std::path::Path;
 
 const LIST: &str = "data: {\"id\":1,\"result\":{\"tools\":[{\"name\":\"a\"},{\"name\":\"b\"}]}}\n\n";
@@ -76,5 +74,21 @@ async fn only_subscribers_to_tools_are_notified() {
         assert_eq!(next(&mut stream).await, acknowledged);
         let event = next(&mut stream).await;
         assert_eq!(event.contains(LIST_CHANGED) && event.contains(meta), is_notified, "{event}");
+    }
+}
+
+#[tokio::test]
+async fn list_in_answer_to_a_call_is_filtered() {
+    let list = r#"{"id":1,"result":{"tools":[{"name":"b","inputSchema":{}}]}}"#;
+    let result = list.replace("]}", r#"],"content":[]}"#);
+    for (json, expected) in [(list, r#"{"id":1,"result":{"tools":[]}}"#), (&result, &result)] {
+        let mut stream = stream(Source::Call, RULES, &[&format!("data: {json}\n\n")]);
+        assert_eq!(next(&mut stream).await, format!("data: {expected}\n\n"));
+        let response =
+            stream.view.filter_response(Response::new(full(json.to_owned())), &stream.routes).await;
+        assert_eq!(
+            response.expect("readable").into_body().collect().await.expect("whole").to_bytes(),
+            expected
+        );
     }
 }

@@ -6,6 +6,7 @@ use super::listener::Listener;
 use crate::http::body::BodyError;
 use crate::mcp;
 use crate::shared::MutexExt;
+use crate::shared::budget::BUDGET;
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use std::{
@@ -116,7 +117,7 @@ impl Outbox {
         let id = format!("id: {}.{}\n", self.epoch, state.end());
         let event = Bytes::from([id.as_bytes(), &mcp::event(&mcp::one_line(json.clone()))].concat());
         state.waiting_len += event.len();
-        state.messages.push_back(event);
+        state.messages.push_back(BUDGET.count_unless_replayed(event));
         drop(state);
         self.moved.notify_waiters();
         true

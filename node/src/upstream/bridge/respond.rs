@@ -9,6 +9,7 @@ use crate::http::response::Response;
 use crate::mcp::{
     Calls, HEADER_MISMATCH, INVALID_REQUEST, METHOD_NOT_FOUND, NotRpc, SESSION_NOT_FOUND, error_body, event,
 };
+use crate::shared::budget::BUDGET;
 use bytes::Bytes;
 use hyper::{
     StatusCode,
@@ -116,7 +117,7 @@ pub(super) fn responses(mut responses: Vec<Bytes>, is_batch: bool) -> Response {
         Some(only) if !is_batch => json(only),
         last => {
             responses.extend(last);
-            json([b"[".as_slice(), &responses.join(&b","[..]), b"]"].concat())
+            json(BUDGET.count_copy([b"[".as_slice(), &responses.join(&b","[..]), b"]"].concat().into()))
         }
     }
 }

@@ -2,16 +2,11 @@
 
 use super::*;
 use crate::config::{HttpVersion, ServerSettings};
-use crate::http::body::{BodyStream, full, holding, resumed};
-use hyper::{Request, body::Frame, body::Incoming, service::service_fn};
+use crate::http::body::{BodyStream, Silence, full, holding, resumed};
+use hyper::{Request, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use std::{
-    future::pending,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::pending, time::Duration};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 
 const VERSIONS: [HttpVersion; 2] = [HttpVersion::Http1, HttpVersion::Http2];
@@ -76,21 +71,6 @@ async fn serve<F: Future<Output = BodyStream> + Send + 'static>(
 
 async fn echo(request: Request<Incoming>) -> BodyStream {
     request.into_body().map_err(|_| BodyError::Client).into_body_stream()
-}
-
-/// A body that never ends.
-struct Silent;
-
-impl Body for Silent {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Poll::Pending
-    }
 }
 
 #[tokio::test]
@@ -181,7 +161,7 @@ async fn stalled_upload_blocks_no_others() {
 #[tokio::test]
 async fn burst_exceeds_the_stream_limit() {
     for version in VERSIONS {
-        let http = serve(version, 3, async |_| Silent.into_body_stream()).await;
+        let http = serve(version, 3, async |_| Silence.into_body_stream()).await;
         let burst: JoinSet<_> = (0..40).map(|_| post(http.clone(), "/", message())).collect();
         assert!(burst.join_all().await.iter().all(Result::is_ok), "{version:?}");
     }
@@ -199,14 +179,14 @@ async fn dropped_response_cancels_the_request() {
                     if request.uri().path() == "/echo" {
                         echo(request).await
                     } else {
-                        Silent.into_body_stream()
+                        Silence.into_body_stream()
                     },
                     alive,
                 )
             }
         })
         .await;
-        for (target, payload) in [("/", message()), ("/echo", Payload::streaming(Silent.into_body_stream()))]
+        for (target, payload) in [("/", message()), ("/echo", Payload::streaming(Silence.into_body_stream()))]
         {
             if version == HttpVersion::Http1 && target == "/echo" {
                 continue; // hyper sends an HTTP/1.1 body to its end

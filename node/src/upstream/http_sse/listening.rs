@@ -8,6 +8,7 @@ use crate::http::cookies::Cookies;
 use crate::http::headers::{Changed, EVENT_STREAM, Headers};
 use crate::mcp::{self, Gather};
 use crate::routed_request::Payload;
+use crate::shared::budget::BUDGET;
 use crate::upstream::{http::Http, pipe::Unopened};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -93,10 +94,13 @@ impl Listening {
                 return None;
             };
             let said = mcp::events(&whole).filter(|event| !event.data.is_empty());
-            self.ready.extend(said.map(|event| Event {
-                is_endpoint: event.name == Some(b"endpoint"),
-                data: mcp::one_line(mcp::readable(event.data.into_owned().into())),
-            }));
+            self.ready.extend(
+                said.map(|event| Event {
+                    is_endpoint: event.name == Some(b"endpoint"),
+                    data: BUDGET
+                        .count_unless_replayed(mcp::one_line(mcp::readable(event.data.into_owned().into()))),
+                }),
+            );
         }
     }
 }

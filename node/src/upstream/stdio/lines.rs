@@ -50,13 +50,13 @@ impl Lines {
         if self.line.len() > READ_LEN {
             self.buffer = BytesMut::from(&self.buffer[..]); // frees the larger buffer
         }
-        Ok(Some(self.line.take_or_errors()))
+        Ok(Some(self.line.take_for_replay()))
     }
 
     /// The beginning of a line that was never completed.
     pub(crate) fn rest(mut self) -> Bytes {
         self.line.push(&self.buffer);
-        self.line.take_or_errors()
+        self.line.take_for_replay()
     }
 }
 
