@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::mcp::{Session, call};
+use cluster_tests::real::places;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::wait::wait_for;
 use serde_json::json;
@@ -12,6 +13,14 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
 use super::upstreams::{mcp_answer, refusing, server};
+
+/// A stdio server with a large result and a small result. Other calls get a notification and no answer.
+const SERVER: &str = r#"while read -r line; do case "$line" in
+    *'"initialize"'*) echo '{"jsonrpc":"2.0","id":1,"result":{"protocolVersion":"2025-11-25"}}';;
+    *large*) printf '{"jsonrpc":"2.0","id":2,"result":{"x":"'; head -c 20000000 /dev/zero | tr '\0' x; echo '"}}';;
+    *count*) echo '{"jsonrpc":"2.0","id":3,"result":{"content":[{"text":"1"}]}}';;
+    *tools/call*) echo '{"jsonrpc":"2.0","method":"working"}';;
+esac; done"#;
 
 #[tokio::test]
 async fn full_budget_refuses_only_large_calls() {
@@ -68,11 +77,6 @@ async fn too_many_chunks_are_refused() {
 
 #[tokio::test]
 async fn unread_stdio_result_keeps_its_share() {
-    const SERVER: &str = r#"while read -r line; do case "$line" in
-        *'"initialize"'*) echo '{"jsonrpc":"2.0","id":1,"result":{"protocolVersion":"2025-11-25"}}';;
-        *large*) printf '{"jsonrpc":"2.0","id":2,"result":{"x":"'; head -c 20000000 /dev/zero | tr '\0' x; echo '"}}';;
-        *count*) echo '{"jsonrpc":"2.0","id":3,"result":{"content":[{"text":"1"}]}}';;
-    esac; done"#;
     let route = Route::command(&["sh", "-c", SERVER].map(str::to_owned));
     let cluster =
         Plan::nodes(1).config(format!("max_buffered_bytes = 30000000\n{route}")).start().await.unwrap();
@@ -91,4 +95,25 @@ async fn unread_stdio_result_keeps_its_share() {
     let reply = session.post(&url, &large).await.unwrap().reply().unwrap();
     assert_eq!(reply["error"]["data"]["limit"], "max_buffered_bytes");
     assert_eq!(session.count(&url, 3).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn unanswered_calls_release_their_share() {
+    let route = Route::command(&["sh", "-c", SERVER].map(str::to_owned));
+    let route = route.number("max_body_bytes", 100_000).toml("audit_arguments", "true");
+    let audit = places::scratch("buffers").unwrap().join("audit.jsonl");
+    let config = format!("audit = {audit:?}\nmax_buffered_bytes = 200000\n{route}");
+    let cluster = Plan::nodes(2).config(config).start().await.unwrap();
+    let mut streams = Vec::new();
+    // Two requests fit into a budget, so a share that leaks at either node refuses one of these.
+    for is_forwarded in [false; 5].into_iter().chain([true; 5]) {
+        let session = Session::open(&cluster.url("a")).await.unwrap();
+        let is_at_a = cluster.owner("a", &session.id).await.unwrap() == "a";
+        let url = cluster.url(if is_at_a == is_forwarded { "b" } else { "a" });
+        let request = call(2, "hang", json!({"data": "x".repeat(70_000)}));
+        let mut stream = session.post_stream(&url, &request).await.unwrap();
+        let message = stream.message(Duration::from_secs(30)).await.unwrap();
+        assert_eq!(message.expect("the call was refused")["method"], "working");
+        streams.push(stream);
+    }
 }

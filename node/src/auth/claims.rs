@@ -57,7 +57,9 @@ impl Claims {
         }
         let all = serde_json::to_value(self).expect("claims were parsed from JSON");
         let is_elsewhere = |name: &str| {
-            !all["_claim_names"][name].is_null() || (name == "groups" && all["hasgroups"] == true)
+            let mut paths = name.match_indices('.').map(|(dot, _)| &name[..dot]).chain([name]);
+            paths.any(|path| !all["_claim_names"][path].is_null())
+                || (name == "groups" && (all["hasgroups"] == true || all["hasgroups"] == "true"))
         };
         let value = |name| find(&all, name).cloned().or((!is_elsewhere(name)).then_some(Value::Null));
         names.iter().filter_map(|name| Some((name.as_str().into(), value(name)?))).collect()
@@ -99,8 +101,13 @@ mod tests {
             "resource_access.my.client.roles": 1, "resource_access.my.client.other": 2, "https://corp.test/app.tier": 3,
             "nbf": null, "scp": null, "roles": null, "sub.x": null, "a.": null, ".": null, "": null,
         });
-        let names =
-            expected.as_object().expect("an object").keys().cloned().chain(["groups".to_owned()]).collect();
+        let names = expected
+            .as_object()
+            .expect("an object")
+            .keys()
+            .cloned()
+            .chain(["groups", "groups.ids"].map(str::to_owned))
+            .collect();
         assert_eq!(json!(claims.expect("valid").select(&names)), expected);
     }
 }

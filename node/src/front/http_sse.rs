@@ -10,7 +10,7 @@ use super::calls::CallsInProgress;
 use super::request::read::Reading;
 use super::response::errors;
 use super::response::events::{Events, Kind, reason};
-use super::response::keep_alive::{StreamKind, Watch};
+use super::response::keep_alive::{SILENCE_MAX, StreamKind, Watch};
 use super::response::reattach::{Attached, RouteAgain};
 use super::response::rescue::LOSSES_MAX;
 use super::state::Front;
@@ -203,6 +203,9 @@ impl Posted {
     /// Returns when the reply is on the client's stream.
     async fn settle(&mut self) -> Result<(), NoAnswer> {
         for _ in 0..LOSSES_MAX {
+            if self.request.body.is_gone() {
+                break;
+            }
             let response = self.router.run(&self.request, Hop::Entry).await?;
             if response.status() != StatusCode::ACCEPTED {
                 return self.pass(response);
@@ -216,7 +219,7 @@ impl Posted {
                 }
             }
             self.answer_post(accepted, "answered");
-            match read_to_end(body).await {
+            match self.read_briefs(body).await {
                 Ok(briefs) if self.is_not_lost(owner).await => {
                     if let Some(in_progress) = &mut self.in_progress {
                         in_progress.read_responses(&briefs);
@@ -238,6 +241,19 @@ impl Posted {
             }
         }
         Err(NoAnswer::Refused(Refusal::perhaps_run(Reason::OwnerBroke)))
+    }
+
+    /// Waits for the owner's summary of the replies, which is empty from a node of 0.1.0.
+    async fn read_briefs(&mut self, body: BodyStream) -> Result<Bytes, BodyError> {
+        let mut reading = body.collect();
+        let briefs = match tokio::time::timeout(SILENCE_MAX, &mut reading).await {
+            Ok(briefs) => briefs,
+            Err(_) => {
+                self.request.body.release();
+                reading.await
+            }
+        };
+        Ok(briefs?.to_bytes())
     }
 
     /// Handles the upstream's refusal: passed on if it is about the caller, or if no call waits for a reply.
@@ -324,9 +340,4 @@ impl Posted {
         }
         self.told.take().is_some_and(|told| told.send((response, outcome)).is_ok())
     }
-}
-
-/// What the session's owner says of the replies; one of 0.1.0 says nothing.
-async fn read_to_end(body: BodyStream) -> Result<Bytes, BodyError> {
-    Ok(body.collect().await?.to_bytes())
 }

@@ -25,7 +25,7 @@ use crate::http::headers::HOPS;
 use crate::http::response::{Response, TookOver};
 use crate::routed_request::Affinity;
 use crate::router::NoAnswer;
-use crate::telemetry::{ANSWERED, RequestContext, Way, trace_id};
+use crate::telemetry::{ANSWERED, RequestContext, Way, request_context, trace_id};
 use calls::CallsInProgress;
 pub(crate) use connection::table::{ConnectionTable, RequestGuard};
 use hyper::{
@@ -144,6 +144,7 @@ impl Front {
             span.note("ringway.way", way.word());
             span.note_status(response.status());
         }
+        request_context::release_message();
         let open = Open::new(self.metrics.clone());
         match in_progress {
             Some(in_progress) => in_progress.follow(response, took, open),

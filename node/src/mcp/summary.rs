@@ -186,9 +186,10 @@ impl Summarizer {
         self.had_invalid_event || self.scanner.is_invalid()
     }
 
-    /// Whether the incomplete message is certainly not a list of tools.
+    /// Whether the incomplete event is certainly not a list of tools.
     pub(crate) fn is_inside_non_list(&self) -> bool {
-        let Summary { has_content, has_method, has_error, .. } = self.summary;
+        let Summary { has_content, has_method, has_error, .. } =
+            *self.pending.last().unwrap_or(&self.summary);
         !self.scanner.is_batch() && (has_content || has_method || has_error)
     }
 }

@@ -55,7 +55,7 @@ impl PeerRequests {
                 if let Some(span) = &span {
                     span.put_into(&mut request.headers);
                 }
-                self.serve(&request, hop, copies, writer).await;
+                self.serve(&mut request, hop, copies, writer).await;
                 drop(span);
             }
             Ok(Err(no_answer)) => write_no_answer(writer, &no_answer).await,
@@ -158,7 +158,7 @@ impl PeerRequests {
         Ok(Ok((request, Hop::Forwarded { same_view }, forward.copies)))
     }
 
-    async fn serve(&self, request: &RoutedRequest, hop: Hop, copies: u8, writer: Writer) {
+    async fn serve(&self, request: &mut RoutedRequest, hop: Hop, copies: u8, writer: Writer) {
         let may_be_lost =
             matches!(request.affinity, Affinity::Session(_)) && request.kind == RequestKind::NotRepeatable;
         if may_be_lost {
@@ -172,7 +172,7 @@ impl PeerRequests {
             // Checked first: a request that was cancelled before it was read must not begin.
             biased;
             stopped = writer.stopped() => return note(stopped),
-            outcome = self.router.run(request, hop) => outcome,
+            outcome = self.run(request, hop) => outcome,
         };
         match outcome {
             Ok(response) => self.write_answer(response, request, writer).await,
@@ -180,12 +180,20 @@ impl PeerRequests {
         }
     }
 
+    /// Runs a request and releases its body: only the entry node sends a request again.
+    async fn run(&self, request: &mut RoutedRequest, hop: Hop) -> Result<Response, NoAnswer> {
+        let outcome = self.router.run(request, hop).await;
+        request.body.release();
+        request_context::release_message();
+        outcome
+    }
+
     /// Runs a call that must not run twice. It goes on if the connection to the entry node breaks, since that
     /// will ask for the response again; it ends if the client disconnects.
-    async fn serve_once(&self, request: &RoutedRequest, hop: Hop, call: Call, writer: Writer) {
+    async fn serve_once(&self, request: &mut RoutedRequest, hop: Hop, call: Call, writer: Writer) {
         let mut entry = EntryNode::of(&writer);
         let outcome = {
-            let mut running = pin!(self.router.run(request, hop));
+            let mut running = pin!(self.run(request, hop));
             loop {
                 match entry.wait_for(&mut running).await {
                     Waited::Done(outcome) => break outcome,

@@ -9,6 +9,7 @@ use crate::http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
 use crate::mcp;
 use crate::mcp::{Message, modern};
 use crate::shared::MutexExt;
+use crate::shared::budget::{FREE_LEN, LARGE_LEN};
 use bytes::Bytes;
 use hyper::{Method, header::HeaderValue};
 pub(crate) use key::{client, neighbours};
@@ -115,6 +116,21 @@ pub(crate) enum Payload {
 impl Payload {
     pub(crate) fn streaming(body: BodyStream) -> Self {
         Self::Streaming(Mutex::new(Some(body)))
+    }
+
+    /// Returns the body's share of the memory budget, for a call that its server has accepted and may never answer, as
+    /// after a cancellation. A large body is dropped, so the request can't be sent again.
+    pub(crate) fn release(&mut self) {
+        match self {
+            Self::Buffered(body) if body.len() > LARGE_LEN => *self = Self::Streaming(Mutex::new(None)),
+            Self::Buffered(body) if body.len() > FREE_LEN => *body = Bytes::copy_from_slice(body),
+            Self::Buffered(_) | Self::Streaming(_) => {}
+        }
+    }
+
+    /// Whether the body can't be sent any more.
+    pub(crate) fn is_gone(&self) -> bool {
+        matches!(self, Self::Streaming(body) if body.locked().is_none())
     }
 
     /// Gives back a body that was taken and of which nothing was sent.

@@ -11,9 +11,9 @@ use tokio::sync::Mutex;
 /// Leaves room for copies, connections and sessions on a node with 512 MiB.
 pub(crate) const DEFAULT_LIMIT: usize = 128 * 1024 * 1024;
 /// Messages up to this size are not counted, so that ordinary calls are served when the budget is exhausted.
-const FREE_LEN: usize = 8 * 1024;
+pub(crate) const FREE_LEN: usize = 8 * 1024;
 /// A request above this size leaves a quarter of the budget to smaller requests and to responses.
-const LARGE_LEN: usize = 64 * 1024;
+pub(crate) const LARGE_LEN: usize = 64 * 1024;
 /// A complete response up to this size may stay in a session's replay buffer, which has its own limit.
 pub(crate) const REPLAYED_LEN_MAX: usize = 4 * 1024 * 1024;
 

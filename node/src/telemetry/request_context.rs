@@ -4,7 +4,7 @@
 use crate::config::Route;
 use crate::http::headers::{Headers, SESSION_ID};
 use crate::mcp;
-use crate::shared::MutexExt;
+use crate::shared::{MutexExt, budget::FREE_LEN};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::id::shortened;
@@ -139,6 +139,15 @@ pub(crate) fn note_message(body: &Bytes) {
     note(|known| {
         known.message = body.clone();
         known.tool.take();
+    });
+}
+
+/// Drops a message that counts against the memory budget, since its response may stay open for hours.
+pub(crate) fn release_message() {
+    note(|known| {
+        if known.message.len() > FREE_LEN {
+            known.message = Bytes::new();
+        }
     });
 }
 

@@ -5,11 +5,13 @@ use crate::auth::caller::Identity;
 use crate::config::{Route, shown};
 use crate::http::headers::{HOPS, Headers, NODE};
 use crate::mcp::{self, Called, Feature, Outcome};
+use crate::shared::budget::BUDGET;
 use crate::telemetry::{AuditLine, AuditTrail, CallOutcome, RequestContext, request_context, trace_id};
 use bytes::Bytes;
 use hyper::StatusCode;
 use ring::digest::{SHA256, digest};
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -31,7 +33,9 @@ pub(in crate::front) struct Audit {
     context: Option<Arc<RequestContext>>,
     identity: Option<Arc<Identity>>,
     trace: Option<String>,
-    request: Bytes,
+    request_len: usize,
+    /// The recorded arguments, by their offset in the request. They are copies, so that the request can be released.
+    arguments: BTreeMap<usize, Bytes>,
     pub(super) response_len: u64,
     /// The node that has answered, and whether the request was forwarded there.
     owner: Option<(String, bool)>,
@@ -42,14 +46,17 @@ impl Audit {
         trail: &AuditTrail,
         identity: Option<Arc<Identity>>,
         headers: &Headers,
-        request: &Bytes,
+        request: &[u8],
+        route: &Route,
+        calls: &[Called],
     ) -> Box<Self> {
         Box::new(Self {
             trail: trail.clone(),
             context: request_context::current(),
             identity,
             trace: trace_id(headers),
-            request: request.clone(),
+            request_len: request.len(),
+            arguments: if route.audits_arguments { copy_arguments(request, calls) } else { BTreeMap::new() },
             response_len: 0,
             owner: None,
         })
@@ -95,7 +102,7 @@ impl Audit {
         line.number("us", u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
         self.describe(route, &mut line);
         if route.audits_arguments {
-            line.json("arguments", self.arguments(called).as_deref().unwrap_or("null"));
+            line.json("arguments", self.arguments(called).unwrap_or("null"));
         }
         self.trail.write(line);
     }
@@ -127,15 +134,26 @@ impl Audit {
         if let Some(trace) = &self.trace {
             line.text("trace", trace);
         }
-        line.number("request_bytes", self.request.len());
+        line.number("request_bytes", self.request_len);
         line.number("response_bytes", self.response_len);
     }
 
-    fn arguments(&self, called: &Called) -> Option<String> {
-        let json = self.request.slice(called.arguments.clone()?);
-        let fits = json.len() <= ARGUMENTS_LEN_MAX && !mcp::is_deeper_than(&json, ARGUMENTS_DEPTH_MAX);
-        fits.then(|| String::from_utf8_lossy(&mcp::one_line(json)).into_owned())
+    fn arguments(&self, called: &Called) -> Option<&str> {
+        std::str::from_utf8(self.arguments.get(&called.arguments.as_ref()?.start)?).ok()
     }
+}
+
+fn copy_arguments(request: &[u8], calls: &[Called]) -> BTreeMap<usize, Bytes> {
+    let mut copies = BTreeMap::new();
+    for range in calls.iter().filter_map(|called| called.arguments.as_ref()) {
+        let json = &request[range.clone()];
+        if json.len() <= ARGUMENTS_LEN_MAX && !mcp::is_deeper_than(json, ARGUMENTS_DEPTH_MAX) {
+            let copy = mcp::one_line(Bytes::copy_from_slice(json));
+            // Only a batch can have enough arguments to matter to the budget.
+            copies.insert(range.start, if calls.len() > 1 { BUDGET.count_copy(copy) } else { copy });
+        }
+    }
+    copies
 }
 
 /// Links the lines of one task.

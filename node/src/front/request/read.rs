@@ -191,7 +191,10 @@ impl Front {
             route.tools.as_ref().map(|_| ambiguity::check(&headers, &body, &intent, message.is_some()));
         if !intent.calls.is_empty() {
             request_context::note_message(&body);
-            let audit = self.audit.as_ref().map(|trail| Audit::new(trail, identity.clone(), &headers, &body));
+            let audit = self
+                .audit
+                .as_ref()
+                .map(|trail| Audit::new(trail, identity.clone(), &headers, &body, route, &intent.calls));
             *in_progress =
                 Some(CallsInProgress::new(Some(self.metrics.clone()), audit, route, intent.calls, started));
         }
@@ -268,7 +271,7 @@ impl Front {
         calls.truncate(REJECTED_CALLS_MAX);
         Some(CallsInProgress::new(
             None,
-            Some(Audit::new(trail, None, &headers, &body)),
+            Some(Audit::new(trail, None, &headers, &body, route, &calls)),
             route,
             calls,
             started,

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// Proxies close a connection that is silent for 60 s, Node's fetch one for 300 s; rmcp's server sends a
 /// comment as often.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(in crate::front) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::front) enum StreamKind {

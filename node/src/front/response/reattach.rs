@@ -53,6 +53,9 @@ const COMMENT: Bytes = Bytes::from_static(b": \n\n");
 pub(in crate::front) trait Again: Sized + Send + Unpin + 'static {
     /// One attempt: the response that continues the events. Dropping the future cancels it.
     fn attempt(self, from: GoesOn) -> impl Future<Output = (Self, Result<Response, NoAnswer>)> + Send;
+
+    /// The server has sent an event or has been silent for long, so the request is unlikely to be sent again.
+    fn release_request(&mut self) {}
 }
 
 /// The body of a response that is an event stream.
@@ -185,6 +188,7 @@ impl<A: Again> Attached<A> {
         if self.outage.take().is_some() && !self.events.is_own() {
             self.count("resumed"); // not earlier: a resume that yields nothing begins the same way
         }
+        self.again.iter_mut().for_each(A::release_request);
         self.watch.client_heard();
     }
 
@@ -213,6 +217,7 @@ impl<A: Again> Body for Attached<A> {
                     return Poll::Ready(this.events.leave().map(|last| last.map(Frame::data)));
                 }
                 Poll::Ready(Alarm::Silence) if this.events.is_between() => {
+                    this.again.iter_mut().for_each(A::release_request);
                     return Poll::Ready(Some(Ok(Frame::data(COMMENT))));
                 }
                 Poll::Ready(Alarm::Silence) => continue, // in the middle of an event
@@ -289,6 +294,7 @@ fn judge(answered: Result<Response, NoAnswer>, is_own: bool) -> Verdict {
 pub(in crate::front) struct RouteAgain {
     router: Arc<Router>,
     request: RoutedRequest,
+    is_released: bool,
 }
 
 impl RouteAgain {
@@ -299,7 +305,7 @@ impl RouteAgain {
                 if request.method == Method::GET {
                     detach(&mut request.headers); // copied only for requests that may wait long
                 }
-                Some(Self { router: router.clone(), request })
+                Some(Self { router: router.clone(), request, is_released: false })
             }
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => None,
         }
@@ -309,11 +315,20 @@ impl RouteAgain {
 impl Again for RouteAgain {
     async fn attempt(mut self, from: GoesOn) -> (Self, Result<Response, NoAnswer>) {
         ask_for_the_rest(&mut self.request, from, self.router.cluster.next_uid());
+        if self.request.body.is_gone() {
+            return (self, Err(NoAnswer::Refused(Refusal::perhaps_run(Reason::OwnerLost))));
+        }
         let answered = match self.router.run(&self.request, Hop::Entry).await {
             Ok(response) => as_events(response).await,
             no_answer => no_answer,
         };
         (self, answered)
+    }
+
+    fn release_request(&mut self) {
+        if !std::mem::replace(&mut self.is_released, true) {
+            self.request.body.release();
+        }
     }
 }
 

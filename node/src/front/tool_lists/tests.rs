@@ -92,3 +92,8 @@ async fn list_in_answer_to_a_call_is_filtered() {
         );
     }
 }
+
+#[test]
+fn complete_result_in_incomplete_event_is_no_list() {
+    assert!(!stream(Source::Stream, RULES, &[]).view.may_be_list(br#"data: {"result":{"content":[]}}"#));
+}

@@ -62,11 +62,12 @@ impl Hearing {
     pub(super) async fn settle(
         mut self,
         sessions: Arc<Sessions>,
-        inner: RoutedRequest,
+        mut inner: RoutedRequest,
         id: SessionId,
         response: Response,
         in_use: InUse,
     ) -> Result<Bytes, BodyError> {
+        inner.body.release();
         let outbox = self.outbox.clone();
         let settled = tokio::select! {
             biased;

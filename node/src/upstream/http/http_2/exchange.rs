@@ -68,7 +68,7 @@ impl<'a> Request<'a> {
 
     /// False once an attempt has consumed a streaming body.
     pub(super) fn has_its_body(&self) -> bool {
-        !matches!(self.payload, Payload::Streaming(body) if body.locked().is_none())
+        !self.payload.is_gone()
     }
 
     /// One attempt. Dropping the future or the response resets the stream.
