@@ -414,8 +414,9 @@ async fn a_long_answer_passes_without_a_copy() {
     while let Some(frame) = body.frame().await {
         frames.push(frame.expect("whole").into_data().expect("data"));
     }
-    assert_eq!(frames.len(), 4, "the priming event, and one in three parts");
-    assert_eq!((frames[2].as_ptr(), frames[2].len()), (long.as_ptr(), long.len()));
+    let [_priming, _event_head, slices @ .., _event_end] = &frames[..] else { panic!("too few frames") };
+    let expected = long.chunks(64 * 1024).map(<[u8]>::as_ptr_range);
+    assert!(slices.iter().map(|slice| slice.as_ptr_range()).eq(expected));
 }
 
 #[tokio::test(start_paused = true)]
