@@ -130,12 +130,13 @@ impl Reload {
         self.has_settings = config.file_has_settings;
         config.rule_warnings().for_each(|warning| tracing::warn!("{warning}"));
         self.warn_of_fixed(&config.fixed());
-        front.latest_routes.send_replace(routes.clone());
         self.front.store(Arc::new(front.reconfigured(
-            routes,
+            routes.clone(),
             auth,
             (config.allowed_hosts, config.allowed_origins),
         )));
+        // After the store, so that a notified client lists its tools under the new rules.
+        front.latest_routes.send_replace(routes);
         sessions.reroute().await;
         Ok(())
     }
