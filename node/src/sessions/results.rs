@@ -11,15 +11,17 @@ pub(super) async fn read_result(response: Response) -> Option<Value> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let mut body = Limited::new(response.into_body(), READ_LEN_MAX);
     let mut read = Vec::new();
-    let mut gather = mcp::Gather::default();
+    // Not `Gather`: a full memory budget must not cost a session its handshake or its saved state.
+    let mut boundary = mcp::Boundary::default();
     while let Some(frame) = body.frame().await {
         let Ok(bytes) = frame.ok()?.into_data() else { continue };
-        if !is_event_stream {
-            read.extend_from_slice(&bytes);
-        } else if let Some(result) =
-            mcp::events(&gather.take(&bytes).ok()?).find_map(|event| result_of(&event.data))
-        {
-            return Some(result); // the server may keep the stream open
+        read.extend_from_slice(&bytes);
+        if is_event_stream && let complete @ 1.. = boundary.advance(&bytes) {
+            let incomplete = read.split_off(read.len() - bytes.len() + complete);
+            if let Some(result) = mcp::events(&read).find_map(|event| result_of(&event.data)) {
+                return Some(result); // the server may keep the stream open
+            }
+            read = incomplete;
         }
     }
     result_of(&read)
