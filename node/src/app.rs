@@ -3,6 +3,7 @@
 
 use crate::admin::{Admin, Guard, Token};
 use crate::auth::Auth;
+use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::config::{AdminToken, Config, Limits, ServedRoutes};
 use crate::events::{Events, Passed, upstream_watch};
@@ -163,13 +164,13 @@ impl Node {
         };
         tasks.spawn(endless("the cluster's secrets are not followed", rotation.run()));
         tasks.spawn(pass_on(news, router.cluster.clone(), router.peers.clone()));
-        tasks.spawn(router.sessions.clone().send_copies(router.peers.clone()));
+        tasks.spawn(router.sessions.replicator.clone().send_copies());
         tasks.spawn(end_idle_sessions(router.sessions.clone()));
         let runner =
             start_membership(&me, &router, &gossip, seeds, sockets.bound, sockets.control, &mut tasks);
         let retired = Arc::<RetiredUpstreams>::default();
-        tasks.spawn(retired.clone().share(gossip.clone(), router.sessions.clone()));
-        tasks.spawn(upstream_watch::watch(router.sessions.clone(), events.clone(), metrics.clone()));
+        tasks.spawn(retired.clone().share(gossip.clone(), router.sessions.backends.clone()));
+        tasks.spawn(upstream_watch::watch(router.sessions.backends.clone(), events.clone(), metrics.clone()));
         if let Some(renewal) = sockets.renewal {
             tasks.spawn(renewal.run());
         }
@@ -287,15 +288,9 @@ fn router(
     let seal = SealKeys::new(&config.secrets, config.cluster.as_str());
     let cluster = Arc::new(Cluster::new(me, seal).isolated(config.isolated));
     let peers = Peers::new(bound.clone());
-    let sessions = Sessions::new(
-        cluster.clone(),
-        peers.clone(),
-        metrics.clone(),
-        routes,
-        &config.new_sessions,
-        &config.state_folders,
-    );
-    sessions.keep_spares();
+    let backends = Backends::new(&metrics, &config.state_folders);
+    backends.configure(routes);
+    let sessions = Sessions::new(&cluster, &peers, &metrics, backends, &config.new_sessions);
     Router::new(cluster, Arc::new(sessions), peers, metrics, events)
 }
 
@@ -472,7 +467,7 @@ async fn keep_lease(
 
 async fn end_idle_sessions(sessions: Arc<Sessions>) -> anyhow::Result<()> {
     loop {
-        sessions.expire_idle().await;
+        sessions.sweeper.expire_idle().await;
         tokio::time::sleep(SWEEP_EVERY).await;
     }
 }

@@ -73,7 +73,7 @@ pub(crate) struct Cluster {
     /// What was found at the seeds.
     join_status: watch::Sender<Arc<JoinStatus>>,
     /// Sessions that this node owns.
-    sessions: AtomicU32,
+    sessions: Arc<AtomicU32>,
     began: Instant,
     /// Whether a node that is unknown here is gone for good.
     knows_all: AtomicBool,
@@ -142,7 +142,7 @@ impl Cluster {
             world: watch::Sender::new(Arc::new(world)),
             met: AtomicBool::new(false),
             join_status: watch::Sender::default(),
-            sessions: AtomicU32::new(0),
+            sessions: Arc::default(),
             began: Instant::now(),
             knows_all: AtomicBool::new(false),
             forgotten: watch::Sender::default(),
@@ -222,8 +222,14 @@ impl Cluster {
         });
     }
 
-    pub(crate) fn sessions(&self) -> &AtomicU32 {
+    pub(crate) fn sessions(&self) -> &Arc<AtomicU32> {
         &self.sessions
+    }
+
+    /// This node's index among the nodes of the ring.
+    pub(crate) fn rank(&self) -> usize {
+        let me = self.me();
+        self.world().ring.nodes().iter().position(|node| *node == me).unwrap_or_default()
     }
 
     pub(crate) fn world(&self) -> Arc<World> {

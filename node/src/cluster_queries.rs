@@ -44,7 +44,7 @@ pub(crate) fn own_sessions(router: &Router, from: Nonce, most: usize) -> Page {
     let (mut sessions, mut next, mut more) = (Vec::new(), Some(from), true);
     // More than once if some of the listed sessions were handed to other nodes.
     while let Some(from) = next.filter(|_| more && sessions.len() < most) {
-        let listed = router.sessions.list(list(from, most - sessions.len()));
+        let listed = router.sessions.directory.list(list(from, most - sessions.len()));
         next = listed.sessions.last().and_then(|last| last.nonce.next());
         more = listed.more;
         sessions.extend(
@@ -137,9 +137,9 @@ async fn all_of(
 }
 
 fn all_of_own(router: &Router, from: Nonce, most: usize) -> Listed {
-    let mut all = router.sessions.list(list(from, most));
+    let mut all = router.sessions.directory.list(list(from, most));
     while let Some(from) = goes_on(&all, most) {
-        let next = router.sessions.list(list(from, most - all.sessions.len()));
+        let next = router.sessions.directory.list(list(from, most - all.sessions.len()));
         all.more = next.more;
         all.sessions.extend(next.sessions);
     }
@@ -224,9 +224,9 @@ pub(crate) async fn end(router: &Arc<Router>, nonce: Nonce, birth: &Birth) -> Op
 
 /// Ends a session on this node, at the request of this or another node.
 pub(crate) async fn end_here(router: &Router, End { nonce, birth }: End) -> EndOutcome {
-    let route = router.sessions.path(birth.route).unwrap_or_default();
+    let route = router.sessions.backends.path(birth.route).unwrap_or_default();
     let id = router.cluster.seal().seal(nonce, &birth);
-    let outcome = router.sessions.end_by_operator(nonce, birth).await;
+    let outcome = router.sessions.directory.end_by_operator(nonce, birth).await;
     if outcome == EndOutcome::Ended {
         let session = id.map(|id| shortened(&id).to_owned()).unwrap_or_default();
         router.events.tell(Event::SessionEnded { session, route });
@@ -296,7 +296,7 @@ where
 
 /// This node's load, from the counters of /metrics.
 pub(crate) fn count(router: &Router) -> Counted {
-    let (live, idle) = router.sessions.census();
+    let (live, idle) = router.sessions.directory.census();
     let metrics = &router.metrics;
     let small = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let world = router.cluster.world();
@@ -307,7 +307,7 @@ pub(crate) fn count(router: &Router) -> Counted {
         live: small(live),
         idle: small(idle),
         streams: u32::try_from(metrics.streams.get()).unwrap_or(0),
-        children: small(router.sessions.children()),
+        children: small(router.sessions.backends.children()),
         requests: metrics.all_requests(),
         forwards: others.map(|member| forwards(metrics, &member.name)).collect(),
     }

@@ -3,6 +3,7 @@
 mod admin;
 mod app;
 mod auth;
+mod backends;
 #[doc(hidden)]
 pub mod benching;
 mod cli;

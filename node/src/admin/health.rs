@@ -31,13 +31,13 @@ pub(super) fn readiness(router: &Router) -> Response {
 /// Gauges that are not kept up to date are set here first.
 pub(super) fn metrics(router: &Router, asked: &Headers) -> Response {
     let metrics = &router.metrics;
-    let (live, idle) = router.sessions.census();
+    let (live, idle) = router.sessions.directory.census();
     for (state, count) in [("live", live), ("idle", idle)] {
         let gauge = metrics.sessions.get_or_create(&StateLabels { state }).clone();
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
-    metrics.children.set(i64::try_from(router.sessions.children()).unwrap_or(i64::MAX));
-    metrics.state_len.set(i64::try_from(router.sessions.state_len()).unwrap_or(i64::MAX));
+    metrics.children.set(i64::try_from(router.sessions.backends.children()).unwrap_or(i64::MAX));
+    metrics.state_len.set(i64::try_from(router.sessions.backends.state_len()).unwrap_or(i64::MAX));
     count_members(&router.cluster.world(), metrics);
     let (now, serves_until) = router.cluster.lease();
     metrics.set_lease(now, serves_until);

@@ -96,7 +96,7 @@ fn by_key(router: &Router, key: &str) -> Value {
 
 pub(super) async fn by_session(router: &Router, text: &str, id: &SessionId) -> Value {
     let found = find(router, id).await;
-    let route = router.sessions.path(id.birth.route);
+    let route = router.sessions.backends.path(id.birth.route);
     let (way, Found { state, owner, epoch, story, .. }) = (way(router, id, &found), found);
     let elsewhere = if route.is_none() { ", and this node does not have its route" } else { "" };
     let position = Position::of_session(id.nonce);
@@ -210,7 +210,7 @@ async fn find(router: &Router, id: &SessionId) -> Found {
     let (me, world) = (router.cluster.me(), router.cluster.world());
     let owner = world.succession.owner(id.birth.home, Position::of_session(id.nonce));
     let ask = async |node: NodeRef| match world.view.get(node) {
-        _ if node == me => Some(router.sessions.explain(id.nonce)),
+        _ if node == me => Some(router.sessions.directory.explain(id.nonce)),
         Some(member) if member.phase != Phase::Dead => {
             router.peers.explain(node, member.peer, id.nonce).await
         }
@@ -236,7 +236,7 @@ async fn find(router: &Router, id: &SessionId) -> Found {
 }
 
 fn on_loss(router: &Router, id: &SessionId) -> Option<OnLoss> {
-    router.sessions.route(id.birth.route).map(|route| route.on_loss)
+    router.sessions.backends.route(id.birth.route).map(|route| route.on_loss)
 }
 
 fn successors(router: &Router, position: Position) -> Vec<String> {

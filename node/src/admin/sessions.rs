@@ -73,7 +73,7 @@ fn row(router: &Router, owner: NodeRef, seen: &Seen, full: bool) -> Value {
     let sealed = router.cluster.seal().seal(seen.nonce, &seen.birth).unwrap_or_default();
     json!({
         "id": if full { &sealed } else { shortened(&sealed) },
-        "route": router.sessions.path(seen.birth.route),
+        "route": router.sessions.backends.path(seen.birth.route),
         "owner": name_of(router, owner),
         "epoch": seen.epoch,
         "state": if seen.is_idle { "idle" } else { "live" },

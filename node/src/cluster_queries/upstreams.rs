@@ -22,13 +22,13 @@ pub(crate) struct Upstream {
 
 /// The servers of this node alone.
 pub(crate) fn own_upstreams(router: &Router) -> Vec<Upstream> {
-    merged(vec![(router.cluster.name().clone(), router.sessions.replicas())])
+    merged(vec![(router.cluster.name().clone(), router.sessions.backends.replicas())])
 }
 
 /// The servers of all nodes, and the nodes that did not answer.
 pub(crate) async fn upstreams(router: &Arc<Router>) -> (Vec<Upstream>, BTreeSet<NodeName>) {
     let (mut nodes, unreachable) = ask_others(router, all_of).await;
-    nodes.push((router.cluster.name().clone(), router.sessions.replicas()));
+    nodes.push((router.cluster.name().clone(), router.sessions.backends.replicas()));
     nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
     (merged(nodes), unreachable)
 }

@@ -1,7 +1,7 @@
 //! Watches the servers behind this node's routes: tells when one stops or begins to answer, and keeps their metrics.
 
 use super::{Event, Events};
-use crate::sessions::Sessions;
+use crate::backends::Backends;
 use crate::telemetry::{Metrics, UpstreamLabels};
 use proto::wire::{ReplicaKey, ReplicaSeen, ReplicaState};
 use std::{
@@ -15,13 +15,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn watch(
-    sessions: Arc<Sessions>,
+    backends: Arc<Backends>,
     events: Arc<Events>,
     metrics: Arc<Metrics>,
 ) -> anyhow::Result<()> {
     let (mut told, mut measured) = (Told::default(), BTreeSet::new());
     loop {
-        let replicas = sessions.replicas();
+        let replicas = backends.replicas();
         told.changes(&replicas, Instant::now()).into_iter().for_each(|event| events.tell(event));
         measured = measure(&metrics, &replicas, &measured);
         tokio::time::sleep(LOOK_EVERY).await;

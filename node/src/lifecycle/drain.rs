@@ -115,7 +115,7 @@ impl Drain {
         self.gossip.end();
         peers.close();
         // Children that take longer are ended by their guardian, after this node.
-        let last = async { tokio::join!(peers.closed(), runner.sessions.end_bridged()) };
+        let last = async { tokio::join!(peers.closed(), runner.sessions.backends.end_bridged()) };
         let _ = tokio::time::timeout(schedule.step, last).await;
     }
 
@@ -164,12 +164,12 @@ async fn give_away(
         let ((heirs, settled), world, now) = (cluster.heirs(), cluster.world(), Instant::now());
         let somebody_stays = world.view.active().next().is_some();
         let left = if settled && somebody_stays {
-            sessions.set_heirs(heirs);
-            sessions.hold_new_calls(holds_new_calls(schedule, now));
-            sessions.give_idle(&world.succession)
+            sessions.takeover.set_heirs(heirs);
+            sessions.takeover.hold_new_calls(holds_new_calls(schedule, now));
+            sessions.takeover.give_idle(&world.succession)
         } else {
-            sessions.hold_new_calls(false);
-            sessions.left()
+            sessions.takeover.hold_new_calls(false);
+            sessions.takeover.left()
         };
         // If sessions can't be handed over, only their calls are waited for.
         let nobody = !somebody_stays || (!settled && now >= schedule.holds_new_calls);

@@ -137,7 +137,7 @@ impl Reload {
         )));
         // After the store, so that a notified client lists its tools under the new rules.
         front.latest_routes.send_replace(routes);
-        sessions.reroute().await;
+        sessions.sweeper.reroute().await;
         Ok(())
     }
 

@@ -72,7 +72,7 @@ impl EffectRunner {
             match effect {
                 Effect::Send { to, say } => self.send(to, say),
                 Effect::Over(verdict) => {
-                    self.sessions.inherit(verdict.over, &self.cluster.world().succession);
+                    self.sessions.takeover.inherit(verdict.over, &self.cluster.world().succession);
                     if verdict.over.tag != self.cluster.me().tag {
                         self.metrics.death_noticed(verdict.over);
                         self.metrics.verdicts.inc();
@@ -83,7 +83,7 @@ impl EffectRunner {
                 }
                 Effect::Gone(node) => self.note_end(node, self.end_of(node)),
                 Effect::Reborn { was, heir } => {
-                    let lost = self.sessions.be_reborn(heir, &self.cluster.world().succession);
+                    let lost = self.sessions.takeover.be_reborn(heir, &self.cluster.world().succession);
                     self.catch_up();
                     let now = self.cluster.me();
                     tracing::debug!(%was, %now, heir, lost, "reborn");
@@ -102,7 +102,7 @@ impl EffectRunner {
             }
         }
         let (heirs, _) = self.cluster.heirs();
-        self.sessions.set_heirs(heirs);
+        self.sessions.takeover.set_heirs(heirs);
     }
 
     /// Takes over inherited sessions in a task of its own, so that this one can go on sending beats.
@@ -114,7 +114,7 @@ impl EffectRunner {
                     events.tell(Event::Takeover { from: cluster.name_of(from), sessions });
                 }
             };
-            sessions.catch_up(tell).await;
+            sessions.takeover.catch_up(tell).await;
         });
     }
 

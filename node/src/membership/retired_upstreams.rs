@@ -1,10 +1,10 @@
 //! Upstreams that operators have taken out of service, for the whole cluster. Every node passes on what it has heard, so
 //! one that joins or restarts learns it from the others; it is forgotten only when all nodes end at once.
 
+use crate::backends::Backends;
+use crate::backends::retirement::Retired;
 use crate::events::now_ms;
 use crate::gossip::{Gossip, RETIRED_LEN_MAX, Retirements};
-use crate::sessions::Sessions;
-use crate::sessions::retirement::Retired;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -57,7 +57,7 @@ impl RetiredUpstreams {
     pub(crate) async fn share(
         self: Arc<Self>,
         gossip: Arc<Gossip>,
-        sessions: Arc<Sessions>,
+        backends: Arc<Backends>,
     ) -> anyhow::Result<()> {
         let mut changes = self.known.subscribe();
         loop {
@@ -67,7 +67,7 @@ impl RetiredUpstreams {
             if known != Retirements::default() {
                 gossip.announce_retired(&known).await;
             }
-            sessions.set_retired(&retired(&known));
+            backends.set_retired(&retired(&known));
             let _ = tokio::time::timeout(LOOK_EVERY, changes.changed()).await;
         }
     }

@@ -75,9 +75,9 @@ impl PeerRequests {
     ) -> Result<Result<(RoutedRequest, Hop, u8), NoAnswer>, FrameError> {
         let sessions = &self.router.sessions;
         let route = match forward.affinity {
-            wire::Affinity::Session => sessions.route(forward.route),
+            wire::Affinity::Session => sessions.backends.route(forward.route),
             wire::Affinity::Open | wire::Affinity::Key | wire::Affinity::Pinned => {
-                sessions.listed_route(forward.route)
+                sessions.backends.listed_route(forward.route)
             }
         };
         let Some(route) = route else {

@@ -42,31 +42,32 @@ impl PeerRequests {
         let sessions = &self.router.sessions;
         match frame.kind {
             Kind::Keep => match frame.read::<Keep>() {
-                Ok(keep) if sessions.keep(&keep) => answer_once(writer, &Kept {}).await,
+                Ok(keep) if sessions.takeover.keep(&keep) => answer_once(writer, &Kept {}).await,
                 Ok(_) => writer.give_up(StreamCode::Malformed),
                 Err(error) => return Err((error, writer)),
             },
             Kind::Give => match frame.read::<Give>() {
-                Ok(give) if sessions.take(&give).await => answer_once(writer, &Taken {}).await,
+                Ok(give) if sessions.takeover.take(&give).await => answer_once(writer, &Taken {}).await,
                 Ok(_) => writer.give_up(StreamCode::Malformed),
                 Err(error) => return Err((error, writer)),
             },
             Kind::Recall => match frame.read::<Recall>() {
                 Ok(recall) => {
-                    answer_once(writer, &Recalled { item: sessions.recall_copy(recall.nonce) }).await;
+                    answer_once(writer, &Recalled { item: sessions.takeover.recall_copy(recall.nonce) })
+                        .await;
                 }
                 Err(error) => return Err((error, writer)),
             },
             Kind::List => match frame.read::<List>() {
-                Ok(list) => answer_once(writer, &sessions.list(list)).await,
+                Ok(list) => answer_once(writer, &sessions.directory.list(list)).await,
                 Err(error) => return Err((error, writer)),
             },
             Kind::ListUpstreams => match frame.read::<ListUpstreams>() {
-                Ok(list) => answer_once(writer, &sessions.list_upstreams(list)).await,
+                Ok(list) => answer_once(writer, &sessions.backends.list_upstreams(list)).await,
                 Err(error) => return Err((error, writer)),
             },
             Kind::Explain => match frame.read::<Explain>() {
-                Ok(explain) => answer_once(writer, &sessions.explain(explain.nonce)).await,
+                Ok(explain) => answer_once(writer, &sessions.directory.explain(explain.nonce)).await,
                 Err(error) => return Err((error, writer)),
             },
             Kind::Count => match frame.read::<Count>() {
@@ -92,7 +93,7 @@ impl PeerRequests {
                 Err(error) => return Err((error, writer)),
             },
             Kind::FetchFolder => match frame.read::<FetchFolder>() {
-                Ok(asked) => send_folder(writer, sessions.folder_copy(asked)).await,
+                Ok(asked) => send_folder(writer, sessions.saver.folder_copy(asked)).await,
                 Err(error) => return Err((error, writer)),
             },
             Kind::Hello

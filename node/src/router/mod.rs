@@ -113,7 +113,7 @@ impl Router {
 
     async fn recover(&self, request: &RoutedRequest) -> Result<(), Refusal> {
         match &request.affinity {
-            Affinity::Session(id) => self.sessions.recover(request, id).await,
+            Affinity::Session(id) => self.sessions.takeover.recover(request, id).await,
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => Ok(()),
         }
     }
@@ -123,12 +123,13 @@ impl Router {
             Affinity::Open => {
                 (routing::Affinity::Open { chosen: self.cluster.place(&round.tried) }, Holding::Unknown)
             }
-            Affinity::Session(id) => {
-                (routing::Affinity::Session { birth: &id.birth, nonce: id.nonce }, self.sessions.holding(id))
-            }
+            Affinity::Session(id) => (
+                routing::Affinity::Session { birth: &id.birth, nonce: id.nonce },
+                self.sessions.takeover.holding(id.nonce),
+            ),
             Affinity::Key(position) => (routing::Affinity::Key(*position), Holding::Unknown),
             Affinity::Pinned(pin) => {
-                let is_mine = self.sessions.has_upstream(&request.route, pin.upstream);
+                let is_mine = self.sessions.proxy.has_upstream(&request.route, pin.upstream);
                 (
                     routing::Affinity::Pinned { home: pin.home, is_mine, position: pin.position() },
                     Holding::Unknown,
@@ -252,7 +253,7 @@ impl Router {
         match &request.affinity {
             Affinity::Session(id) => self.sessions.serve_request(request, id).await,
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
-                Box::pin(self.sessions.pass(request)).await
+                Box::pin(self.sessions.proxy.pass(request)).await
             }
         }
     }

@@ -3,10 +3,10 @@
 
 use super::search::Search;
 use super::{NoAnswer, Router};
+use crate::backends::opening::Candidates;
 use crate::config::Upstream;
 use crate::http::response::Response;
 use crate::routed_request::RoutedRequest;
-use crate::sessions::opening::Candidates;
 use crate::shared::MutexExt;
 use proto::core::routing::Hop;
 use proto::id::NodeRef;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// leave that queue for another node's.
 const ALONE: Duration = Duration::from_secs(10);
 /// SDK clients give up after 30 s or 60 s, and shall hear why there is no session. A node gives its upstreams 25 s
-/// (`sessions::opening`).
+/// (`backends::opening`).
 const OPEN_TIME_MAX: Duration = Duration::from_secs(28);
 
 /// The nodes that a request for a new session goes to.

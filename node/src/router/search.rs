@@ -3,12 +3,12 @@
 
 use super::opening::Asked;
 use super::{NoAnswer, Router, TOOK_OVER};
+use crate::backends::opening::Candidates;
 use crate::cluster::World;
 use crate::http::headers::HOPS;
 use crate::http::response::{Response, TookOver};
 use crate::peer::Delivered;
 use crate::routed_request::{Affinity, RoutedRequest};
-use crate::sessions::opening::Candidates;
 use crate::shared::Backoff;
 use hyper::header::HeaderValue;
 use proto::core::routing::{Decision, Hop};

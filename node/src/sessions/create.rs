@@ -1,19 +1,26 @@
 //! Creates a session over either transport: seals its id, puts it into the table, and gives a backup a moment to
 //! confirm the record before the client is told the id.
 
+use super::admission::Admission;
+use super::admission::{Admitted, OfClient};
 use super::event_ids;
-use super::opening::Opened;
-use super::state::Sessions;
+use super::replication::Replicator;
+use super::saving::StateSaver;
 use super::stream_readers::Stream;
-use super::table::live::InUse;
-use super::upstream_session::cookies_in;
-use super::usage::{Admitted, OfClient};
+use super::table::Table;
+use super::table::live::{InUse, Live};
+use crate::backends::Backends;
+use crate::backends::choice::AtReplica;
+use crate::backends::opening::{Candidates, Handshake, Opened};
+use crate::backends::upstream_session::cookies_in;
+use crate::cluster::Cluster;
 use crate::cluster::seconds_since_epoch;
 use crate::config::Route;
 use crate::http::body::holding;
 use crate::http::headers::{self, Headers, SESSION_ID};
 use crate::http::response::Response;
 use crate::routed_request::{Payload, RoutedRequest};
+use crate::telemetry::Metrics;
 use crate::telemetry::{RouteLabels, SESSION, request_context};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -21,7 +28,7 @@ use proto::core::records::Holding;
 use proto::core::routing::OnLoss;
 use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, UpstreamPlace};
 use proto::wire::{GoneWhy, INITIALIZE_LEN_MAX, Reason, Record, Refusal, WireVersion};
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 /// The owner renews a record at its backups four times in this time.
 const KEEP_S_MIN: u32 = 60;
@@ -31,6 +38,9 @@ const KEEP_S_MAX: u32 = 24 * 3_600;
 /// Where the id is all that other nodes get, it has the cookies of any usual balancer.
 const COOKIES_IF_ISOLATED_LEN_MAX: usize = 1_000;
 
+/// Longer ids do not fit into a sealed id for Streamable HTTP clients either.
+const UPSTREAM_SESSION_LEN_MAX: usize = 1_024;
+
 /// A session whose id the client may be told.
 pub(super) struct NewSession {
     pub(super) id: SessionId,
@@ -39,11 +49,105 @@ pub(super) struct NewSession {
     pub(super) in_use: InUse,
 }
 
-impl Sessions {
+/// Opens new sessions.
+#[derive(Debug)]
+pub(super) struct Creator {
+    cluster: Arc<Cluster>,
+    metrics: Arc<Metrics>,
+    table: Arc<Table>,
+    backends: Arc<Backends>,
+    admission: Arc<Admission>,
+    replicator: Arc<Replicator>,
+    saver: Arc<StateSaver>,
+}
+
+impl Creator {
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        metrics: &Arc<Metrics>,
+        table: &Arc<Table>,
+        backends: &Arc<Backends>,
+        admission: &Arc<Admission>,
+        replicator: &Arc<Replicator>,
+        saver: &Arc<StateSaver>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: cluster.clone(),
+            metrics: metrics.clone(),
+            table: table.clone(),
+            backends: backends.clone(),
+            admission: admission.clone(),
+            replicator: replicator.clone(),
+            saver: saver.clone(),
+        })
+    }
+
+    /// Opens a session at an upstream of the route and seals its id.
+    pub(super) async fn open(
+        &self,
+        request: &RoutedRequest,
+        candidates: Candidates,
+    ) -> Result<Response, Refusal> {
+        let began = Instant::now();
+        let admitted = self.admission.let_in(request).await?;
+        let opened = self.initialize(request, candidates).await?;
+        let response = self.create_from_response(request, opened, admitted).await?;
+        if response.headers().contains_key(SESSION_ID) {
+            self.metrics.open_seconds.observe(began.elapsed().as_secs_f64());
+            self.note_opened(&request.route);
+        }
+        Ok(response)
+    }
+
+    /// Sends a client's `initialize` to the route's replicas until one answers.
+    async fn initialize(&self, request: &RoutedRequest, candidates: Candidates) -> Result<Opened, Refusal> {
+        let handshake = Arc::new(Handshake::of(request)?);
+        self.backends.first_to_open(&handshake, &mut Vec::new(), candidates, self.cluster.rank()).await
+    }
+
+    /// Admits a session whose `initialize` comes later, and counts it at a replica until then.
+    pub(super) async fn reserve(
+        &self,
+        request: &RoutedRequest,
+    ) -> Result<(AtReplica, Option<OfClient>), Refusal> {
+        let Admitted { opening: _opening, of_client } = self.admission.let_in(request).await?;
+        let replica = self.backends.of(&request.route).least_loaded();
+        Ok((AtReplica::new(replica.ok_or(Refusal::not_run(Reason::Overloaded))?), of_client))
+    }
+
+    /// Opens an upstream session for an existing session, in place of its previous one. Returns whether one was opened.
+    pub(super) async fn attach(
+        &self,
+        request: &RoutedRequest,
+        live: &Live,
+        body: &[u8],
+    ) -> Result<(Response, bool), Refusal> {
+        // The session lives here already, so no other node is asked.
+        let Opened { mut response, at, claim } = self.initialize(request, Candidates::All).await?;
+        let shown = response.headers_mut().remove(SESSION_ID).filter(|_| response.status().is_success());
+        let Some(session) = shown.as_ref().map(headers::copied) else { return Ok((response, false)) };
+        if session.to_str().map_err(|error| invalid(&request.route, &error))?.len() > UPSTREAM_SESSION_LEN_MAX
+        {
+            return Err(invalid(&request.route, &"too long"));
+        }
+        let cookies = cookies_in(&at.0, &request.route, response.headers());
+        let place = self.backends.place_at(at.0.clone(), session, cookies);
+        drop(at);
+        let renewed = self.table.renew(live, place, None, |record| {
+            record.initialize = if body.len() <= INITIALIZE_LEN_MAX { body.into() } else { [].into() };
+        });
+        let renewed = renewed.ok_or(Refusal::not_run(Reason::Moved))?;
+        claim.take();
+        self.saver.save_after_calls(&renewed);
+        self.backends.end_soon(live.ending());
+        self.replicator.copied(live.nonce).await;
+        Ok((response, true))
+    }
+
     /// Turns an upstream's response to `initialize` into the client's: if it has a session id, a session is
     /// created.
-    pub(super) async fn create_from_response(
-        self: &Arc<Self>,
+    async fn create_from_response(
+        &self,
         request: &RoutedRequest,
         Opened { mut response, at, claim }: Opened,
         Admitted { opening, of_client }: Admitted,
@@ -62,22 +166,22 @@ impl Sessions {
             Payload::Buffered(bytes) if bytes.len() <= INITIALIZE_LEN_MAX => bytes.clone(),
             Payload::Buffered(_) | Payload::Streaming(_) => Bytes::new(),
         };
-        let place = self.place_at(replica, upstream_session, cookies);
+        let place = self.backends.place_at(replica, upstream_session, cookies);
         let at_upstream = place.place();
         let begin = |id: &SessionId| {
-            let mut record = self.record(&request.route, id, 1, &initialize);
+            let mut record = first_record(&request.route, id, 1, &initialize);
             if let Some(lives) = &record.lives {
                 at_upstream.put_into(&mut record.fields, lives);
             }
             drop((opening, at));
-            let route = self.route(request.route.id); // its settings may have changed since the request came
+            let route = self.backends.route(request.route.id); // its settings may have changed since the request came
             Some(self.table.insert(record, route.unwrap_or_else(|| request.route.clone()), place))
         };
         let upstream = Some((lives, &at_upstream));
         let NewSession { sealed, in_use, .. } =
             self.create_session(request, upstream, of_client, begin).await?;
         claim.take();
-        self.save_after_calls(&in_use.live);
+        self.saver.save_after_calls(&in_use.live);
         response.headers_mut().insert(SESSION_ID, sealed);
         let response = event_ids::marked(&in_use.live, Some(Stream::Call(request.uid)), response);
         Ok(response.map(|body| holding(body, in_use)))
@@ -121,13 +225,11 @@ impl Sessions {
         let sealed = sealed.map_err(|error| invalid(&request.route, &error))?;
         let in_use = begin(&id).ok_or(Refusal::not_run(Reason::Moved))?;
         in_use.live.admit(of_client);
-        self.publish_count();
-        self.copied(&self.peers, id.nonce).await;
+        self.replicator.copied(id.nonce).await;
         let is_home = self.cluster.me() == home && self.cluster.is_leased();
         if !is_home || self.table.holding(id.nonce) != Holding::Live {
             // This node lost its lease while it waited. The client has not been told of the session.
-            self.table.end(id.nonce, GoneWhy::LostOwner);
-            self.publish_count();
+            self.table.discard(id.nonce);
             return Err(Refusal::not_run(Reason::Moved));
         }
         let sealed = HeaderValue::from_str(&sealed).expect("a sealed id is visible ASCII");
@@ -139,15 +241,15 @@ impl Sessions {
     pub(super) fn note_opened(&self, route: &Route) {
         self.metrics.opened.get_or_create(&RouteLabels { route: route.path.clone() }).inc();
     }
+}
 
-    /// The first record of a session, from its id and its `initialize`.
-    pub(super) fn record(&self, route: &Route, id: &SessionId, epoch: u32, initialize: &[u8]) -> Record {
-        #[cfg(feature = "made-up-next")]
-        let fields = crate::made_up_next::of_record();
-        #[cfg(not(feature = "made-up-next"))]
-        let fields = Default::default();
-        Record { epoch, fields, ..Record::new(id.nonce, id.birth.clone(), initialize.into(), keep_s(route)) }
-    }
+/// The first record of a session, from its id and its `initialize`.
+pub(super) fn first_record(route: &Route, id: &SessionId, epoch: u32, initialize: &[u8]) -> Record {
+    #[cfg(feature = "made-up-next")]
+    let fields = crate::made_up_next::of_record();
+    #[cfg(not(feature = "made-up-next"))]
+    let fields = Default::default();
+    Record { epoch, fields, ..Record::new(id.nonce, id.birth.clone(), initialize.into(), keep_s(route)) }
 }
 
 fn invalid(route: &Route, error: &dyn std::fmt::Display) -> Refusal {

@@ -5,6 +5,7 @@
 //!
 //! A bridge's ids need no mark: they name their stream themselves.
 
+use super::stream_readers::Stream;
 use super::table::live::Live;
 use crate::http::body::IntoBodyStream;
 use crate::http::headers::{Changed, LAST_EVENT_ID};
@@ -12,7 +13,6 @@ use crate::http::response::Response;
 use crate::mcp;
 use crate::mcp::IdPrefix;
 use crate::routed_request::RoutedRequest;
-use crate::sessions::stream_readers::Stream;
 use http_body_util::BodyExt;
 use hyper::{Method, header::HeaderValue};
 use proto::wire::{Reason, Refusal, RequestKind};

@@ -1,191 +1,200 @@
-//! One request to an upstream, in a session that lives here or without any.
+//! Serves one request of a session that lives here.
 
-use super::event_ids::{self};
-use super::lost_sessions::Verdict;
-use super::recovery::put_place;
-use super::sleep;
+use super::event_ids;
+use super::record_updates::Recorder;
+use super::recovery::observe::{Sent, observe};
+use super::recovery::{Recovery, can_leave};
+use super::replication::Replicator;
 use super::sole_reader;
-use super::state::{Missing, Sessions};
 use super::stream_readers::Reading;
+use super::table::Table;
 use super::table::live::{InUse, Live};
+use crate::backends::Backends;
+use crate::backends::upstream_session::UpstreamSession;
+use crate::cluster::Cluster;
 use crate::http::body::{full, holding, resumed};
-use crate::http::headers::{Changed, SESSION_ID};
+use crate::http::headers::{Changed, EVENT_STREAM, SESSION_ID};
 use crate::http::response::{Response, TookOver};
-use crate::mcp::Calls;
-use crate::routed_request::{Affinity, Payload, RoutedRequest};
-use crate::telemetry::SESSION;
-use crate::upstream::request::UpstreamRequest;
-use crate::upstream::{GONE_AFTER_MS, Replica};
-use crate::{clock, mcp};
-use hyper::{Method, StatusCode};
-use proto::id::SessionId;
+use crate::mcp::{self, Calls};
+use crate::routed_request::{Payload, RoutedRequest};
+use crate::shared::MutexExt;
+use crate::telemetry::{Metrics, SESSION};
+use crate::upstream::Replica;
+use http_body_util::BodyExt;
+use hyper::{Method, StatusCode, body::Body, header};
+use proto::core::link::{Call, Next, Observation, Rules, Then};
+use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneWhy, Reason, Refusal, RequestKind};
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{ops::ControlFlow, sync::Arc};
 
-/// Until an upstream that refuses connections is asked again: as long as it has done so, within these bounds. One that
-/// restarts is back within seconds, and a client notices no more of it than a slow answer.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const MOVED: Refusal = Refusal::not_run(Reason::Moved);
+/// A larger JSON response is not turned into an event, because clients limit the size of events.
+const NOTICE_CARRIER_LEN_MAX: usize = 64 * 1024;
 
-impl Sessions {
-    /// One request of a session that lives here.
-    pub(crate) async fn exchange(
-        self: &Arc<Self>,
-        request: &RoutedRequest,
-        id: &SessionId,
-    ) -> Result<Response, Refusal> {
+#[derive(Debug)]
+pub(super) struct Exchange {
+    cluster: Arc<Cluster>,
+    metrics: Arc<Metrics>,
+    table: Arc<Table>,
+    backends: Arc<Backends>,
+    replicator: Arc<Replicator>,
+    recovery: Arc<Recovery>,
+    recorder: Arc<Recorder>,
+}
+
+enum Attempt {
+    Served(Response),
+    /// With the upstream's response, if there was one.
+    NeedsRepair(Observation, Option<Response>),
+}
+
+impl Exchange {
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        metrics: &Arc<Metrics>,
+        table: &Arc<Table>,
+        backends: &Arc<Backends>,
+        replicator: &Arc<Replicator>,
+        recovery: &Arc<Recovery>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            recorder: Recorder::new(metrics, table),
+            recovery: recovery.clone(),
+            replicator: replicator.clone(),
+            backends: backends.clone(),
+            table: table.clone(),
+            metrics: metrics.clone(),
+            cluster: cluster.clone(),
+        })
+    }
+
+    pub(super) async fn serve(&self, request: &RoutedRequest, id: &SessionId) -> Sent {
         if self.table.holds_new_calls() && is_call(request) {
-            return Err(Refusal::not_run(Reason::Moved)); // in a moment
+            return Err(MOVED); // in a moment
         }
-        let (mut is_renewed, mut is_inherited, mut outage) = (false, false, Outage::default());
+        let mut call = Call::new(Rules::ALL);
+        let mut is_inherited = false;
         loop {
-            let in_use = self.table.take_up(id.nonce, request.method == Method::GET);
-            let mut in_use = in_use.ok_or(Refusal::not_run(Reason::Moved))?;
+            let mut in_use = self.table.take_up(id.nonce, request.method == Method::GET).ok_or(MOVED)?;
             in_use.is_change = request.kind == RequestKind::NotRepeatable;
             if request.sent.may_have_run() && !self.may_run_again(request, id.nonce) {
                 return Err(Refusal::perhaps_run(Reason::OwnerLost));
             }
             let live = in_use.live.clone();
             if self.table.holds_calls_of(&live) && is_call(request) {
-                return Err(Refusal::not_run(Reason::Moved)); // in a moment
+                return Err(MOVED); // in a moment
             }
             live.note_credentials(&request.headers);
+            live.note_protocol(&request.headers);
             is_inherited |= live.is_unproven();
-            match self.try_exchange(request, id, &live, in_use).await? {
-                Ok(mut response) => {
-                    if is_renewed
-                        && mcp::is_event_stream(response.headers())
-                        && let Some(notice) = live.renewal().take_notice()
-                    {
-                        response = response.map(|body| resumed(notice, body));
-                    }
-                    if is_renewed && is_inherited {
+            match self.attempt(request, id, &mut call, in_use).await? {
+                Attempt::Served(mut response) => {
+                    if call.has_new_session() && is_inherited {
                         self.metrics.taken_over(id.birth.home);
                         response.extensions_mut().insert(TookOver);
                     }
+                    if live.renewal.get().is_some_and(|renewal| renewal.has_notice()) {
+                        return Box::pin(with_notice(request, &live, response)).await;
+                    }
                     return Ok(response);
                 }
-                // It is gone, as its client wants it to be.
-                Err(_) if request.method == Method::DELETE => {
-                    Box::pin(self.end_as_asked(&live)).await;
-                    return Ok(Response::new(full("")));
-                }
-                Err(Lost { missing: Missing::Unreachable, .. }) if !is_renewed && outage.may_pass(&live) => {
-                    self.used(&request.route).replicas.look_again();
-                    tokio::time::sleep(outage.pause()).await;
-                }
-                // What is asked for was in the upstream session that is gone.
-                Err(_) if request.kind == RequestKind::Resumes => {
-                    return Err(Refusal::perhaps_run(Reason::OwnerLost));
-                }
-                // It was about the request after all.
-                Err(Lost { refusal: Some(refusal), .. })
-                    if is_renewed && refusal.status() == StatusCode::BAD_REQUEST =>
-                {
-                    return Ok(refusal);
-                }
-                // An upstream that loses what it has just begun would do so for ever.
-                Err(Lost { missing: Missing::Forgotten, .. }) if is_renewed && !live.is_bridged() => {
-                    return Err(self.lose(&live));
-                }
-                Err(_) if is_renewed => return Err(Refusal::not_run(Reason::UpstreamBroke)),
-                // Nothing has run.
-                Err(Lost { missing, .. }) => {
-                    let missing = if outage.is_over(&live) { Missing::Forgotten } else { missing };
-                    Box::pin(self.renew(&live, request, missing)).await?;
-                    is_renewed = true;
+                Attempt::NeedsRepair(cause, response) => {
+                    let repairing = self.repair(request, &live, &mut call, cause, response);
+                    if let ControlFlow::Break(sent) = Box::pin(repairing).await {
+                        return sent.map(|response| with_own_id(request, response));
+                    }
                 }
             }
         }
     }
 
-    /// Ends a session by its client's word, everywhere: it waits a moment for those that keep copies to know.
-    async fn end_as_asked(self: &Arc<Self>, live: &Arc<Live>) {
-        let ended = self.end(live.nonce, GoneWhy::Deleted);
-        // Another request may have found it forgotten meanwhile, and begun it anew.
-        let other = ended.filter(|ended| !Arc::ptr_eq(ended, live));
-        self.end_upstream_soon(other.into_iter().collect());
-        self.end_copied(&self.peers, live.nonce, GoneWhy::Deleted).await;
+    /// Whether a request may run again if a copy of it may have run.
+    pub(super) fn may_run_again(&self, request: &RoutedRequest, nonce: Nonce) -> bool {
+        self.recorder.may_run_again(request, nonce)
     }
 
-    /// Says what is missing where the session has no upstream session any more, or that can't be reached.
-    async fn try_exchange(
-        self: &Arc<Self>,
+    /// The way by which a request can be sent now.
+    fn way<'a>(&self, live: &'a Live, call: &Call) -> Result<&'a UpstreamSession, Observation> {
+        match (&live.place, live.link().obstacle()) {
+            (Some(place), _) if place.at.replica().is_abandoned() => Err(Observation::LeftDns),
+            (_, Some(obstacle)) => Err(obstacle),
+            // A session leaves a retired replica between two calls.
+            (Some(_), None)
+                if can_leave(&self.backends, live) && live.calls() <= 1 && call.is_first_attempt() =>
+            {
+                Err(Observation::Retired)
+            }
+            (place, None) => place.as_ref().ok_or(Observation::Retired),
+        }
+    }
+
+    async fn attempt(
+        &self,
         request: &RoutedRequest,
         id: &SessionId,
-        live: &Arc<Live>,
-        in_use: InUse,
-    ) -> Result<Result<Response, Lost>, Refusal> {
-        live.note_protocol(&request.headers);
-        let Some(place) = &live.place else {
-            return match live.sleeps()
-                && request.method == Method::GET
-                && request.kind != RequestKind::Resumes
+        call: &mut Call,
+        mut in_use: InUse,
+    ) -> Result<Attempt, Refusal> {
+        let live = &in_use.live;
+        let place = match self.way(live, call) {
+            Ok(place) => place,
+            Err(Observation::Asleep)
+                if request.method == Method::GET && request.kind != RequestKind::Resumes =>
             {
-                true => sleep::silence(live, in_use).map(Ok),
-                false => Ok(Err(Missing::Forgotten.into())),
-            };
+                return sole_reader::silence(&live.clone(), in_use).map(Attempt::Served);
+            }
+            Err(obstacle) => return Ok(Attempt::NeedsRepair(obstacle, None)),
         };
         let replica = place.at.replica();
-        if replica.is_retired() && live.calls() <= 1 && self.is_to_leave(live) {
-            return Ok(Err(Missing::Forgotten.into()));
-        }
         let mut headers = Changed::of(&request.headers);
         place.show(&request.route, &mut headers);
         let stream = event_ids::stream(live, request, &mut headers)?;
         let mut reading = match request.method {
-            Method::GET => Some(live.readers().admit(stream).ok_or(Refusal::not_run(Reason::Moved))?),
+            Method::GET => Some(live.readers().admit(stream).ok_or(MOVED)?),
             _ => None,
         };
         let sent = match &mut reading {
-            Some(reading) => Box::pin(self.ask_alone(request, replica, headers, reading)).await,
-            None => self.send_leased(request, replica, headers).await,
+            Some(reading) => {
+                Box::pin(sole_reader::ask_alone(|| self.send(request, replica, headers.clone()), reading))
+                    .await
+            }
+            None => self.send(request, replica, headers).await,
         };
         let mut response = match sent {
-            Err(Refusal::Undelivered { reason: Reason::UpstreamUnreachable, may_have_run: false }) => {
-                if !live.is_bridged() {
-                    replica.was_unreachable(clock::now());
+            Ok(response) if response.status().is_success() => response,
+            failed => {
+                let (seen, sent) = Box::pin(observe(replica, body(request), failed)).await;
+                let is_safe = self.may_run_again(request, id.nonce);
+                let next = call.attempted(&mut live.renewal().link.locked(), seen, is_safe);
+                match next {
+                    Next::PassOn => sent?,
+                    Next::Repair => {
+                        in_use.is_change = false;
+                        return Ok(Attempt::NeedsRepair(seen, sent.ok()));
+                    }
                 }
-                return Ok(Err(Missing::Unreachable.into()));
             }
-            response => response?,
         };
         replica.answered();
-        if place.hear(&request.route, response.headers()) {
-            let (lives, at_upstream) = (live.clone(), place.place());
-            self.table.change(lives.nonce, |record| put_place(record, &at_upstream));
+        // With an error, a balancer may set the cookie of a replica that does not have the session.
+        if response.status().is_success() {
+            if place.hear(&request.route, response.headers()) {
+                self.table.change_if_current(live, |record| place.put_into(record));
+            }
+            if !reading.as_ref().is_some_and(Reading::is_over) && live.confirm() {
+                self.metrics.count_takeover("reattach", "served");
+                self.metrics.taken_over(id.birth.home);
+                tracing::debug!(target: SESSION, "this node continues the session, which another one owned");
+                response.extensions_mut().insert(TookOver);
+            }
+            if request.method == Method::DELETE {
+                Box::pin(self.end_as_asked(live)).await;
+                *response.status_mut() = StatusCode::OK; // the Python SDK takes any other success for a failure
+            }
         }
-        if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) {
-            response = match Box::pin(self.judge_refusal(live, request, response)).await? {
-                Verdict::Lives(response) => response,
-                Verdict::Lost(refusal) => {
-                    return Ok(Err(Lost { missing: Missing::Forgotten, refusal: Some(refusal) }));
-                }
-            };
-        }
-        if response.status().is_success() && !reading.as_ref().is_some_and(Reading::is_over) && live.confirm()
-        {
-            self.count_takeover("reattach", "served");
-            self.metrics.taken_over(id.birth.home);
-            tracing::debug!(target: SESSION, "this node continues the session, which another one owned");
-            response.extensions_mut().insert(TookOver);
-        }
-        if request.method == Method::DELETE && response.status().is_success() {
-            Box::pin(self.end_as_asked(live)).await;
-            // The Python SDK takes any other success for a failure.
-            *response.status_mut() = StatusCode::OK;
-        }
-        // In place of however many there are: the upstream's own never shows.
-        if response.headers().contains_key(SESSION_ID)
-            && let Some(mine) = request.headers.get(SESSION_ID)
-        {
-            response.headers_mut().insert(SESSION_ID, mine.clone());
-        }
-        let response = event_ids::marked(live, stream, self.learn(request, id.nonce, response));
-        Ok(Ok(match reading {
+        let response = self.recorder.learn(request, id.nonce, with_own_id(request, response));
+        let response = event_ids::marked(live, stream, response);
+        Ok(Attempt::Served(match reading {
             Some(reading) if mcp::is_event_stream(response.headers()) => {
                 response.map(|body| sole_reader::read(reading, body, in_use))
             }
@@ -193,139 +202,122 @@ impl Sessions {
         }))
     }
 
-    /// A request that needs no session: not MCP, a modern one, or one to an upstream without sessions.
-    pub(crate) async fn pass(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
-        let used = self.used(&request.route);
-        used.replicas.looked_up().await;
-        let (replica, mut response) = match &request.affinity {
-            Affinity::Pinned(pin) => self.pass_pinned(request, pin).await?,
-            // A key stays with one replica, as long as that answers.
-            Affinity::Key(position) => {
-                self.first_to_answer(request, used.beginning_with(position.0 as usize)).await?
-            }
-            Affinity::Open | Affinity::Session(_) | Affinity::Anyone => {
-                self.first_to_answer(request, used.beginning_with(used.next_turn())).await?
-            }
-        };
-        if !request.route.speaks_mcp() {
-            return Ok(response);
-        }
-        response.headers_mut().remove(SESSION_ID); // the upstream's own never shows
-        self.wrapped(request, &replica, response).await
-    }
-
-    /// A request without a session to the first of the route's upstreams that can be reached.
-    pub(super) async fn first_to_answer(
-        &self,
-        request: &RoutedRequest,
-        order: Vec<Arc<Replica>>,
-    ) -> Result<(Arc<Replica>, Response), Refusal> {
-        let mut headers = Changed::of(&request.headers);
-        if request.route.speaks_mcp() {
-            headers.remove(SESSION_ID); // there is none, or it means nothing to this upstream
-        }
-        let mut last = Refusal::not_run(Reason::UpstreamUnreachable);
-        // Those that are gone come last, but for one request now and then: to find out again may take as long as a
-        // connection may.
-        let may_be_there = |replica: &Arc<Replica>| {
-            let is_there = |now| !replica.is_gone(now) || replica.is_to_be_tried(now);
-            replica.is_healthy() || is_there(clock::now())
-        };
-        let (there, gone): (Vec<_>, Vec<_>) = order.into_iter().partition(may_be_there);
-        for replica in there.into_iter().chain(gone) {
-            match self.send(request, &replica, headers.clone()).await {
-                Ok(response) => {
-                    replica.answered();
-                    return Ok((replica, response));
-                }
-                Err(refusal) if refusal.may_be_tried_again() => last = refusal,
-                Err(refusal) => return Err(refusal),
-            }
-            if let Refusal::Undelivered { reason: Reason::UpstreamUnreachable, .. } = last
-                && !replica.upstream.is_bridged()
-            {
-                replica.was_unreachable(clock::now());
-            }
-        }
-        Err(last)
-    }
-
-    /// Of a session: just before it is sent this node looks at its lease, since it may have stood still
-    /// for a while.
-    pub(super) async fn send_leased(
-        &self,
-        request: &RoutedRequest,
-        replica: &Arc<Replica>,
-        headers: Changed<'_>,
-    ) -> Result<Response, Refusal> {
+    /// Checks the lease just before sending, because this node may have stood still.
+    async fn send(&self, request: &RoutedRequest, replica: &Arc<Replica>, headers: Changed<'_>) -> Sent {
         if !self.cluster.is_leased() {
-            return Err(Refusal::not_run(Reason::Moved));
+            return Err(MOVED);
         }
-        self.send(request, replica, headers).await
+        self.backends.send(request, replica, headers).await
     }
 
-    pub(super) async fn send(
+    /// Waits for a repair. Breaks with the client's answer unless the request is to be sent again.
+    async fn repair(
         &self,
         request: &RoutedRequest,
-        replica: &Arc<Replica>,
-        headers: Changed<'_>,
-    ) -> Result<Response, Refusal> {
-        let request = UpstreamRequest {
-            route: &request.route,
-            method: request.method.clone(),
-            target: &request.target,
-            headers,
-            body: &request.body,
-            caller: request.comes_as(),
-            folder: None,
-        };
-        self.ask_upstream(replica, request).await
+        live: &Arc<Live>,
+        call: &mut Call,
+        cause: Observation,
+        response: Option<Response>,
+    ) -> ControlFlow<Sent> {
+        let has_no_server = matches!(cause, Observation::Exited | Observation::Asleep);
+        if request.method == Method::DELETE {
+            self.backends.end_soon(live.ending().filter(|_| response.is_none()));
+            self.end_as_asked(live).await;
+            return ControlFlow::Break(Ok(Response::new(full(""))));
+        }
+        if has_no_server && request.kind == RequestKind::Resumes {
+            return ControlFlow::Break(Err(Refusal::perhaps_run(Reason::OwnerLost))); // the stream ended with its server
+        }
+        if has_no_server && call.has_new_session() {
+            return ControlFlow::Break(Err(Refusal::not_run(Reason::UpstreamBroke)));
+        }
+        let repaired = self.recovery.repair(live, &request.headers, cause, call.has_new_session()).await;
+        ControlFlow::Break(match (call.repaired(repaired.outcome), response) {
+            (Then::Send, _) => return ControlFlow::Continue(()),
+            (Then::PassOn, Some(response)) => in_living_session(request, response),
+            (Then::Fail { may_have_run: true }, Some(response)) if !live.is_gone() => Ok(response),
+            (Then::PassOn | Then::Fail { .. }, _) => repaired.failure,
+        })
+    }
+
+    /// Ends a session for its client, and waits briefly until its backups know.
+    async fn end_as_asked(&self, live: &Arc<Live>) {
+        let ended = self.table.end(live.nonce, GoneWhy::Deleted);
+        // Another request may have reinitialized it meanwhile.
+        self.backends
+            .end_soon(ended.filter(|ended| !Arc::ptr_eq(ended, live)).and_then(|other| other.ending()));
+        self.replicator.end_copied(live.nonce, GoneWhy::Deleted).await;
     }
 }
 
-/// Why a session can't be served as it is.
-struct Lost {
-    missing: Missing,
-    /// The upstream's own words.
-    refusal: Option<Response>,
+/// Replaces the upstream's session id, which clients never see.
+fn with_own_id(request: &RoutedRequest, mut response: Response) -> Response {
+    if response.headers().contains_key(SESSION_ID)
+        && let Some(own) = request.headers.get(SESSION_ID)
+    {
+        response.headers_mut().insert(SESSION_ID, own.clone());
+    }
+    response
 }
 
-impl From<Missing> for Lost {
-    fn from(missing: Missing) -> Self {
-        Self { missing, refusal: None }
+/// Passes on an error of a session that is alive. A client would take a 404 for the end of the session.
+fn in_living_session(request: &RoutedRequest, mut response: Response) -> Sent {
+    if response.status() != StatusCode::NOT_FOUND {
+        return Ok(response);
     }
+    if request.method != Method::GET {
+        return Err(Refusal::perhaps_run(Reason::UpstreamStatus(StatusCode::NOT_FOUND.as_u16())));
+    }
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED; // the server has no such stream
+    Ok(response)
 }
 
-/// For how long one request has found its session's upstream refusing connections.
-#[derive(Default)]
-struct Outage(Option<Instant>);
-
-impl Outage {
-    /// Whether the upstream may merely be restarting.
-    fn may_pass(&mut self, live: &Live) -> bool {
-        self.0.get_or_insert_with(Instant::now);
-        // What had another owner has most likely lost its upstream with that. A bridge knows.
-        !live.is_unproven() && !live.is_bridged() && !self.is_over(live)
+/// Puts the notice of lost state before a response. A JSON response becomes an event stream if the client accepts one.
+async fn with_notice(request: &RoutedRequest, live: &Live, response: Response) -> Sent {
+    let notice = || live.renewal().take_notice().unwrap_or_default();
+    if response.status() != StatusCode::OK
+        || request.method != Method::POST
+        || mcp::is_compressed(response.headers())
+    {
+        return Ok(response); // a GET stream takes the notice when it is read
     }
-
-    fn pause(&self) -> Duration {
-        self.0.map_or(PAUSE_MIN, |since| since.elapsed().clamp(PAUSE_MIN, PAUSE_MAX))
+    let accepts_events =
+        |accept: &header::HeaderValue| accept.to_str().is_ok_and(|list| list.contains("text/event-stream"));
+    let (mut head, mut body) = response.into_parts();
+    if mcp::is_event_stream(&head.headers) {
+        head.headers.remove(header::CONTENT_LENGTH);
+        return Ok(Response::from_parts(head, resumed(notice(), body)));
     }
+    if !request.headers.get_all(header::ACCEPT).any(accepts_events) || !is_call(request) {
+        return Ok(Response::from_parts(head, body));
+    }
+    let mut json = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|_| Refusal::perhaps_run(Reason::UpstreamBroke))?;
+        json.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if json.len() > NOTICE_CARRIER_LEN_MAX {
+            return Ok(Response::from_parts(head, resumed(json.into(), body)));
+        }
+    }
+    if !json.trim_ascii_start().starts_with(b"{") {
+        return Ok(Response::from_parts(head, full(json)));
+    }
+    json.retain(|byte| !matches!(byte, b'\r' | b'\n')); // only whitespace: JSON strings escape them
+    head.headers.remove(header::CONTENT_LENGTH);
+    head.headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
+    Ok(Response::from_parts(head, full([notice(), mcp::event(&json)].concat())))
+}
 
-    /// Whether the upstream is gone for good, as far as one can tell.
-    fn is_over(&self, live: &Live) -> bool {
-        let gone_after = Duration::from_millis(GONE_AFTER_MS);
-        self.0.is_some_and(|since| since.elapsed() >= gone_after)
-            || live.place.as_ref().is_some_and(|place| {
-                // What DNS no longer lists will not be back at its address.
-                place.at.replica().is_gone(clock::now()) || !place.at.replica().is_listed()
-            })
+fn body(request: &RoutedRequest) -> &[u8] {
+    match &request.body {
+        Payload::Buffered(body) => body,
+        Payload::Streaming(_) => &[], // never on an MCP route
     }
 }
 
 /// Whether somebody waits for the answer.
 fn is_call(request: &RoutedRequest) -> bool {
     let Payload::Buffered(body) = &request.body else { return false };
-    let message = mcp::peek(body, true);
-    request.method == Method::POST && message.is_ok_and(|message| !matches!(message.calls, Calls::None))
+    request.method == Method::POST
+        && mcp::peek(body, true).is_ok_and(|message| !matches!(message.calls, Calls::None))
 }

@@ -1,6 +1,11 @@
 //! Operators' view of this node's sessions, and ending one for an operator.
 
-use super::state::Sessions;
+use super::replication::Replicator;
+use super::table::Table;
+use super::table::list::Row;
+use super::takeover::Takeover;
+use crate::backends::Backends;
+use crate::cluster::Cluster;
 use crate::config::Route;
 use crate::mcp;
 use crate::shared::acts;
@@ -14,7 +19,38 @@ use proto::wire::{
 use serde_json::Value;
 use std::sync::Arc;
 
-impl Sessions {
+/// Shows sessions to operators, and ends them on request.
+#[derive(Debug)]
+pub(crate) struct Directory {
+    cluster: Arc<Cluster>,
+    table: Arc<Table>,
+    backends: Arc<Backends>,
+    replicator: Arc<Replicator>,
+    takeover: Arc<Takeover>,
+}
+
+impl Directory {
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        table: &Arc<Table>,
+        backends: &Arc<Backends>,
+        replicator: &Arc<Replicator>,
+        takeover: &Arc<Takeover>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: cluster.clone(),
+            table: table.clone(),
+            backends: backends.clone(),
+            replicator: replicator.clone(),
+            takeover: takeover.clone(),
+        })
+    }
+
+    /// The numbers of live and of idle sessions.
+    pub(crate) fn census(&self) -> (usize, usize) {
+        self.table.census()
+    }
+
     /// Lists sessions from that nonce on: as many as are asked for, or as fit into the answer.
     pub(crate) fn list(&self, List { from, most }: List) -> Listed {
         // One more than asked for: shows whether there are more.
@@ -33,17 +69,12 @@ impl Sessions {
     }
 
     pub(crate) fn explain(&self, nonce: Nonce) -> Explained {
-        self.asked_for(nonce);
+        self.takeover.holding(nonce);
         self.table.explain(nonce)
     }
 
-    /// The path of a route.
-    pub(crate) fn path(&self, id: RouteId) -> Option<String> {
-        self.route(id).map(|route| route.path.clone())
-    }
-
     /// Ends a session for an operator, if this node owns it: from now on its client gets a 404.
-    pub(crate) async fn end_by_operator(self: &Arc<Self>, nonce: Nonce, birth: Birth) -> EndOutcome {
+    pub(crate) async fn end_by_operator(&self, nonce: Nonce, birth: Birth) -> EndOutcome {
         let owner = self.cluster.world().succession.owner(birth.home, Position::of_session(nonce));
         match self.explain(nonce).state {
             SessionState::Live { .. } | SessionState::Idle { .. } if self.cluster.is_leased() => {}
@@ -54,45 +85,19 @@ impl Sessions {
             }
             // This node owns it since the death of another one, but nobody has asked for it since.
             SessionState::Ended(GoneWhy::Unknown) if owner.epoch > 1 => {
-                let Some(route) = self.route(birth.route) else {
+                let Some(route) = self.backends.route(birth.route) else {
                     return EndOutcome::Gone(GoneWhy::OtherRoute);
                 };
-                if let Some(outcome) = self.find_to_end(&route, SessionId { nonce, birth }).await {
+                if let Some(outcome) = self.takeover.find_to_end(&route, SessionId { nonce, birth }).await {
                     return outcome;
                 }
             }
             SessionState::Ended(why) => return EndOutcome::Gone(why),
         }
         let Some(live) = self.table.end(nonce, GoneWhy::Operator) else { return EndOutcome::Unsettled };
-        self.metrics.session_ended(GoneWhy::Operator.word());
-        self.publish_count();
-        self.end_upstream_soon(vec![live]);
-        self.end_copied(&self.peers, nonce, GoneWhy::Operator).await;
+        self.backends.end_soon(live.ending());
+        self.replicator.end_copied(nonce, GoneWhy::Operator).await;
         EndOutcome::Ended
-    }
-
-    /// Recovers a session so that it can be ended, or says why there is nothing to end.
-    async fn find_to_end(self: &Arc<Self>, route: &Arc<Route>, id: SessionId) -> Option<EndOutcome> {
-        let heard = self.recall(&self.peers, id.nonce).await;
-        let owner = self.cluster.world().succession.owner(id.birth.home, Position::of_session(id.nonce));
-        if owner.node != self.cluster.me() || !self.cluster.is_leased() {
-            return Some(EndOutcome::Unsettled);
-        }
-        let record = match heard.conclude(owner.epoch, self.cluster.knows_everybody()) {
-            Found::Record(record) => *record,
-            Found::Ended(why) => {
-                self.keep_items(owner.node, owner.node, &[Item::Ended { nonce: id.nonce, why }]);
-                return Some(EndOutcome::Gone(why));
-            }
-            Found::Nothing if id.birth.upstream.is_none() => {
-                return Some(EndOutcome::Gone(GoneWhy::LostOwner));
-            }
-            Found::Nothing => self.record(route, &id, owner.epoch, &[]),
-            Found::Unsure => return Some(EndOutcome::Unsettled),
-        };
-        let place = self.place(route, &record);
-        self.table.insert_if_unknown(owner.node, record, route.clone(), place);
-        None
     }
 
     fn seen(&self, row: &Row) -> Seen {
@@ -114,24 +119,6 @@ impl Sessions {
             server: ServerSeen { is_asleep: served.is_asleep, saved: saved(record) },
         }
     }
-}
-
-/// A session in the table.
-pub(super) struct Row {
-    pub(super) record: Arc<Record>,
-    pub(super) whose: Whose,
-    /// `None` if another node owns it.
-    pub(super) served: Option<Served>,
-}
-
-/// How a session is served.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Served {
-    pub(super) is_idle: bool,
-    pub(super) idle_s: u32,
-    pub(super) streams: u32,
-    pub(super) protocol: Option<mcp::Revision>,
-    pub(super) is_asleep: bool,
 }
 
 /// The length of the saved state of a session's server, and when it last changed.

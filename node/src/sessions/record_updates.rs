@@ -1,27 +1,42 @@
 //! Reads from passing messages what a session needs to continue elsewhere: its log level, its subscriptions, and
 //! which tools may be called twice.
 
-use super::state::{READ_LEN_MAX, Sessions};
+use super::table::Table;
+use crate::backends::results::READ_LEN_MAX;
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
 use crate::http::response::Response;
 use crate::mcp::{self, Format, MessageBuffer};
 use crate::routed_request::{Payload, RoutedRequest};
 use crate::shared::MutexExt;
+use crate::telemetry::Metrics;
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use proto::id::Nonce;
+use proto::id::{Nonce, RouteId};
 use proto::wire::{ON_RECORD_LEN_MAX, RequestKind};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 
 /// A longer URI is not recorded, so it is not subscribed to again after a takeover.
 const URI_LEN_MAX: usize = 4 * 1024;
 
-impl Sessions {
+/// Keeps the records of sessions up to date.
+#[derive(Debug)]
+pub(super) struct Recorder {
+    metrics: Arc<Metrics>,
+    table: Arc<Table>,
+    /// The tools of each route that may be called twice, as last listed.
+    repeatable: Mutex<HashMap<RouteId, Arc<BTreeSet<String>>>>,
+}
+
+impl Recorder {
+    pub(super) fn new(metrics: &Arc<Metrics>, table: &Arc<Table>) -> Arc<Self> {
+        Arc::new(Self { metrics: metrics.clone(), table: table.clone(), repeatable: Mutex::default() })
+    }
+
     /// Updates the session's record from a response.
     pub(super) fn learn(
         self: &Arc<Self>,
@@ -60,12 +75,12 @@ impl Sessions {
             }
             RequestKind::ListsTools => {
                 let format = Format::of(response.headers());
-                let (sessions, route) = (self.clone(), request.route.clone());
+                let (recorder, route) = (self.clone(), request.route.clone());
                 let done = move |body: &[u8]| {
                     let listed = mcp::repeatable_tools(body, format == Format::Events);
-                    listed.keys().for_each(|tool| sessions.metrics.tool_calls.note(&route.path, tool));
+                    listed.keys().for_each(|tool| recorder.metrics.tool_calls.note(&route.path, tool));
                     if !listed.is_empty() && route.trust_annotations {
-                        sessions.note_tools(nonce, &listed);
+                        recorder.note_tools(nonce, &listed);
                     }
                 };
                 response.map(|body| {
@@ -89,15 +104,14 @@ impl Sessions {
         if names.iter().map(String::len).sum::<usize>() > ON_RECORD_LEN_MAX {
             return; // too many to remember
         }
-        let routes = self.routes.load();
-        let Some(used) = routes.used.get(&record.birth.route) else { return };
         // Sessions of one route mostly list the same tools, so they share one set.
-        let mut shared = used.repeatable.locked();
+        let mut routes = self.repeatable.locked();
+        let shared = routes.entry(record.birth.route).or_default();
         if **shared != names {
             *shared = Arc::new(names);
         }
         let names = shared.clone();
-        drop(shared);
+        drop(routes);
         self.table.change(nonce, |record| record.repeatable = names);
     }
 

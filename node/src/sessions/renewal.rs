@@ -1,17 +1,21 @@
 //! Tracks a session whose upstream session may have to be replaced, and when to give that up.
 
 use super::saving::progress::Saving;
-use super::table::live::Live;
+use crate::http::response::Response;
 use crate::shared::MutexExt;
 use crate::telemetry::Gauge;
 use crate::upstream::Folder;
 use bytes::Bytes;
+use proto::core::link::{Link, Outcome};
 use proto::wire::Refusal;
 use std::{
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
-use tokio::{sync::OnceCell, task::JoinHandle};
+use tokio::task::JoinHandle;
 
 /// An upstream session that is forgotten sooner counts as short-lived.
 const SHORT: Duration = Duration::from_secs(10);
@@ -22,10 +26,10 @@ const SHORT_LIVED_MAX: u32 = 4;
 
 /// Counts a session whose server was ended, until it has another one.
 #[derive(Debug)]
-pub(super) struct Asleep(Gauge);
+struct Asleep(Gauge);
 
 impl Asleep {
-    pub(super) fn new(counted: &Gauge) -> Self {
+    fn new(counted: &Gauge) -> Self {
         counted.inc();
         Self(counted.clone())
     }
@@ -37,21 +41,31 @@ impl Drop for Asleep {
     }
 }
 
-/// A reinitialization in progress.
-type Beginning = JoinHandle<Result<Arc<Live>, Refusal>>;
+/// A session's repair. Requests take turns, so that they share one.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// Runs on when no request waits any more: a child may take longer to start than a request can wait.
+    pub(super) running: Option<JoinHandle<Repaired>>,
+    /// When the latest repair ended, and how.
+    pub(super) latest: Option<(tokio::time::Instant, Outcome, Refusal)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Repaired {
+    pub(super) outcome: Outcome,
+    /// What the client gets if its request fails.
+    pub(super) failure: Result<Response, Refusal>,
+}
 
 /// Created when first needed. Sessions that had another owner have it from the start, and so do bridged ones,
 /// whose upstream may end at any time.
 #[derive(Debug)]
 pub(super) struct Renewal {
-    /// The session that replaces this one, once its upstream has forgotten it.
-    pub(super) renewed: OnceCell<Arc<Live>>,
-    /// The reinitialization in progress, whether or not anybody waits for it.
-    pub(super) beginning: tokio::sync::Mutex<Option<Beginning>>,
+    pub(super) link: Mutex<Link>,
+    pub(super) repairs: tokio::sync::Mutex<Repairs>,
     /// Its upstream has answered at this node.
     pub(super) confirmed: AtomicBool,
-    /// Its server was ended since nobody needed it; the next request starts another one.
-    pub(super) asleep: OnceLock<Asleep>,
+    asleep: OnceLock<Asleep>,
     /// Where the children of its server have its state; every next one gets the same.
     pub(super) folder: OnceLock<Arc<Folder>>,
     /// Where a server's state is saved: what of it is.
@@ -83,13 +97,34 @@ impl Renewal {
 
     /// For the session that replaces this one now.
     pub(super) fn next(&self, news: Option<Bytes>) -> Self {
-        Self { folder: self.folder.clone(), ..Self::after(self.short_lived_now(), news) }
+        Self {
+            folder: self.folder.clone(),
+            confirmed: AtomicBool::new(true),
+            ..Self::after(self.short_lived_now(), news)
+        }
+    }
+
+    /// For the same upstream session at another address, or at none.
+    pub(super) fn moved(&self) -> Self {
+        Self {
+            folder: self.folder.clone(),
+            confirmed: AtomicBool::new(self.confirmed.load(Ordering::Relaxed)),
+            notice: Mutex::new(self.take_notice()),
+            since: self.since,
+            ..Self::after(self.short_lived, self.news.locked().take())
+        }
+    }
+
+    /// Marks a session whose server was ended, and counts it in `gauge` until it is replaced.
+    pub(super) fn put_to_sleep(&self, gauge: &Gauge) {
+        *self.link.locked() = Link::Asleep;
+        self.asleep.get_or_init(|| Asleep::new(gauge));
     }
 
     fn after(short_lived: u32, news: Option<Bytes>) -> Self {
         Self {
-            renewed: OnceCell::new(),
-            beginning: tokio::sync::Mutex::default(),
+            link: Mutex::default(),
+            repairs: tokio::sync::Mutex::default(),
             confirmed: AtomicBool::new(false),
             asleep: OnceLock::new(),
             folder: OnceLock::new(),
@@ -120,6 +155,10 @@ impl Renewal {
 
     pub(super) fn take_notice(&self) -> Option<Bytes> {
         self.notice.locked().take()
+    }
+
+    pub(super) fn has_notice(&self) -> bool {
+        self.notice.locked().is_some()
     }
 
     pub(super) fn notify(&self, notice: Option<Bytes>) {

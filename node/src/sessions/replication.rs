@@ -1,6 +1,7 @@
 //! Sends records to other nodes: copies to backups, and sessions to their next owners.
 
-use super::state::Sessions;
+use super::table::Table;
+use crate::cluster::Cluster;
 use crate::peer::{Found, Peers};
 use proto::core::records::{BACKUPS, Parcel};
 use proto::core::recovery::Recovery;
@@ -26,9 +27,21 @@ const HEIRS_LOOKS_MAX: usize = 100;
 /// How long a new owner waits for the others' answers.
 const RECALL_TIME_MAX: Duration = Duration::from_millis(400);
 
-impl Sessions {
+/// Copies records to the nodes that would take their sessions over.
+#[derive(Debug)]
+pub(crate) struct Replicator {
+    cluster: Arc<Cluster>,
+    peers: Arc<Peers>,
+    table: Arc<Table>,
+}
+
+impl Replicator {
+    pub(super) fn new(cluster: &Arc<Cluster>, peers: &Arc<Peers>, table: &Arc<Table>) -> Arc<Self> {
+        Arc::new(Self { cluster: cluster.clone(), peers: peers.clone(), table: table.clone() })
+    }
+
     /// Sends copies as they become due; never returns.
-    pub(crate) async fn send_copies(self: Arc<Self>, peers: Arc<Peers>) -> anyhow::Result<()> {
+    pub(crate) async fn send_copies(self: Arc<Self>) -> anyhow::Result<()> {
         let room = Arc::new(Semaphore::new(UNDER_WAY_MAX));
         let mut is_more_to_come = false;
         loop {
@@ -40,29 +53,29 @@ impl Sessions {
             is_more_to_come = self.table.records(|records, now| records.is_due(now));
             for parcel in parcels {
                 let Ok(permit) = room.clone().acquire_owned().await else { break };
-                let (sessions, peers) = (self.clone(), peers.clone());
+                let replicator = self.clone();
                 tokio::spawn(async move {
-                    sessions.send_parcel(&peers, parcel).await;
+                    replicator.send_parcel(parcel).await;
                     drop(permit);
                 });
             }
         }
     }
 
-    async fn send_parcel(&self, peers: &Arc<Peers>, parcel: Parcel) {
+    async fn send_parcel(&self, parcel: Parcel) {
         let me = self.cluster.me();
         match parcel {
             Parcel::Keep { to, items } => {
                 let Some(at) = self.address(to) else { return };
                 let keep = Keep { from: me, to, items };
-                if peers.keep(to, at, &keep).await {
+                if self.peers.keep(to, at, &keep).await {
                     self.table.records(|records, now| records.kept(to, &keep.items, now));
                 }
             }
             Parcel::Give { to, record } => {
                 let Some(at) = self.address(to) else { return };
                 let nonce = record.nonce;
-                if peers.give(to, at, &Give { from: me, to, record }).await {
+                if self.peers.give(to, at, &Give { from: me, to, record }).await {
                     self.table.records(|records, _| records.taken(to, nonce));
                 }
             }
@@ -70,9 +83,9 @@ impl Sessions {
     }
 
     /// Waits until a backup has the session's record, or is unlikely to take it.
-    pub(super) async fn copied(&self, peers: &Arc<Peers>, nonce: Nonce) {
+    pub(super) async fn copied(&self, nonce: Nonce) {
         let Some(record) = self.table.record(nonce).filter(|record| record.keep_s > 0) else { return };
-        let mut asked = self.tell_backups(peers, nonce, &Item::Live(record));
+        let mut asked = self.tell_backups(nonce, &Item::Live(record));
         let first = async { while !asked.join_next().await.is_none_or(|kept| kept.unwrap_or(false)) {} };
         if tokio::time::timeout(COPY_TIME_MAX, first).await.is_err() {
             tracing::debug!("no backup has confirmed the new session's record yet");
@@ -81,7 +94,7 @@ impl Sessions {
     }
 
     /// Waits until the backups have the session's latest record, or do not answer. No client waits for this.
-    pub(super) async fn copied_to_all(&self, peers: &Arc<Peers>, nonce: Nonce) {
+    pub(super) async fn copied_to_all(&self, nonce: Nonce) {
         let has_heirs = || {
             let is_alone = self.cluster.world().view.active().nth(1).is_none();
             is_alone || self.table.records(|records, _| !records.heirs().nodes().is_empty())
@@ -94,26 +107,26 @@ impl Sessions {
             tokio::time::sleep(HEIRS_LOOK_EVERY).await;
         }
         if let Some(record) = self.table.record(nonce).filter(|record| record.keep_s > 0) {
-            let mut asked = self.tell_backups(peers, nonce, &Item::Live(record));
+            let mut asked = self.tell_backups(nonce, &Item::Live(record));
             while asked.join_next().await.is_some() {}
         }
     }
 
     /// Waits until the backups know that a session has ended, or are unlikely to.
-    pub(super) async fn end_copied(&self, peers: &Arc<Peers>, nonce: Nonce, why: GoneWhy) {
-        let mut asked = self.tell_backups(peers, nonce, &Item::Ended { nonce, why });
+    pub(super) async fn end_copied(&self, nonce: Nonce, why: GoneWhy) {
+        let mut asked = self.tell_backups(nonce, &Item::Ended { nonce, why });
         let all = async { while asked.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(COPY_TIME_MAX, all).await;
         asked.detach_all();
     }
 
-    fn tell_backups(&self, peers: &Arc<Peers>, nonce: Nonce, item: &Item) -> JoinSet<bool> {
+    fn tell_backups(&self, nonce: Nonce, item: &Item) -> JoinSet<bool> {
         let heirs = self.table.records(|records, _| records.heirs().clone());
         let mut asked = JoinSet::new();
         for to in heirs.successors(Position::of_session(nonce)).take(BACKUPS) {
             let Some(at) = self.address(to) else { continue };
             let keep = Keep { from: self.cluster.me(), to, items: vec![item.clone()] };
-            let (peers, table) = (peers.clone(), self.table.clone());
+            let (peers, table) = (self.peers.clone(), self.table.clone());
             asked.spawn(async move {
                 let kept = peers.keep(to, at, &keep).await;
                 if kept {
@@ -127,11 +140,11 @@ impl Sessions {
 
     /// What all nodes know of a session, as far as they answer in time. Nodes declared dead are asked, too:
     /// their processes may go on as new incarnations.
-    pub(super) async fn recall(&self, peers: &Arc<Peers>, nonce: Nonce) -> Recovery {
+    pub(super) async fn recall(&self, nonce: Nonce) -> Recovery {
         let (me, world) = (self.cluster.me(), self.cluster.world());
         let (mut asked, mut heard) = (JoinSet::new(), Recovery::default());
         for member in world.view.members() {
-            let (peers, at) = (peers.clone(), member.peer);
+            let (peers, at) = (self.peers.clone(), member.peer);
             let now_as = match self.cluster.is_gone(member.node) {
                 true => self.cluster.goes_on_as(member.node), // gossip may not have announced it yet
                 false => Some(member.node),

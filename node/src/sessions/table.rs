@@ -2,22 +2,24 @@
 //! `proto`, together with what serves a session.
 
 mod drain;
-mod list;
+pub(super) mod list;
 pub(crate) mod live;
 mod live_sessions;
 mod reroute;
 mod sleep;
 mod takeover;
 
-use crate::sessions::table::live::{IDLE_AFTER, InUse, Live};
-use crate::sessions::upstream_session::UpstreamSession;
+use super::table::live::{IDLE_AFTER, InUse, Live};
+use crate::backends::upstream_session::{UpstreamSession, forget_address};
 use crate::shared::MutexExt;
 
 use super::renewal::Renewal;
 use crate::clock;
 use crate::config::Route;
-use crate::telemetry::Gauge;
+use crate::http::headers::Headers;
+use crate::telemetry::{Metrics, SESSION};
 use bytes::Bytes;
+use hyper::header::AUTHORIZATION;
 use live_sessions::LiveSessions;
 use proto::core::{
     lease::Rules,
@@ -29,7 +31,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -40,6 +42,9 @@ const COPIES_AGAIN: u64 = 250;
 /// Sessions and copies whose age is checked in one step: each takes less than a microsecond, longer if it
 /// ends.
 const LOOKS_AT_ONCE: usize = 512;
+
+/// The pause between two steps of work on many sessions, in which others get the table's lock.
+pub(super) const BREATH: Duration = Duration::from_millis(1);
 
 /// What a draining node still has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,8 +74,7 @@ pub(super) struct Table {
     /// Sessions are being given away.
     gives: AtomicBool,
     started: Ms,
-    /// Sessions whose server was ended until their next request.
-    asleep: Gauge,
+    metrics: Arc<Metrics>,
 }
 
 #[derive(Debug)]
@@ -84,9 +88,10 @@ struct Entries {
 }
 
 impl Table {
-    pub(super) fn new(me: NodeRef, asleep: Gauge) -> Self {
+    /// Keeps `count` equal to the number of sessions that are served here.
+    pub(super) fn new(me: NodeRef, count: &Arc<AtomicU32>, metrics: &Arc<Metrics>) -> Self {
         let records = RecordStore::new(me, Rules::ALL);
-        let (live, taken_over) = (LiveSessions::default(), HashMap::new());
+        let (live, taken_over) = (LiveSessions::counted_in(count.clone()), HashMap::new());
         let entries = Mutex::new(Entries { records, live, taken_over, busy: (0, 0) });
         Self {
             entries,
@@ -94,7 +99,7 @@ impl Table {
             holds_new_calls: AtomicBool::new(false),
             gives: AtomicBool::new(false),
             started: clock::coarse(),
-            asleep,
+            metrics: metrics.clone(),
         }
     }
 
@@ -102,6 +107,7 @@ impl Table {
         self.entries.locked().holding(nonce)
     }
 
+    #[cfg(test)]
     pub(super) fn count(&self) -> usize {
         self.entries.locked().live.len()
     }
@@ -179,41 +185,43 @@ impl Table {
         change: impl FnOnce(&mut Record),
     ) -> Option<Arc<Live>> {
         let renewed = self.successor(live, Some(place), live.renewals + 1, news);
-        renewed.confirm();
-        self.replace(&mut self.entries.locked(), live, renewed, change)
+        self.replace(&mut self.entries.locked(), live, renewed.clone(), |record| {
+            renewed.place.iter().for_each(|place| place.put_into(record));
+            record.renewals += 1;
+            change(record);
+        })
     }
 
     /// The same upstream session was found at another address.
-    pub(super) fn move_to(
-        &self,
-        live: &Live,
-        place: UpstreamSession,
-        change: impl FnOnce(&mut Record),
-    ) -> Option<Arc<Live>> {
+    pub(super) fn move_to(&self, live: &Live, place: UpstreamSession) -> Option<Arc<Live>> {
         let moved = self.successor(live, Some(place), live.renewals, None);
-        moved.confirm();
-        self.replace(&mut self.entries.locked(), live, moved, change)
+        let change = |record: &mut Record| moved.place.iter().for_each(|place| place.put_into(record));
+        self.replace(&mut self.entries.locked(), live, moved.clone(), change)
     }
 
     /// Disconnects sessions without calls in progress from their upstreams, where that `is_to_be`: one step, from `after`
-    /// on. Returns them as they were, and the last one that was checked if there may be more.
+    /// on. Their records still name the upstream sessions. Returns the last session checked, if there may be more.
     pub(super) fn detach(
         &self,
         mut after: Option<(u32, Nonce)>,
         is_to_be: impl Fn(&Live) -> bool,
-    ) -> (Vec<Arc<Live>>, Option<(u32, Nonce)>) {
+    ) -> Option<(u32, Nonce)> {
         let mut entries = self.entries.locked();
-        let mut detached = Vec::new();
         for _ in 0..LOOKS_AT_ONCE {
-            let Some((place, live)) = entries.live.next(after, u64::MAX) else { return (detached, None) };
+            let (place, live) = entries.live.next(after, u64::MAX)?;
             after = Some(place);
             if live.calls.load(Ordering::Acquire) == 0 && is_to_be(&live) {
                 let alone = self.successor(&live, None, live.renewals, None);
-                self.replace(&mut entries, &live, alone, |record| record.lives = None);
-                detached.push(live);
+                self.replace(&mut entries, &live, alone, |record| {
+                    // The session's next owner may not know that the address was abandoned.
+                    if live.place.as_ref().is_some_and(|place| place.at.replica().is_abandoned()) {
+                        forget_address(record);
+                    }
+                });
+                live.readers().end();
             }
         }
-        (detached, after)
+        after
     }
 
     /// The same session at another place, for [`Self::replace`].
@@ -224,11 +232,15 @@ impl Table {
         renewals: u32,
         news: Option<Bytes>,
     ) -> Arc<Live> {
-        let renewal = live.renewal().next(news);
+        let renewal =
+            if renewals == live.renewals { live.renewal().moved() } else { live.renewal().next(news) };
         let of = (live.nonce, renewals, live.came);
         let renewed = self.served(of, live.route(), place, Some(renewal.into()));
         if let Some(protocol) = live.protocol.get() {
             renewed.protocol.get_or_init(|| *protocol);
+        }
+        if let Some(credentials) = live.credentials() {
+            renewed.note_credentials(&Headers::from_iter([(AUTHORIZATION, credentials)]));
         }
         if let Some(outbox) = live.outbox.get() {
             renewed.outbox.get_or_init(|| outbox.clone());
@@ -247,7 +259,9 @@ impl Table {
         change: impl FnOnce(&mut Record),
     ) -> Option<Arc<Live>> {
         // Unless the session was given away, ended or recovered meanwhile.
-        entries.live.get(live.nonce).filter(|old| std::ptr::eq(&raw const ***old, live))?;
+        if !entries.is_current(live) {
+            return None;
+        }
         entries.live.insert(renewed.clone());
         live.leave();
         if live.sleeps() {
@@ -263,13 +277,36 @@ impl Table {
         self.changed.notify_one();
     }
 
+    /// Ignores the late response of an upstream session that has been replaced.
+    pub(super) fn change_if_current(&self, live: &Live, change: impl FnOnce(&mut Record)) {
+        let mut entries = self.entries.locked();
+        if entries.is_current(live) {
+            entries.records.change(live.nonce, change, clock::now());
+            self.changed.notify_one();
+        }
+    }
+
     /// Resolves when something is to be sent.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
     }
 
+    /// Ends and counts a session; returns it if it was served here.
     pub(super) fn end(&self, nonce: Nonce, why: GoneWhy) -> Option<Arc<Live>> {
-        self.entries.locked().end(nonce, why)
+        let ended = self.entries.locked().end(nonce, why)?;
+        self.metrics.session_ended(why.word());
+        tracing::debug!(target: SESSION, why = why.word(), "session ended");
+        Some(ended)
+    }
+
+    /// Ends a session whose client was never told its id.
+    pub(super) fn discard(&self, nonce: Nonce) {
+        self.entries.locked().end(nonce, GoneWhy::LostOwner);
+    }
+
+    /// Whether the session is still served here, by this upstream session and this way.
+    pub(super) fn is_current(&self, live: &Live) -> bool {
+        self.entries.locked().is_current(live)
     }
 
     /// Ends sessions that have idled for longer than their route allows, or only forgets them: one step, from `after`
@@ -360,6 +397,10 @@ impl Table {
 }
 
 impl Entries {
+    fn is_current(&self, live: &Live) -> bool {
+        self.live.get(live.nonce).is_some_and(|current| std::ptr::eq(&raw const **current, live))
+    }
+
     fn holding(&self, nonce: Nonce) -> Holding {
         match self.records.holding(nonce) {
             _ if self.live.get(nonce).is_some() => Holding::Live,

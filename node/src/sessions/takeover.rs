@@ -1,18 +1,138 @@
 //! Changes of ownership: sessions that this node takes over, is given, gives away and loses.
 
-use super::state::{BREATH, Sessions};
+use super::create::first_record;
+use super::replication::Replicator;
+use super::saving::StateSaver;
+use super::table::BREATH;
+use super::table::Table;
 use super::table::{Left, Step};
-use proto::core::{records::Holding, succession::Succession};
-use proto::id::{NodeRef, Nonce};
-use proto::wire::{Give, Item, Keep};
+use crate::backends::Backends;
+use crate::backends::upstream_session::UpstreamSession;
+use crate::cluster::Cluster;
+use crate::config::Route;
+use crate::routed_request::RoutedRequest;
+use crate::telemetry::Metrics;
+use proto::core::{records::Holding, recovery::Found, ring::Position, succession::Succession};
+use proto::id::{NodeRef, Nonce, SessionId};
+use proto::wire::{EndOutcome, Give, GoneWhy, Item, Keep, Reason, Record, Refusal};
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// How many lost sessions' streams are ended before other work is looked at.
 const ENDED_AT_ONCE: usize = 256;
 
-impl Sessions {
+/// Moves sessions into and out of the table when their owner changes.
+#[derive(Debug)]
+pub(crate) struct Takeover {
+    cluster: Arc<Cluster>,
+    metrics: Arc<Metrics>,
+    table: Arc<Table>,
+    backends: Arc<Backends>,
+    replicator: Arc<Replicator>,
+    saver: Arc<StateSaver>,
+    /// One task at a time takes over inherited sessions.
+    catching_up: Semaphore,
+}
+
+impl Takeover {
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        metrics: &Arc<Metrics>,
+        table: &Arc<Table>,
+        backends: &Arc<Backends>,
+        replicator: &Arc<Replicator>,
+        saver: &Arc<StateSaver>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: cluster.clone(),
+            metrics: metrics.clone(),
+            table: table.clone(),
+            backends: backends.clone(),
+            replicator: replicator.clone(),
+            saver: saver.clone(),
+            catching_up: Semaphore::new(1),
+        })
+    }
+
+    /// Finds the record of a session that this node now owns: a copy at another node, or what the id itself
+    /// says. Afterwards the session lives here.
+    pub(crate) async fn recover(&self, request: &RoutedRequest, id: &SessionId) -> Result<(), Refusal> {
+        if self.cluster.is_isolated() {
+            return self.serve_by_id(&request.route, id);
+        }
+        let heard = self.replicator.recall(id.nonce).await;
+        let owner = self.cluster.world().succession.owner(id.birth.home, Position::of_session(id.nonce));
+        if owner.node != self.cluster.me() {
+            return Ok(()); // it has another owner by now
+        }
+        let record = match heard.conclude(owner.epoch, self.cluster.knows_everybody()) {
+            Found::Record(record) => *record,
+            Found::Ended(why) => {
+                self.keep_items(owner.node, owner.node, &[Item::Ended { nonce: id.nonce, why }]);
+                return Err(Refusal::Gone(why));
+            }
+            Found::Nothing | Found::Unsure if id.birth.upstream.is_some() => {
+                first_record(&request.route, id, owner.epoch, &[])
+            }
+            Found::Nothing => return Err(self.nothing_left()),
+            Found::Unsure => return Err(Refusal::not_run(Reason::OwnerUnreachable)),
+        };
+        let place = self.backends.place(&request.route, &record);
+        self.table.insert_if_unknown(owner.node, record, request.route.clone(), place);
+        Ok(())
+    }
+
+    /// Serves a session of which nothing but its id is known here, and which other nodes may serve, too.
+    fn serve_by_id(&self, route: &Arc<Route>, id: &SessionId) -> Result<(), Refusal> {
+        if id.birth.upstream.is_none() {
+            return Err(self.nothing_left());
+        }
+        let record = first_record(route, id, 1, &[]);
+        let place = self.backends.place(route, &record);
+        self.table.insert_if_unknown(self.cluster.me(), record, route.clone(), place);
+        Ok(())
+    }
+
+    /// The route and upstream session by which this node can serve an inherited session.
+    fn settle(&self, record: &Record) -> Option<(Arc<Route>, Option<UpstreamSession>)> {
+        #[cfg(feature = "made-up-next")]
+        crate::made_up_next::check(record);
+        let route = self.backends.route(record.birth.route)?;
+        let place = self.backends.place(&route, record);
+        Some((route, place))
+    }
+
+    fn nothing_left(&self) -> Refusal {
+        self.metrics.count_takeover("reattach", "nothing_left");
+        Refusal::Gone(GoneWhy::LostUpstream)
+    }
+
+    /// Recovers a session so that it can be ended, or says why there is nothing to end.
+    pub(super) async fn find_to_end(&self, route: &Arc<Route>, id: SessionId) -> Option<EndOutcome> {
+        let heard = self.replicator.recall(id.nonce).await;
+        let owner = self.cluster.world().succession.owner(id.birth.home, Position::of_session(id.nonce));
+        if owner.node != self.cluster.me() || !self.cluster.is_leased() {
+            return Some(EndOutcome::Unsettled);
+        }
+        let record = match heard.conclude(owner.epoch, self.cluster.knows_everybody()) {
+            Found::Record(record) => *record,
+            Found::Ended(why) => {
+                self.keep_items(owner.node, owner.node, &[Item::Ended { nonce: id.nonce, why }]);
+                return Some(EndOutcome::Gone(why));
+            }
+            Found::Nothing if id.birth.upstream.is_none() => {
+                return Some(EndOutcome::Gone(GoneWhy::LostOwner));
+            }
+            Found::Nothing => first_record(route, &id, owner.epoch, &[]),
+            Found::Unsure => return Some(EndOutcome::Unsettled),
+        };
+        let place = self.backends.place(route, &record);
+        self.table.insert_if_unknown(owner.node, record, route.clone(), place);
+        None
+    }
+
     /// What this node has of a session that a request names.
-    pub(super) fn asked_for(&self, nonce: Nonce) -> Holding {
+    pub(crate) fn holding(&self, nonce: Nonce) -> Holding {
         self.table.asked_for(nonce, |record| self.settle(record))
     }
 
@@ -32,7 +152,6 @@ impl Sessions {
                 Step::TakenOver(from, count) => taken_over(from, count),
                 Step::More => {}
             }
-            self.publish_count();
             tokio::time::sleep(BREATH).await;
         }
     }
@@ -44,32 +163,28 @@ impl Sessions {
 
     /// Stores records from another node. Returns whether they were meant for this node's current incarnation;
     /// only then are they promised to be kept.
-    pub(crate) fn keep(self: &Arc<Self>, keep: &Keep) -> bool {
+    pub(crate) fn keep(&self, keep: &Keep) -> bool {
         self.keep_items(keep.from, keep.to, &keep.items);
         keep.to == self.cluster.me()
     }
 
     /// A session that its previous owner has ended may have been recovered here meanwhile.
-    pub(super) fn keep_items(self: &Arc<Self>, from: NodeRef, to: NodeRef, items: &[Item]) {
+    fn keep_items(&self, from: NodeRef, to: NodeRef, items: &[Item]) {
         let ended: Vec<_> = items.iter().filter_map(|item| self.table.keep(from, to, item)).collect();
         for item in items {
             if let Item::Live(record) = item {
-                self.fetch_soon(from, record);
+                self.saver.fetch_soon(from, record);
             }
         }
-        if !ended.is_empty() {
-            self.publish_count();
-            self.end_upstream_soon(ended);
-        }
+        self.backends.end_soon(ended.iter().filter_map(|live| live.ending()));
     }
 
-    pub(crate) async fn take(self: &Arc<Self>, give: &Give) -> bool {
-        if !self.has_fetched(give).await {
+    pub(crate) async fn take(&self, give: &Give) -> bool {
+        if !self.saver.has_fetched(give).await {
             return false; // the giver asks again
         }
-        let has_route = self.route(give.record.birth.route).is_some();
+        let has_route = self.backends.route(give.record.birth.route).is_some();
         self.table.take(give.to, &give.record, |record| self.settle(record));
-        self.publish_count();
         has_route && give.to == self.cluster.me()
     }
 
@@ -78,12 +193,10 @@ impl Sessions {
     }
 
     /// Gives away sessions without calls in progress, once what their servers keep is saved; returns what is left.
-    pub(crate) fn give_idle(self: &Arc<Self>, succession: &Succession) -> Left {
+    pub(crate) fn give_idle(&self, succession: &Succession) -> Left {
         self.table.set_gives(true);
-        self.end_leaving();
-        let left = self.table.give_idle(succession);
-        self.publish_count();
-        left
+        self.saver.end_leaving();
+        self.table.give_idle(succession)
     }
 
     /// What is left while nobody can take it.
@@ -101,7 +214,6 @@ impl Sessions {
     /// This node goes on as another incarnation; returns how many sessions it has lost.
     pub(crate) fn be_reborn(&self, heir: bool, succession: &Succession) -> usize {
         let lost = self.table.be_reborn(self.cluster.me(), heir, succession);
-        self.publish_count();
         let count = lost.len();
         tokio::spawn(async move {
             for some in lost.chunks(ENDED_AT_ONCE) {

@@ -122,6 +122,11 @@ pub(super) const LISTED: [Listed; 50] = [
     ),
     gauge("ringway_state_bytes", "", "Size of the folders in which stdio servers keep their state"),
     counter(
+        "ringway_state_losses_total",
+        "route, evidence = disowned, unreachable, left_dns, not_configured, retired, exited, slept",
+        "Sessions that lost their server's state, and were reinitialized or ended",
+    ),
+    counter(
         "ringway_saved_states_total",
         "outcome = saved, carried, refused, lost",
         "States of stdio servers: newly saved, given to a session's next server, refused by a server or by a limit, \

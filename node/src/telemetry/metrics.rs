@@ -12,7 +12,7 @@ use super::text::Format;
 use super::tool_calls::ToolCalls;
 use super::traces::Traces;
 use crate::telemetry::labels::{
-    BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, PeerLabels, RequestLabels, WayLabels,
+    BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, LossLabels, PeerLabels, RequestLabels, WayLabels,
 };
 use crate::telemetry::{
     ErrorLabels, EventLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels, SecretUseLabels,
@@ -57,6 +57,7 @@ pub(crate) struct Metrics {
     pub(crate) asleep: Gauge,
     pub(crate) state_len: Gauge,
     pub(crate) saved_states: Family<OutcomeLabels, Counter>,
+    pub(crate) state_losses: Family<LossLabels, Counter>,
     pub(crate) reattached: Family<OutcomeLabels, Counter>,
     pub(crate) upstream_errors: Family<ErrorLabels, Counter>,
     pub(crate) upstream_failures: Family<UpstreamLabels, Counter>,
@@ -111,6 +112,7 @@ impl Metrics {
             asleep: Gauge::default(),
             state_len: Gauge::default(),
             saved_states: Family::default(),
+            state_losses: Family::default(),
             reattached: Family::default(),
             upstream_errors: Family::default(),
             upstream_failures: Family::default(),
@@ -155,6 +157,7 @@ impl Metrics {
         self.add("ringway_sessions_asleep", self.asleep.clone());
         self.add("ringway_state_bytes", self.state_len.clone());
         self.add("ringway_saved_states_total", self.saved_states.clone());
+        self.add("ringway_state_losses_total", self.state_losses.clone());
         self.add("ringway_reattached_total", self.reattached.clone());
         self.add("ringway_upstream_errors_total", self.upstream_errors.clone());
         self.add("ringway_upstream_failures_total", self.upstream_failures.clone());
@@ -201,6 +204,10 @@ impl Metrics {
     /// The counter of a listener's accepted connections.
     pub(crate) fn connections(&self, mouth: &'static str) -> Counter {
         self.connections.get_or_create_owned(&ListenerLabels { mouth })
+    }
+
+    pub(crate) fn count_takeover(&self, how: &'static str, outcome: &'static str) {
+        self.takeovers.get_or_create(&TakeoverLabels { how, outcome }).inc();
     }
 
     /// Counts a session that has ended.
@@ -258,6 +265,7 @@ mod tests {
         metrics.opened.get_or_create(&RouteLabels { route: route() }).inc();
         metrics.session_ended("deleted");
         metrics.saved_states.get_or_create(&OutcomeLabels { outcome: "saved" }).inc();
+        metrics.state_losses.get_or_create(&LossLabels { route: route(), evidence: "disowned" }).inc();
         metrics.reattached.get_or_create(&OutcomeLabels { outcome: "resumed" }).inc();
         metrics.upstream_errors.get_or_create(&ErrorLabels { route: route(), reason: "overloaded" }).inc();
         let upstream =

@@ -28,8 +28,8 @@ mod traces;
 pub(crate) use audit::{AuditLine, AuditTrail};
 pub(crate) use history::{SESSION, history_of};
 pub(crate) use labels::{
-    ErrorLabels, EventLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels, SecretUseLabels,
-    StateLabels, StrangerLabels, TakeoverLabels, UpstreamLabels, WhyLabels,
+    ErrorLabels, EventLabels, LossLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels,
+    SecretUseLabels, StateLabels, StrangerLabels, UpstreamLabels, WhyLabels,
 };
 pub(crate) use log_filter::log_filter;
 pub(crate) use logging::{change_logging, flush_log, say, start_logging};

@@ -9,14 +9,17 @@ mod http;
 pub(crate) mod http_sse;
 mod names;
 mod pipe;
+mod reach;
 mod replica;
 mod replicas;
 pub(crate) mod request;
 pub(crate) mod stdio;
+mod unlisted;
 
 pub(crate) use bridge::stream::EventId;
 pub(crate) use http::framing;
-pub(crate) use replica::{GONE_AFTER_MS, LastError, Replica};
+pub(crate) use reach::LastError;
+pub(crate) use replica::{NOWHERE, Replica};
 pub(crate) use replicas::Replicas;
 use request::UpstreamRequest;
 pub(crate) use stdio::{Copied, Folder, Folders, KeptCopy, guardian::run as run_guardian, lines};

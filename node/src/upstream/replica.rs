@@ -2,15 +2,18 @@
 //! each request to it, and read when a replica is chosen.
 
 use super::http::{Http, credentials::Credentials, dial::Place};
+use super::reach::{LastError, Reach};
+use crate::clock;
 use crate::config::Upstream;
 use crate::shared::{MutexExt, cores::PerCore};
 use crate::telemetry::Histogram;
 use arc_swap::ArcSwapOption;
+use proto::core::link::{Observation, PATIENCE};
 use proto::id::UpstreamTag;
 use proto::wire::{Ms, ReplicaState};
 use std::{
     fmt,
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -21,9 +24,9 @@ use std::{
 /// A replica that did not open a session gets no other one for this long, and then a single one as a trial:
 /// if it opens that, it gets its full share again.
 const ASIDE_MS: Ms = 10_000;
-/// A replica that refuses connections for longer is not merely restarting: most servers are back after 1 to 3
-/// s. One that takes longer has lost its sessions, too, unless it keeps them on a disk.
-pub(crate) const GONE_AFTER_MS: Ms = 5_000;
+
+/// The address in the record of a session whose real address was abandoned. Connecting to it fails.
+pub(crate) const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Times are those of [`clock::now`](crate::clock::now); 0 means none.
 #[derive(Debug)]
@@ -52,25 +55,9 @@ pub(crate) struct Replica {
     is_retired: AtomicBool,
     /// DNS lists its address, or there is nothing to list.
     is_listed: AtomicBool,
-    last_error: Arc<ErrorNote>,
+    pub(super) reach: Arc<Reach>,
     /// How long it takes to answer, in the metrics.
     pub(crate) seconds: OnceLock<Histogram>,
-}
-
-/// The last thing that went wrong with a replica, for operators.
-#[derive(Clone, Debug)]
-pub(crate) struct LastError {
-    pub(crate) at: SystemTime,
-    pub(crate) what: Arc<str>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct ErrorNote(Mutex<Option<LastError>>);
-
-impl ErrorNote {
-    pub(super) fn note(&self, what: impl Into<Arc<str>>) {
-        *self.0.locked() = Some(LastError { at: SystemTime::now(), what: what.into() });
-    }
 }
 
 impl Replica {
@@ -101,7 +88,7 @@ impl Replica {
             fails_health_check: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
-            last_error: Arc::default(),
+            reach: Arc::default(),
             seconds: OnceLock::new(),
         };
         replica.configure(upstream, credentials);
@@ -116,7 +103,7 @@ impl Replica {
     /// Applies the upstream's settings to new requests. Requests in progress keep their connections.
     pub(super) fn configure(&self, upstream: &Upstream, credentials: Option<&Arc<Credentials>>) {
         let Some((server, credentials)) = upstream.server().zip(credentials) else { return };
-        let http = Http::new(server, credentials.clone(), self.place.as_ref(), self.last_error.clone());
+        let http = Http::new(server, credentials.clone(), self.place.as_ref(), self.reach.clone());
         self.http.store(Some(Arc::new(http)));
         if server.settings.health_check.is_none() {
             self.note_health_check(true);
@@ -164,14 +151,33 @@ impl Replica {
 
     pub(super) fn set_listed(&self, is_listed: bool) {
         self.is_listed.store(is_listed, Ordering::Relaxed);
+        // Without an address of its own, each connection looks the name up.
+        let Some(own) = self.address else { return };
+        let now = clock::now();
+        self.reach.update(|address| {
+            address.set_listed(is_listed, now);
+            if own == NOWHERE {
+                address.failed(now, now, false);
+            }
+        });
+    }
+
+    /// Its address left DNS and then stopped answering.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        !self.is_listed() && self.reach.address().is_abandoned()
+    }
+
+    /// What a failure to connect means at this moment.
+    pub(crate) fn failure(&self) -> Observation {
+        self.reach.address().failure()
     }
 
     pub(crate) fn last_error(&self) -> Option<LastError> {
-        self.last_error.0.locked().clone()
+        self.reach.last_error()
     }
 
     pub(crate) fn note_error(&self, what: impl Into<Arc<str>>) {
-        self.last_error.note(what);
+        self.reach.note_error(what);
     }
 
     // --- load ---
@@ -246,7 +252,7 @@ impl Replica {
     /// It could not be connected to for longer than a restart takes.
     pub(crate) fn is_gone(&self, now: Ms) -> bool {
         let since = self.unreachable_since.load(Ordering::Relaxed);
-        since != 0 && now.saturating_sub(since) >= GONE_AFTER_MS
+        since != 0 && now.saturating_sub(since) >= PATIENCE
     }
 
     /// No recent failure is known.
@@ -326,13 +332,13 @@ pub(crate) mod tests {
     fn a_replica_counts_as_gone_after_some_seconds_without_an_answer() {
         let replica = replica();
         replica.was_unreachable(NOW);
-        replica.was_unreachable(NOW + GONE_AFTER_MS - 1);
-        assert!(!replica.is_gone(NOW + GONE_AFTER_MS - 1));
-        assert!(replica.is_gone(NOW + GONE_AFTER_MS), "since the first time, not the last");
+        replica.was_unreachable(NOW + PATIENCE - 1);
+        assert!(!replica.is_gone(NOW + PATIENCE - 1));
+        assert!(replica.is_gone(NOW + PATIENCE), "since the first time, not the last");
         replica.answered();
-        assert!(replica.is_healthy() && !replica.is_gone(NOW + GONE_AFTER_MS));
-        replica.was_unreachable(NOW + 9 * GONE_AFTER_MS);
-        assert!(!replica.is_gone(NOW + 9 * GONE_AFTER_MS), "it counts anew");
+        assert!(replica.is_healthy() && !replica.is_gone(NOW + PATIENCE));
+        replica.was_unreachable(NOW + 9 * PATIENCE);
+        assert!(!replica.is_gone(NOW + 9 * PATIENCE), "it counts anew");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::Replica;
 use super::health_check::keep_checking;
 use super::http::{credentials::Credentials, dial::Place};
 use super::names;
+use super::unlisted::keep_watching;
 use crate::config::{Server, Upstream};
 use proto::id::UpstreamTag;
 use std::{
@@ -226,8 +227,13 @@ impl Shared {
         let mut tasks = Vec::new();
         if let Ok(runtime) = Handle::try_current() {
             let (shared, named) = (Arc::downgrade(self), upstream.clone());
-            tasks.extend(name.map(|name| runtime.spawn(follow(shared.clone(), named.clone(), name))));
-            let replicas = move || Some(shared.upgrade()?.read(|lists| lists.of(&named)));
+            if let Some(name) = name {
+                tasks.push(runtime.spawn(follow(shared.clone(), named.clone(), name)));
+                let (shared, named) = (shared.clone(), named.clone());
+                let former = move || Some(shared.upgrade()?.read(|lists| replicas_of(&lists.former, &named)));
+                tasks.push(runtime.spawn(keep_watching(former)));
+            }
+            let replicas = move || Some(shared.upgrade()?.read(|lists| replicas_of(&lists.now, &named)));
             tasks.extend(check.map(|path| runtime.spawn(keep_checking(path, replicas))));
         }
         Listed {
@@ -263,11 +269,11 @@ async fn follow(shared: Weak<Shared>, upstream: Upstream, name: Arc<str>) {
     }
 }
 
-impl Lists {
-    fn of(&self, upstream: &Upstream) -> Vec<Arc<Replica>> {
-        self.now.iter().filter(|replica| replica.upstream == *upstream).cloned().collect()
-    }
+fn replicas_of(all: &[Arc<Replica>], upstream: &Upstream) -> Vec<Arc<Replica>> {
+    all.iter().filter(|replica| replica.upstream == *upstream).cloned().collect()
+}
 
+impl Lists {
     fn refresh(&mut self) {
         let has_none = |replica: &Arc<Replica>| replica.sessions() == 0;
         let mut too_many =

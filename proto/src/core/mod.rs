@@ -1,6 +1,7 @@
 //! Floor 2: decisions, as pure functions over immutable values.
 
 pub mod lease;
+pub mod link;
 pub mod placement;
 pub mod protocol;
 pub mod records;

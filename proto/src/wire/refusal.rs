@@ -15,7 +15,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// The request was not answered, and has not run.
-    pub fn not_run(reason: Reason) -> Self {
+    pub const fn not_run(reason: Reason) -> Self {
         Self::Undelivered { reason, may_have_run: false }
     }
 

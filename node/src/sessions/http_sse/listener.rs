@@ -1,8 +1,8 @@
 //! What Ringway keeps to read the upstream's own stream for an HTTP+SSE client.
 
 use super::requests::get_headers;
+use crate::backends::choice::AtReplica;
 use crate::http::headers::{Headers, PROTOCOL_VERSION};
-use crate::sessions::usage::AtReplica;
 use crate::shared::MutexExt;
 use hyper::header::HeaderValue;
 use std::sync::Mutex;

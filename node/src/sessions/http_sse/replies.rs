@@ -8,7 +8,7 @@ use crate::http::response::Response;
 use crate::mcp;
 use crate::mcp::{Calls, Gather};
 use crate::routed_request::RoutedRequest;
-use crate::sessions::Sessions;
+use crate::sessions::exchange::Exchange;
 use crate::sessions::table::live::InUse;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -61,7 +61,7 @@ impl Hearing {
     /// Passes the complete response to a call on, until no call waits any more.
     pub(super) async fn settle(
         mut self,
-        sessions: Arc<Sessions>,
+        exchange: Arc<Exchange>,
         mut inner: RoutedRequest,
         id: SessionId,
         response: Response,
@@ -71,7 +71,7 @@ impl Hearing {
         let outbox = self.outbox.clone();
         let settled = tokio::select! {
             biased;
-            settled = self.until_answered(&sessions, &inner, &id, response) => settled,
+            settled = self.until_answered(&exchange, &inner, &id, response) => settled,
             () = outbox.closed() => Err(BodyError::Moved),
         };
         if settled.is_ok() {
@@ -86,7 +86,7 @@ impl Hearing {
 
     async fn until_answered(
         &mut self,
-        sessions: &Arc<Sessions>,
+        exchange: &Exchange,
         inner: &RoutedRequest,
         id: &SessionId,
         mut response: Response,
@@ -106,7 +106,7 @@ impl Hearing {
             tokio::time::sleep(RESUME_AFTER).await;
             let mut headers = get_headers(&inner.headers);
             headers.insert(LAST_EVENT_ID, last);
-            let resumed = sessions.exchange(&get(&inner.route, id, RequestKind::Resumes, headers), id).await;
+            let resumed = exchange.serve(&get(&inner.route, id, RequestKind::Resumes, headers), id).await;
             response = resumed.map_err(|_| BodyError::Upstream)?;
             if !response.status().is_success() || !mcp::is_event_stream(response.headers()) {
                 return Err(BodyError::Upstream);

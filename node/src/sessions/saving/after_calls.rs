@@ -1,8 +1,8 @@
 //! Saves the state of a session's server after its calls.
 
 use super::progress::{Saved, Saving};
+use super::saver::StateSaver;
 use super::server_state;
-use crate::sessions::state::Sessions;
 use crate::sessions::table::live::Live;
 use crate::shared::Backoff;
 use crate::telemetry::OutcomeLabels;
@@ -24,7 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const AGAIN_MIN: Duration = Duration::from_millis(200);
 const AGAIN_MAX: Duration = Duration::from_secs(30);
 
-impl Sessions {
+impl StateSaver {
     /// Saves the state of a session's server after each of its calls, for as long as the session has this server.
     pub(in crate::sessions) fn save_after_calls(self: &Arc<Self>, live: &Arc<Live>) {
         let Some(place) = live.place.as_ref() else { return };
@@ -32,15 +32,15 @@ impl Sessions {
             return;
         }
         let mut calls = live.renewal().saving.get_or_init(Saving::default).ended.subscribe();
-        let (sessions, live) = (Arc::downgrade(self), Arc::downgrade(live));
+        let (saver, live) = (Arc::downgrade(self), Arc::downgrade(live));
         tokio::spawn(async move {
             let mut backoff = Backoff::new(AGAIN_MIN, AGAIN_MAX);
             while calls.changed().await.is_ok() {
                 sleep(QUIET).await;
-                let (Some(sessions), Some(live)) = (sessions.upgrade(), live.upgrade()) else { return };
-                let asked_for = sessions.save_asked(&live).await;
-                let copied_in = sessions.save_files(&live).await;
-                drop((sessions, live));
+                let (Some(saver), Some(live)) = (saver.upgrade(), live.upgrade()) else { return };
+                let asked_for = saver.save_asked(&live).await;
+                let copied_in = saver.save_files(&live).await;
+                drop((saver, live));
                 if let Some(time) = copied_in {
                     backoff = Backoff::new(AGAIN_MIN, AGAIN_MAX);
                     sleep(((asked_for + time) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -90,12 +90,8 @@ impl Sessions {
 
     async fn note_saved(&self, live: &Live, saved: Saved) {
         if saved == Saved::Now {
-            self.copied_to_all(&self.peers, live.nonce).await;
+            self.replicator.copied_to_all(live.nonce).await;
             self.count_state("saved");
         }
-    }
-
-    pub(in crate::sessions) fn count_state(&self, outcome: &'static str) {
-        self.metrics.saved_states.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 }

@@ -2,10 +2,10 @@
 //! and notes it in the record; whoever gets the record fetches the copy.
 
 use super::progress::Saved;
+use super::saver::StateSaver;
 use crate::cluster::seconds_since_epoch;
 use crate::config::Upstream;
 use crate::peer::Reader;
-use crate::sessions::state::Sessions;
 use crate::shared::MutexExt;
 use crate::upstream::{Copied, Folder, KeptCopy};
 use proto::core::view::Phase;
@@ -45,14 +45,14 @@ enum Fetched {
     NoRoom,
 }
 
-impl Sessions {
+impl StateSaver {
     /// Not, while somebody writes to the folder: then it is to be tried again.
     pub(super) async fn copy_folder(&self, nonce: Nonce, folder: &Arc<Folder>) -> Saved {
         let _one = folder.copying.lock().await; // so that each copy has a version of its own
         let Some(record) = self.table.record(nonce) else { return Saved::Before };
         let number = record.folder_copy().filter(|copy| copy.version.0 == record.epoch);
         let version = (record.epoch, number.map_or(0, |copy| copy.version.1) + 1);
-        match self.upstreams.folders().save(nonce, folder, version, seconds_since_epoch()).await {
+        match self.backends.folders().save(nonce, folder, version, seconds_since_epoch()).await {
             Ok(Copied::Before) => Saved::Before,
             Ok(Copied::Changing) => Saved::Not,
             Ok(Copied::Now(copy)) => {
@@ -75,7 +75,7 @@ impl Sessions {
         record: &Record,
     ) -> (Option<Arc<Folder>>, Restored) {
         let Some(about) = record.folder_copy() else { return (None, Restored::AsItWas) };
-        let route = self.route(record.birth.route);
+        let route = self.backends.route(record.birth.route);
         let len_max = route.iter().flat_map(|route| &route.upstreams).find_map(|upstream| match upstream {
             Upstream::Stdio(command) => command.state_len_max,
             Upstream::Http(_) | Upstream::HttpSse(_) => None,
@@ -87,11 +87,11 @@ impl Sessions {
             tracing::warn!(%error, "the folder of a session's server is lost");
             (None, Restored::Lost)
         };
-        let Some(copy) = self.upstreams.folders().copy(record.nonce) else {
+        let Some(copy) = self.backends.folders().copy(record.nonce) else {
             return lost(&"no node has a copy");
         };
         let is_latest = copy.about.version >= about.version;
-        match self.upstreams.folders().restore(copy, len_max).await {
+        match self.backends.folders().restore(copy, len_max).await {
             Ok(folder) => {
                 self.count_state("carried");
                 (Some(folder), if is_latest { Restored::Latest } else { Restored::Earlier })
@@ -135,10 +135,10 @@ impl Sessions {
             None => {
                 let (fetching, end) = watch::channel(());
                 ends.insert(nonce, end.clone());
-                let sessions = self.clone();
+                let saver = self.clone();
                 tokio::spawn(async move {
-                    sessions.fetch_newest(nonce, version, from).await;
-                    sessions.fetches.ends.locked().remove(&nonce);
+                    saver.fetch_newest(nonce, version, from).await;
+                    saver.fetches.ends.locked().remove(&nonce);
                     drop(fetching);
                 });
                 Some(end)
@@ -193,7 +193,7 @@ impl Sessions {
     }
 
     async fn receive_copy(&self, nonce: Nonce, about: FolderCopy, mut reader: Reader) -> io::Result<()> {
-        let mut copy = self.upstreams.folders().receive(nonce, about).await?;
+        let mut copy = self.backends.folders().receive(nonce, about).await?;
         loop {
             let piece = timeout(PIECE_TIME_MAX, reader.chunk()).await.map_err(io::Error::from)?;
             match piece.map_err(io::Error::other)? {
@@ -204,18 +204,18 @@ impl Sessions {
     }
 
     fn has_copy(&self, nonce: Nonce, version: CopyVersion) -> bool {
-        self.upstreams.folders().copy(nonce).is_some_and(|copy| copy.about.version >= version)
+        self.backends.folders().copy(nonce).is_some_and(|copy| copy.about.version >= version)
     }
 
     /// For another node.
     pub(crate) fn folder_copy(&self, asked: FetchFolder) -> Option<Arc<KeptCopy>> {
-        let copy = self.upstreams.folders().copy(asked.nonce);
+        let copy = self.backends.folders().copy(asked.nonce);
         copy.filter(|copy| copy.about.version >= asked.version)
     }
 
     /// Drops the copies of sessions that this node has nothing to do with any more.
     pub(in crate::sessions) fn drop_copies(&self) {
         let is_known = |nonce| self.table.records(|records, _| records.version(nonce).is_some());
-        self.upstreams.folders().drop_copies(is_known);
+        self.backends.folders().drop_copies(is_known);
     }
 }

@@ -1,7 +1,7 @@
 //! Ends the servers of sessions that are to be given away, so that all that they keep goes with the session.
 
 use super::progress::Saved;
-use crate::sessions::state::Sessions;
+use super::saver::StateSaver;
 use crate::sessions::table::live::Live;
 use crate::upstream::Folder;
 use proto::id::Nonce;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 const AGAIN: Duration = Duration::from_millis(25);
 const ATTEMPTS_MAX: usize = 40;
 
-impl Sessions {
+impl StateSaver {
     /// Begins with those that have no call in progress. From now on their new calls wait for the next owner.
     pub(in crate::sessions) fn end_leaving(self: &Arc<Self>) {
         for live in self.table.begin_to_leave() {
@@ -32,7 +32,9 @@ impl Sessions {
         let Some(alone) = self.table.leave_server(&live) else {
             return renewal.leaves.store(false, Ordering::Relaxed); // a call was quicker
         };
-        self.end_upstream(&live).await;
+        if let Some(ending) = live.ending() {
+            self.backends.end(ending).await;
+        }
         drop(live);
         if let Some(folder) = alone.renewal().folder.get() {
             self.finish_copy(alone.nonce, folder).await;
@@ -58,10 +60,10 @@ impl Sessions {
     pub(in crate::sessions) fn finish_copies(self: &Arc<Self>, asleep: &[Arc<Live>]) {
         for live in asleep {
             let Some(folder) = live.renewal().folder.get().cloned() else { continue };
-            let (sessions, nonce) = (self.clone(), live.nonce);
+            let (saver, nonce) = (self.clone(), live.nonce);
             tokio::spawn(async move {
-                let Ok(_room) = sessions.leaving.acquire().await else { return };
-                sessions.finish_copy(nonce, &folder).await;
+                let Ok(_room) = saver.leaving.acquire().await else { return };
+                saver.finish_copy(nonce, &folder).await;
             });
         }
     }

@@ -5,13 +5,15 @@
 //! before their sessions are given away, so that nothing is missing ([`leaving`]). No call of a client is repeated by this.
 
 mod after_calls;
-pub(super) mod fetches;
+mod fetches;
 mod folders;
 mod leaving;
 mod notice;
 pub(super) mod progress;
+mod saver;
 mod server_state;
 
 pub(super) use folders::Restored;
 pub(super) use notice::notice;
+pub(super) use saver::StateSaver;
 pub(super) use server_state::Loaded;

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use proto::wire::Record;
 use serde_json::json;
 
-/// A log message for the client, as an event. `is_whole` says whether the state was saved after the last call.
+/// A log message for the client, as an event. `is_whole` says whether the state was saved after the last call,
+/// and `is_lost` whether the server had state of which nothing is saved.
 pub(in crate::sessions) fn notice(
     record: &Record,
     restored: Restored,
     loaded: Loaded,
     is_whole: bool,
+    is_lost: bool,
 ) -> Option<Bytes> {
     let is_partly_lost = restored == Restored::Lost || loaded == Loaded::Refused;
     let has_restored = restored == Restored::Latest || loaded == Loaded::Whole;
@@ -25,6 +27,7 @@ pub(in crate::sessions) fn notice(
             let age = seconds_since_epoch().saturating_sub(at_s);
             format!("from the state that was saved {age} s ago. What is newer may be missing")
         }
+        None if is_lost => "and what it remembered of this session is lost".to_owned(),
         Some(_) | None => return None,
     };
     let data =

@@ -2,14 +2,14 @@
 //! (docs/session-state.md). It is kept in the session's record, and given to the next server before the client's next request.
 
 use super::progress::Saved;
+use super::saver::StateSaver;
+use crate::backends::results::read_result;
+use crate::backends::upstream_session::UpstreamSession;
 use crate::cluster::seconds_since_epoch;
 use crate::config::{FOLDER_PLACE, Route, SAVED_PLACE, SavedBy, ToolCall, Upstream};
 use crate::http::headers::{Headers, JSON, PROTOCOL_VERSION};
 use crate::mcp::SESSION_STATE;
-use crate::sessions::results::read_result;
-use crate::sessions::state::Sessions;
 use crate::sessions::table::live::Live;
-use crate::sessions::upstream_session::UpstreamSession;
 use hyper::header::{self, HeaderValue};
 use proto::wire::{Record, SAVED_TEXT_LEN_MAX, SavedText};
 use serde_json::{Value, json};
@@ -45,21 +45,15 @@ pub(super) fn way(place: &UpstreamSession) -> Option<Way<'_>> {
     tools.map(Way::Tools).or_else(|| place.offers_state().then_some(Way::Capability))
 }
 
-impl Sessions {
+impl StateSaver {
     /// Asks a server for its state.
     pub(super) async fn save_server_state(&self, live: &Live) -> Saved {
         let Some(place) = &live.place else { return Saved::Before };
         let Some(way) = way(place) else { return Saved::Before };
         let route = live.route();
-        let mut headers = Headers::new();
+        let mut headers = live.client_headers();
         headers.insert(header::ACCEPT, JSON);
         headers.insert(header::CONTENT_TYPE, JSON);
-        if let Some(revision) = live.protocol.get() {
-            headers.insert(PROTOCOL_VERSION, HeaderValue::from_static(revision.name()));
-        }
-        if let Some(credentials) = live.credentials() {
-            headers.insert(header::AUTHORIZATION, credentials);
-        }
         let asked = match way {
             Way::Tools(by) => {
                 let answer = self.call_tool(&route, place, &headers, &by.save, "").await;
@@ -167,8 +161,11 @@ impl Sessions {
         let id = format!("ringway-state-{}", place.next_request());
         let request = json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params });
         let asking = async {
-            let response =
-                self.post_in_session(route, place, headers, request.to_string().into()).await.ok()?;
+            let response = self
+                .backends
+                .post_in_session(route, place, headers, request.to_string().into())
+                .await
+                .ok()?;
             read_result(response).await
         };
         match timeout(ASK_TIME_MAX, asking).await {

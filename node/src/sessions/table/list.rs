@@ -1,13 +1,32 @@
 //! What operators see of the table.
 
-use super::super::listing::{Row, Served};
 use super::Table;
 use super::live::{IDLE_AFTER, Live};
+use crate::mcp;
 use crate::shared::MutexExt;
 use proto::core::records::Holding;
 use proto::id::Nonce;
+use proto::wire::Record;
 use proto::wire::{Explained, GoneWhy, SessionState, Whose};
 use std::sync::{Arc, atomic::Ordering};
+
+/// A session in the table.
+pub(in crate::sessions) struct Row {
+    pub(in crate::sessions) record: Arc<Record>,
+    pub(in crate::sessions) whose: Whose,
+    /// `None` if another node owns it.
+    pub(in crate::sessions) served: Option<Served>,
+}
+
+/// How a session is served.
+#[derive(Clone, Copy, Default)]
+pub(in crate::sessions) struct Served {
+    pub(in crate::sessions) is_idle: bool,
+    pub(in crate::sessions) idle_s: u32,
+    pub(in crate::sessions) streams: u32,
+    pub(in crate::sessions) protocol: Option<mcp::Revision>,
+    pub(in crate::sessions) is_asleep: bool,
+}
 
 impl Table {
     /// Lists sessions from that nonce on: this node's own, those given away and those kept as a backup; and a

@@ -1,19 +1,21 @@
 //! A session that is served here, and the guard that marks it as in use.
 
+use crate::backends::Ending;
+use crate::backends::upstream_session::UpstreamSession;
 use crate::clock;
 use crate::config::Route;
-use crate::http::headers::{Headers, copied};
+use crate::http::headers::{Headers, PROTOCOL_VERSION, copied};
 use crate::mcp;
+use crate::sessions::admission::OfClient;
 use crate::sessions::http_sse::outbox::Outbox;
 use crate::sessions::renewal::Renewal;
 use crate::sessions::saving::progress::Saving;
 use crate::sessions::stream_readers::Readers;
-use crate::sessions::upstream_session::UpstreamSession;
-use crate::sessions::usage::OfClient;
 use crate::shared::MutexExt;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use hyper::header::{AUTHORIZATION, HeaderValue};
+use proto::core::link::Link;
 use proto::id::Nonce;
 use proto::wire::{Came, Ms};
 use std::{
@@ -106,7 +108,27 @@ impl Live {
 
     /// Its server was ended since nobody needed it.
     pub(in crate::sessions) fn sleeps(&self) -> bool {
-        self.renewal.get().is_some_and(|renewal| renewal.asleep.get().is_some())
+        self.link() == Link::Asleep
+    }
+
+    pub(in crate::sessions) fn link(&self) -> Link {
+        self.renewal.get().map_or(Link::Serving, |renewal| *renewal.link.locked())
+    }
+
+    /// The client's headers, for requests that Ringway sends by itself.
+    pub(in crate::sessions) fn client_headers(&self) -> Headers {
+        let version = self.protocol.get().map(|revision| HeaderValue::from_static(revision.name()));
+        let headers = [(PROTOCOL_VERSION, version), (AUTHORIZATION, self.credentials())];
+        headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    /// The request that ends its upstream session.
+    pub(in crate::sessions) fn ending(&self) -> Option<Ending> {
+        Some(Ending {
+            route: self.route(),
+            place: self.place.as_ref()?.uncounted(),
+            headers: self.client_headers(),
+        })
     }
 
     /// Whether another node can go on with all that its servers have kept.

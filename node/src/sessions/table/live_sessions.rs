@@ -6,7 +6,10 @@ use proto::id::Nonce;
 use std::{
     collections::{BTreeSet, HashMap},
     hash::{BuildHasherDefault, Hasher},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
@@ -35,9 +38,16 @@ pub(super) struct LiveSessions {
     all: HashMap<Nonce, Arc<Live>, BuildHasherDefault<NonceHasher>>,
     order: BTreeSet<Due>,
     idle: usize,
+    /// Their number, for readers without the table's lock.
+    count: Arc<AtomicU32>,
 }
 
 impl LiveSessions {
+    pub(super) fn counted_in(count: Arc<AtomicU32>) -> Self {
+        count.store(0, Ordering::Relaxed);
+        Self { count, ..Self::default() }
+    }
+
     pub(super) fn get(&self, nonce: Nonce) -> Option<&Arc<Live>> {
         self.all.get(&nonce)
     }
@@ -60,18 +70,20 @@ impl LiveSessions {
         let former = self.remove(live.nonce);
         self.look_at(&live, first_look(&live, live.last_used_ms.load(Ordering::Relaxed)));
         self.all.insert(live.nonce, live);
+        self.count.fetch_add(1, Ordering::Relaxed);
         former
     }
 
     pub(super) fn remove(&mut self, nonce: Nonce) -> Option<Arc<Live>> {
         let live = self.all.remove(&nonce)?;
+        self.count.fetch_sub(1, Ordering::Relaxed);
         self.order.remove(&place(&live));
         self.rest(&live, false);
         Some(live)
     }
 
     pub(super) fn take_all(&mut self) -> Vec<Arc<Live>> {
-        std::mem::take(self).all.into_values().collect()
+        std::mem::replace(self, Self::counted_in(self.count.clone())).all.into_values().collect()
     }
 
     /// Marks the session as used.

@@ -2,7 +2,6 @@
 
 use super::live::Live;
 use super::{Entries, LOOKS_AT_ONCE, Table};
-use crate::sessions::renewal::Asleep;
 use crate::shared::MutexExt;
 use proto::id::Nonce;
 use std::{
@@ -39,7 +38,7 @@ impl Table {
     fn disconnect(&self, entries: &mut Entries, live: &Arc<Live>) -> Option<Arc<Live>> {
         let alone = self.successor(live, None, live.renewals, None);
         alone.confirm();
-        alone.renewal().asleep.get_or_init(|| Asleep::new(&self.asleep));
+        alone.renewal().put_to_sleep(&self.metrics.asleep);
         alone.last_used_ms.store(live.last_used_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         let replaced = self.replace(entries, live, alone, |record| record.lives = None);
         live.readers().end();

@@ -3,11 +3,11 @@
 
 use super::live::Live;
 use super::{Entries, Table};
+use crate::backends::upstream_session::UpstreamSession;
 use crate::clock;
 use crate::config::Route;
-use crate::sessions::renewal::{Asleep, Renewal};
+use crate::sessions::renewal::Renewal;
 use crate::sessions::table::Step;
-use crate::sessions::upstream_session::UpstreamSession;
 use crate::shared::MutexExt;
 use proto::core::{records::Holding, succession::Succession};
 use proto::id::{NodeRef, Nonce};
@@ -96,7 +96,7 @@ impl Table {
         let Some((route, place)) = settle(record) else { return false };
         let renewal = Box::<Renewal>::default();
         if record.lives.is_none() && route.sleep_after().is_some() {
-            renewal.asleep.get_or_init(|| Asleep::new(&self.asleep)); // its streams alone start no server
+            renewal.put_to_sleep(&self.metrics.asleep); // its streams alone start no server
         }
         let live = self.served((record.nonce, record.renewals, came), route, place, Some(renewal));
         let former = entries.live.insert(live);

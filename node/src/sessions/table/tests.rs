@@ -1,9 +1,9 @@
 //! Sessions come, are used, go, and change owners.
 
 use super::*;
+use crate::backends::choice::Backend;
 use crate::config::{BODY_LEN_MAX_DEFAULT, Protocol, Upstream, UpstreamUrl};
 use crate::sessions::http_sse::Outbox;
-use crate::sessions::usage::RouteUsage;
 use hyper::header::HeaderValue;
 use proto::core::routing::OnLoss;
 use proto::core::succession::Succession;
@@ -53,18 +53,18 @@ fn place() -> UpstreamSession {
     place_of(&used())
 }
 
-fn used() -> Arc<RouteUsage> {
-    Arc::new(RouteUsage::of(&route(Duration::ZERO)))
+fn used() -> Arc<Backend> {
+    Arc::new(Backend::of(&route(Duration::ZERO)))
 }
 
-fn place_of(used: &Arc<RouteUsage>) -> UpstreamSession {
+fn place_of(used: &Arc<Backend>) -> UpstreamSession {
     let replica = used.replicas.now()[0].clone();
     UpstreamSession::new(replica, HeaderValue::from_static("x"), Default::default(), None)
 }
 
 /// A table of node 1 with one session, opened there.
 fn table(idle_timeout: Duration) -> (Table, InUse) {
-    let table = Table::new(node(1), Gauge::default());
+    let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     let in_use = table.insert(record(1, node(1)), route(idle_timeout), place());
     (table, in_use)
 }
@@ -126,18 +126,18 @@ fn only_an_idle_session_that_can_begin_anew_is_put_to_sleep() {
 
 #[test]
 fn an_ended_session_frees_its_place_while_its_last_response_is_sent() {
-    let (table, used) = (Table::new(node(1), Gauge::default()), used());
+    let (table, used) = (Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new())), used());
     let in_use = table.insert(record(1, node(1)), route(Duration::MAX), place_of(&used));
-    assert_eq!(used.total(), 1);
+    assert_eq!(used.replicas.sessions(), 1);
     let ended = table.end(nonce(1), GoneWhy::Deleted);
-    assert_eq!(used.total(), 0);
+    assert_eq!(used.replicas.sessions(), 0);
     drop((in_use, ended));
-    assert_eq!(used.total(), 0, "it is counted off once");
+    assert_eq!(used.replicas.sessions(), 0, "it is counted off once");
 }
 
 #[tokio::test]
 async fn a_session_does_not_expire_while_its_http_sse_client_listens() {
-    let table = Table::new(node(1), Gauge::default());
+    let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     table.insert_if_unknown(node(1), record(1, node(1)), route(Duration::ZERO), None);
     let listens = table.take_up(nonce(1), true).expect("it is there");
     let outbox = listens.live.outbox.get_or_init(|| Arc::new(Outbox::new(1)));
@@ -163,7 +163,7 @@ fn a_session_is_given_away_between_two_calls_whatever_streams_it_has() {
 
 #[test]
 fn an_inherited_session_is_taken_over_once() {
-    let table = Table::new(node(1), Gauge::default());
+    let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     table.records(|records, now| records.keep(node(2), node(1), &Item::Live(record(1, node(2)).into()), now));
     let mut succession = Succession::default();
     succession.learn(&Verdict { over: node(2), heirs: vec![node(1)] });
@@ -180,7 +180,7 @@ fn an_inherited_session_is_taken_over_once() {
 
 #[test]
 fn an_inherited_session_is_served_at_its_first_request() {
-    let table = Table::new(node(1), Gauge::default());
+    let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     for number in 1..=9 {
         let copy = Item::Live(record(number, node(2)).into());
         table.records(|records, now| records.keep(node(2), node(1), &copy, now));
@@ -225,7 +225,7 @@ fn a_session_ended_by_its_previous_owner_is_not_served() {
 
 #[test]
 fn a_session_recovered_for_an_earlier_incarnation_is_ignored() {
-    let table = Table::new(node(1), Gauge::default());
+    let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     table.be_reborn(reborn(), false, &Succession::default());
     table.insert_if_unknown(node(1), record(1, node(2)), route(Duration::MAX), None);
     assert_eq!(table.holding(nonce(1)), Holding::Unknown);

@@ -3,6 +3,7 @@
 use super::credentials::Credentials;
 use crate::config::{HttpServer, HttpVersion, Server};
 use crate::tls::client::{TlsStream, is_http_2};
+use crate::upstream::reach::Reach;
 use hyper::http::uri::Scheme;
 use socket2::{SockRef, TcpKeepalive};
 use std::{
@@ -43,6 +44,7 @@ pub(super) struct Dialer {
     tls_name: Option<String>,
     version: HttpVersion,
     credentials: Arc<Credentials>,
+    reach: Arc<Reach>,
 }
 
 #[derive(Debug)]
@@ -55,7 +57,12 @@ enum To {
 
 impl Dialer {
     /// For the server itself, or for the replica at `place`.
-    pub(super) fn of(server: &HttpServer, credentials: Arc<Credentials>, place: Option<&Place>) -> Self {
+    pub(super) fn of(
+        server: &HttpServer,
+        credentials: Arc<Credentials>,
+        place: Option<&Place>,
+        reach: Arc<Reach>,
+    ) -> Self {
         let to = match (place, server.url.server()) {
             (Some(place), _) => To::Address(place.address),
             (None, Server::Tcp { address, .. }) => To::Name(address.clone()),
@@ -74,7 +81,7 @@ impl Dialer {
             HttpVersion::Auto if tls_name.is_none() => HttpVersion::Http1, // only TLS negotiates
             version @ (HttpVersion::Auto | HttpVersion::Http1 | HttpVersion::Http2) => version,
         };
-        Self { to, tls_name, version, credentials }
+        Self { to, tls_name, version, credentials, reach }
     }
 
     pub(super) fn scheme(&self) -> Scheme {
@@ -88,7 +95,7 @@ impl Dialer {
 
     /// Unless `version` is HTTP/1.1, a TLS server is offered both versions: see [`Stream::has_declined_http_2`].
     pub(super) async fn connect(&self, version: HttpVersion) -> io::Result<Stream> {
-        tokio::time::timeout(CONNECT_TIMEOUT, self.open(version != HttpVersion::Http1)).await?
+        Box::pin(self.reach.connect(CONNECT_TIMEOUT, self.open(version != HttpVersion::Http1))).await
     }
 
     async fn open(&self, may_be_http_2: bool) -> io::Result<Stream> {

@@ -277,7 +277,8 @@ mod tests {
         headers.insert(header::HOST, header::HeaderValue::from_static("x"));
         let url = UpstreamUrl::parse(&format!("http://{address}")).expect("a URL");
         let server = url.into();
-        let pool = Arc::new(Pool::new(Dialer::of(&server, Credentials::of(&server), None).into()));
+        let pool =
+            Arc::new(Pool::new(Dialer::of(&server, Credentials::of(&server), None, Arc::default()).into()));
         let (method, target) = (&Method::GET, "/mcp?a=1");
         let response =
             send(&pool, Whole { method, target, headers: &Changed::of(&headers), body: Bytes::new() }).await;

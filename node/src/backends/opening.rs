@@ -5,10 +5,11 @@
 //! to its end even if no client waits any more, so that the upstream's health is known however soon clients
 //! give up.
 
-use super::state::{READ_LEN_MAX, Sessions};
-use super::upstream_requests::END_UPSTREAM_TIME_MAX;
+use super::choice::{Choice, OpeningAt, Overdue};
+use super::requests::Ending;
+use super::results::READ_LEN_MAX;
+use super::routes::Backends;
 use super::upstream_session::{UpstreamSession, cookies_in};
-use super::usage::{Choice, OpeningAt, Overdue};
 use crate::config::{Route, Upstream};
 use crate::http::body::{full, resumed};
 use crate::http::headers;
@@ -37,7 +38,7 @@ const ALONE: Duration = Duration::from_secs(1);
 const PROMPT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a server reached by HTTP may take to answer `initialize` if no other is faster: slow ones take 20
 /// s, and a client that gives up after 30 s should first get an error with the reason.
-pub(super) const OPEN_TIME_MAX: Duration = Duration::from_secs(25);
+pub(crate) const OPEN_TIME_MAX: Duration = Duration::from_secs(25);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Candidates {
@@ -48,23 +49,23 @@ pub(crate) enum Candidates {
 
 /// A client's `initialize`, to be sent to as many upstreams as needed.
 #[derive(Debug)]
-pub(super) struct Handshake {
-    pub(super) route: Arc<Route>,
+pub(crate) struct Handshake {
+    pub(crate) route: Arc<Route>,
     target: String,
-    pub(super) headers: Headers,
+    pub(crate) headers: Headers,
     body: Bytes,
     /// Where earlier children of the session have left its state.
-    pub(super) folder: Option<Arc<Folder>>,
+    pub(crate) folder: Option<Arc<Folder>>,
 }
 
 impl Handshake {
-    pub(super) fn new(route: &Arc<Route>, target: &str, mut headers: Headers, body: Bytes) -> Self {
+    pub(crate) fn new(route: &Arc<Route>, target: &str, mut headers: Headers, body: Bytes) -> Self {
         headers.remove(SESSION_ID); // there is none yet
         headers.remove(header::ACCEPT_ENCODING); // the response is read here, so it must not be compressed
         Self { route: route.clone(), target: target.to_owned(), headers, body, folder: None }
     }
 
-    pub(super) fn of(request: &RoutedRequest) -> Result<Self, Refusal> {
+    pub(crate) fn of(request: &RoutedRequest) -> Result<Self, Refusal> {
         match &request.body {
             Payload::Buffered(body) => {
                 Ok(Self::new(&request.route, &request.target, request.headers.clone(), body.clone()))
@@ -76,39 +77,32 @@ impl Handshake {
 
 /// An upstream's response to `initialize`.
 #[derive(Debug)]
-pub(super) struct Opened {
-    pub(super) response: Response,
+pub(crate) struct Opened {
+    pub(crate) response: Response,
     /// To be dropped once the session is counted at this upstream.
-    pub(super) at: OpeningAt,
-    pub(super) claim: Claim,
+    pub(crate) at: OpeningAt,
+    pub(crate) claim: Claim,
 }
 
 /// A session that an upstream may have opened; ended there on drop, unless [`Claim::take`] was called.
 #[derive(Debug)]
-pub(super) struct Claim {
-    sessions: Arc<Sessions>,
-    route: Arc<Route>,
-    replica: Arc<Replica>,
-    /// What shows the upstream which session is meant.
-    session: Option<Headers>,
+pub(crate) struct Claim {
+    backends: Arc<Backends>,
+    session: Option<Ending>,
 }
 
 impl Claim {
     /// The session is used, so it is not ended.
-    pub(super) fn take(mut self) {
+    pub(crate) fn take(mut self) {
         self.session = None;
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let (Some(session), Ok(runtime)) = (self.session.take(), Handle::try_current()) else { return };
-        let (sessions, route, replica) = (self.sessions.clone(), self.route.clone(), self.replica.clone());
-        runtime.spawn(async move {
-            let Ok(_permit) = sessions.ending.acquire().await else { return };
-            let ending = sessions.end_session(&route, &replica, session);
-            let _ = timeout(END_UPSTREAM_TIME_MAX, ending).await;
-        });
+        if let (Some(session), Ok(_)) = (self.session.take(), Handle::try_current()) {
+            self.backends.end_soon([session]);
+        }
     }
 }
 
@@ -122,25 +116,24 @@ impl Drop for Asking {
     }
 }
 
-impl Sessions {
-    /// Opens a session at one of the replicas that are not in `asked`.
-    pub(super) async fn first_to_open(
+impl Backends {
+    /// Opens a session at one of the replicas that are not in `asked`. `rank` is this node's place on the ring.
+    pub(crate) async fn first_to_open(
         self: &Arc<Self>,
         handshake: &Arc<Handshake>,
         asked: &mut Vec<Arc<Replica>>,
         candidates: Candidates,
+        rank: usize,
     ) -> Result<Opened, Refusal> {
-        let used = self.used(&handshake.route);
-        used.replicas.looked_up().await;
+        let backend = self.of(&handshake.route);
+        backend.replicas.looked_up().await;
         let deadline = Instant::now() + OPEN_TIME_MAX;
         let mut asking = Asking::default();
         let mut refusal = Refusal::not_run(Reason::UpstreamUnreachable);
         // Those that failed lately are asked after all the sound ones have failed.
         let mut if_need_be = candidates == Candidates::All;
-        let (me, world) = (self.cluster.me(), self.cluster.world());
-        let mine = world.ring.nodes().iter().position(|node| *node == me).unwrap_or_default();
         loop {
-            let next = used.next_to_open(mine, asked, if_need_be, clock::now());
+            let next = backend.next_to_open(rank, asked, if_need_be, clock::now());
             let is_last = next.is_none();
             let until = match next {
                 Some((replica, choice)) => {
@@ -173,7 +166,7 @@ impl Sessions {
     }
 
     /// Notes whether the upstream answers, and how fast.
-    async fn open_in_time(
+    pub(crate) async fn open_in_time(
         self: Arc<Self>,
         handshake: Arc<Handshake>,
         at: OpeningAt,
@@ -232,10 +225,13 @@ impl Sessions {
         let session = response.headers().get(SESSION_ID).filter(|_| status.is_success()).map(headers::copied);
         let session = session.map(|session| {
             let cookies = cookies_in(&at.0, route, response.headers());
-            UpstreamSession::new(at.0.clone(), session, cookies, None).shown(route)
+            let place = UpstreamSession::new(at.0.clone(), session, cookies, None);
+            place.at.leave();
+            let credentials =
+                headers.get(header::AUTHORIZATION).map(|value| (header::AUTHORIZATION, value.clone()));
+            Ending { route: route.clone(), place, headers: credentials.into_iter().collect() }
         });
-        let (route, replica) = (route.clone(), at.0.clone());
-        let claim = Claim { sessions: self.clone(), route, replica, session };
+        let claim = Claim { backends: self.clone(), session };
         Ok(Opened { response: heard(response).await.map_err(harmless)?, at, claim })
     }
 }

@@ -1,13 +1,15 @@
 //! Reads the results of Ringway's own requests.
 
-use super::state::READ_LEN_MAX;
 use crate::http::response::Response;
 use crate::mcp;
 use http_body_util::{BodyExt, Limited};
 use serde_json::Value;
 
+/// The longest response that is read here: results of `initialize` and lists of tools are a few KiB each.
+pub(crate) const READ_LEN_MAX: usize = 1024 * 1024;
+
 /// The result in a response that is JSON, or an event stream.
-pub(super) async fn read_result(response: Response) -> Option<Value> {
+pub(crate) async fn read_result(response: Response) -> Option<Value> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let mut body = Limited::new(response.into_body(), READ_LEN_MAX);
     let mut read = Vec::new();

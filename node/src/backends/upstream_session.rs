@@ -1,31 +1,29 @@
 //! A session at an upstream: the replica that has it, and what is shown to that with each request: its own id for the
 //! session, and the cookies by which a balancer in front of it knows the session, whatever the client does with cookies.
 
-use super::usage::AtReplica;
+use super::choice::AtReplica;
 use crate::config::{Route, Upstream, UpstreamUrl};
 use crate::http::cookies::Cookies;
 use crate::http::headers::{Changed, Headers, SESSION_ID};
 use crate::shared::MutexExt;
-use crate::upstream::{Folder, Held, Replica};
+use crate::upstream::{Folder, Held, NOWHERE, Replica};
 use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::Record;
 use std::sync::{Arc, Mutex, OnceLock, atomic::Ordering};
 
 #[derive(Debug)]
-pub(super) struct UpstreamSession {
-    pub(super) at: AtReplica,
-    pub(super) session: HeaderValue,
+pub(crate) struct UpstreamSession {
+    pub(crate) at: AtReplica,
+    pub(crate) session: HeaderValue,
     /// Few servers set any.
     cookies: OnceLock<Box<Mutex<Cookies>>>,
-    /// Its record does not say which of the servers behind the upstream's name has it.
-    pub(super) is_guessed: bool,
     /// Keeps a bridged server alive until the session ends. `None` for HTTP upstreams.
     held: Option<Box<Held>>,
 }
 
 impl UpstreamSession {
-    pub(super) fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         session: HeaderValue,
         cookies: Cookies,
@@ -36,32 +34,31 @@ impl UpstreamSession {
             at: AtReplica::new(replica),
             session,
             cookies: cookies.map_or_else(OnceLock::new, OnceLock::from),
-            is_guessed: false,
             held: held.map(Box::new),
         }
     }
 
     /// Where its server keeps its state.
-    pub(super) fn folder(&self) -> Option<&Arc<Folder>> {
+    pub(crate) fn folder(&self) -> Option<&Arc<Folder>> {
         self.held.as_ref()?.folder.as_ref()
     }
 
     /// Whether its server gives out its state when asked.
-    pub(super) fn offers_state(&self) -> bool {
+    pub(crate) fn offers_state(&self) -> bool {
         self.held.as_ref().is_some_and(|held| held.offers_state)
     }
 
     /// Numbers the requests that Ringway itself has for its server.
-    pub(super) fn next_request(&self) -> u32 {
+    pub(crate) fn next_request(&self) -> u32 {
         self.held.as_ref().map_or(0, |held| held.asked.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) fn cookies(&self) -> Cookies {
+    pub(crate) fn cookies(&self) -> Cookies {
         self.cookies.get().map(|cookies| cookies.locked().clone()).unwrap_or_default()
     }
 
     /// Puts what the upstream has to be shown in place of the client's own.
-    pub(super) fn show(&self, route: &Route, headers: &mut Changed<'_>) {
+    pub(crate) fn show(&self, route: &Route, headers: &mut Changed<'_>) {
         headers.insert(SESSION_ID, self.session.clone());
         if let (Some(cookies), Some(url)) = (self.cookies.get(), url(self.at.replica())) {
             let shown = cookies.locked().header(path(url, route), url.is_tls(), headers.get(COOKIE));
@@ -71,16 +68,28 @@ impl UpstreamSession {
         }
     }
 
-    /// The same alone, for a request of Ringway's own.
-    pub(super) fn shown(&self, route: &Route) -> Headers {
-        let none = Headers::new();
-        let mut headers = Changed::of(&none);
-        self.show(route, &mut headers);
-        headers.whole()
+    /// The same session by the way of `replica`. It does not keep a bridged server alive.
+    pub(crate) fn by_way_of(&self, replica: &Arc<Replica>) -> Self {
+        Self::new(replica.clone(), self.session.clone(), self.cookies(), None)
+    }
+
+    /// A copy that does not count as a session of its replica.
+    pub(crate) fn uncounted(&self) -> Self {
+        let copy = self.by_way_of(self.at.replica());
+        copy.at.leave();
+        copy
+    }
+
+    /// Names this upstream session in a session's record.
+    pub(crate) fn put_into(&self, record: &mut Record) {
+        let session = self.session.to_str().unwrap_or_default().into();
+        let lives = UpstreamBirth { url: self.at.replica().upstream.name(), session };
+        self.place().put_into(&mut record.fields, &lives);
+        record.lives = Some(lives);
     }
 
     /// Follows the cookies in a response; returns whether there is something new for the record.
-    pub(super) fn hear(&self, route: &Route, response: &Headers) -> bool {
+    pub(crate) fn hear(&self, route: &Route, response: &Headers) -> bool {
         if !response.contains_key(SET_COOKIE) {
             return false;
         }
@@ -89,13 +98,13 @@ impl UpstreamSession {
     }
 
     /// For the session's record.
-    pub(super) fn place(&self) -> UpstreamPlace {
+    pub(crate) fn place(&self) -> UpstreamPlace {
         UpstreamPlace { address: self.at.replica().address, cookies: self.cookies().to_lines() }
     }
 }
 
 /// The cookies that a replica's response sets.
-pub(super) fn cookies_in(replica: &Replica, route: &Route, response: &Headers) -> Cookies {
+pub(crate) fn cookies_in(replica: &Replica, route: &Route, response: &Headers) -> Cookies {
     let mut cookies = Cookies::default();
     take(&mut cookies, replica, route, response);
     cookies
@@ -119,6 +128,13 @@ fn path<'a>(url: &'a UpstreamUrl, route: &'a Route) -> &'a str {
 }
 
 /// The replica and the cookies from the record, or for a session that has never moved from its id.
-pub(super) fn place_of(record: &Record, lives: &UpstreamBirth) -> Option<UpstreamPlace> {
+pub(crate) fn place_of(record: &Record, lives: &UpstreamBirth) -> Option<UpstreamPlace> {
     [&record.fields, &record.birth.fields].into_iter().find_map(|fields| UpstreamPlace::of(fields, lives))
+}
+
+/// Replaces the address in a record by one that no node connects to, so that the session has to be searched for.
+pub(crate) fn forget_address(record: &mut Record) {
+    let Some(lives) = &record.lives else { return };
+    let place = UpstreamPlace { address: Some(NOWHERE), ..place_of(record, lives).unwrap_or_default() };
+    place.put_into(&mut record.fields, lives);
 }

@@ -1,6 +1,6 @@
 //! Operators' view of the servers behind this node's routes.
 
-use super::state::Sessions;
+use super::routes::Backends;
 use crate::clock;
 use crate::config::Route;
 use crate::telemetry::UpstreamLabels;
@@ -14,14 +14,14 @@ use std::{
 /// In characters; a longer error is cut.
 const ERROR_LEN_MAX: usize = 256;
 
-impl Sessions {
+impl Backends {
     /// Every server of every route, once and in order. The configuration may name one twice, and one that it named
     /// otherwise before may still have sessions.
     pub(crate) fn replicas(&self) -> Vec<ReplicaSeen> {
         let now = clock::now();
         let mut all = BTreeMap::<ReplicaKey, ReplicaSeen>::new();
-        for route in self.routes.load().served.iter() {
-            for replica in self.used(route).replicas.all() {
+        for route in self.served().iter() {
+            for replica in self.of(route).replicas.all() {
                 let seen = seen(route.path.as_str().into(), &replica, now);
                 match all.entry(seen.key()) {
                     Entry::Occupied(mut same) => same.get_mut().merge(&seen),

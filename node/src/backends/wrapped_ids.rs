@@ -2,7 +2,7 @@
 //! session. Only one replica knows such an id; so clients get it under a seal that names this node and the
 //! upstream, and it is unsealed when it comes back.
 
-use super::state::Sessions;
+use super::proxy::Proxy;
 use crate::cluster::Cluster;
 use crate::config::Route;
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream, full, resumed};
@@ -33,10 +33,10 @@ use std::{
 /// third of the 4 KiB that the strictest servers in use allow). SDKs' ids are UUIDs.
 const TASK_LEN_MAX: usize = 1_024;
 
-impl Sessions {
+impl Proxy {
     /// Whether this node has that upstream, too.
     pub(crate) fn has_upstream(&self, route: &Route, tag: UpstreamTag) -> bool {
-        self.used(route).replicas.by_tag(tag).is_some()
+        self.backends.of(route).replicas.by_tag(tag).is_some()
     }
 
     /// Sends a request that belongs to state at one upstream there, with the upstream's own ids.
@@ -45,7 +45,7 @@ impl Sessions {
         request: &RoutedRequest,
         pin: &PinnedTo,
     ) -> Result<(Arc<Replica>, Response), Refusal> {
-        let replica = self.used(&request.route).replicas.by_tag(pin.upstream);
+        let replica = self.backends.of(&request.route).replicas.by_tag(pin.upstream);
         let replica = replica.ok_or(Refusal::not_run(Reason::NoUpstream))?;
         let unwrapped = self.unwrapped(request, pin);
         self.first_to_answer(&unwrapped, vec![replica]).await

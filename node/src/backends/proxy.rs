@@ -1,0 +1,81 @@
+//! Serves requests that have no session.
+
+use super::routes::Backends;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::http::headers::{Changed, SESSION_ID};
+use crate::http::response::Response;
+use crate::routed_request::{Affinity, RoutedRequest};
+use crate::upstream::Replica;
+use proto::wire::{Reason, Refusal};
+use std::sync::Arc;
+
+/// Sends each request to one replica, and seals the ids of state that stays there.
+#[derive(Debug)]
+pub(crate) struct Proxy {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) backends: Arc<Backends>,
+}
+
+impl Proxy {
+    pub(crate) fn new(cluster: &Arc<Cluster>, backends: &Arc<Backends>) -> Arc<Self> {
+        Arc::new(Self { cluster: cluster.clone(), backends: backends.clone() })
+    }
+
+    /// A request that needs no session: not MCP, a modern one, or one to an upstream without sessions.
+    pub(crate) async fn pass(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
+        let backend = self.backends.of(&request.route);
+        backend.replicas.looked_up().await;
+        let (replica, mut response) = match &request.affinity {
+            Affinity::Pinned(pin) => self.pass_pinned(request, pin).await?,
+            // A key stays with one replica, as long as that answers.
+            Affinity::Key(position) => {
+                self.first_to_answer(request, backend.beginning_with(position.0 as usize)).await?
+            }
+            Affinity::Open | Affinity::Session(_) | Affinity::Anyone => {
+                self.first_to_answer(request, backend.beginning_with(backend.next_turn())).await?
+            }
+        };
+        if !request.route.speaks_mcp() {
+            return Ok(response);
+        }
+        response.headers_mut().remove(SESSION_ID); // the upstream's own never shows
+        self.wrapped(request, &replica, response).await
+    }
+
+    /// A request without a session to the first of the route's upstreams that can be reached.
+    pub(super) async fn first_to_answer(
+        &self,
+        request: &RoutedRequest,
+        order: Vec<Arc<Replica>>,
+    ) -> Result<(Arc<Replica>, Response), Refusal> {
+        let mut headers = Changed::of(&request.headers);
+        if request.route.speaks_mcp() {
+            headers.remove(SESSION_ID); // there is none, or it means nothing to this upstream
+        }
+        let mut last = Refusal::not_run(Reason::UpstreamUnreachable);
+        // Those that are gone come last, but for one request now and then: to find out again may take as long as a
+        // connection may.
+        let may_be_there = |replica: &Arc<Replica>| {
+            let is_there = |now| !replica.is_gone(now) || replica.is_to_be_tried(now);
+            replica.is_healthy() || is_there(clock::now())
+        };
+        let (there, gone): (Vec<_>, Vec<_>) = order.into_iter().partition(may_be_there);
+        for replica in there.into_iter().chain(gone) {
+            match self.backends.send(request, &replica, headers.clone()).await {
+                Ok(response) => {
+                    replica.answered();
+                    return Ok((replica, response));
+                }
+                Err(refusal) if refusal.may_be_tried_again() => last = refusal,
+                Err(refusal) => return Err(refusal),
+            }
+            if let Refusal::Undelivered { reason: Reason::UpstreamUnreachable, .. } = last
+                && !replica.upstream.is_bridged()
+            {
+                replica.was_unreachable(clock::now());
+            }
+        }
+        Err(last)
+    }
+}

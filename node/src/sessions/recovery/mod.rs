@@ -1,0 +1,100 @@
+//! Repairs sessions whose upstream fails. [`proto::core::link`] decides; this module observes and acts.
+
+pub(super) mod observe;
+mod replay;
+mod run;
+mod search;
+
+use super::renewal::Repaired;
+use super::saving::StateSaver;
+use super::table::{Table, live::Live};
+use crate::backends::Backends;
+use crate::cluster::Cluster;
+use crate::http::headers::Headers;
+use crate::telemetry::{Metrics, request_context::with_current};
+use crate::upstream::Replica;
+use proto::core::link::{Observation, Outcome};
+use proto::core::routing::OnLoss;
+use run::{Run, UNREACHABLE};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+
+/// How long a request waits for a repair: as long as it may wait for its owner (docs/clients.md#error--31001).
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The most sessions that are opened at once, so that the sessions of a lost server do not overrun the others.
+const OPENING_MAX: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Recovery {
+    cluster: Arc<Cluster>,
+    metrics: Arc<Metrics>,
+    table: Arc<Table>,
+    backends: Arc<Backends>,
+    saver: Arc<StateSaver>,
+    opening: Semaphore,
+}
+
+impl Recovery {
+    pub(super) fn new(
+        cluster: &Arc<Cluster>,
+        metrics: &Arc<Metrics>,
+        table: &Arc<Table>,
+        backends: &Arc<Backends>,
+        saver: &Arc<StateSaver>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster: cluster.clone(),
+            metrics: metrics.clone(),
+            table: table.clone(),
+            backends: backends.clone(),
+            saver: saver.clone(),
+            opening: Semaphore::new(OPENING_MAX),
+        })
+    }
+
+    /// Starts a repair with the credentials in `headers`, or joins the running one.
+    pub(super) async fn repair(
+        self: &Arc<Self>,
+        live: &Arc<Live>,
+        headers: &Headers,
+        cause: Observation,
+        is_new: bool,
+    ) -> Repaired {
+        let with = |outcome| Repaired { outcome, failure: Err(UNREACHABLE) };
+        let asked = Instant::now();
+        let repairing = async {
+            let mut repairs = live.renewal().repairs.lock().await;
+            if let Some((_, outcome, refusal)) = repairs.latest.filter(|(ended, ..)| *ended > asked) {
+                return Repaired { outcome, failure: Err(refusal) };
+            }
+            let Some(record) = self.table.record(live.nonce).filter(|_| self.table.is_current(live)) else {
+                return with(Outcome::Restored); // the next attempt finds what has become of the session
+            };
+            repairs.running.take_if(|running| running.is_finished()); // its result is outdated
+            let running = repairs.running.get_or_insert_with(|| {
+                let run = Run::new(self, live, record, headers.clone());
+                tokio::spawn(with_current(run.repair(cause, is_new)))
+            });
+            let repaired = running.await.unwrap_or_else(|_| with(Outcome::Unavailable));
+            repairs.running = None;
+            // A denial is not shared: the next request may have a better token.
+            repairs.latest =
+                repaired.failure.as_ref().err().map(|refusal| (Instant::now(), repaired.outcome, *refusal));
+            repaired
+        };
+        timeout(WAIT_MAX, repairing).await.unwrap_or_else(|_| with(Outcome::Unavailable))
+    }
+}
+
+/// Whether a session's replica is out of service, and another one could take the session.
+pub(super) fn can_leave(backends: &Backends, live: &Live) -> bool {
+    if !live.place.as_ref().is_some_and(|place| place.at.replica().is_retired()) || live.is_bridged() {
+        return false;
+    }
+    let route = live.route();
+    let serves = |replica: &Arc<Replica>| !replica.is_retired() && replica.is_healthy();
+    route.on_loss == OnLoss::Reinitialize && backends.of(&route).replicas.now().iter().any(serves)
+}

@@ -1,0 +1,264 @@
+//! Carries out the actions of one [`Repair`].
+
+use super::Recovery;
+use super::observe::Sent;
+use super::replay::{self, INCOMPATIBLE, Replay, Spare, Unopened, failed};
+use super::search::Prober;
+use crate::backends::Ending;
+use crate::backends::upstream_session::UpstreamSession;
+use crate::config::Route;
+use crate::http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
+use crate::sessions::renewal::Repaired;
+use crate::sessions::saving::{Restored, notice};
+use crate::sessions::table::live::Live;
+use crate::shared::MutexExt;
+use crate::telemetry::LossLabels;
+use crate::upstream::Replica;
+use hyper::header;
+use proto::core::link::{Action, Evidence, Observation, Outcome, Policy, Repair, Rules};
+use proto::core::routing::OnLoss;
+use proto::wire::{GoneWhy, Ms, Reason, Record, Refusal};
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
+
+pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
+const MOVED: Refusal = Refusal::not_run(Reason::Moved);
+
+const NO_AFFINITY: &str = "it does not know sessions that it has just opened or served. If this address balances \
+    between replicas, enable sticky cookies there, or use a name with one address per replica (a headless Service)";
+
+pub(super) struct Run {
+    recovery: Arc<Recovery>,
+    live: Arc<Live>,
+    record: Arc<Record>,
+    prober: Prober,
+    /// The way in the record of a session that was detached from its replica.
+    former: Option<UpstreamSession>,
+    /// The other way that has answered.
+    found: Option<UpstreamSession>,
+    spare: Option<(Spare, Restored)>,
+}
+
+impl Run {
+    pub(super) fn new(
+        recovery: &Arc<Recovery>,
+        live: &Arc<Live>,
+        record: Arc<Record>,
+        mut headers: Headers,
+    ) -> Self {
+        headers.remove(LAST_EVENT_ID);
+        headers.remove(header::CONTENT_LENGTH);
+        headers.insert(header::ACCEPT, JSON_OR_EVENTS);
+        headers.insert(header::CONTENT_TYPE, JSON);
+        let prober = Prober { backends: recovery.backends.clone(), route: live.route(), headers };
+        let former = live.place.is_none().then(|| recovery.backends.place(&prober.route, &record)).flatten();
+        Self {
+            recovery: recovery.clone(),
+            live: live.clone(),
+            record,
+            prober,
+            former,
+            found: None,
+            spare: None,
+        }
+    }
+
+    /// `is_new` says that the upstream session was opened for the request that has found it failing.
+    pub(super) async fn repair(mut self, cause: Observation, is_new: bool) -> Repaired {
+        let cause = if cause == Observation::Retired { self.why_it_leaves() } else { cause };
+        let is_in_vain = !self.live.is_bridged() && (is_new || self.live.renewal().is_in_vain());
+        let is_forgetful = is_in_vain && matches!(cause, Observation::SessionUnknown | Observation::NotFound);
+        let policy = Policy {
+            reinitializes: self.route().on_loss == OnLoss::Reinitialize
+                && !self.record.initialize.is_empty()
+                && !is_forgetful,
+            can_stay: matches!(cause, Observation::Retired | Observation::SettingsChanged)
+                && self.own().is_some(),
+        };
+        let (outcome, failure) =
+            self.drive(cause, policy).await.unwrap_or_else(|refusal| (Outcome::Unavailable, Err(refusal)));
+        let contradicts_itself = cause == Observation::SessionUnknown
+            && outcome == Outcome::Intact
+            && failure.as_ref().is_ok_and(|pong| pong.status().is_success());
+        if (contradicts_itself || (is_forgetful && outcome == Outcome::Ended))
+            && let Some(replica) = self.replica()
+        {
+            tracing::warn!(route = self.route().path, upstream = %replica, "an upstream has no session affinity: {NO_AFFINITY}");
+            replica.note_error(NO_AFFINITY);
+        }
+        self.live.renewal().link.locked().repaired(outcome);
+        let failure = match failure {
+            Ok(response) if outcome == Outcome::Denied => Ok(response),
+            Ok(_) => Err(UNREACHABLE),
+            Err(Refusal::Undelivered { reason, .. }) => Err(Refusal::not_run(reason)), // only Ringway's requests ran
+            Err(gone) => Err(gone),
+        };
+        Repaired { outcome, failure }
+    }
+
+    /// Returns the outcome, and the result of the last request to the upstream.
+    async fn drive(&mut self, cause: Observation, policy: Policy) -> Result<(Outcome, Sent), Refusal> {
+        let began = Instant::now();
+        let now = || Ms::try_from(began.elapsed().as_millis()).unwrap_or(Ms::MAX);
+        let (mut repair, mut action) = Repair::begin(cause, policy, Rules::ALL, now());
+        let mut last = Err(UNREACHABLE);
+        loop {
+            if !self.recovery.table.is_current(&self.live) || !self.recovery.cluster.is_leased() {
+                return Err(MOVED);
+            }
+            let seen;
+            match action {
+                Action::Probe { is_brief } => {
+                    (seen, last) = self.prober.ping(self.own().ok_or(MOVED)?, is_brief).await
+                }
+                Action::TryOthers => {
+                    (seen, self.found) = self.prober.try_others(&self.record, self.own()).await
+                }
+                Action::Open { at_own_address } => (seen, last) = self.open(at_own_address).await,
+                Action::Wait(pause) => {
+                    self.spare = None;
+                    self.recovery.backends.of(self.route()).replicas.look_again();
+                    sleep(Duration::from_millis(pause)).await;
+                    action = repair.resume();
+                    continue;
+                }
+                Action::Move => return Ok((self.move_to_found()?, last)),
+                Action::Reinitialize(evidence) => {
+                    let limit = replay::time_max(self.route());
+                    timeout(limit, self.reinitialize(evidence)).await.unwrap_or(Err(UNREACHABLE))?;
+                    return Ok((Outcome::Reinitialized, last));
+                }
+                Action::End(evidence) => return Ok((Outcome::Ended, Err(self.end(evidence)))),
+                Action::Keep(outcome) => return Ok((self.keep(outcome), last)),
+            }
+            action = repair.observe(seen, now());
+        }
+    }
+
+    /// Tells apart the reasons why a session has no usable replica.
+    fn why_it_leaves(&self) -> Observation {
+        let upstreams = &self.route().upstreams;
+        match self.replica() {
+            _ if self.record.lives.is_none() => Observation::Exited,
+            None if upstreams.iter().all(|upstream| upstream.is_bridged()) => Observation::Exited,
+            Some(replica) if replica.is_abandoned() => Observation::LeftDns,
+            Some(replica) if !replica.is_retired() => Observation::GatewayError, // back in service: a probe decides
+            Some(replica) if upstreams.contains(&replica.upstream) => Observation::Retired,
+            Some(_) | None => Observation::SettingsChanged,
+        }
+    }
+
+    async fn open(&mut self, at_own_address: bool) -> (Observation, Sent) {
+        let recovery = self.recovery.clone();
+        let _permit = recovery.opening.acquire().await;
+        let opened = timeout(replay::time_max(self.route()), self.open_spare(at_own_address)).await;
+        match opened.unwrap_or(Err(failed(UNREACHABLE))) {
+            Ok(spare) => {
+                self.spare = Some(spare);
+                (Observation::Answered, Err(UNREACHABLE))
+            }
+            Err(unopened) => unopened,
+        }
+    }
+
+    async fn open_spare(&self, at_own_address: bool) -> Result<(Spare, Restored), Unopened> {
+        // The old session's cookie would lead a balancer to the server that has failed.
+        let cookies = self.own().map(UpstreamSession::cookies).unwrap_or_default();
+        let mut headers = self.prober.headers.clone();
+        if let Some(others) = headers.remove(header::COOKIE).and_then(|own| cookies.others(&own)) {
+            headers.insert(header::COOKIE, others);
+        }
+        let (folder, restored) = match self.live.renewal().folder.get().cloned() {
+            Some(folder) => (Some(folder), Restored::AsItWas),
+            None => self.recovery.saver.restore_folder(&self.record).await,
+        };
+        if folder.as_ref().is_some_and(|folder| folder.is_too_long()) {
+            return Err(INCOMPATIBLE);
+        }
+        let replay = Replay::new(&self.recovery.backends, self.route(), &self.record, headers, folder);
+        let spare = match self.replica().filter(|_| at_own_address) {
+            Some(replica) => replay.open_at(replica).await?,
+            None => replay.open_anywhere(self.recovery.cluster.rank()).await?,
+        };
+        Ok((spare, restored))
+    }
+
+    fn keep(&mut self, outcome: Outcome) -> Outcome {
+        if outcome == Outcome::Unavailable {
+            self.recovery.metrics.count_takeover("reinitialize", "failed");
+        } else if let Some(former) = self.former.take() {
+            self.recovery.table.move_to(&self.live, former);
+        }
+        outcome
+    }
+
+    fn move_to_found(&self) -> Result<Outcome, Refusal> {
+        let found = self.found.as_ref().ok_or(MOVED)?;
+        let replica = found.at.replica();
+        self.recovery.table.move_to(&self.live, found.by_way_of(replica)).ok_or(MOVED)?;
+        self.live.readers().end(); // their entry nodes open them again by the new way
+        tracing::info!(route = self.route().path, upstream = %replica, "session found at another address");
+        Ok(Outcome::Restored)
+    }
+
+    async fn reinitialize(&mut self, evidence: Evidence) -> Result<(), Refusal> {
+        let (spare, restored) = self.spare.take().ok_or(MOVED)?;
+        let Self { recovery, live, record, .. } = &*self;
+        spare.complete(&recovery.backends, self.route(), record).await?;
+        let Spare { place, claim, headers, news } = spare;
+        let loaded = recovery.saver.load_server_state(self.route(), &place, &headers, record).await;
+        // As the last server left it, or as it was after the last call.
+        let is_whole = record.lives.is_none() || (live.renewal().saving.get().is_some() && live.is_saved());
+        let is_lost = !is_whole && live.renewal().folder.get().is_none();
+        let notice = notice(record, restored, loaded, is_whole, is_lost);
+
+        let news = news.filter(|_| evidence != Evidence::Slept); // nothing has changed
+        let renewed = recovery.table.renew(live, place, news, |_| {}).ok_or(MOVED)?;
+        claim.take();
+        match notice {
+            Some(_) => self.report_loss(evidence, "session reinitialized at an upstream"),
+            None => tracing::info!(route = self.route().path, "session reinitialized at an upstream"),
+        }
+        renewed.renewal().notify(notice.or_else(|| live.renewal().take_notice()));
+        recovery.saver.save_after_calls(&renewed);
+        recovery.metrics.count_takeover("reinitialize", "served");
+        if let Some(old) = self.own().filter(|old| !old.at.replica().upstream.is_bridged()) {
+            live.readers().end();
+            if old.at.replica().is_retired() {
+                let ending =
+                    Ending { route: live.route(), place: old.uncounted(), headers: live.client_headers() };
+                recovery.backends.end_soon([ending]);
+            }
+        }
+        Ok(())
+    }
+
+    fn end(&self, evidence: Evidence) -> Refusal {
+        self.recovery.table.end(self.live.nonce, GoneWhy::LostUpstream);
+        if self.live.is_unproven() || self.live.is_bridged() {
+            self.recovery.metrics.count_takeover("reattach", "lost");
+        }
+        self.report_loss(evidence, "session ended");
+        Refusal::Gone(GoneWhy::LostUpstream)
+    }
+
+    fn report_loss(&self, evidence: Evidence, consequence: &str) {
+        let route = &self.route().path;
+        let labels = LossLabels { route: route.clone(), evidence: evidence.word() };
+        self.recovery.metrics.state_losses.get_or_create(&labels).inc();
+        let lost_at = self.replica().map(ToString::to_string);
+        tracing::warn!(route, lost_at, evidence = evidence.word(), "{consequence}; server state is lost");
+    }
+
+    fn route(&self) -> &Arc<Route> {
+        &self.prober.route
+    }
+
+    fn own(&self) -> Option<&UpstreamSession> {
+        self.live.place.as_ref().or(self.former.as_ref())
+    }
+
+    fn replica(&self) -> Option<&Arc<Replica>> {
+        self.own().map(|own| own.at.replica())
+    }
+}

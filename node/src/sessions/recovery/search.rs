@@ -1,0 +1,104 @@
+//! Pings a session, by its own way and at the other addresses of its route.
+
+use super::observe::{Sent, observe};
+use crate::backends::Backends;
+use crate::backends::upstream_session::{UpstreamSession, place_of};
+use crate::config::Route;
+use crate::http::cookies::Cookies;
+use crate::http::headers::Headers;
+use crate::shared::random;
+use crate::upstream::Replica;
+use bytes::Bytes;
+use hyper::header::HeaderValue;
+use proto::core::link::Observation;
+use proto::wire::{Reason, Record, Refusal};
+use serde_json::json;
+use std::{sync::Arc, time::Duration};
+use tokio::{task::JoinSet, time::timeout};
+
+const BRIEF_TIME_MAX: Duration = Duration::from_secs(2);
+/// Longer than balancers wait for a server (Traefik 30 s, nginx 60 s).
+const PING_TIME_MAX: Duration = Duration::from_secs(75);
+/// Behind a balancer every address knows a session, and otherwise usually none.
+const OTHERS_MAX: usize = 16;
+/// A shorter id may be a counter, which names another client's session at another server.
+const UNIQUE_ID_LEN_MIN: usize = 16;
+
+#[derive(Clone, Debug)]
+pub(super) struct Prober {
+    pub(super) backends: Arc<Backends>,
+    pub(super) route: Arc<Route>,
+    /// The client's, with its credentials.
+    pub(super) headers: Headers,
+}
+
+impl Prober {
+    pub(super) async fn ping(&self, place: &UpstreamSession, is_brief: bool) -> (Observation, Sent) {
+        // A request id may be used only once in a session.
+        let id = format!("ringway-ping-{:x}", u64::from_le_bytes(random().unwrap_or_default()));
+        let ping = Bytes::from(json!({"jsonrpc": "2.0", "id": id, "method": "ping"}).to_string());
+        let pinging = async {
+            let sent = self.backends.post_in_session(&self.route, place, &self.headers, ping.clone()).await;
+            observe(place.at.replica(), &ping, sent).await
+        };
+        // A server that accepted the connection and stays silent for long may be busy with a call.
+        let (limit, if_late) = match is_brief {
+            true => (BRIEF_TIME_MAX, Observation::Silent),
+            false => (PING_TIME_MAX, Observation::Inconclusive),
+        };
+        timeout(limit, pinging).await.unwrap_or((if_late, Err(Refusal::not_run(Reason::UpstreamUnreachable))))
+    }
+
+    /// Pings the record's upstream session at the replicas other than `own`. Returns the first way that leads to it.
+    pub(super) async fn try_others(
+        &self,
+        record: &Record,
+        own: Option<&UpstreamSession>,
+    ) -> (Observation, Option<UpstreamSession>) {
+        let mut pings = JoinSet::new();
+        for place in self.others(record, own).await.unwrap_or_default() {
+            let prober = self.clone();
+            pings.spawn(async move { (prober.ping(&place, true).await.0, place) });
+        }
+        let mut failures = Vec::new();
+        while let Some(pinged) = pings.join_next().await {
+            match pinged {
+                Ok((Observation::Answered, place)) => return (Observation::Answered, Some(place)),
+                Ok((seen, _)) => failures.push(seen),
+                Err(_) => failures.push(Observation::Inconclusive),
+            }
+        }
+        (Observation::best(failures), None)
+    }
+
+    async fn others(&self, record: &Record, own: Option<&UpstreamSession>) -> Option<Vec<UpstreamSession>> {
+        let lives = record.lives.as_ref()?;
+        let session = HeaderValue::from_str(&lives.session).ok()?;
+        let recorded = place_of(record, lives);
+        let has_same_url = |replica: &Replica| *replica.upstream.name() == *lives.url;
+        // Without a recorded address, the own way is only a guess among those of its URL.
+        let may_ask = |replica: &Replica| {
+            session.len() >= UNIQUE_ID_LEN_MIN || (recorded.is_none() && has_same_url(replica))
+        };
+        let is_own = |replica: &Arc<Replica>| own.is_some_and(|own| Arc::ptr_eq(own.at.replica(), replica));
+
+        let backend = self.backends.of(&self.route);
+        backend.replicas.looked_up().await;
+        let mut replicas = backend.replicas.now().to_vec();
+        replicas.retain(|replica| {
+            may_ask(replica) && !is_own(replica) && !replica.is_retired() && !replica.upstream.is_bridged()
+        });
+        let address = recorded.as_ref().and_then(|place| place.address);
+        replicas.sort_by_cached_key(|replica| {
+            (replica.address != address, !has_same_url(replica), !replica.is_healthy())
+        });
+        replicas.truncate(OTHERS_MAX);
+
+        let cookies = own.map_or_else(
+            || Cookies::from_lines(recorded.unwrap_or_default().cookies),
+            UpstreamSession::cookies,
+        );
+        let at = |replica| UpstreamSession::new(replica, session.clone(), cookies.clone(), None).uncounted();
+        Some(replicas.into_iter().map(at).collect())
+    }
+}
