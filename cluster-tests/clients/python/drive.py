@@ -22,6 +22,8 @@ from mcp import ClientSession, McpError
 from mcp.client.sse import sse_client
 from mcp.client.streamable_http import streamable_http_client
 
+# Shared by all sessions, because loading the trusted certificates costs more than a session's calls.
+TLS = httpx.create_ssl_context()
 # Longer than the 10 s that a gateway may hold a request while ownership settles.
 REQUEST_S = 30
 # server-everything repeats its log line every 5 s, so that one lost before the stream stood comes twice more.
@@ -76,7 +78,7 @@ class NextUrl(httpx.AsyncBaseTransport):
 
     def __init__(self, session):
         self.session = session
-        self.inner = httpx.AsyncHTTPTransport()
+        self.inner = httpx.AsyncHTTPTransport(verify=TLS)
         # Sessions start at different URLs, so that `initialize` meets every node too.
         self.turn = session.index
 

@@ -6,9 +6,7 @@
 //! measured is *started* on its core, so that a program that chooses its number of threads by the number of
 //! cores sees only one.
 
-use std::{io, mem};
-
-use anyhow::Context as _;
+use crate::real::system::{run_on, usable_cores};
 
 /// The cores that this program may use.
 #[derive(Debug, Clone)]
@@ -25,17 +23,8 @@ pub(super) enum Allowed {
 
 impl Cores {
     /// All that this process may use now.
-    #[allow(unsafe_code)] // a system call, and a plain C struct
     pub(super) fn usable() -> anyhow::Result<Cores> {
-        // SAFETY: the set is an array of integers, for which zeroes are a value.
-        let mut usable: libc::cpu_set_t = unsafe { mem::zeroed() };
-        // SAFETY: the pointer is to a set on this stack, of the size that is named.
-        if unsafe { libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &mut usable) } != 0 {
-            return Err(io::Error::last_os_error()).context("asking for the usable cores");
-        }
-        // SAFETY: every number asked for is below the set's size.
-        let is_in = |core: &usize| unsafe { libc::CPU_ISSET(*core, &usable) };
-        Ok(Cores((0..libc::CPU_SETSIZE as usize).filter(is_in).collect()))
+        Ok(Cores(usable_cores()?))
     }
 
     pub(super) fn count(&self) -> usize {
@@ -77,28 +66,6 @@ impl Drop for Apart {
             super::context::progress(&format!("this program stays on one core: {error:#}"));
         }
     }
-}
-
-/// Has every thread of this process run on these cores alone. Threads and processes started later take it over.
-#[allow(unsafe_code)] // a system call, and a plain C struct
-fn run_on(cores: &[usize]) -> anyhow::Result<()> {
-    // SAFETY: zeroes are a value of the set.
-    let mut set: libc::cpu_set_t = unsafe { mem::zeroed() };
-    for core in cores {
-        // SAFETY: the number is one that was in such a set.
-        unsafe { libc::CPU_SET(*core, &mut set) };
-    }
-    for thread in std::fs::read_dir("/proc/self/task")? {
-        let thread: libc::pid_t = thread?.file_name().to_string_lossy().parse()?;
-        // SAFETY: the pointer is to a set of the size that is named.
-        let done = unsafe { libc::sched_setaffinity(thread, size_of::<libc::cpu_set_t>(), &set) };
-        let error = io::Error::last_os_error();
-        // A thread that has ended meanwhile needs no cores.
-        if done != 0 && error.raw_os_error() != Some(libc::ESRCH) {
-            return Err(error).context("choosing cores");
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -55,9 +55,8 @@ const LOOK: Duration = Duration::from_millis(50);
 
 /// Runs everything; returns whether clients could rely on the cluster. Fails if the run itself did.
 pub fn run(options: &Options) -> anyhow::Result<bool> {
-    if let Some(program) = &options.ringway {
-        binaries::use_ringway(program.clone())?;
-    }
+    options.ringway.clone().map(binaries::use_ringway).transpose()?;
+    options.fixture_mcp.clone().map(binaries::use_fixture_mcp).transpose()?;
     let runtime = Runtime::new()?;
     // Built first, while a package registry can still be reached.
     runtime.block_on(async {

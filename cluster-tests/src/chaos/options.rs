@@ -67,6 +67,9 @@ pub struct Options {
     /// The node to test [default: built from this workspace]
     #[arg(long, value_name = "FILE")]
     pub ringway: Option<PathBuf>,
+    /// The MCP server behind it [default: built from this workspace]
+    #[arg(long, value_name = "FILE")]
+    pub fixture_mcp: Option<PathBuf>,
     /// Draws the faults; printed, so that a run can be repeated [default: from the clock]
     #[arg(long)]
     pub seed: Option<u64>,

@@ -1,5 +1,5 @@
-//! The programs of this workspace, built once per test run in the profile of the run.
-//! Called by `cluster` and `upstream`, and by tests of the command line.
+//! The programs of this workspace. Cargo builds them together with the tests. `cargo run` builds only one program, so
+//! `bench`, `chaos` and `training` build the others on first use.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ static FIXTURE_MCP: OnceCell<PathBuf> = OnceCell::const_new();
 
 /// The `ringway` program.
 pub async fn ringway() -> anyhow::Result<PathBuf> {
-    RINGWAY.get_or_try_init(|| build("ringway")).await.cloned()
+    RINGWAY.get_or_try_init(|| locate("ringway", "ringway-under-test")).await.cloned()
 }
 
 /// From now on it is this one, which somebody else has built. To be said before it is first wanted.
@@ -39,7 +39,7 @@ pub fn find(program: PathBuf) -> anyhow::Result<PathBuf> {
 
 /// The MCP server of our own that the conformance suite and the counting clients use.
 pub async fn fixture_mcp() -> anyhow::Result<PathBuf> {
-    FIXTURE_MCP.get_or_try_init(|| build("fixture-mcp")).await.cloned()
+    FIXTURE_MCP.get_or_try_init(|| locate("fixture-mcp", "fixture-mcp")).await.cloned()
 }
 
 /// From now on it is this one: see [`use_ringway`].
@@ -72,29 +72,26 @@ pub async fn run_ringway(args: &[&str]) -> anyhow::Result<Said> {
     Ok(Said { code: output.status.code(), stdout: text(&output.stdout), stderr: text(&output.stderr) })
 }
 
-/// The `ringway` of a version that does not exist, which adds to all that nodes say to each other.
-pub async fn made_up_next() -> anyhow::Result<PathBuf> {
-    static BUILT: OnceCell<PathBuf> = OnceCell::const_new();
-    let build = async || {
-        let name = "ringway-made-up-next";
-        let mut command = build_command(name, &places::workspace(), &places::target());
-        run_build(name, command.args(["--features", "ringway/made-up-next"])).await
-    };
-    BUILT.get_or_try_init(build).await.cloned()
+/// Finds the program `in_tests` if a test is running, and builds the program `name` otherwise.
+async fn locate(name: &str, in_tests: &str) -> anyhow::Result<PathBuf> {
+    // Older versions of cargo set this variable only at compile time.
+    if let Some(program) = std::env::var_os(format!("CARGO_BIN_EXE_{in_tests}")) {
+        return find(program.into());
+    }
+    let running = std::env::current_exe()?;
+    match running.parent().filter(|folder| folder.ends_with("deps")) {
+        Some(deps) => find(deps.with_file_name(in_tests)),
+        None => build(name).await,
+    }
 }
 
+/// Builds a program of the workspace in the profile of the running program.
 async fn build(name: &str) -> anyhow::Result<PathBuf> {
-    let mut command = build_command(name, &places::workspace(), &places::target());
-    run_build(name, &mut command).await
-}
-
-/// Builds a program of the workspace at `sources`, in the profile of the run, and leaves it in `target`.
-pub(super) fn build_command(name: &str, sources: &Path, target: &Path) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
-    command.arg("build").args(build_arguments(name, &profile())).arg("--target-dir").arg(target);
-    command.current_dir(sources).stdin(Stdio::null());
-    // What cargo sets for this test program must not reach the build: it would look like another configuration.
+    command.arg("build").args(build_arguments(name, &profile())).arg("--target-dir").arg(places::target());
+    command.current_dir(places::workspace()).stdin(Stdio::null());
+    // What cargo sets for this program must not reach the build: it would look like another configuration.
     for (variable, _) in std::env::vars_os() {
         let name = variable.to_string_lossy();
         if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
@@ -102,11 +99,6 @@ pub(super) fn build_command(name: &str, sources: &Path, target: &Path) -> Comman
         }
     }
     process::die_with_parent(&mut command);
-    command
-}
-
-/// Gives the program that such a command builds.
-pub(super) async fn run_build(name: &str, command: &mut Command) -> anyhow::Result<PathBuf> {
     let output = tokio::time::timeout(BUILD_DEADLINE, command.output())
         .await
         .map_err(|_| anyhow::anyhow!("building {name} takes longer than {BUILD_DEADLINE:?}"))?
@@ -138,11 +130,9 @@ fn profile() -> String {
     running.as_deref().and_then(profile_of).unwrap_or("debug").to_owned()
 }
 
-/// Test programs lie in `<target>/<profile>/deps`, others directly in `<target>/<profile>`.
+/// Programs are in `<target>/<profile>`.
 fn profile_of(exe: &Path) -> Option<&str> {
-    let folder = exe.parent()?;
-    let folder = if folder.ends_with("deps") { folder.parent()? } else { folder };
-    folder.file_name()?.to_str()
+    exe.parent()?.file_name()?.to_str()
 }
 
 /// Finds in cargo's JSON messages where it put the program.
@@ -160,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_profile_is_the_folder_that_the_program_lies_in() {
-        assert_eq!(profile_of(Path::new("/t/debug/deps/real-1f")), Some("debug"));
+        assert_eq!(profile_of(Path::new("/t/debug/bench")), Some("debug"));
         assert_eq!(profile_of(Path::new("/t/release/chaos")), Some("release"));
     }
 

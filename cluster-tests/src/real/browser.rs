@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use super::{chromium, install, process};
+use super::{chromium, prepared, process};
 
 /// Each step of the driver's ends within 20 s; a browser starts within a few seconds on an idle machine.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
@@ -40,9 +40,8 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Fails with `install::Missing` where there is no browser, or no Node.js.
     pub async fn start() -> anyhow::Result<Browser> {
-        let (npm, program) = (install::npm("browser").await?, chromium::chromium().await?);
+        let (npm, program) = (prepared::npm("browser")?, prepared::program("chromium")?);
         let mut command = Command::new("node");
         command.arg(npm.dir.join("drive.mjs")).arg(program).args(chromium::FLAGS);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use serde::Deserialize;
 use tokio::process::{Child, Command};
 
-use super::{install, places, process};
+use super::{places, prepared, process};
 
 /// Which SDK drives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,14 +83,14 @@ impl Drive {
 
     /// Runs it. Fails where the driver reports nothing; what it reports is for the caller to judge.
     pub async fn run(&self, sdk: Sdk) -> anyhow::Result<Report> {
-        let mut command = self.command(sdk).await?;
+        let mut command = self.command(sdk)?;
         command.stdin(Stdio::null());
         self.begin(sdk, command)?.report().await
     }
 
     /// The same over TLS, with certificates of this authority (a PEM file).
     pub async fn run_trusting(&self, sdk: Sdk, authority: &Path) -> anyhow::Result<Report> {
-        let mut command = self.command(sdk).await?;
+        let mut command = self.command(sdk)?;
         command.env("SSL_CERT_FILE", authority).env("NODE_EXTRA_CA_CERTS", authority).stdin(Stdio::null());
         self.begin(sdk, command)?.report().await
     }
@@ -101,7 +101,7 @@ impl Drive {
             self.concurrency == self.sessions,
             "sessions that never end can't wait for their turn"
         );
-        let mut command = self.command(sdk).await?;
+        let mut command = self.command(sdk)?;
         command.arg("--until-eof").stdin(Stdio::piped());
         self.begin(sdk, command)
     }
@@ -115,16 +115,16 @@ impl Drive {
         Ok(Running { sdk, child, log, deadline: self.deadline })
     }
 
-    async fn command(&self, sdk: Sdk) -> anyhow::Result<Command> {
+    fn command(&self, sdk: Sdk) -> anyhow::Result<Command> {
         let mut command = match sdk {
             Sdk::PythonV1 => {
-                let mut python = Command::new(install::python("python").await?);
+                let mut python = Command::new(prepared::python("python")?);
                 python.arg(places::client_sources().join("python").join("drive.py"));
                 python
             }
             Sdk::TypeScriptV1 => {
                 let mut node = Command::new("node");
-                node.arg(install::npm("typescript").await?.dir.join("drive.mjs"));
+                node.arg(prepared::npm("typescript")?.dir.join("drive.mjs"));
                 node
             }
         };

@@ -13,8 +13,8 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use tokio::process::Command;
 
-use super::install::{self, Npm};
 use super::places;
+use super::prepared::{self, Npm};
 
 /// A suite takes 1 to 2 s. Each request that never gets its answer costs the suite's client 60 s more; with more
 /// than two of them there is nothing left to measure.
@@ -128,12 +128,12 @@ pub enum Verdict {
     Warned,
 }
 
-/// Installs both lines of the suite, once.
-pub async fn tooling() -> anyhow::Result<Npm> {
-    install::npm("conformance").await
+/// Both lines of the suite.
+pub fn tooling() -> anyhow::Result<Npm> {
+    prepared::npm("conformance")
 }
 
-/// Runs `suite` against the MCP server at `url`, with what `tooling` installed.
+/// Runs `suite` against the MCP server at `url`.
 pub async fn run(suite: Suite, url: &str, tooling: &Npm) -> anyhow::Result<Totals> {
     let results = places::scratch("conformance")?;
     let mut command = Command::new(tooling.bin("node"));
@@ -253,7 +253,6 @@ fn scenario(folder: &str) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)] // a test that can't prepare itself has failed
     use super::*;
-    use crate::fixture::HttpFixture;
 
     #[test]
     fn totals_are_read_from_the_last_line_that_has_them() {
@@ -292,27 +291,5 @@ mod tests {
         let gateway = totals(vec![check("a", Verdict::Warned), check("b", Verdict::Failed)]);
         assert_eq!(gateway.lost_from(&direct), ["ping/a"]);
         assert!(direct.lost_from(&gateway).is_empty());
-    }
-
-    #[tokio::test]
-    async fn the_fixture_alone_passes_every_suite() {
-        let tooling = match tooling().await {
-            Ok(tooling) => tooling,
-            Err(error) => return install::skip_or_fail("conformance of the fixture", &error),
-        };
-        let fixture = HttpFixture::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
-        let url = fixture.url();
-        let serving = tokio::spawn(fixture.run());
-        for (suite, passed) in [
-            (Suite::V0_1_16All, 47),
-            (Suite::V0_2Requirements20251125, 84),
-            // With the extension for tasks, which the suite runs and does not score.
-            (Suite::V0_2Requirements20260728, 197),
-        ] {
-            let totals = run(suite, &url, &tooling).await.unwrap();
-            assert_eq!((totals.passed, totals.failed, totals.exit), (passed, 0, 0), "{totals:?}");
-            assert!(totals.warnings().is_empty(), "{totals:?}");
-        }
-        serving.abort();
     }
 }

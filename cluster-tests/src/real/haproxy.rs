@@ -8,9 +8,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::process::{Process, Ready};
-use super::{install, places, upstream};
+use super::{places, prepared, upstream};
 
-const PROGRAM: &str = "/usr/sbin/haproxy";
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -20,9 +19,9 @@ pub struct Haproxy {
 }
 
 impl Haproxy {
-    /// Requests without the cookie go to these in turn. Fails with `install::Missing` where there is no HAProxy.
+    /// Requests without the cookie go to these in turn.
     pub async fn sticky(replicas: &[SocketAddr]) -> anyhow::Result<Haproxy> {
-        let program = install::debian_whole("haproxy", PROGRAM).await?;
+        let program = prepared::program("haproxy")?;
         let (dir, port) = (places::scratch("haproxy")?, upstream::free_port()?);
         let mut config = format!(
             "defaults

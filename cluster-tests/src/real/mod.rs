@@ -1,10 +1,7 @@
-//! Real parts: processes, sockets, SDK clients. What a simulator can't show.
+//! The harness for tests with real processes, sockets and SDK clients.
 //!
-//! `cluster` and `upstream` start the processes, with the routes that `route` writes. `clients` drives SDKs against
-//! them and `tours` takes SDKs through whole servers; `http`, `https`, `mcp` and `http_sse` speak by hand, `balancer` stands in
-//! front, `haproxy` and `nginx` behind. `install`, `chromium`, `binaries` and `releases` bring the programs, `conformance` runs the official suites, `wait` waits
-//! for conditions, `name_server` resolves names, `marked` finds what was left behind, `recorder` keeps what it is asked, `prometheus` scrapes,
-//! `late_server` is a server with the habits of the old transport.
+//! Most tests start servers with [`upstream`] and nodes with [`cluster`], call them with [`mcp`], and poll for
+//! conditions with [`wait`]. Tests that use anything from [`prepared`] belong to the second tier (docs/testing.md).
 
 pub mod balancer;
 pub mod binaries;
@@ -13,11 +10,12 @@ pub mod chromium;
 pub mod clients;
 pub mod cluster;
 pub mod conformance;
+pub mod cpu;
+pub mod gate;
 pub mod haproxy;
 pub mod http;
 pub mod http_sse;
 pub mod https;
-pub mod install;
 pub mod issuer;
 pub mod late_server;
 pub mod marked;
@@ -26,11 +24,12 @@ pub mod metrics;
 pub mod name_server;
 pub mod nginx;
 pub mod places;
+pub mod prepared;
 pub mod process;
 pub mod prometheus;
 pub mod recorder;
-pub mod releases;
 pub mod route;
+pub mod system;
 pub mod tours;
 pub mod upstream;
 pub mod wait;

@@ -9,9 +9,8 @@ use tokio::process::Command;
 use super::https::Authority;
 use super::process::{Process, Ready};
 use super::route::Route;
-use super::{install, upstream};
+use super::{prepared, upstream};
 
-const PROGRAM: &str = "/usr/sbin/nginx";
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -33,9 +32,8 @@ pub struct Logged {
 }
 
 impl Nginx {
-    /// Fails with `install::Missing` where there is no nginx.
     pub async fn start(server: SocketAddr) -> anyhow::Result<Nginx> {
-        let program = install::debian_whole("nginx-light", PROGRAM).await?;
+        let program = prepared::program("nginx")?;
         let (authority, address) =
             (Authority::new(), SocketAddr::from(([127, 0, 0, 1], upstream::free_port()?)));
         authority.renew();

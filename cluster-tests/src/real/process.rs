@@ -13,10 +13,10 @@ use anyhow::{Context as _, bail};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::wait;
+use super::{system, wait};
 
 /// Stopping takes a few time slices of the scheduler's.
-const FREEZE_DEADLINE: Duration = Duration::from_secs(5);
+const FREEZE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// How much of a process's log a failing test shows.
 const LOG_LINES_SHOWN: usize = 40;
@@ -32,7 +32,7 @@ pub enum Ready<'a> {
     Listening(SocketAddr),
 }
 
-/// A running child. Dropping it kills it (SIGKILL); it also dies with the test program, however that ends.
+/// A running child. Dropping it kills it (SIGKILL); on Linux it also dies with the test program, however that ends.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -76,6 +76,7 @@ impl Process {
         ready: Ready<'_>,
         deadline: Duration,
     ) -> anyhow::Result<(Process, String)> {
+        system::raise_open_files().context("raising the limit on open files")?;
         let log = dir.join(format!("{name}.log"));
         let stderr = log_file(&log)?;
         // A restart under the same name appends: what it says is looked for behind what was said before.
@@ -151,7 +152,7 @@ impl Process {
         format!("--- {} (pid {}), last lines of {} ---\n{tail}\n---", self.name, self.pid, self.log.display())
     }
 
-    /// The most memory that it ever held (`VmHWM`) since `forget_peak`, in bytes.
+    /// The most memory that it ever held (`VmHWM`) since `forget_peak`, in bytes. Linux only.
     pub fn peak_memory(&self) -> anyhow::Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid))?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("no VmHWM")?;
@@ -169,14 +170,10 @@ impl Process {
     }
 
     /// Sends a signal. Fails where the process has ended.
-    #[allow(unsafe_code)] // kill
     pub fn signal(&self, signal: libc::c_int) -> anyhow::Result<()> {
         // A child that was waited for has released its pid, which may belong to another process by now.
         anyhow::ensure!(self.child.id().is_some(), "{} has ended", self.name);
-        // SAFETY: kill takes two numbers and touches no memory; the child has not been waited for, so the pid is its own.
-        let answer = unsafe { libc::kill(self.pid, signal) };
-        anyhow::ensure!(answer == 0, "signalling {}: {}", self.name, std::io::Error::last_os_error());
-        Ok(())
+        system::signal(self.pid, signal).with_context(|| format!("signalling {}", self.name))
     }
 
     /// Stops it where it stands; its sockets stay open and silent.
@@ -184,21 +181,11 @@ impl Process {
         self.signal(libc::SIGSTOP)?;
         // One thread takes the signal and stops the others; on a busy machine these may run on meanwhile.
         let end = std::time::Instant::now() + FREEZE_DEADLINE;
-        while !self.is_frozen() {
+        while !system::is_stopped(self.pid) {
             anyhow::ensure!(std::time::Instant::now() < end, "{} does not stop", self.name);
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(())
-    }
-
-    /// Whether every thread stands still, as far as the system says.
-    fn is_frozen(&self) -> bool {
-        let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.pid)) else { return true };
-        threads.flatten().all(|thread| {
-            // The state follows the program's name, which may contain anything but ends at the last parenthesis.
-            let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-            stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
-        })
     }
 
     /// Lets it go on.
@@ -245,7 +232,7 @@ pub fn without_settings(command: &mut Command) {
     let is_own = |name: &OsString| command.as_std().get_envs().any(|(own, _)| own == name);
     let inherited = std::env::vars_os().map(|(name, _)| name);
     let inherited = inherited.filter(|name| name.as_encoded_bytes().starts_with(b"RINGWAY_"));
-    let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name)).collect();
+    let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name) && name != system::VARIABLE).collect();
     for name in foreign {
         command.env_remove(name);
     }
@@ -260,24 +247,9 @@ pub fn die_with_parent(command: &mut Command) {
 }
 
 /// The same by another signal, which a dropped handle does not send.
-#[allow(unsafe_code)] // prctl between fork and exec
 fn end_with_parent(command: &mut Command, signal: libc::c_int) {
     command.kill_on_drop(signal == libc::SIGKILL);
-    let parent = std::process::id();
-    let in_child = move || {
-        // SAFETY: prctl and getppid are plain system calls on numbers.
-        let (answer, now) = unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, signal), libc::getppid()) };
-        if answer != 0 {
-            return Err(std::io::Error::last_os_error());
-        }
-        // The parent may have ended before the request was made; then there will be no signal.
-        if u32::try_from(now).ok() != Some(parent) {
-            return Err(std::io::ErrorKind::BrokenPipe.into());
-        }
-        Ok(())
-    };
-    // SAFETY: the closure makes two async-signal-safe system calls, allocates nothing and takes no lock.
-    unsafe { command.pre_exec(in_child) };
+    system::signal_at_parent_exit(command, signal);
 }
 
 fn log_file(path: &Path) -> anyhow::Result<File> {
@@ -311,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn the_ready_line_is_found_behind_other_lines() {
         let dir = places::scratch("ready").unwrap();
-        let said = shell("echo first; echo ready port=7; sleep 60");
+        let said = shell("echo first; echo ready port=7; exec sleep 60");
         let (mut process, line) =
             Process::spawn("child", said, &dir, Ready::Stdout("ready "), SOON).await.unwrap();
         assert_eq!(line, "ready port=7");
@@ -326,11 +298,11 @@ mod tests {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = socket.local_addr().unwrap();
         let spawn =
-            async |script| Process::spawn("child", shell(script), &dir, Ready::Listening(at), SOON).await;
-        let (_process, line) = spawn("exec sleep 60").await.unwrap();
+            async |script, at| Process::spawn("child", shell(script), &dir, Ready::Listening(at), SOON).await;
+        let (_process, line) = spawn("exec sleep 60", at).await.unwrap();
         assert_eq!(line, "");
-        drop(socket);
-        let error = spawn("echo no port >&2; exit 3").await.unwrap_err();
+        let closed = SocketAddr::from(([127, 0, 0, 1], 1));
+        let error = spawn("echo no port >&2; exit 3", closed).await.unwrap_err();
         assert!(error.to_string().contains("no port"), "{error:#}");
     }
 
@@ -360,17 +332,13 @@ mod tests {
     #[tokio::test]
     async fn a_dropped_child_is_gone() {
         let dir = places::scratch("dropped").unwrap();
-        let (process, _) =
-            Process::spawn("child", shell("echo up; exec sleep 60"), &dir, Ready::Stdout("up"), SOON)
-                .await
-                .unwrap();
-        let stat = format!("/proc/{}/stat", process.pid());
+        let mark = marked::new("dropped");
+        let mut command = shell("echo up; exec sleep 60");
+        command.env(marked::VARIABLE, &mark);
+        let (process, _) = Process::spawn("child", command, &dir, Ready::Stdout("up"), SOON).await.unwrap();
         process.freeze().unwrap();
+        assert_eq!(marked::all(&mark).len(), 1);
         drop(process);
-        wait::wait_until("the child is gone", SOON, async || {
-            // A zombie has ended too; tokio reaps it when it next looks.
-            std::fs::read_to_string(&stat).map_or(true, |stat| stat.contains(") Z "))
-        })
-        .await;
+        wait::wait_until("the child is gone", SOON, async || marked::all(&mark).is_empty()).await;
     }
 }

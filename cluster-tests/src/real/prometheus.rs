@@ -1,44 +1,27 @@
-//! Debian's Prometheus and its promtool, unpacked below the target directory, and a Prometheus that scrapes a
-//! cluster. Called by the tests of what `deploy/` holds.
+//! promtool, and a Prometheus that scrapes a cluster.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::cluster::Cluster;
 use super::http;
-use super::install::{self, Missing};
 use super::places;
+use super::prepared;
 use super::process::{Process, Ready};
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
 const TOOL_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Where the package's programs are. Fails with `Missing` where it can't be had or does not run here.
-pub async fn programs() -> anyhow::Result<PathBuf> {
-    let dir = install::debian("prometheus", "usr/bin/promtool").await?.join("usr/bin");
-    let version = Command::new(dir.join("promtool")).arg("--version").stdin(Stdio::null()).output().await;
-    match version {
-        Ok(output) if output.status.success() => Ok(dir),
-        Ok(output) => bail!(Missing::new(format!("promtool does not run here: {}", output.status))),
-        Err(error) => bail!(Missing::new(format!("promtool does not run here: {error}"))),
-    }
-}
-
 /// What a run of promtool said; it must end well.
-pub async fn promtool(
-    programs: &Path,
-    arguments: &[&str],
-    dir: &Path,
-    input: &str,
-) -> anyhow::Result<String> {
-    let mut command = Command::new(programs.join("promtool"));
+pub async fn promtool(arguments: &[&str], dir: &Path, input: &str) -> anyhow::Result<String> {
+    let mut command = Command::new(prepared::program("promtool")?);
     command
         .args(arguments)
         .current_dir(dir)
@@ -65,7 +48,7 @@ pub struct Prometheus {
 
 impl Prometheus {
     /// Scrapes every node of the cluster each second, under the rules of `alerts`.
-    pub async fn watch(programs: &Path, cluster: &Cluster, alerts: &Path) -> anyhow::Result<Prometheus> {
+    pub async fn watch(cluster: &Cluster, alerts: &Path) -> anyhow::Result<Prometheus> {
         let dir = places::scratch("prometheus")?;
         let targets: Vec<_> =
             cluster.names().iter().map(|name| format!("\"{}\"", cluster.node(name).admin)).collect();
@@ -76,7 +59,7 @@ impl Prometheus {
             targets.join(", ")
         );
         std::fs::write(dir.join("prometheus.yml"), config)?;
-        let mut command = Command::new(programs.join("prometheus"));
+        let mut command = Command::new(prepared::program("prometheus")?);
         command.args([
             "--config.file=prometheus.yml",
             "--storage.tsdb.path=data",

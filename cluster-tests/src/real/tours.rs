@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::{install, places, process};
+use super::{places, prepared, process};
 
 /// A tour takes 0.1 to 5 s, and its requests wait 30 s each for an answer. A driver that hangs beyond this is killed.
 const DEADLINE: Duration = Duration::from_secs(240);
@@ -43,7 +43,7 @@ impl Guest {
 
     /// Goes through the tours one after the other. Fails where the driver itself does, not where a tour does.
     pub async fn take(self, tours: &[Tour]) -> anyhow::Result<Vec<Outcome>> {
-        let mut command = self.driver().await?;
+        let mut command = self.driver()?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         process::die_with_parent(&mut command);
         let mut child = command.spawn().with_context(|| format!("starting the driver of {self:?}"))?;
@@ -63,22 +63,22 @@ impl Guest {
         Ok(outcomes)
     }
 
-    async fn driver(self) -> anyhow::Result<Command> {
-        let typescript = async |version| {
+    fn driver(self) -> anyhow::Result<Command> {
+        let typescript = |version| {
             let mut node = Command::new("node");
-            node.arg(install::npm("typescript").await?.dir.join("tour.mjs")).arg(version);
+            node.arg(prepared::npm("typescript")?.dir.join("tour.mjs")).arg(version);
             anyhow::Ok(node)
         };
-        let python = async |set| {
-            let mut python = Command::new(install::python(set).await?);
+        let python = |set| {
+            let mut python = Command::new(prepared::python(set)?);
             python.arg(places::client_sources().join("python").join("tour.py"));
             anyhow::Ok(python)
         };
         match self {
-            Guest::TypeScriptV1 => typescript("v1").await,
-            Guest::TypeScriptV2 => typescript("v2").await,
-            Guest::PythonV1 => python("python").await,
-            Guest::PythonV2 => python("python-v2").await,
+            Guest::TypeScriptV1 => typescript("v1"),
+            Guest::TypeScriptV2 => typescript("v2"),
+            Guest::PythonV1 => python("python"),
+            Guest::PythonV2 => python("python-v2"),
         }
     }
 }

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use tokio::process::Command;
 
 use super::process::{Process, Ready};
-use super::{binaries, install, places};
+use super::{binaries, places, prepared};
 
 /// server-everything took 0.4 s to start on an idle machine; tests start many things at once.
 const START_DEADLINE: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// A replica of the protocol's reference server. Fails with `install::Missing` where Node.js is missing.
+    /// A replica of the protocol's reference server.
     pub async fn everything() -> anyhow::Result<Upstream> {
         Upstream::everything_over("streamableHttp", "listening on port ", "/mcp").await
     }
@@ -38,7 +38,7 @@ impl Upstream {
     }
 
     async fn everything_over(transport: &str, ready: &str, path: &str) -> anyhow::Result<Upstream> {
-        let npm = install::npm("typescript").await?;
+        let npm = prepared::npm("typescript")?;
         let script = npm.module("@modelcontextprotocol/server-everything/dist/index.js");
         at_a_free_port("everything", path, async |port, dir| {
             // It says which port it was told, not which it got: port 0 would stay unknown.
@@ -59,7 +59,7 @@ impl Upstream {
 
     /// The same with `--token` or `--certificate` and `--key`. The URL says `http` all the same.
     pub async fn fastmcp_with(flags: &[&str]) -> anyhow::Result<Upstream> {
-        let command = fastmcp_stdio().await?;
+        let command = fastmcp_stdio()?;
         at_a_free_port("fastmcp", "/mcp", async |port, dir| {
             let mut process = Command::new(&command[0]);
             process.args(&command[1..]).args(["--port", &port.to_string()]).args(flags);
@@ -94,18 +94,17 @@ impl Upstream {
         Upstream::announced("fixture-mcp", command).await
     }
 
-    /// A server on the TypeScript SDK that answers 409 to a second reader of any stream. Fails with
-    /// `install::Missing` where Node.js is missing.
+    /// A server on the TypeScript SDK that answers 409 to a second reader of any stream.
     pub async fn strict_typescript() -> anyhow::Result<Upstream> {
-        let npm = install::npm("typescript").await?;
+        let npm = prepared::npm("typescript")?;
         let mut command = Command::new("node");
         command.arg(npm.dir.join("serve.mjs"));
         Upstream::announced("strict-ts", command).await
     }
 
-    /// The same on the Python SDK, for its own stream only. Fails with `install::Missing` where Python is missing.
+    /// The same on the Python SDK, for its own stream only.
     pub async fn strict_python() -> anyhow::Result<Upstream> {
-        let mut command = Command::new(install::python("python").await?);
+        let mut command = Command::new(prepared::python("python")?);
         command.arg(places::client_sources().join("python").join("serve.py"));
         Upstream::announced("strict-py", command).await
     }
@@ -184,15 +183,15 @@ pub fn free_port() -> anyhow::Result<u16> {
 }
 
 /// The command that runs the reference server over stdio, for routes with a child process per session.
-pub async fn everything_stdio() -> anyhow::Result<Vec<String>> {
-    let npm = install::npm("typescript").await?;
+pub fn everything_stdio() -> anyhow::Result<Vec<String>> {
+    let npm = prepared::npm("typescript")?;
     let script = npm.module("@modelcontextprotocol/server-everything/dist/index.js");
     Ok(vec!["node".to_owned(), path_text(&script)?, "stdio".to_owned()])
 }
 
 /// The command that runs the reference memory server; each process keeps its graph in a file of its own.
-pub async fn memory_stdio() -> anyhow::Result<Vec<String>> {
-    let npm = install::npm("typescript").await?;
+pub fn memory_stdio() -> anyhow::Result<Vec<String>> {
+    let npm = prepared::npm("typescript")?;
     let script = path_text(&npm.module("@modelcontextprotocol/server-memory/dist/index.js"))?;
     let dir = path_text(&places::scratch("memory")?)?;
     let run = format!("MEMORY_FILE_PATH='{dir}'/$$.json exec node '{script}'");
@@ -200,22 +199,22 @@ pub async fn memory_stdio() -> anyhow::Result<Vec<String>> {
 }
 
 /// The command that runs the reference file server over one folder.
-pub async fn filesystem_stdio(folder: &Path) -> anyhow::Result<Vec<String>> {
-    let npm = install::npm("typescript").await?;
+pub fn filesystem_stdio(folder: &Path) -> anyhow::Result<Vec<String>> {
+    let npm = prepared::npm("typescript")?;
     let script = npm.module("@modelcontextprotocol/server-filesystem/dist/index.js");
     Ok(vec!["node".to_owned(), path_text(&script)?, path_text(folder)?])
 }
 
 /// The command that runs the reference server for trains of thought.
-pub async fn sequential_thinking_stdio() -> anyhow::Result<Vec<String>> {
-    let npm = install::npm("typescript").await?;
+pub fn sequential_thinking_stdio() -> anyhow::Result<Vec<String>> {
+    let npm = prepared::npm("typescript")?;
     let script = npm.module("@modelcontextprotocol/server-sequential-thinking/dist/index.js");
     Ok(vec!["node".to_owned(), path_text(&script)?])
 }
 
 /// The command that runs a server on FastMCP over stdio.
-pub async fn fastmcp_stdio() -> anyhow::Result<Vec<String>> {
-    let interpreter = install::python("python-v2").await?;
+pub fn fastmcp_stdio() -> anyhow::Result<Vec<String>> {
+    let interpreter = prepared::python("python-v2")?;
     let script = places::client_sources().join("python-v2").join("serve.py");
     Ok(vec![path_text(&interpreter)?, path_text(&script)?])
 }

@@ -1,5 +1,4 @@
-//! Waits for conditions. Tests never sleep for a fixed time and hope: they wait until something is so, and
-//! fail with its description if that takes too long. Called by everything here and by the tests.
+//! Polls for a condition, and fails with its description after a timeout.
 
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 //! network and a clock, all driven by one seed. First anything may fail, then everything heals and
 //! the cluster must be whole again.
 //!
-//! What can happen is in [`faults`], what lies between nodes in [`network`], what should be true in
-//! [`checker`]. The binary `vopr` runs it.
+//! What can happen is in `faults`, what lies between nodes in `network`, what should be true in
+//! `checker`. The binary `vopr` runs it.
 
 mod checker;
 mod clients;

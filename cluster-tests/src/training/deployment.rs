@@ -12,6 +12,7 @@ use crate::real::https::{self, Authority};
 use crate::real::issuer::{AUDIENCE, ISSUER, Issuer, api_key};
 use crate::real::places;
 use crate::real::route::Route;
+use crate::real::system;
 use crate::real::upstream::{self, Upstream};
 
 /// Two replicas, which answer with events. For everybody.
@@ -123,8 +124,6 @@ impl Deployment {
 
 /// What stands before a command so that it sees one core only.
 fn on_one_core() -> anyhow::Result<Vec<String>> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let usable = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
-    let first = usable.and_then(|list| list.trim().split([',', '-']).next()).context("no core is allowed")?;
-    Ok(["taskset", "-c", first].map(str::to_owned).to_vec())
+    let first = system::usable_cores()?.first().context("no core is allowed")?.to_string();
+    Ok(["taskset", "-c", &first].map(str::to_owned).to_vec())
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const RUNS: u64 = 20_000;
 /// One deep and two wide inputs for this many short ones.
 const RUNS_PER_LARGE: u64 = 2_500;
-/// A large input takes a fraction of a second; one that takes this long hangs, or grows with its input as it must not.
+/// A large input takes a fraction of a second of CPU. This much means that the cost is not linear in its size.
 const RUN_TIME_MAX: Duration = Duration::from_secs(5);
 /// A fixed seed, so that a failure is due to a change in the code; `RINGWAY_FUZZ_SEED` sets another.
 const SEED: u64 = 20_261_128;
@@ -39,11 +39,16 @@ fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
     paths.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
 }
 
+/// The CPU time of this thread, which does not grow with the machine's load.
+fn cpu_time() -> Duration {
+    nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
+}
+
 /// Runs one input; what is wrong with it, if anything.
 fn tried(target: &Target, input: &[u8]) -> Result<(), String> {
-    let started = Instant::now();
+    let started = cpu_time();
     let ended = panic::catch_unwind(AssertUnwindSafe(|| (target.run)(input)));
-    let took = started.elapsed();
+    let took = cpu_time() - started;
     match ended {
         Err(_) => Err("panicked (its message stands above)".to_owned()),
         Ok(()) if took > RUN_TIME_MAX => Err(format!("took {took:?}")),

@@ -15,8 +15,7 @@ use super::prepare::{Parts, counting_cluster};
 /// The keys of a member that do not change by themselves.
 const LASTING: [&str; 7] = ["name", "incarnation", "phase", "listen", "peer", "admin", "version"];
 
-/// What a node has said is read at once, but for a busy machine; gossip takes 4.5 s at least to be sure of a death.
-const HEARD: Duration = Duration::from_secs(3);
+const SOON: Duration = Duration::from_secs(30);
 
 /// Runs a command against one node's admin endpoint.
 async fn ask(cluster: &Cluster, name: &str, command: &[&str]) -> Said {
@@ -167,13 +166,14 @@ async fn a_node_that_has_left_is_dead_at_once_and_stays_so() {
     let session = Session::open(&cluster.url("b")).await.unwrap();
     assert_eq!(cluster.owner("a", &session.id).await.unwrap(), "b");
     cluster.terminate("b", Duration::from_secs(30)).await.unwrap();
-    // The node itself announces its end, so the others need not detect it.
-    let view = wait_for("it is known to be dead", HEARD, async || {
+    let view = wait_for("it is known to be dead", SOON, async || {
         let view = cluster.admin_json("a", "/v1/members").await?;
         anyhow::ensure!(names_in_phase(&view, "dead") == ["b"], "{view}");
         Ok(view)
     })
     .await;
+    // The node announced its end, so the other did not have to detect a failure.
+    assert_eq!(cluster.metric("a", "ringway_events_total", &[("kind", "died")]).await.unwrap(), 0.0);
     // What it owned was given away before.
     assert_eq!(cluster.owner("a", &session.id).await.unwrap(), "a");
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);

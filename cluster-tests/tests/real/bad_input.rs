@@ -1,8 +1,8 @@
 //! Invalid requests, sent to every node: the answers are those of docs/clients.md#errors.
 
 use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http::{self, Answer};
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize};
 use cluster_tests::real::upstream::{self, Upstream};
 use serde_json::{Value, json};
@@ -166,9 +166,10 @@ async fn a_path_without_a_route_is_not_found() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn a_client_that_asks_for_the_era_without_sessions_is_sent_back_to_initialize() {
-    let test = "a_client_that_asks_for_the_era_without_sessions_is_sent_back_to_initialize";
-    let Some(server) = or_left_out(test, Upstream::everything().await) else { return };
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let server = Upstream::everything().await.unwrap();
     let servers = [server];
     let cluster = Cluster::start(2, &upstream::urls(&servers)).await.unwrap();
     for url in cluster.urls() {

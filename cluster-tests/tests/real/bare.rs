@@ -2,37 +2,38 @@
 //! behind a balancer, and many with a balancer in front of two servers. So what the cluster tests show is due
 //! to the cluster.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_tests::real::balancer::Balancer;
-use cluster_tests::real::clients::{Drive, Tool};
-use cluster_tests::real::install::or_left_out;
-use cluster_tests::real::mcp::{Session, call};
+use cluster_tests::real::clients::{Drive, Sdk, Tool};
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::gate::Gate;
+use cluster_tests::real::mcp::Session;
 use cluster_tests::real::upstream::Upstream;
 use serde_json::json;
-
-use super::prepare::sdks;
 
 const SOON: Duration = Duration::from_secs(15);
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_balancer_over_one_server_is_invisible_to_clients() {
-    let test = "a_balancer_over_one_server_is_invisible_to_clients";
-    let Some(server) = or_left_out(test, Upstream::everything().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let server = Upstream::everything().await.unwrap();
     let balancer = Balancer::start(vec![server.address().unwrap()]).await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let drive = Drive::new(vec![balancer.url("/mcp")], Tool::Everything);
         drive.run(sdk).await.unwrap().assert_flawless(&drive);
     }
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_balancer_over_two_plain_servers_breaks_every_session() {
-    let test = "a_balancer_over_two_plain_servers_breaks_every_session";
+    let _cpu = Cost::QuarterCore.reserve().await;
     let servers = Upstream::several(2, Upstream::fixture).await.unwrap();
     let addresses = servers.iter().map(|server| server.address().unwrap()).collect();
     let balancer = Balancer::start(addresses).await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let drive = Drive::new(vec![balancer.url("/mcp")], Tool::Count);
         let report = drive.run(sdk).await.unwrap();
         assert!(report.error_count >= drive.sessions, "{report:#?}");
@@ -55,12 +56,11 @@ async fn every_session_of_the_counting_server_counts_for_itself() {
 async fn the_answer_to_a_slow_call_begins_before_the_call_is_done() {
     let server = Upstream::fixture().await.unwrap();
     let session = Session::open(&server.url).await.unwrap();
-    let began = Instant::now();
-    let mut answer = session.post_stream(&server.url, &call(1, "slow", json!({"ms": 2000}))).await.unwrap();
+    let gate = Gate::closed().await;
+    let mut answer = session.post_stream(&server.url, &gate.call(1)).await.unwrap();
     assert_eq!(answer.status, 200);
-    assert!(began.elapsed() < Duration::from_millis(1500), "{:?}", began.elapsed());
-    let reply = answer.message(SOON).await.unwrap().unwrap();
-    assert_eq!(reply["result"]["content"][0]["text"], "slept 2000 ms", "{reply}");
+    gate.open();
+    Gate::assert_result(&answer.message(SOON).await.unwrap().unwrap(), 1);
 }
 
 #[tokio::test]
@@ -77,10 +77,11 @@ async fn what_the_counting_server_says_by_itself_comes_on_the_stream_for_that() 
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn counters_driven_until_told_to_stop_never_skip() {
-    let test = "counters_driven_until_told_to_stop_never_skip";
+    let _cpu = Cost::QuarterCore.reserve().await;
     let server = Upstream::fixture().await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let running = Drive::new(vec![server.url.clone()], Tool::Count).start(sdk).await.unwrap();
         // That the run ends when told is of interest here, not how many calls it made until then.
         let report = running.finish().await.unwrap();

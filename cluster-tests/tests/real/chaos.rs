@@ -1,28 +1,42 @@
-//! A rolling restart of a large cluster (docs/upgrades.md#rolling-restart) does not disturb its clients.
-//! `chaos` does it and judges.
+//! Faults under continuous load, injected and judged by `chaos`.
 
 use std::time::Duration;
 
-use cluster_tests::real::places;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::process::die_with_parent;
+use cluster_tests::real::{binaries, places};
 use tokio::process::Command;
 
-/// Each of nine nodes takes 4 s to leave and come back; the rest is for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(180);
 
+/// One rollout, because it lasts longer than new faults may begin. Clients use a draining node for a second.
+const ROLLOUT: &str = "--faults rollout --drain-in 6s --pause 0s --for 1s --rate 40 --linger 1s";
+
 #[tokio::test]
+async fn rolling_restart_fails_no_call() {
+    let report = chaos(&format!("--nodes 3 --sessions 15 {ROLLOUT}")).await;
+    assert!(report.contains("rollout       3 nodes in "), "there was no rollout");
+}
+
+#[tokio::test]
+#[ignore = "takes a minute"]
 async fn nine_nodes_are_replaced_one_by_one_and_no_call_fails() {
-    let folder = places::scratch("rollout").unwrap();
+    let _cpu = Cost::Core.reserve().await;
+    let report = chaos(&format!("--nodes 9 --sessions 45 {ROLLOUT}")).await;
+    assert!(report.contains("rollout       9 nodes in "), "there was no rollout");
+}
+
+/// Runs `chaos`, which must find nothing wrong, and returns its report.
+async fn chaos(arguments: &str) -> String {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
-    // One rollout: it lasts longer than new faults may begin. Clients come to a node that drains for a second.
-    let what =
-        "--nodes 9 --faults rollout --drain-in 6s --pause 0s --for 1s --sessions 45 --rate 40 --linger 1s";
-    chaos.args(what.split(' '));
-    chaos.arg("--loopback").arg("--svg").arg(folder.join("timeline.svg"));
+    chaos.args(arguments.split(' ')).arg("--loopback");
+    chaos.arg("--svg").arg(places::scratch("chaos").unwrap().join("timeline.svg"));
+    chaos.arg("--ringway").arg(binaries::ringway().await.unwrap());
+    chaos.arg("--fixture-mcp").arg(binaries::fixture_mcp().await.unwrap());
     die_with_parent(&mut chaos);
     let output = tokio::time::timeout(DEADLINE, chaos.output()).await.expect("it ends in time").unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    println!("{said}");
+    let report = String::from_utf8_lossy(&output.stdout).into_owned();
+    println!("{report}");
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(said.contains("rollout       9 nodes in "), "there was no rollout");
+    report
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::prepare::{Parts, counting_cluster};
 
 /// The command says that a node has left when its process is about to end.
-const LEFT: Duration = Duration::from_secs(5);
+const LEFT: Duration = Duration::from_secs(30);
 
 /// A configuration with routes of every kind.
 const EXAMPLE: &str = r#"name = "a"

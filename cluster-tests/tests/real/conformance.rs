@@ -5,9 +5,11 @@ use cluster_tests::real::balancer::Balancer;
 use cluster_tests::real::binaries;
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::conformance::{self, Suite, Totals};
-use cluster_tests::real::install::{self, Npm, or_left_out};
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::prepared::{self, Npm};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{self, Upstream};
+use tokio::sync::OnceCell;
 
 use super::prepare::{Parts, counting_children, counting_cluster};
 
@@ -16,38 +18,40 @@ use super::prepare::{Parts, counting_children, counting_cluster};
 const ONLY_OVER_HTTP: [&str; 1] = ["server-sse-polling/server-sse-disconnect-resume"];
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn the_suites_lose_nothing_on_the_way_through_a_cluster() {
-    let test = "the_suites_lose_nothing_on_the_way_through_a_cluster";
-    let Some(tooling) = or_left_out(test, conformance::tooling().await) else { return };
-    let Parts { cluster, upstreams } = counting_cluster(3, 3).await;
+    let _cpu = Cost::Core.reserve().await;
+    let tooling = conformance::tooling().unwrap();
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 3).await;
     for suite in [Suite::V0_1_16All, Suite::V0_2Requirements20251125] {
-        compare(suite, &cluster, &upstreams[0], &[], &tooling).await;
+        compare(suite, &cluster, &[], &tooling).await;
     }
     let forwards = cluster.metric_of_all("ringway_forwards_total", &[]).await.unwrap();
     assert!(forwards > 50.0, "the suites were hardly forwarded: {forwards}");
     // Without sessions any replica takes any request, and one replica's changes are not announced by the others.
-    let Parts { cluster, upstreams } = counting_cluster(3, 1).await;
-    compare(Suite::V0_2Requirements20260728, &cluster, &upstreams[0], &[], &tooling).await;
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    compare(Suite::V0_2Requirements20260728, &cluster, &[], &tooling).await;
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn the_suites_of_sessions_lose_nothing_on_the_way_to_a_child() {
-    let test = "the_suites_of_sessions_lose_nothing_on_the_way_to_a_child";
-    let Some(tooling) = or_left_out(test, conformance::tooling().await) else { return };
-    let (cluster, direct) = (counting_children(3).await.cluster, Upstream::fixture().await.unwrap());
+    let _cpu = Cost::Core.reserve().await;
+    let tooling = conformance::tooling().unwrap();
+    let cluster = counting_children(3).await.cluster;
     for suite in [Suite::V0_1_16All, Suite::V0_2Requirements20251125] {
-        compare(suite, &cluster, &direct, &ONLY_OVER_HTTP, &tooling).await;
+        compare(suite, &cluster, &ONLY_OVER_HTTP, &tooling).await;
     }
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn the_suite_without_sessions_loses_nothing_on_the_way_to_a_callers_child() {
-    let test = "the_suite_without_sessions_loses_nothing_on_the_way_to_a_callers_child";
-    let Some(tooling) = or_left_out(test, conformance::tooling().await) else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let tooling = conformance::tooling().unwrap();
     let route = Route::command(&upstream::fixture_stdio().await.unwrap()).of_one_principal();
     let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
-    let direct = Upstream::fixture().await.unwrap();
-    compare(Suite::V0_2Requirements20260728, &cluster, &direct, &[], &tooling).await;
+    compare(Suite::V0_2Requirements20260728, &cluster, &[], &tooling).await;
 }
 
 /// Of the client half: what logins at a server need, and what depends on each header and event.
@@ -79,15 +83,18 @@ const CLIENT_SCENARIOS: [&str; 24] = [
 ];
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn a_client_logs_in_to_a_server_through_a_node_as_it_does_directly() {
-    let test = "a_client_logs_in_to_a_server_through_a_node_as_it_does_directly";
-    let Some(tooling) = or_left_out(test, conformance::tooling().await) else { return };
-    let Some(client) = or_left_out(test, install::npm("typescript").await) else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let tooling = conformance::tooling().unwrap();
+    let client = prepared::npm("typescript").unwrap();
     let ringway = binaries::ringway().await.unwrap();
     for scenario in CLIENT_SCENARIOS {
-        let [direct, through] = [None, Some(&*ringway)]
-            .map(|ringway| conformance::run_client(scenario, ringway, &tooling, &client));
-        let (direct, through) = tokio::try_join!(direct, through).unwrap();
+        let through = conformance::run_client(scenario, Some(&ringway), &tooling, &client).await.unwrap();
+        if through.0 > 0 && through.0 == through.1 {
+            continue; // a direct run can't do better
+        }
+        let direct = conformance::run_client(scenario, None, &tooling, &client).await.unwrap();
         println!("{scenario}: direct {direct:?}, through a node {through:?}");
         assert!(
             direct.0 > 0 && through.0 >= direct.0,
@@ -96,14 +103,32 @@ async fn a_client_logs_in_to_a_server_through_a_node_as_it_does_directly() {
     }
 }
 
+/// The result of a suite against the fixture alone, which passes every check.
+async fn baseline(suite: Suite, tooling: &Npm) -> &'static Totals {
+    static BASELINES: [OnceCell<Totals>; 3] = [const { OnceCell::const_new() }; 3];
+    let checks = match suite {
+        Suite::V0_1_16All => 47,
+        Suite::V0_2Requirements20251125 => 84,
+        Suite::V0_2Requirements20260728 => 197, // with the extension for tasks, which the suite does not score
+    };
+    let run = async || {
+        let fixture = Upstream::fixture().await.unwrap();
+        let totals = conformance::run(suite, &fixture.url, tooling).await.unwrap();
+        assert_eq!((totals.passed, totals.failed, totals.exit), (checks, 0, 0), "{totals:?}");
+        assert!(totals.warnings().is_empty(), "{totals:?}");
+        totals
+    };
+    BASELINES[suite as usize].get_or_init(run).await
+}
+
 /// Runs a suite against a server and against a cluster; but for the checks in `but`, nothing may be lost or fail.
-async fn compare(suite: Suite, cluster: &Cluster, direct: &Upstream, but: &[&str], tooling: &Npm) {
+async fn compare(suite: Suite, cluster: &Cluster, but: &[&str], tooling: &Npm) {
     let balancer = Balancer::start(cluster.listens()).await.unwrap();
-    let direct = conformance::run(suite, &direct.url, tooling).await.unwrap();
+    let direct = baseline(suite, tooling).await;
     let through = conformance::run(suite, &balancer.url("/mcp"), tooling).await.unwrap();
     let count = |totals: &Totals| format!("{} passed, {} failed", totals.passed, totals.failed);
-    println!("{suite:?}: direct {}; through the cluster {}", count(&direct), count(&through));
-    assert_eq!(through.lost_from(&direct), but, "{suite:?}: {:#?}", through.failures());
+    println!("{suite:?}: direct {}; through the cluster {}", count(direct), count(&through));
+    assert_eq!(through.lost_from(direct), but, "{suite:?}: {:#?}", through.failures());
     // A check that depends on the moment (which of three answers was a stream) may pass here and not there.
     assert!(through.passed + u32::try_from(but.len()).unwrap() >= direct.passed, "{suite:?}");
     assert_eq!((through.failed, through.exit), (direct.failed, direct.exit), "{:#?}", through.failures());

@@ -1,11 +1,12 @@
 //! A node as the first process of a container: here of a PID namespace.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::marked::{self, Found};
 use cluster_tests::real::mcp::Session;
+use cluster_tests::real::system;
 use cluster_tests::real::upstream;
 use cluster_tests::real::wait::wait_for;
 
@@ -13,11 +14,8 @@ const SOON: Duration = Duration::from_secs(25);
 const CONTAINER: [&str; 5] = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"];
 
 #[tokio::test]
-async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes() {
-    let tried = Command::new(CONTAINER[0]).args(&CONTAINER[1..]).arg("true").stderr(Stdio::null()).status();
-    if !tried.is_ok_and(|status| status.success()) {
-        return println!("LEFT OUT: this user may not make PID namespaces");
-    }
+#[ignore = "needs root"]
+async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes_as_root() {
     let mark = marked::new("container");
     let variable = format!("{}={mark}", marked::VARIABLE);
     let under = CONTAINER.into_iter().chain(["env", &variable]).map(str::to_owned).collect();
@@ -41,7 +39,7 @@ async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes() {
     assert_eq!(session.count(&url, 1).await.unwrap(), 1);
     let guardian = only(&mark, |process| name(process.pid) == "guardian");
     let warden = only(&mark, |process| name(process.pid) == "warden");
-    kill(guardian, libc::SIGKILL);
+    system::signal(guardian, libc::SIGKILL).unwrap();
     wait_for("the warden has a new parent", SOON, async || {
         let found = marked::all(&mark).into_iter().find(|process| process.pid == warden);
         anyhow::ensure!(found.as_ref().is_some_and(|warden| warden.parent == first), "{found:?}");
@@ -59,7 +57,7 @@ async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes() {
     // The node has heard how its own child ended.
     assert!(cluster.node("a").process.log().contains("signal: 9"));
 
-    kill(first, libc::SIGTERM);
+    system::signal(first, libc::SIGTERM).unwrap();
     assert!(
         cluster.take("a").process.wait(SOON).await.unwrap().success(),
         "it drains, and says that all went well"
@@ -91,10 +89,4 @@ async fn no_zombies(parent: libc::pid_t, mark: &str) {
 
 fn name(pid: libc::pid_t) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim().to_owned()
-}
-
-#[expect(unsafe_code, reason = "kill")]
-fn kill(process: libc::pid_t, signal: libc::c_int) {
-    // SAFETY: kill takes two numbers and touches no memory; the process was one of the test's own just now.
-    assert_eq!(unsafe { libc::kill(process, signal) }, 0, "{}", std::io::Error::last_os_error());
 }

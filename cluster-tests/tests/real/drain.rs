@@ -3,34 +3,37 @@
 
 use std::time::{Duration, Instant};
 
+use cluster_tests::real::clients::Sdk;
 use cluster_tests::real::cluster::{Cluster, names_in_phase};
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::gate::Gate;
 use cluster_tests::real::http::{self, Stream};
-use cluster_tests::real::mcp::{Session, call, said};
-use cluster_tests::real::wait::wait_for;
+use cluster_tests::real::mcp::{Session, call};
+use cluster_tests::real::wait::{wait_for, wait_until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::lost_and_found::{announce, announced};
-use super::prepare::{Children, Parts, counting_children, counting_cluster, opened_at, sdks, unread_by};
+use super::prepare::{Children, Parts, counting_children, counting_cluster, json_cluster, opened_at};
 use super::rolling::Rolling;
 
 /// For what happens within a second, with time for a busy machine.
 const SOON: Duration = Duration::from_secs(15);
 /// What a node takes to leave on SIGTERM, at most.
 const BY_SIGNAL: Duration = Duration::from_secs(30);
-/// Between the deadline and the moment at which this test sees that the process has ended.
-const SEEN: Duration = Duration::from_secs(5);
+/// A drain deadline that no test waits for: a node that has left did so because its work was done.
+const NO_DEADLINE: Duration = Duration::from_secs(3_600);
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_rolling_restart_under_load_is_noticed_by_nobody() {
-    let test = "a_rolling_restart_under_load_is_noticed_by_nobody";
-    let sdks = sdks(test).await;
-    if sdks.is_empty() {
-        return;
-    }
+    let _cpu = Cost::HalfCore.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 2).await;
     let names = cluster.names();
-    let mut rolling = Rolling::begin(cluster, &names, &sdks, 8, Duration::from_millis(20)).await;
+    let mut rolling = Rolling::begin(cluster, &names, &Sdk::ALL, 8, Duration::from_millis(150)).await;
     for name in &names {
         rolling.replace(name, true).await;
     }
@@ -39,14 +42,12 @@ async fn a_rolling_restart_under_load_is_noticed_by_nobody() {
 
 /// As when a Deployment replaces its pods.
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn nobody_notices_that_all_nodes_are_replaced_by_others() {
-    let sdks = sdks("nobody_notices_that_all_nodes_are_replaced_by_others").await;
-    if sdks.is_empty() {
-        return;
-    }
+    let _cpu = Cost::HalfCore.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 2).await;
     let names = cluster.names();
-    let mut rolling = Rolling::begin(cluster, &names, &sdks, 8, Duration::from_millis(20)).await;
+    let mut rolling = Rolling::begin(cluster, &names, &Sdk::ALL, 8, Duration::from_millis(150)).await;
     for (name, next) in [("a", "d"), ("b", "e"), ("c", "f")] {
         rolling.replace_by(name, next, true).await;
     }
@@ -95,26 +96,24 @@ async fn streams_at_the_nodes_that_stay_are_open_throughout_and_miss_and_repeat_
 async fn calls_under_way_get_their_answers_and_their_sessions_go_on() {
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
-    let slow = |id: u64, url: String| {
-        let session = session.clone();
-        tokio::spawn(async move { session.post(&url, &call(id, "slow", json!({"ms": 4_000}))).await })
-    };
+    let gate = Gate::closed().await;
     // One comes from elsewhere, one from a client of the node that leaves.
-    let calls = [slow(7, cluster.url("b")), slow(8, cluster.url("a"))];
     let (there, here) = (cluster.url("b"), cluster.url("a"));
+    let calls = [post(&session, &there, gate.call(7)), post(&session, &here, gate.call(8))];
+    gate.wait_for_calls(2).await;
     assert_eq!(session.count(&there, 9).await.unwrap(), 1);
-    let began = Instant::now();
-    let leaving = begin(&mut cluster, "a", Duration::from_secs(15)).await;
+    let port = cluster.listen("a");
+    let leaving = begin(&mut cluster, "a", NO_DEADLINE).await;
     // It refuses nothing that it owns.
     assert_eq!(session.count(&here, 10).await.unwrap(), 2);
     assert_eq!(session.count(&there, 11).await.unwrap(), 3);
+    wait_until("only the calls keep the node", SOON, async || TcpStream::connect(port).await.is_err()).await;
+    assert!(!leaving.is_finished());
+    gate.open();
     for (id, answer) in (7..).zip(calls) {
-        let reply = answer.await.unwrap().unwrap().reply().unwrap();
-        assert_eq!((&reply["id"], said(&reply)), (&json!(id), Some("slept 4000 ms")), "{reply}");
-        assert!(!leaving.is_finished());
+        Gate::assert_result(&answer.await.unwrap().reply().unwrap(), id);
     }
     assert_eq!(leaving.await.unwrap(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(10), "it waited for nothing: {:?}", began.elapsed());
     for (counted, url) in (4..).zip(cluster.urls()) {
         assert_eq!(session.count(&url, counted + 10).await.unwrap(), counted);
     }
@@ -124,91 +123,72 @@ async fn calls_under_way_get_their_answers_and_their_sessions_go_on() {
 async fn a_session_that_is_never_idle_is_given_away_all_the_same() {
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
-    let (url, started) = (cluster.url("b"), Instant::now());
-    // Three calls of 300 ms at any moment, until some time after the node has left.
-    let callers: Vec<_> = (0..3u64)
+    let url = cluster.url("b");
+    let (running, stopped) = watch::channel(());
+    // Three overlapping calls at any moment, until the node has left.
+    let callers: JoinSet<()> = (0..3u64)
         .map(|caller| {
-            let (session, url) = (session.clone(), url.clone());
-            tokio::spawn(async move {
+            let (session, url, stopped) = (session.clone(), url.clone(), stopped.clone());
+            async move {
                 tokio::time::sleep(Duration::from_millis(100 * caller)).await;
-                let mut id = 1_000 * caller + 10;
-                while started.elapsed() < Duration::from_secs(11) {
-                    id += 1;
+                for id in (1_000 * caller + 10..).take_while(|_| stopped.has_changed().is_ok()) {
                     let text = session.call(&url, id, "slow", json!({"ms": 300})).await.unwrap();
                     assert_eq!(text, "slept 300 ms");
                 }
-                id - 1_000 * caller - 10
-            })
+            }
         })
         .collect();
-    let status = cluster.drain("a", Duration::from_secs(8)).await.unwrap();
-    assert_eq!(status.code(), Some(0));
-    assert!(started.elapsed() < Duration::from_secs(7), "it was cut off: {:?}", started.elapsed());
-    let mut made = 0;
-    for caller in callers {
-        made += caller.await.unwrap();
-    }
-    assert!(made > 60, "{made} calls in 11 s");
+    cluster.begin_drain("a", Duration::from_secs(16)).await.unwrap();
+    let mut leaver = cluster.take("a").process;
+    assert_eq!(leaver.wait(BY_SIGNAL).await.unwrap().code(), Some(0));
+    assert!(leaver.log().contains("lost=0"), "the deadline came before the handover");
+    drop(running);
+    callers.join_all().await;
     assert_eq!(session.count(&url, 9).await.unwrap(), 1);
 }
 
 #[tokio::test]
 async fn a_call_that_outlasts_the_drain_goes_on_where_its_client_is_or_where_it_comes_back() {
-    const SLEEP_MS: u64 = 9_000;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
-    let slow = |id| call(id, "slow", json!({"ms": SLEEP_MS}));
-    let mut there = session.post_stream(&cluster.url("b"), &slow(7)).await.unwrap();
-    let mut here = session.post_stream(&cluster.url("a"), &slow(8)).await.unwrap();
+    let gate = Gate::closed().await;
+    let mut there = session.post_stream(&cluster.url("b"), &gate.call(7)).await.unwrap();
+    let mut here = session.post_stream(&cluster.url("a"), &gate.call(8)).await.unwrap();
     for stream in [&mut there, &mut here] {
         assert!(stream.event(SOON).await.unwrap().is_some_and(|primed| primed.id.is_some()));
     }
-    let began = Instant::now();
-    let leaving = begin(&mut cluster, "a", Duration::from_secs(3)).await;
+    let leaving = begin(&mut cluster, "a", Duration::from_secs(6)).await;
     let last = here.event(SOON).await.unwrap().expect("an event");
     assert!(last.retry.is_some() && last.data.is_empty(), "{last:?}");
     assert!(here.event(SOON).await.unwrap().is_none(), "more than that");
     assert_eq!(leaving.await.unwrap(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(3) + SEEN, "{:?}", began.elapsed());
 
     let mut resumed = resume(&session, &cluster.url("c"), &last.id.unwrap()).await;
+    gate.open();
     for (id, stream) in [(7, &mut there), (8, &mut resumed)] {
         let reply = stream.message(SOON).await.unwrap().expect("no answer");
-        assert_eq!((&reply["id"], said(&reply)), (&json!(id), Some("slept 9000 ms")), "{reply}");
+        Gate::assert_result(&reply, id);
     }
 }
 
 #[tokio::test]
 async fn a_stuck_call_is_told_honestly_and_does_not_hold_the_node() {
-    let Parts { mut cluster, upstreams } = counting_cluster(3, 1).await;
+    let Parts { mut cluster, upstreams: _upstreams } = json_cluster(3).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
     assert_eq!(session.count(&cluster.url("b"), 2).await.unwrap(), 1);
-    // Stopped, the server does not even begin to answer.
-    upstreams[0].process.freeze().unwrap();
-    let stuck: Vec<_> = (7..=8u64)
-        .zip([cluster.url("a"), cluster.url("b")])
-        .map(|(id, url)| {
-            let session = session.clone();
-            tokio::spawn(async move { session.post(&url, &call(id, "count", json!({}))).await })
-        })
-        .collect();
-    wait_for("both are under way", SOON, async || {
-        let calls = unread_by(upstreams[0].address()?)?;
-        anyhow::ensure!(calls == 2, "{calls} calls have reached the server");
-        Ok(())
-    })
-    .await;
-    let began = Instant::now();
-    let status = cluster.drain("a", Duration::from_secs(1)).await.unwrap();
+    let gate = Gate::closed().await;
+    let stuck = [(7, "a"), (8, "b")]
+        .map(|(id, name)| post(&session, &cluster.url(name), call(id, "count", gate.arguments())));
+    gate.wait_for_calls(2).await;
+    let status = cluster.drain("a", Duration::from_secs(6)).await.unwrap();
     assert_eq!(status.code(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(1) + SEEN, "{:?}", began.elapsed());
     for (id, answer) in (7..).zip(stuck) {
-        let answer = tokio::time::timeout(SOON, answer).await.expect("no answer in time").unwrap().unwrap();
+        let answer = tokio::time::timeout(SOON, answer).await.expect("no answer in time").unwrap();
         let reply = answer.reply().unwrap();
         assert_eq!((answer.status, &reply["id"]), (200, &json!(id)), "{reply}");
         assert_eq!(reply["error"]["data"]["mayHaveRun"], json!(true), "{reply}");
     }
-    upstreams[0].process.thaw().unwrap();
+    gate.open();
     let counted = session.count(&cluster.url("c"), 9).await.unwrap();
     assert!((2..=4).contains(&counted), "{counted}");
 }
@@ -258,13 +238,12 @@ async fn a_node_that_drains_says_so_places_sessions_elsewhere_and_keeps_no_conne
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let (session, busy) = (opened_at(&cluster, "a", "/mcp").await, opened_at(&cluster, "a", "/mcp").await);
     let url = cluster.url("a");
-    let mut pooled = tokio::net::TcpStream::connect(cluster.listen("a")).await.unwrap();
+    let mut pooled = TcpStream::connect(cluster.listen("a")).await.unwrap();
     assert!(!ask_ping(&mut pooled, &session).await.contains("connection: close"));
-    let slow = tokio::spawn({
-        let (busy, url) = (busy.clone(), cluster.url("b"));
-        async move { busy.call(&url, 7, "slow", json!({"ms": 3_500})).await }
-    });
-    cluster.begin_drain("a", Duration::from_secs(20)).await.unwrap();
+    let gate = Gate::closed().await;
+    let slow = post(&busy, &cluster.url("b"), gate.call(7));
+    gate.wait_for_calls(1).await;
+    cluster.begin_drain("a", NO_DEADLINE).await.unwrap();
     wait_for("it says that it drains", SOON, async || {
         let ready = cluster.admin("a", "/readyz").await?;
         anyhow::ensure!(ready.status == 503 && ready.text().contains("draining"), "{}", ready.text());
@@ -283,28 +262,23 @@ async fn a_node_that_drains_says_so_places_sessions_elsewhere_and_keeps_no_conne
         assert_eq!(new.count(&url, 2).await.unwrap(), 1);
     }
     let mut leaver = cluster.take("a");
-    assert_eq!(slow.await.unwrap().unwrap(), "slept 3500 ms");
+    gate.open();
+    Gate::assert_result(&slow.await.unwrap().reply().unwrap(), 7);
     assert_eq!(leaver.process.wait(BY_SIGNAL).await.unwrap().code(), Some(0));
     assert_eq!(session.count(&cluster.url("b"), 9).await.unwrap(), 4);
     assert_eq!(busy.count(&cluster.url("c"), 9).await.unwrap(), 1);
 }
 
+/// Beside other nodes, a draining node serves for as long as clients keep coming.
 #[tokio::test]
-async fn the_only_node_leaves_at_once_when_nothing_is_in_progress() {
-    // Beside others it waits 2 s for clients to stop coming. A busy machine may make one of three that slow, not all.
-    const AT_ONCE: Duration = Duration::from_secs(2);
-    let mut took = Vec::new();
-    while took.len() < 3 && took.iter().all(|took| *took >= AT_ONCE) {
-        let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
-        let session = Session::open(&cluster.url("a")).await.unwrap();
-        let stream = session.listen(&cluster.url("a")).await.unwrap();
-        drop(stream);
-        let began = Instant::now();
-        let status = cluster.terminate("a", BY_SIGNAL).await.unwrap();
-        assert_eq!(status.code(), Some(0));
-        took.push(began.elapsed());
-    }
-    assert!(took.iter().any(|took| *took < AT_ONCE), "{took:?}");
+async fn the_only_node_does_not_wait_for_clients_to_go_elsewhere() {
+    let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    drop(session.listen(&url).await.unwrap());
+    let leaving = begin(&mut cluster, "a", NO_DEADLINE).await;
+    wait_until("the node stops serving", SOON, async || session.count(&url, 2).await.is_err()).await;
+    assert_eq!(leaving.await.unwrap(), Some(0));
 }
 
 #[tokio::test]
@@ -315,16 +289,13 @@ async fn all_nodes_leave_at_once_and_wait_for_nobody() {
         let session = Session::open(&url).await.unwrap();
         listening.push(session.listen(&url).await.unwrap());
     }
-    let began = Instant::now();
-    let mut leavers: Vec<_> = cluster.names().iter().map(|name| cluster.take(name)).collect();
-    for leaver in &leavers {
-        leaver.process.signal(libc::SIGTERM).unwrap();
+    let mut leaving = Vec::new();
+    for name in cluster.names() {
+        leaving.push(begin(&mut cluster, &name, NO_DEADLINE).await);
     }
-    for leaver in &mut leavers {
-        assert_eq!(leaver.process.wait(BY_SIGNAL).await.unwrap().code(), Some(0));
-        println!("left after {:.1} s", began.elapsed().as_secs_f64());
+    for left in leaving {
+        assert_eq!(left.await.unwrap(), Some(0));
     }
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
 }
 
 #[tokio::test]
@@ -360,7 +331,9 @@ async fn nothing_is_lost_where_a_taker_is_killed_in_the_middle_of_a_drain() {
 }
 
 #[tokio::test]
+#[ignore = "runs nine nodes"]
 async fn more_than_half_of_the_nodes_leave_at_the_same_moment_and_every_session_goes_on() {
+    let _cpu = Cost::Core.reserve().await;
     // Of a session whose server is a child of its owner's nothing is left but what nodes tell each other.
     let Children { mut cluster, .. } = counting_children(9).await;
     let mut sessions = Vec::new();
@@ -388,7 +361,7 @@ async fn a_node_that_left_and_comes_back_under_its_name_steals_nothing() {
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let before = incarnation(&cluster, "b", "a").await;
     let session = opened_at(&cluster, "a", "/mcp").await;
-    assert_eq!(cluster.drain("a", Duration::from_secs(6)).await.unwrap().code(), Some(0));
+    assert_eq!(cluster.drain("a", BY_SIGNAL).await.unwrap().code(), Some(0));
     let taker = cluster.owner("b", &session.id).await.unwrap();
     cluster.join("a").await.unwrap();
     assert!(incarnation(&cluster, "b", "a").await > before);
@@ -406,14 +379,16 @@ async fn a_node_that_left_and_comes_back_under_its_name_steals_nothing() {
 }
 
 /// Asks a node to leave; its exit code comes once it has.
-async fn begin(
-    cluster: &mut Cluster,
-    name: &str,
-    deadline: Duration,
-) -> tokio::task::JoinHandle<Option<i32>> {
+async fn begin(cluster: &mut Cluster, name: &str, deadline: Duration) -> JoinHandle<Option<i32>> {
     cluster.begin_drain(name, deadline).await.unwrap();
     let mut leaver = cluster.take(name);
-    tokio::spawn(async move { leaver.process.wait(deadline + SEEN).await.unwrap().code() })
+    tokio::spawn(async move { leaver.process.wait(BY_SIGNAL).await.unwrap().code() })
+}
+
+/// Sends a message in the background.
+fn post(session: &Session, url: &str, message: Value) -> JoinHandle<http::Answer> {
+    let (session, url) = (session.clone(), url.to_owned());
+    tokio::spawn(async move { session.post(&url, &message).await.unwrap() })
 }
 
 /// Goes on with a stream after an event of it, as a client does that was cut off.
@@ -430,7 +405,7 @@ async fn resume(session: &Session, url: &str, after: &str) -> Stream {
 }
 
 /// One request on a connection that is kept, and the head of its answer in small letters.
-async fn ask_ping(connection: &mut tokio::net::TcpStream, session: &Session) -> String {
+async fn ask_ping(connection: &mut TcpStream, session: &Session) -> String {
     let body = json!({"jsonrpc": "2.0", "id": 5, "method": "ping"}).to_string();
     let request = format!(
         "POST /mcp HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n\

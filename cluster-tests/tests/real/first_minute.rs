@@ -8,10 +8,10 @@ use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::wait::wait_for;
-use cluster_tests::real::{binaries, http, metrics, places, upstream};
+use cluster_tests::real::{binaries, http, marked, metrics, places, system, upstream};
 use tokio::process::Command;
 
-use super::stdio_state::kill;
+use super::prepare::{Parts, counting_cluster};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -40,22 +40,13 @@ async fn the_demo_serves_a_server_of_ones_own_at_every_node() {
     assert!(demo.wait(SOON).await.unwrap().success());
 }
 
-/// The process whose command has these words.
-fn pid_of(words: &str) -> libc::pid_t {
-    let processes = std::fs::read_dir("/proc").unwrap().flatten();
-    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let is_it = |pid: &libc::pid_t| {
-        let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        command.replace('\0', " ").contains(words)
-    };
-    pids.find(is_it).unwrap_or_else(|| panic!("no process has {words:?}"))
-}
-
 #[tokio::test]
 async fn the_demo_counts_on_when_its_processes_are_killed_and_starts_them_again() {
     let program = binaries::ringway().await.unwrap();
     let mut command = Command::new(&program);
     command.args(["demo", "--"]).arg(&program).arg("mcp-demo");
+    let mark = marked::new("demo");
+    command.env(marked::VARIABLE, &mark);
     let dir = places::scratch("demo").unwrap();
     let (mut demo, _) = Process::spawn("demo", command, &dir, Ready::Stdout("Ctrl-C"), SOON).await.unwrap();
     let said = demo.stdout();
@@ -64,7 +55,6 @@ async fn the_demo_counts_on_when_its_processes_are_killed_and_starts_them_again(
         .filter(|line| line.starts_with("  node "))
         .map(|line| line.split_whitespace().collect())
         .collect();
-    let cluster = said.iter().find_map(|line| line.split_once("--cluster ")?.1.split(' ').next()).unwrap();
     let all_ready = async || {
         for node in &nodes {
             anyhow::ensure!(http::get(&format!("{}/readyz", node[5])).await?.status == 200);
@@ -91,12 +81,26 @@ async fn the_demo_counts_on_when_its_processes_are_killed_and_starts_them_again(
             Ok(())
         })
         .await;
-        kill(pid_of(&format!("--cluster {cluster} --name {name} ")));
+        let is_node = |process: &marked::Found| {
+            process.parent == demo.pid() && process.command.contains(&format!("--name {name} "))
+        };
+        system::kill(marked::all(&mark).into_iter().find(is_node).unwrap().pid);
     }
     wait_for("all are ready", SOON, all_ready).await;
     assert!(demo.stdout().iter().any(|line| line.contains("node a has ended")));
     demo.signal(libc::SIGINT).unwrap();
     assert!(demo.wait(SOON).await.unwrap().success());
+}
+
+#[tokio::test]
+async fn healthy_start_logs_no_warning() {
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    for (count, name) in (1..).zip(cluster.names()) {
+        assert_eq!(session.count(&cluster.url(&name), count).await.unwrap(), count);
+        let log = cluster.node(&name).process.log();
+        assert!(log.contains("INFO") && !log.contains("WARN") && !log.contains("ERROR"), "{log}");
+    }
 }
 
 #[tokio::test]

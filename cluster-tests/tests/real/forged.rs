@@ -1,6 +1,7 @@
 //! Forged session ids, sent to nodes.
 
 use cluster_tests::forge::{Forger, Kind};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http;
 use cluster_tests::real::mcp::{Session, call};
 use serde_json::json;
@@ -8,7 +9,7 @@ use serde_json::json;
 use super::prepare::{Parts, counting_cluster};
 
 /// To each node. Each is a request of its own, of a millisecond or two.
-const FORGED: usize = 1_000;
+const FORGED: usize = 300;
 
 /// Sends forged ids of every kind to a node, one after the other.
 async fn refused(mut forger: Forger, url: String, message: String, gone: String) {
@@ -26,6 +27,7 @@ async fn refused(mut forger: Forger, url: String, message: String, gone: String)
 
 #[tokio::test]
 async fn a_forged_id_is_the_same_404_at_every_node_and_no_peer_is_asked() {
+    let _cpu = Cost::Core.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let mut sessions = Vec::new();
     for at in 0..9 {

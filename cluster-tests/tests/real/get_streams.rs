@@ -1,11 +1,9 @@
 //! A stream has one reader, the newest: clients that have lost their connection come back at another node
 //! before anybody has noticed the loss, and some servers answer 409 to a second reader.
 
-use std::time::{Duration, Instant};
-
 use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http::Stream;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::{Session, call, said};
 use cluster_tests::real::upstream::{self, Upstream};
 use serde_json::json;
@@ -48,24 +46,22 @@ async fn next_announced(stream: &mut Stream) -> (u64, Option<String>) {
     }
 }
 
-/// The servers that allow one reader; those that can't be had here are said to be left out of `test`.
-async fn strict(test: &str) -> Vec<Upstream> {
-    let typescript = or_left_out(test, Upstream::strict_typescript().await);
-    let python = or_left_out(test, Upstream::strict_python().await);
-    typescript.into_iter().chain(python).collect()
+/// The servers that allow one reader.
+async fn strict() -> [Upstream; 2] {
+    [Upstream::strict_typescript().await.unwrap(), Upstream::strict_python().await.unwrap()]
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn the_newest_stream_takes_over_at_once_from_one_that_nobody_knows_to_be_dead() {
-    let test = "the_newest_stream_takes_over_at_once_from_one_that_nobody_knows_to_be_dead";
-    for upstream in strict(test).await {
+    let _cpu = Cost::HalfCore.reserve().await;
+    for upstream in strict().await {
         let scene = Scene::new(upstream).await;
         let mut forgotten = Vec::new();
         for round in 1..=8 {
-            let asked = Instant::now();
             let mut stream = scene.session.listen(&scene.elsewhere[round % 2]).await.unwrap();
-            // Far less than the 4 s for which a 409 is held back.
-            assert_eq!((stream.status, asked.elapsed() < Duration::from_secs(2)), (200, true), "{round}");
+            // The server answers 409 for as long as the node keeps the older stream open.
+            assert_eq!(stream.status, 200, "{round}");
             scene.announce(round as u64).await;
             assert_eq!(next_announced(&mut stream).await.0, round as u64);
             // Its connection is closed just before the next one, or stays open without anybody who reads.
@@ -77,9 +73,10 @@ async fn the_newest_stream_takes_over_at_once_from_one_that_nobody_knows_to_be_d
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn a_stream_is_resumed_while_its_dead_reader_still_seems_to_live() {
-    let test = "a_stream_is_resumed_while_its_dead_reader_still_seems_to_live";
-    let Some(upstream) = or_left_out(test, Upstream::strict_typescript().await) else { return };
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let upstream = Upstream::strict_typescript().await.unwrap();
     let scene = Scene::new(upstream).await;
     let mut dead = scene.session.listen(&scene.elsewhere[0]).await.unwrap();
     scene.announce(1).await;
@@ -93,8 +90,10 @@ async fn a_stream_is_resumed_while_its_dead_reader_still_seems_to_live() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn two_at_once_get_a_stream_and_one_of_them_the_events() {
-    for upstream in strict("two_at_once_get_a_stream_and_one_of_them_the_events").await {
+    let _cpu = Cost::QuarterCore.reserve().await;
+    for upstream in strict().await {
         let scene = Scene::new(upstream).await;
         for round in 1..=4 {
             let [one, other] = &scene.elsewhere;
@@ -112,9 +111,10 @@ async fn two_at_once_get_a_stream_and_one_of_them_the_events() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn to_resume_a_call_displaces_its_older_reader_and_not_the_servers_own_stream() {
-    let test = "to_resume_a_call_displaces_its_older_reader_and_not_the_servers_own_stream";
-    let Some(upstream) = or_left_out(test, Upstream::strict_typescript().await) else { return };
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let upstream = Upstream::strict_typescript().await.unwrap();
     let scene = Scene::new(upstream).await;
     let [one, other] = &scene.elsewhere;
     let mut own = scene.session.listen(one).await.unwrap();

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use cluster_tests::real::clients::{Drive, Tool, Transport};
+use cluster_tests::real::clients::{Drive, Sdk, Tool, Transport};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http::{self, Answer};
 use cluster_tests::real::http_sse::{IN_TIME, OldClient};
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::{call, said};
 use cluster_tests::real::upstream::{self, Upstream};
 use cluster_tests::real::wait::wait_for;
 use serde_json::{Value, json};
 
-use super::prepare::{Parts, counting_cluster, sdks};
+use super::prepare::{Parts, counting_cluster};
 
 #[tokio::test]
 async fn an_old_client_is_served_whichever_node_its_messages_reach() {
@@ -188,32 +188,31 @@ async fn a_session_ends_with_its_old_client() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn old_sdk_clients_notice_nothing_while_every_message_goes_to_another_node() {
-    let test = "old_sdk_clients_notice_nothing_while_every_message_goes_to_another_node";
-    let Some(upstreams) = or_left_out(test, Upstream::several(3, Upstream::everything).await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let upstreams = Upstream::several(3, Upstream::everything).await.unwrap();
     let cluster = Cluster::start(3, &upstream::urls(&upstreams)).await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let drive = old_clients(&cluster, Tool::Everything);
         drive.run(sdk).await.unwrap().assert_flawless(&drive);
     }
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn old_sdk_clients_outlive_the_owners_of_their_sessions() {
-    let test = "old_sdk_clients_outlive_the_owners_of_their_sessions";
-    let Some(upstreams) = or_left_out(test, Upstream::several(2, Upstream::everything).await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let upstreams = Upstream::several(2, Upstream::everything).await.unwrap();
     let mut cluster = Cluster::start(3, &upstream::urls(&upstreams)).await.unwrap();
     // Everything comes in at one node, which gives the others their share of the sessions; it is not the one that
     // dies, which no stream of a client could outlive.
     let mut drivers = Vec::new();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = old_clients(&cluster, Tool::Echo);
         drive.urls = vec![drive.urls.remove(1)];
         (drive.sessions, drive.concurrency, drive.pace) = (8, 8, Duration::from_millis(20));
         drivers.push(drive.start(sdk).await.unwrap());
-    }
-    if drivers.is_empty() {
-        return;
     }
     // Python takes its time to start where all tests do at once.
     wait_for(
@@ -247,12 +246,13 @@ async fn old_sdk_clients_outlive_the_owners_of_their_sessions() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_server_of_2024_serves_clients_of_both_transports() {
-    let test = "a_server_of_2024_serves_clients_of_both_transports";
-    let Some(server) = or_left_out(test, Upstream::everything_sse().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let server = Upstream::everything_sse().await.unwrap();
     let config = format!("[[route]]\npath = \"/mcp\"\nupstream = \"{}\"\ntransport = \"sse\"\n", server.url);
     let cluster = Plan::nodes(3).config(config).start().await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         for drive in [Drive::new(cluster.urls(), Tool::Everything), old_clients(&cluster, Tool::Everything)] {
             drive.run(sdk).await.unwrap().assert_flawless(&drive);
         }

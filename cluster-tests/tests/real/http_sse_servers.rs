@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http;
 use cluster_tests::real::http_sse::OldClient;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::late_server::{CHALLENGE, LateServer};
 use cluster_tests::real::marked;
 use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize, result, said};
@@ -52,9 +52,10 @@ async fn what_a_child_asks_an_old_client_is_answered_at_any_node() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn a_server_of_the_old_transport_serves_new_and_old_clients() {
-    let test = "a_server_of_the_old_transport_serves_new_and_old_clients";
-    let Some(upstream) = or_left_out(test, Upstream::everything_sse().await) else { return };
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let upstream = Upstream::everything_sse().await.unwrap();
     let route = Route::upstreams(std::slice::from_ref(&upstream.url)).text("transport", "sse");
     let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
 

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use cluster_tests::real::clients::{Drive, Sdk, Tool};
 use cluster_tests::real::cluster::Plan;
-use cluster_tests::real::install::or_left_out;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::mcp::{POST_HEADERS, Session, call};
 use cluster_tests::real::nginx::Nginx;
 use cluster_tests::real::recorder::Recorder;
@@ -27,11 +27,12 @@ const RELOADS: usize = 10;
 
 /// `RINGWAY_NGINX_CALLS` sets the least number of calls.
 #[tokio::test]
+#[ignore = "needs nginx and Node.js"]
 async fn calls_survive_nginx_reloads() {
-    let test = "calls_survive_nginx_reloads";
+    let _cpu = Cost::HalfCore.reserve().await;
     let count: usize = std::env::var("RINGWAY_NGINX_CALLS").map_or(550, |count| count.parse().unwrap());
-    let Some(server) = or_left_out(test, Upstream::everything().await) else { return };
-    let Some(nginx) = or_left_out(test, Nginx::start(server.address().unwrap()).await) else { return };
+    let server = Upstream::everything().await.unwrap();
+    let nginx = Nginx::start(server.address().unwrap()).await.unwrap();
     // Neither a repeated call nor a new upstream session may hide a failure.
     let route = nginx.route().toml("trust_annotations", "false").text("on_loss", "expire");
     let cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
@@ -66,10 +67,10 @@ async fn calls_survive_nginx_reloads() {
 }
 
 #[tokio::test]
+#[ignore = "needs nginx"]
 async fn changed_settings_keep_sessions() {
     let server = Upstream::fixture().await.unwrap();
-    let nginx = Nginx::start(server.address().unwrap()).await;
-    let Some(nginx) = or_left_out("changed_settings_keep_sessions", nginx) else { return };
+    let nginx = Nginx::start(server.address().unwrap()).await.unwrap();
     let cluster = Plan::nodes(1).routes(&[nginx.route()]).start().await.unwrap();
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();

@@ -3,17 +3,16 @@
 use cluster_tests::real::balancer::Balancer;
 use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::haproxy::Haproxy;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::upstream::Upstream;
 use serde_json::json;
 
 #[tokio::test]
+#[ignore = "needs HAProxy"]
 async fn isolated_nodes_behind_a_balancer_serve_each_others_sessions() {
-    let test = "isolated_nodes_behind_a_balancer_serve_each_others_sessions";
     let servers = Upstream::several(3, Upstream::fixture).await.unwrap();
     let addresses: Vec<_> = servers.iter().map(|server| server.address().unwrap()).collect();
-    let Some(sticky) = or_left_out(test, Haproxy::sticky(&addresses).await) else { return };
+    let sticky = Haproxy::sticky(&addresses).await.unwrap();
     let plan = Plan::nodes(0).config("isolated = true\n").upstreams(std::slice::from_ref(&sticky.url));
     let cluster = plan.start().await.unwrap();
     let mut nodes = Vec::new();

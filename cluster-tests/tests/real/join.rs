@@ -3,30 +3,29 @@
 use std::time::Duration;
 
 use cluster_tests::real::balancer::Balancer;
-use cluster_tests::real::clients::{Drive, Tool};
+use cluster_tests::real::clients::{Drive, Sdk, Tool};
 use cluster_tests::real::cluster::{Plan, names_in_phase};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::upstream::{self, Upstream};
 use cluster_tests::real::wait::{wait_for, wait_until};
 
-use super::prepare::{Parts, counting_cluster, sdks};
+use super::prepare::{Parts, counting_cluster};
 
 /// Everything here takes a second or two; the rest is for a busy machine.
 const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_node_that_joins_disturbs_no_running_session() {
-    let test = "a_node_that_joins_disturbs_no_running_session";
+    let _cpu = Cost::HalfCore.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 2).await;
     let balancer = Balancer::start(cluster.listens()).await.unwrap();
     let mut drivers = Vec::new();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = Drive::new(vec![balancer.url("/mcp")], Tool::Count);
         (drive.sessions, drive.concurrency, drive.pace) = (6, 6, Duration::from_millis(20));
         drivers.push(drive.start(sdk).await.unwrap());
-    }
-    if drivers.is_empty() {
-        return;
     }
     wait_until("the sessions are running", SOON, async || requests(&cluster, "a").await > 50.0).await;
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use cluster_tests::real::cluster::{Plan, names_in_phase};
 use cluster_tests::real::http;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::name_server::{Answer, NameServer};
 use cluster_tests::real::upstream::{self, Upstream};
@@ -21,10 +20,9 @@ fn address(test: u8, host: u8) -> Ipv4Addr {
 }
 
 #[tokio::test]
-async fn a_name_server_that_is_silent_keeps_nobody_from_joining_at_an_address() {
-    let test = "a_name_server_that_is_silent_keeps_nobody_from_joining_at_an_address";
-    let server = NameServer::start(address(1, 1), Answer::Silence).await;
-    let Some(names) = or_left_out(test, server) else { return };
+#[ignore = "needs root"]
+async fn a_name_server_that_is_silent_keeps_nobody_from_joining_at_an_address_as_root() {
+    let names = NameServer::start(address(1, 1), Answer::Silence).await.unwrap();
     let mut cluster = Plan::nodes(2).under("c", names.under()).start().await.unwrap();
     let seeds = ["--seed", "one.test:7400", "--seed", "two.test:7400"];
     cluster.add("c", &seeds).await.unwrap();
@@ -55,10 +53,9 @@ async fn a_name_server_that_is_silent_keeps_nobody_from_joining_at_an_address() 
 }
 
 #[tokio::test]
-async fn nodes_whose_common_name_has_no_address_yet_start_alone_and_become_one_cluster() {
-    let test = "nodes_whose_common_name_has_no_address_yet_start_alone_and_become_one_cluster";
-    let server = NameServer::start(address(2, 1), Answer::NoSuchName).await;
-    let Some(names) = or_left_out(test, server) else { return };
+#[ignore = "needs root"]
+async fn nodes_whose_common_name_has_no_address_yet_start_alone_and_become_one_cluster_as_root() {
+    let names = NameServer::start(address(2, 1), Answer::NoSuchName).await.unwrap();
     let upstreams = Upstream::several(1, Upstream::fixture).await.unwrap();
     let pods = [("a", address(2, 2)), ("b", address(2, 3)), ("c", address(2, 4))];
     let mut plan = Plan::nodes(0).upstreams(&upstream::urls(&upstreams)).flags(&["--seed", "pods.test:7477"]);

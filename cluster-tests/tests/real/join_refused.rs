@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use cluster_tests::real::cluster::{Node, Plan};
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::wait::wait_for;
-use cluster_tests::real::{binaries, http, releases};
+use cluster_tests::real::{binaries, http, prepared};
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -61,9 +60,9 @@ async fn two_clusters_with_one_secret_and_different_names_are_strangers() {
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway"]
 async fn a_node_of_0_1_that_only_tcp_reaches_is_named() {
-    let test = "a_node_of_0_1_that_only_tcp_reaches_is_named";
-    let Some(first) = or_left_out(test, releases::first().await) else { return };
+    let first = prepared::ringway("0.1.0").unwrap();
     let mut cluster = Plan::nodes(1).program(first).upstreams(&[UNUSED.to_owned()]).start().await.unwrap();
     cluster.start_with(binaries::ringway().await.unwrap());
     // From here `a` is reached over TCP, and nobody is there over UDP.

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use cluster_tests::real::balancer::Balancer;
 use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http;
-use cluster_tests::real::install::{self, or_left_out};
 use cluster_tests::real::places;
+use cluster_tests::real::prepared::{self};
 use cluster_tests::real::process::{Process, Ready, die_with_parent};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{Upstream, free_port};
@@ -62,10 +63,11 @@ async fn refuses_other_flows(url: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn people_log_in_where_the_issuer_lets_no_client_register_itself() {
-    let test = "people_log_in_where_the_issuer_lets_no_client_register_itself";
-    let Some(login) = or_left_out(test, install::npm("login").await) else { return };
-    let Some(python) = or_left_out(test, install::python("python").await) else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let login = prepared::npm("login").unwrap();
+    let python = prepared::python("python").unwrap();
     for kind in ["entra", "okta"] {
         let (server, port) = (Upstream::fixture().await.unwrap(), free_port().unwrap());
         let issuer = format!("http://127.0.0.1:{port}");

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cluster_tests::real::cluster::{Cluster, names_in_phase};
+use cluster_tests::real::gate::Gate;
 use cluster_tests::real::http::Stream;
 use cluster_tests::real::mcp::{Session, call, said};
 use cluster_tests::real::wait::wait_for;
@@ -41,18 +42,18 @@ async fn a_stream_stays_open_while_its_owner_is_lost_and_no_event_is_lost_or_com
 
 #[tokio::test]
 async fn a_call_whose_owner_is_lost_and_found_is_answered_all_the_same() {
-    const SLEEP_MS: u64 = 15_000; // longer than it takes to lose the owner
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();
     let entry = other_than(&cluster, &owner);
-    let slow = call(7, "slow", json!({"ms": SLEEP_MS}));
-    let mut answer = session.post_stream(&cluster.url(&entry), &slow).await.unwrap();
+    let gate = Gate::closed().await;
+    let mut answer = session.post_stream(&cluster.url(&entry), &gate.call(7)).await.unwrap();
     assert!(answer.event(SERVED_AGAIN).await.unwrap().is_some_and(|primed| primed.id.is_some()));
 
     lose_and_find(&cluster, &owner, &entry).await;
+    gate.open();
     let reply = answer.message(SERVED_AGAIN).await.unwrap().expect("the stream ends without an answer");
-    assert_eq!((&reply["id"], said(&reply)), (&json!(7), Some("slept 15000 ms")), "{reply}");
+    Gate::assert_result(&reply, 7);
     assert!(answer.event(SERVED_AGAIN).await.unwrap().is_none(), "something follows the answer");
     let resumed = [("outcome", "resumed")];
     assert_eq!(cluster.metric(&entry, "ringway_reattached_total", &resumed).await.unwrap(), 1.0);

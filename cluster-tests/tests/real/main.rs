@@ -1,8 +1,7 @@
 //! Tests with real processes: clusters, upstreams and SDK clients on this machine. All in one program, which
 //! is linked once.
 //!
-//! A test that needs Node.js, Python or a package registry and can't have it prints `LEFT OUT` and passes,
-//! unless `RINGWAY_REQUIRE_CLIENTS=1`.
+//! Tests that need other programs, root, released versions or minutes are ignored; `.ci/slow-tests` runs them.
 
 #![allow(clippy::unwrap_used)] // a test that can't prepare itself has failed
 

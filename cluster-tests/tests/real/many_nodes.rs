@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_tests::real::binaries::run_ringway;
 use cluster_tests::real::cluster::{Cluster, names_in_phase};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::wait::{wait_for, wait_until};
 use serde_json::json;
@@ -36,7 +37,9 @@ async fn all_reach_all(cluster: &Cluster, sessions: &BTreeMap<String, Session>, 
 }
 
 #[tokio::test]
+#[ignore = "runs twelve nodes"]
 async fn every_one_of_twelve_nodes_answers_for_every_session_while_nodes_join_and_leave() {
+    let _cpu = Cost::TwoCores.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(10, 2).await;
     let (sessions, mut calls) = (one_of_each(&cluster).await, 0);
     all_reach_all(&cluster, &sessions, &mut calls).await;
@@ -52,11 +55,13 @@ async fn every_one_of_twelve_nodes_answers_for_every_session_while_nodes_join_an
 }
 
 #[tokio::test]
+#[ignore = "runs nine nodes"]
 async fn a_node_that_drains_answers_for_the_sessions_of_all_others_until_it_has_left() {
+    let _cpu = Cost::Core.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(9, 1).await;
     let sessions = one_of_each(&cluster).await;
     let (url, mut calls) = (cluster.url("a"), 0);
-    cluster.begin_drain("a", SOON).await.unwrap();
+    cluster.begin_drain("a", Duration::from_secs(3_600)).await.unwrap();
     // Longer than it takes the others to leave it out of their witnesses; it stays while somebody comes.
     let began = tokio::time::Instant::now();
     while calls < 2 || began.elapsed() < Duration::from_secs(4) {
@@ -117,6 +122,7 @@ async fn lost_machines_are_named_and_once_they_are_forgotten_their_sessions_go_o
 
 #[tokio::test]
 async fn members_are_shown_dead_as_soon_as_their_death_is_known() {
+    let _cpu = Cost::Core.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(9, 1).await;
     cluster.kill_noticed("d").await.unwrap();
     for name in cluster.names() {

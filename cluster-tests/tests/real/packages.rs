@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::wait::wait_for;
-use cluster_tests::real::{binaries, install, places};
+use cluster_tests::real::{binaries, places, prepared};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
@@ -151,8 +151,7 @@ async fn urls() -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs podman and what deploy/package makes"]
 async fn containers_by_compose_are_scaled_without_a_failed_call() {
-    let test = "containers_by_compose_are_scaled_without_a_failed_call";
-    let Some(python) = install::or_left_out(test, install::python("compose").await) else { return };
+    let python = prepared::python("compose").unwrap();
     let program = python.with_file_name("podman-compose").to_str().unwrap().to_owned();
     let secret = binaries::run_ringway(&["secret"]).await.unwrap().stdout.trim().to_owned();
     let compose = Compose { program, secret };

@@ -3,9 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_tests::real::clients::Sdk;
 use cluster_tests::real::cluster::{Cluster, Plan};
-use cluster_tests::real::install::{or_left_out, python};
 use cluster_tests::real::marked;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::route::Route;
@@ -25,6 +23,13 @@ pub(crate) struct Parts {
 /// `nodes` nodes in front of `replicas` of our own server with the counter.
 pub(crate) async fn counting_cluster(nodes: usize, replicas: usize) -> Parts {
     let upstreams = Upstream::several(replicas, Upstream::fixture).await.unwrap();
+    let cluster = Cluster::start(nodes, &upstream::urls(&upstreams)).await.unwrap();
+    Parts { cluster, upstreams }
+}
+
+/// `nodes` nodes in front of one server that sends nothing before a call's result.
+pub(crate) async fn json_cluster(nodes: usize) -> Parts {
+    let upstreams = vec![Upstream::fixture_with_json().await.unwrap()];
     let cluster = Cluster::start(nodes, &upstream::urls(&upstreams)).await.unwrap();
     Parts { cluster, upstreams }
 }
@@ -59,14 +64,6 @@ pub(crate) async fn opened_at(cluster: &Cluster, name: &str, path: &str) -> Sess
     .await
 }
 
-/// The SDKs that can be had here; those that can't are said to be left out of `test`.
-pub(crate) async fn sdks(test: &str) -> Vec<Sdk> {
-    let python = or_left_out(test, python("python").await).map(|_| Sdk::PythonV1);
-    let npm = cluster_tests::real::install::npm("typescript").await;
-    let typescript = or_left_out(test, npm).map(|_| Sdk::TypeScriptV1);
-    python.into_iter().chain(typescript).collect()
-}
-
 /// Passes TCP on, as a proxy does: it accepts connections whether or not anybody is there.
 pub(crate) async fn pass_on(relay: TcpListener, to: SocketAddr) {
     while let Ok((mut from, _)) = relay.accept().await {
@@ -75,16 +72,4 @@ pub(crate) async fn pass_on(relay: TcpListener, to: SocketAddr) {
             tokio::io::copy_bidirectional(&mut from, &mut there).await
         });
     }
-}
-
-/// How many connections hold something that a stopped server has not read.
-pub(crate) fn unread_by(server: SocketAddr) -> anyhow::Result<usize> {
-    let port = format!(":{:04X}", server.port());
-    let table = std::fs::read_to_string("/proc/net/tcp")?;
-    let is_one = |line: &&str| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let unread = fields.get(4).and_then(|queues| queues.split_once(':')).map(|(_, unread)| unread);
-        fields[1].ends_with(&port) && fields[3] == "01" && unread.is_some_and(|unread| unread != "00000000")
-    };
-    Ok(table.lines().skip(1).filter(is_one).count())
 }

@@ -4,8 +4,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_tests::real::clients::{Drive, Tool};
+use cluster_tests::real::clients::{Drive, Sdk, Tool};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http::{self, Answer, Stream};
 use cluster_tests::real::issuer::{AUDIENCE, ISSUER, Issuer, asked_by, asked_by_file};
 use cluster_tests::real::mcp::{POST_HEADERS, PROTOCOL, call, initialize};
@@ -17,7 +18,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 
 use super::modern::bare::Bare;
-use super::prepare::sdks;
 
 /// A death is known in 50 ms, and a request waits 10 s at most. The rest is for a busy machine.
 const IN_TIME: Duration = Duration::from_secs(20);
@@ -362,6 +362,7 @@ async fn what_has_no_session_is_asked_who_calls_too() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 async fn a_proxy_says_who_calls_and_nobody_else_can() {
     let auth = "auth = { header = \"X-Forwarded-User\" }\ntrusted_proxies = [\"127.0.0.2\"]\n";
     let upstream = Bare::bind().await;
@@ -440,8 +441,9 @@ pub(crate) async fn via(
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn sdk_clients_keep_their_sessions_when_their_tokens_are_renewed() {
-    let test = "sdk_clients_keep_their_sessions_when_their_tokens_are_renewed";
+    let _cpu = Cost::HalfCore.reserve().await;
     let issuer = Issuer::new().unwrap();
     let Parts { cluster, _upstreams } = guarded(&asked_by_file(&issuer.file)).await;
     let file = issuer.file.with_file_name("token");
@@ -450,7 +452,7 @@ async fn sdk_clients_keep_their_sessions_when_their_tokens_are_renewed() {
         std::fs::write(&new, token).unwrap();
         std::fs::rename(&new, &file).unwrap();
     };
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         renew(issuer.token("alice"));
         let mut drive = Drive::new(cluster.urls(), Tool::Count);
         (drive.token_file, drive.pace) = (Some(file.clone()), Duration::from_millis(20));

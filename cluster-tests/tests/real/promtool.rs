@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::places;
-use cluster_tests::real::prometheus::{Prometheus, programs, promtool};
+use cluster_tests::real::prometheus::{Prometheus, promtool};
 use cluster_tests::real::wait::wait_for;
 use serde_json::Value;
 
@@ -28,16 +28,16 @@ const MAY_BE_EMPTY: [&str; 6] = [
 ];
 
 #[tokio::test]
+#[ignore = "needs Prometheus"]
 async fn rules_their_tests_and_the_example_are_what_promtool_accepts() {
-    let test = "rules_their_tests_and_the_example_are_what_promtool_accepts";
-    let Some(programs) = or_left_out(test, programs().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
     let dir = places::workspace().join("deploy/prometheus");
     for (arguments, said) in [
         (["check", "rules", "alerts.yml"], "15 rules found"),
         (["check", "config", "prometheus.yml"], "is valid prometheus config"),
         (["test", "rules", "alerts_test.yml"], "SUCCESS"),
     ] {
-        let text = promtool(&programs, &arguments, &dir, "").await.unwrap();
+        let text = promtool(&arguments, &dir, "").await.unwrap();
         assert!(text.contains(said), "{arguments:?}: {text}");
     }
     // Each alert has a test in which it fires.
@@ -49,20 +49,20 @@ async fn rules_their_tests_and_the_example_are_what_promtool_accepts() {
 }
 
 #[tokio::test]
+#[ignore = "needs Prometheus"]
 async fn prometheus_scrapes_a_cluster_and_finds_all_that_the_dashboard_asks_for() {
-    let test = "prometheus_scrapes_a_cluster_and_finds_all_that_the_dashboard_asks_for";
-    let Some(programs) = or_left_out(test, programs().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let mut sessions = Vec::new();
     for url in cluster.urls().iter().cycle().take(9) {
         sessions.push((Session::open(url).await.unwrap(), 0));
     }
     let text = cluster.admin("a", "/metrics").await.unwrap().text();
-    let said = promtool(&programs, &["check", "metrics"], &places::workspace(), &text).await.unwrap();
+    let said = promtool(&["check", "metrics"], &places::workspace(), &text).await.unwrap();
     assert_eq!(said.trim(), "", "no complaints about\n{text}");
 
     let alerts = places::workspace().join("deploy/prometheus/alerts.yml");
-    let prometheus = Prometheus::watch(&programs, &cluster, &alerts).await.unwrap();
+    let prometheus = Prometheus::watch(&cluster, &alerts).await.unwrap();
     let panels = expressions();
     assert!(panels.len() >= 30, "{panels:?}");
     use_all(&cluster, &mut sessions).await;

@@ -21,6 +21,7 @@ fn plain(url: &str) -> Route {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 async fn a_service_learns_the_clients_address_from_proxies_only() {
     let recorder = Recorder::start().await.unwrap();
     let cluster = Plan::nodes(1).config(format!("{PROXY}{}", plain(&recorder.url()))).start().await.unwrap();
@@ -44,6 +45,7 @@ async fn a_service_learns_the_clients_address_from_proxies_only() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 async fn clients_behind_a_proxy_are_counted_one_by_one() {
     let upstream = Upstream::fixture().await.unwrap();
     let route = Route::upstreams(std::slice::from_ref(&upstream.url)).number("max_sessions_per_client", 1);

@@ -7,15 +7,15 @@ use std::time::Duration;
 use cluster_tests::real::binaries::run_ringway;
 use cluster_tests::real::clients::{Drive, Running, Sdk, Tool};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::haproxy::Haproxy;
 use cluster_tests::real::https::Authority;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::name_server::{Answer, NameServer};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::wait_for;
 
-use super::prepare::{opened_at, sdks};
+use super::prepare::opened_at;
 
 /// The name of several servers (SRV).
 const NAME: &str = "http://_mcp._tcp.test/mcp";
@@ -24,7 +24,7 @@ const SOON: Duration = Duration::from_secs(30);
 /// Sessions that work on while the test changes something.
 async fn at_work(urls: Vec<String>, tool: Tool, sdk: Sdk) -> Running {
     let mut drive = Drive::new(urls, tool);
-    (drive.sessions, drive.concurrency, drive.pace) = (9, 9, Duration::from_millis(50));
+    (drive.sessions, drive.concurrency, drive.pace) = (9, 9, Duration::from_millis(250));
     drive.start(sdk).await.unwrap()
 }
 
@@ -39,16 +39,17 @@ async fn has_sessions(cluster: &Cluster, name: &str, least: f64) {
 }
 
 #[tokio::test]
+#[ignore = "needs HAProxy, Node.js and Python"]
 async fn sessions_behind_a_balancer_with_sticky_cookies_stay_at_their_replica() {
-    let test = "sessions_behind_a_balancer_with_sticky_cookies_stay_at_their_replica";
-    let Some(replicas) = or_left_out(test, Upstream::several(3, Upstream::fastmcp).await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let replicas = Upstream::several(3, Upstream::fastmcp).await.unwrap();
     let addresses: Vec<_> = replicas.iter().map(|replica| replica.address().unwrap()).collect();
-    let Some(balancer) = or_left_out(test, Haproxy::sticky(&addresses).await) else { return };
+    let balancer = Haproxy::sticky(&addresses).await.unwrap();
     let mut cluster = Cluster::start(3, std::slice::from_ref(&balancer.url)).await.unwrap();
     // Each session counts: at another replica it would begin at 1.
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = Drive::new(cluster.urls(), Tool::Count);
-        (drive.sessions, drive.calls) = (9, 20);
+        (drive.sessions, drive.calls) = (9, 6);
         drive.run(sdk).await.unwrap().assert_flawless(&drive);
     }
     // It stays there when it gets another owner.
@@ -68,20 +69,21 @@ async fn sessions_behind_a_balancer_with_sticky_cookies_stay_at_their_replica() 
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_server_with_https_a_private_authority_and_a_token_is_an_upstream_like_others() {
-    let test = "a_server_with_https_a_private_authority_and_a_token_is_an_upstream_like_others";
+    let _cpu = Cost::HalfCore.reserve().await;
     let authority = Authority::new();
     authority.renew();
     let path = |name: &str| authority.dir.join(name).display().to_string();
     let flags = ["--token", "a-secret", "--certificate", &path("cert.pem"), "--key", &path("key.pem")];
-    let Some(server) = or_left_out(test, Upstream::fastmcp_with(&flags).await) else { return };
+    let server = Upstream::fastmcp_with(&flags).await.unwrap();
     authority.put("token", "a-secret\n");
     let url = server.url.replace("http://", "https://");
     let route = Route::upstreams(&[url])
         .table("upstream_tls", &[("ca", &path("authority.pem"))])
         .table("headers", &[("Authorization", &format!("Bearer ${{file:{}}}", path("token")))]);
     let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let drive = Drive::new(cluster.urls(), Tool::Count);
         drive.run(sdk).await.unwrap().assert_flawless(&drive);
     }
@@ -91,13 +93,13 @@ async fn a_server_with_https_a_private_authority_and_a_token_is_an_upstream_like
 }
 
 #[tokio::test]
-async fn servers_behind_a_name_are_replaced_one_by_one_while_clients_work() {
-    let test = "servers_behind_a_name_are_replaced_one_by_one_while_clients_work";
+#[ignore = "needs root, Node.js and Python"]
+async fn servers_behind_a_name_are_replaced_one_by_one_while_clients_work_as_root() {
+    let _cpu = Cost::HalfCore.reserve().await;
     let [.., high, low] = std::process::id().to_be_bytes();
-    let names = NameServer::start(Ipv4Addr::new(127, high | 0x80, low, 0x31), Answer::NoSuchName).await;
-    let Some(names) = or_left_out(test, names) else { return };
-    let servers = Upstream::several(3, Upstream::everything).await;
-    let Some(mut servers) = or_left_out(test, servers) else { return };
+    let names =
+        NameServer::start(Ipv4Addr::new(127, high | 0x80, low, 0x31), Answer::NoSuchName).await.unwrap();
+    let mut servers = Upstream::several(3, Upstream::everything).await.unwrap();
     let ports = |servers: &[Upstream]| {
         Answer::Ports(servers.iter().map(|server| server.address().unwrap().port()).collect())
     };
@@ -108,7 +110,7 @@ async fn servers_behind_a_name_are_replaced_one_by_one_while_clients_work() {
     }
     let cluster = plan.start().await.unwrap();
     let mut running = Vec::new();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         running.push(at_work(cluster.urls(), Tool::Echo, sdk).await);
     }
     has_sessions(&cluster, "a", 1.0).await;

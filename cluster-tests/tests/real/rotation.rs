@@ -9,8 +9,10 @@ use std::time::Duration;
 use cluster_tests::real::binaries::run_ringway;
 use cluster_tests::real::clients::{Drive, Running, Sdk, Tool};
 use cluster_tests::real::cluster::{Cluster, Plan, names_in_phase};
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::gate::Gate;
 use cluster_tests::real::http::{self, Stream};
-use cluster_tests::real::mcp::{Session, call, said};
+use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::places;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{self, Upstream};
@@ -20,7 +22,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::lost_and_found::{announce, announced};
-use super::prepare::sdks;
 
 /// A file is read again within 2 s; the rest is for a busy machine.
 const TAKEN: Duration = Duration::from_secs(30);
@@ -122,7 +123,7 @@ impl Counting {
                 }
                 let url = &urls[n as usize % urls.len()];
                 assert_eq!(counting.count(url, n + 1).await.unwrap(), n, "at {url}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
             }
             unreachable!("it does not count that far")
         });
@@ -178,11 +179,9 @@ struct Standing {
     entry: String,
     stream: Stream,
     call: Stream,
+    gate: Gate,
     said: u64,
 }
-
-/// Longer than from its beginning, in the second step, until the last connection of the old secret is closed.
-const CALL_MS: u64 = 75_000;
 
 impl Standing {
     /// Of a session that `owner` owns.
@@ -196,9 +195,10 @@ impl Standing {
         };
         let stream = session.listen(&entry).await.unwrap();
         assert_eq!((stream.status, stream.header("ringway-hops")), (200, Some("1")));
-        let call = session.post_stream(&entry, &call(7, "slow", json!({"ms": CALL_MS}))).await.unwrap();
+        let gate = Gate::closed().await;
+        let call = session.post_stream(&entry, &gate.call(7)).await.unwrap();
         assert_eq!((call.status, call.header("ringway-hops")), (200, Some("1")));
-        Standing { session, entry, stream, call, said: 0 }
+        Standing { session, entry, stream, call, gate, said: 0 }
     }
 
     /// What the server says is heard, on the stream that has stood since the beginning.
@@ -209,9 +209,9 @@ impl Standing {
     }
 
     async fn gets_its_answer(mut self) {
-        let within = Duration::from_millis(CALL_MS);
-        let reply = self.call.message(within).await.unwrap().expect("the stream ends without an answer");
-        assert_eq!((&reply["id"], said(&reply)), (&json!(7), Some("slept 75000 ms")), "{reply}");
+        self.gate.open();
+        let reply = self.call.message(TAKEN).await.unwrap().expect("the stream ends without an answer");
+        Gate::assert_result(&reply, 7);
     }
 }
 
@@ -271,9 +271,9 @@ async fn all_names(cluster: &Cluster, name: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Node.js and Python"]
 async fn a_secret_is_replaced_and_nobody_loses_anything_but_whoever_has_the_old_one() {
-    let test = "a_secret_is_replaced_and_nobody_loses_anything_but_whoever_has_the_old_one";
-    let sdks = sdks(test).await;
+    let _cpu = Cost::HalfCore.reserve().await;
     let files = Files { dir: places::scratch("rotation").unwrap() };
     let (old, new) = (Secret::new(&files.dir).await, Secret::new(&files.dir).await);
     let upstreams = Upstream::several(1, Upstream::fixture).await.unwrap();
@@ -285,7 +285,7 @@ async fn a_secret_is_replaced_and_nobody_loses_anything_but_whoever_has_the_old_
         cluster.add(name, &["--secret-file", &files.path(name)]).await.unwrap();
     }
     cluster.settled().await.unwrap();
-    let load = Load::begin(&cluster, &sdks).await;
+    let load = Load::begin(&cluster, &Sdk::ALL).await;
     let of_old = Session::open(&cluster.url("b")).await.unwrap();
 
     for name in ["a", "b", "c"] {
@@ -316,7 +316,7 @@ async fn a_secret_is_replaced_and_nobody_loses_anything_but_whoever_has_the_old_
     assert_nobody_was_missed(&cluster).await;
 
     // Now the sessions are the new secret's.
-    let load = Load::begin(&cluster, &sdks).await;
+    let load = Load::begin(&cluster, &Sdk::ALL).await;
     for name in ["a", "b", "c"] {
         change(&cluster, &files, name, &[&new]).await;
         for standing in &mut standing {

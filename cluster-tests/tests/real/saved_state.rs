@@ -11,10 +11,11 @@ use std::time::Duration;
 use cluster_tests::real::binaries;
 use cluster_tests::real::chromium;
 use cluster_tests::real::cluster::{Cluster, Plan};
-use cluster_tests::real::install::{npm, or_left_out};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::marked;
 use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::places;
+use cluster_tests::real::prepared::npm;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::wait::{wait_for, wait_until};
 use http_body_util::Full;
@@ -26,7 +27,6 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::prepare::opened_at;
-use super::stdio_state::kill;
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -38,10 +38,10 @@ async fn cluster_of(nodes: usize, route: Route, env: &[(&str, &str)], dir: &Path
     (Plan::nodes(nodes).config(config).start().await.unwrap(), mark)
 }
 
-async fn memory() -> Option<Route> {
-    let npm = or_left_out("saved_state", npm("typescript").await)?;
+fn memory() -> Route {
+    let npm = npm("typescript").unwrap();
     let script = npm.module("@modelcontextprotocol/server-memory/dist/index.js");
-    Some(Route::command(&["node".to_owned(), script.to_str().unwrap().to_owned()]).toml("state", "true"))
+    Route::command(&["node".to_owned(), script.to_str().unwrap().to_owned()]).toml("state", "true")
 }
 
 const GRAPH: [(&str, &str); 1] = [("MEMORY_FILE_PATH", "{state}/graph.jsonl")];
@@ -79,8 +79,10 @@ async fn remember(session: &Session, url: &str, id: u64, name: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn a_servers_files_follow_its_session_when_its_node_is_killed_or_leaves() {
-    let Some(route) = memory().await else { return };
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let route = memory();
     let dir = places::scratch("state").unwrap();
     let (mut cluster, _) = cluster_of(3, route, &GRAPH, &dir).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
@@ -107,8 +109,10 @@ async fn a_servers_files_follow_its_session_when_its_node_is_killed_or_leaves() 
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn a_rolling_restart_loses_no_file_and_no_call() {
-    let Some(route) = memory().await else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let route = memory();
     let dir = places::scratch("state").unwrap();
     let (mut cluster, _) = cluster_of(3, route, &GRAPH, &dir).await;
     let mut clients = JoinSet::new();
@@ -158,7 +162,7 @@ async fn the_demo_server_counts_on_after_the_end_of_anything() {
         saved(cluster, session.call(&url, id, "count", json!({}))).await.unwrap()
     };
     assert_eq!(count(&cluster, 1).await, "1");
-    marked::all(&mark).iter().for_each(|child| kill(child.pid));
+    marked::kill_all(&mark);
     assert_eq!(count(&cluster, 2).await, "2", "after its process was killed");
     cluster.kill_noticed("a").await.unwrap();
     assert_eq!(count(&cluster, 3).await, "3", "after its node was killed");
@@ -195,8 +199,10 @@ async fn shop(orders: Arc<AtomicU32>) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn a_browser_stays_signed_in_and_orders_once() {
-    let Some(mut command) = or_left_out("saved_state", chromium::playwright_stdio().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let mut command = chromium::playwright_stdio().unwrap();
     command.pop(); // its folder for files
     command.extend(["{state}", "--caps", "storage"].map(str::to_owned));
     let orders = Arc::new(AtomicU32::new(0));
@@ -223,7 +229,7 @@ async fn a_browser_stays_signed_in_and_orders_once() {
     copied(&dir, 3, "one tea").await;
     for round in 0..3 {
         match round {
-            0 => marked::all(&mark).iter().for_each(|child| kill(child.pid)),
+            0 => marked::kill_all(&mark),
             1 => cluster.kill_noticed("a").await.unwrap(),
             _ => {
                 let owner = cluster.owner(&cluster.names()[0], &session.id).await.unwrap();

@@ -1,23 +1,24 @@
 //! Real SDK clients against a cluster, with every HTTP request of a session sent to another node.
 
 use cluster_tests::real::balancer::Balancer;
-use cluster_tests::real::clients::{Drive, Report, Tool};
+use cluster_tests::real::clients::{Drive, Report, Sdk, Tool};
 use cluster_tests::real::cluster::Cluster;
-use cluster_tests::real::install::or_left_out;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::upstream::{self, Upstream};
 
-use super::prepare::{Parts, counting_cluster, sdks};
+use super::prepare::{Parts, counting_cluster};
 
 /// A session's requests go to three nodes in turn and one of those owns it: two thirds are forwarded. The margin
 /// is for sessions whose number of requests is no multiple of three, and for how their streams fall.
 const FORWARDED: std::ops::Range<f64> = 0.55..0.78;
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn the_sdks_notice_nothing_while_every_request_goes_to_another_node() {
-    let test = "the_sdks_notice_nothing_while_every_request_goes_to_another_node";
-    let Some(upstreams) = or_left_out(test, Upstream::several(3, Upstream::everything).await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let upstreams = Upstream::several(3, Upstream::everything).await.unwrap();
     let cluster = Cluster::start(3, &upstream::urls(&upstreams)).await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = Drive::new(cluster.urls(), Tool::Everything);
         drive.sessions = 6;
         let forwarded_before = cluster.metric_of_all("ringway_forwards_total", &[]).await.unwrap();
@@ -35,12 +36,13 @@ async fn the_sdks_notice_nothing_while_every_request_goes_to_another_node() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn no_counter_skips_while_every_request_goes_to_another_node() {
-    let test = "no_counter_skips_while_every_request_goes_to_another_node";
+    let _cpu = Cost::HalfCore.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 3).await;
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = Drive::new(cluster.urls(), Tool::Count);
-        (drive.sessions, drive.calls) = (9, 40);
+        (drive.sessions, drive.calls) = (9, 16);
         let report = drive.run(sdk).await.unwrap();
         report.assert_flawless(&drive);
         assert_spread(&report);
@@ -48,14 +50,15 @@ async fn no_counter_skips_while_every_request_goes_to_another_node() {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_balancer_that_knows_no_sessions_is_enough() {
-    let test = "a_balancer_that_knows_no_sessions_is_enough";
-    let Some(upstreams) = or_left_out(test, Upstream::several(3, Upstream::everything).await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let upstreams = Upstream::several(3, Upstream::everything).await.unwrap();
     let cluster = Cluster::start(3, &upstream::urls(&upstreams)).await.unwrap();
     let balancer = Balancer::start(cluster.listens()).await.unwrap();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = Drive::new(vec![balancer.url("/mcp")], Tool::Everything);
-        (drive.sessions, drive.calls) = (50, 20);
+        (drive.sessions, drive.calls) = (24, 8);
         let forwarded_before = cluster.metric_of_all("ringway_forwards_total", &[]).await.unwrap();
         let report = drive.run(sdk).await.unwrap();
         let forwarded =

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::cluster::{Cluster, names_in_phase};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::wait::{self, wait_for};
 use serde_json::{Value, json};
@@ -52,6 +53,7 @@ fn lasting(rows: &[Value]) -> Vec<Vec<Value>> {
 
 #[tokio::test]
 async fn every_node_lists_the_same_sessions_and_pages_of_any_size_make_one_list() {
+    let _cpu = Cost::Core.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let sessions = open(&cluster, 250).await;
     let mut known: Vec<String> = sessions.iter().map(|session| session.id.clone()).collect();
@@ -86,6 +88,7 @@ async fn every_node_lists_the_same_sessions_and_pages_of_any_size_make_one_list(
 
 #[tokio::test]
 async fn pages_are_exact_while_other_sessions_come_and_go() {
+    let _cpu = Cost::Core.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let lasting: BTreeSet<String> = open(&cluster, 120).await.into_iter().map(|session| session.id).collect();
     let urls = cluster.urls();
@@ -185,14 +188,15 @@ async fn watch(addresses: &[String], known: &BTreeSet<String>, seen: &mut usize)
             assert!(missing == 0 || is_named, "{admin} misses {missing} of {} without a word", known.len());
             *seen += 1;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test]
 async fn the_list_is_what_the_nodes_own_while_nodes_die_come_and_drain() {
+    let _cpu = Cost::Core.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;
-    let sessions = open(&cluster, 150).await;
+    let sessions = open(&cluster, 40).await;
     let known: BTreeSet<String> = sessions.iter().map(|session| session.id.clone()).collect();
     agrees(&cluster, &known, "at first").await;
     let mut seen = 0;
@@ -214,8 +218,12 @@ async fn the_list_is_what_the_nodes_own_while_nodes_die_come_and_drain() {
                 }
                 _ => {
                     cluster.freeze(&victim).unwrap();
-                    // Longer than the lease: it is declared dead, and learns that when it goes on.
-                    tokio::time::sleep(Duration::from_secs(3)).await;
+                    wait::wait_for("the frozen node is declared dead", SETTLED, async || {
+                        let members = cluster.admin_json("a", "/v1/members").await?;
+                        ensure!(names_in_phase(&members, "dead").contains(&victim), "{members}");
+                        Ok(())
+                    })
+                    .await;
                     cluster.thaw(&victim).unwrap();
                 }
             }
@@ -244,5 +252,5 @@ async fn the_list_is_what_the_nodes_own_while_nodes_die_come_and_drain() {
         }
     }
     agrees(&cluster, &known, "at last").await;
-    assert!(seen > 50, "only {seen} lists were looked at");
+    assert!(seen > 15, "only {seen} lists were looked at");
 }

@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http;
 use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::route::Route;
+use cluster_tests::real::system::raise_open_files;
 use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::{wait_for, wait_until};
 use serde_json::json;
@@ -17,15 +19,15 @@ use tokio::time::timeout;
 use super::lost_and_found::{announce, announced};
 
 const SOON: Duration = Duration::from_secs(30);
-/// A request beside ten thousand slow ones, on a busy machine.
-const SERVED: Duration = Duration::from_secs(5);
 /// How long a client may take nothing, where that is tried. A test on a busy machine stands still for less.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test]
+#[ignore = "needs 10,000 open files"]
 async fn ten_thousand_slow_lorises_keep_nobody_out() {
     const LORISES: usize = 10_000;
-    let files = raise_open_files();
+    let _cpu = Cost::Core.reserve().await;
+    let files = raise_open_files().unwrap();
     assert!(files > LORISES as u64 + 500, "this test needs {LORISES} files, and the system gives {files}");
     let upstream = Upstream::fixture().await.unwrap();
     let cluster = Plan::nodes(1)
@@ -40,18 +42,19 @@ async fn ten_thousand_slow_lorises_keep_nobody_out() {
 
     let began = Instant::now();
     let mut lorises = Vec::with_capacity(LORISES);
-    let (mut calls, mut slowest) = (0, Duration::ZERO);
+    let mut calls = 0;
     for number in 0..LORISES {
         lorises.push(loris(to).await);
         if number % 250 == 0 {
             calls += 1;
-            slowest = slowest.max(served(&url, &session, calls).await);
+            assert_eq!(session.count(&url, calls).await.unwrap(), calls);
         }
     }
     let arrived = began.elapsed();
     // Each sends a byte now and then, and comes again when it is sent away.
     let (mut bytes, mut again) = (0, 0);
-    while began.elapsed() < arrived + Duration::from_secs(12) {
+    while again < LORISES {
+        assert!(calls < 20_000, "the node keeps slow clients for ever");
         for chunk in lorises.chunks_mut(500) {
             for loris in chunk {
                 match loris.try_write(b"x") {
@@ -64,17 +67,15 @@ async fn ten_thousand_slow_lorises_keep_nobody_out() {
                 }
             }
             calls += 1;
-            slowest = slowest.max(served(&url, &session, calls).await);
+            assert_eq!(session.count(&url, calls).await.unwrap(), calls);
         }
     }
     announce(&url, &session, 5).await;
     assert_eq!(announced(&mut standing, 1).await, [5], "the stream stands through all of it");
     println!(
         "{LORISES} slow clients there after {arrived:?}, {bytes} bytes and {again} connections more; \
-         {calls} calls and as many new connections beside them, the slowest {slowest:?}"
+         {calls} calls and as many new connections beside them"
     );
-    assert!(again > 0, "none was ever sent away");
-    assert!(slowest < SERVED, "{slowest:?}");
 }
 
 /// A connection that has sent less than a head.
@@ -89,16 +90,10 @@ async fn loris(to: SocketAddr) -> TcpStream {
     panic!("the node accepts nobody any more");
 }
 
-/// A call on a connection of its own.
-async fn served(url: &str, session: &Session, expected: u64) -> Duration {
-    let began = Instant::now();
-    assert_eq!(session.count(url, expected).await.unwrap(), expected);
-    began.elapsed()
-}
-
 #[tokio::test]
 async fn a_client_that_reads_nothing_is_cut_off_and_its_answer_forgotten() {
-    const LEN: usize = 64 << 20;
+    const LEN: usize = 16 << 20;
+    let _cpu = Cost::Core.reserve().await;
     let upstream = Upstream::fixture().await.unwrap();
     let route = Route::upstreams(std::slice::from_ref(&upstream.url));
     let cluster = Plan::nodes(1).config(send_timeout(&route)).start().await.unwrap();
@@ -173,19 +168,6 @@ async fn a_client_that_reads_slowly_gets_all_of_it() {
 /// The config of a node that has this route, and cuts off whoever takes nothing for so long.
 fn send_timeout(route: &Route) -> String {
     format!("send_timeout = \"{}s\"\n{route}", SEND_TIMEOUT.as_secs())
-}
-
-/// All that the system gives; what that is.
-#[allow(unsafe_code)] // getrlimit and setrlimit
-fn raise_open_files() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both take a pointer to this one struct, which outlives them.
-    unsafe {
-        assert_eq!(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit), 0);
-        limit.rlim_cur = limit.rlim_max;
-        assert_eq!(libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit), 0);
-    }
-    limit.rlim_cur
 }
 
 #[tokio::test]

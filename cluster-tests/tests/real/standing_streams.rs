@@ -1,9 +1,9 @@
 //! The owner of a session is killed: streams at the other nodes stay open, and neither miss nor repeat an
 //! event.
 
-use cluster_tests::real::mcp::{Session, call, said};
+use cluster_tests::real::gate::Gate;
+use cluster_tests::real::mcp::Session;
 use cluster_tests::real::wait::wait_for;
-use serde_json::json;
 
 use super::lost_and_found::{SERVED_AGAIN, announce, announced, other_than};
 use super::prepare::{Parts, counting_cluster};
@@ -41,18 +41,18 @@ async fn a_stream_stays_open_when_its_owner_dies_and_no_event_is_lost_or_comes_t
 
 #[tokio::test]
 async fn a_call_on_its_way_when_its_owner_dies_gets_its_answer_from_the_next_one() {
-    const SLEEP_MS: u64 = 25_000; // longer than the takeover takes
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();
     let entry = other_than(&cluster, &owner);
-    let slow = call(7, "slow", json!({"ms": SLEEP_MS}));
-    let mut answer = session.post_stream(&cluster.url(&entry), &slow).await.unwrap();
+    let gate = Gate::closed().await;
+    let mut answer = session.post_stream(&cluster.url(&entry), &gate.call(7)).await.unwrap();
     let primed = answer.event(SERVED_AGAIN).await.unwrap().expect("the stream ends");
     assert!(primed.id.is_some(), "nothing to resume after: {primed:?}");
 
     cluster.kill(&owner).await.unwrap();
-    let reply = answer.message(SERVED_AGAIN * 2).await.unwrap().expect("the stream ends without an answer");
-    assert_eq!((&reply["id"], said(&reply)), (&json!(7), Some("slept 25000 ms")), "{reply}");
+    gate.open();
+    let reply = answer.message(SERVED_AGAIN).await.unwrap().expect("the stream ends without an answer");
+    Gate::assert_result(&reply, 7);
     assert!(answer.event(SERVED_AGAIN).await.unwrap().is_none(), "something follows the answer");
 }

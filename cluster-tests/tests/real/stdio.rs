@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::gate::Gate;
 use cluster_tests::real::marked;
 use cluster_tests::real::mcp::{Session, call, result, said};
 use cluster_tests::real::wait::wait_until;
@@ -32,6 +34,7 @@ async fn a_childs_counter_goes_on_wherever_it_is_asked() {
 #[tokio::test]
 async fn a_hundred_sessions_have_a_hundred_children_until_they_are_ended() {
     const SESSIONS: usize = 100;
+    let _cpu = Cost::Core.reserve().await;
     let Children { cluster, mark } = counting_children(3).await;
     let urls = cluster.urls();
     let opening = (0..SESSIONS).map(|number| {
@@ -92,8 +95,8 @@ async fn what_a_child_asks_is_answered_at_any_node() {
         let question = stream.message(SOON).await.unwrap().expect("the stream ends before the child asks");
         assert_eq!(question["method"], "sampling/createMessage", "{question}");
         assert_eq!(question["params"]["messages"][0]["content"]["text"], prompt, "{question}");
-        let sampled = session.post(&cluster.url(answered), &result(&question["id"], sample(&prompt))).await;
-        let sampled = sampled.unwrap();
+        let sampled =
+            session.post(&cluster.url(answered), &result(&question["id"], sample(&prompt))).await.unwrap();
         assert_eq!((sampled.status, sampled.text().as_str()), (202, ""));
         let reply = stream.message(SOON).await.unwrap().expect("the stream ends without the answer");
         assert_eq!((&reply["id"], said(&reply)), (&json!(id), Some(&*format!("LLM response: to {prompt}"))));
@@ -174,9 +177,9 @@ async fn a_call_that_is_cancelled_at_another_node_ends_without_a_result() {
     let Children { cluster, .. } = counting_children(3).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     // The one with the same digits goes on: an id is its type, too.
-    let slow = |id: Value, ms: u64| call(id, "slow", json!({"ms": ms}));
-    let mut stays = session.post_stream(&cluster.url("a"), &slow(json!("5"), 3_000)).await.unwrap();
-    let mut ends = session.post_stream(&cluster.url("b"), &slow(json!(5), 600_000)).await.unwrap();
+    let gate = Gate::closed().await;
+    let mut stays = session.post_stream(&cluster.url("a"), &gate.call("5")).await.unwrap();
+    let mut ends = session.post_stream(&cluster.url("b"), &gate.call(5)).await.unwrap();
     let cancel = json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 5}});
     assert_eq!(session.post(&cluster.url("c"), &cancel).await.unwrap().status, 202);
     // No server answers what was cancelled; the stream ends all the same, with an error or with nothing.
@@ -184,8 +187,9 @@ async fn a_call_that_is_cancelled_at_another_node_ends_without_a_result() {
         assert_eq!((&reply["id"], reply["error"].is_object()), (&json!(5), true), "{reply}");
         assert_eq!(ends.message(SOON).await.unwrap(), None);
     }
+    gate.open();
     let reply = stays.message(SOON).await.unwrap().expect("the other call has been cancelled");
-    assert_eq!((&reply["id"], said(&reply)), (&json!("5"), Some("slept 3000 ms")), "{reply}");
+    Gate::assert_result(&reply, "5");
     assert_eq!(session.count(&cluster.url("a"), 6).await.unwrap(), 1);
 }
 
@@ -212,8 +216,8 @@ async fn request_ids_come_back_with_their_type_also_when_they_look_alike() {
 async fn a_call_goes_on_when_its_client_goes_away() {
     let Children { cluster, .. } = counting_children(2).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
-    let slow = call(2, "slow", json!({"ms": 500}));
-    let mut stream = session.post_stream(&cluster.url("b"), &slow).await.unwrap();
+    let gate = Gate::closed().await;
+    let mut stream = session.post_stream(&cluster.url("b"), &gate.call(2)).await.unwrap();
     let primed = stream.event(SOON).await.unwrap().expect("the stream ends");
     let (Some(id), true) = (&primed.id, primed.data.trim().is_empty()) else {
         panic!("the first event does not prime the stream: {primed:?}")
@@ -222,8 +226,9 @@ async fn a_call_goes_on_when_its_client_goes_away() {
     drop(stream);
     let mut resumed = session.resume(&cluster.url("a"), id).await.unwrap();
     assert_eq!(resumed.status, 200);
+    gate.open();
     let reply = resumed.message(SOON).await.unwrap().expect("the stream ends without the answer");
-    assert_eq!((&reply["id"], said(&reply)), (&json!(2), Some("slept 500 ms")), "{reply}");
+    Gate::assert_result(&reply, 2);
 }
 
 /// What a client's model says to `prompt`.

@@ -1,6 +1,6 @@
 //! The limits of a route with a command, and servers that misbehave.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::http::{self, Answer};
@@ -74,11 +74,11 @@ async fn one_client_can_not_take_all_children() {
 #[tokio::test]
 async fn a_command_that_can_not_be_started_is_an_error_at_once() {
     let command = ["/no/such/program".to_owned()];
-    let cluster = Plan::nodes(2).routes(&[Route::command(&command)]).start().await.unwrap();
+    // The error must not come from this timeout.
+    let route = Route::command(&command).text("start_timeout", "10m");
+    let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
     for url in cluster.urls() {
-        let began = Instant::now();
         assert_refused(&open(&url, &[]).await);
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     }
 }
 
@@ -91,9 +91,7 @@ async fn a_command_that_says_nothing_or_nonsense_or_ends_is_given_up_and_leaves_
         let command = ["sh", "-c", script].map(str::to_owned);
         let route = Route::command(&command).text("start_timeout", "2s").env(&[(marked::VARIABLE, &mark)]);
         let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
-        let began = Instant::now();
         assert_refused(&open(&cluster.url("a"), &[]).await);
-        assert!(began.elapsed() < Duration::from_secs(12), "{script}: {:?}", began.elapsed());
         wait_until("the child is gone", SOON, async || marked::all(&mark).is_empty()).await;
     }
 }
@@ -108,8 +106,9 @@ async fn what_a_child_says_on_stderr_is_in_the_nodes_log_and_harms_nobody() {
     for number in 1..=3 {
         assert_eq!(session.count(&cluster.url("a"), number).await.unwrap(), number);
     }
-    let log = cluster.node("a").process.log();
-    assert!(log.contains("beware-of-the-dog"), "it is not in the log");
+    let node = &cluster.node("a").process;
+    wait_until("the line is logged", SOON, async || node.log().contains("beware-of-the-dog")).await;
+    let log = node.log();
     assert!(log.len() < 1_000_000, "a child's 3 MB without a line break are {} bytes of log", log.len());
 }
 

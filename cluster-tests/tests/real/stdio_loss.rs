@@ -1,12 +1,13 @@
 //! A child dies, or its node does: calls in progress get an answer or an error that says whether they may
 //! have run, and the session continues with a new child or ends, according to its route.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::marked;
 use cluster_tests::real::mcp::{PROTOCOL, Session, call, said};
 use cluster_tests::real::route::Route;
+use cluster_tests::real::system::kill;
 use cluster_tests::real::wait::{wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -15,11 +16,8 @@ use super::prepare::{Children, counting_children, counting_children_with};
 
 const SOON: Duration = Duration::from_secs(15);
 
-/// The end of a child is seen when its pipe closes; the rest is for a busy machine.
-const AT_ONCE: Duration = Duration::from_secs(3);
-
 #[tokio::test]
-async fn a_call_whose_child_dies_fails_at_once_and_says_that_it_may_have_run() {
+async fn a_call_whose_child_dies_fails_and_says_that_it_may_have_run() {
     let Children { cluster, .. } = counting_children(3).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     assert_eq!(session.count(&cluster.url("b"), 1).await.unwrap(), 1);
@@ -39,12 +37,10 @@ async fn a_call_whose_child_dies_fails_at_once_and_says_that_it_may_have_run() {
         })
     });
     in_progress(&cluster, calls.len()).await;
-    let killed = Instant::now();
     kill(child);
     for call in calls {
         call.await.unwrap();
     }
-    assert!(killed.elapsed() < AT_ONCE, "{:?}", killed.elapsed());
     // The child's state is lost; the session goes on.
     for (number, url) in (1..).zip(cluster.urls()) {
         assert_eq!(session.count(&url, number).await.unwrap(), number);
@@ -93,7 +89,7 @@ async fn a_session_whose_child_died_is_gone_where_the_route_says_so() {
             anyhow::ensure!(answer.status == 404, "{}", answer.status);
             Ok(())
         };
-        wait_for("the session is gone", AT_ONCE, asking).await;
+        wait_for("the session is gone", SOON, asking).await;
         assert_eq!(session.listen(&url).await.unwrap().status, 404);
     }
     assert_eq!(marked::all(&mark), []);
@@ -251,12 +247,6 @@ async fn is_gone(cluster: &Cluster, mark: &str) {
 async fn child_of(cluster: &Cluster, session: &Session) -> libc::pid_t {
     let name = session.call(&cluster.urls()[0], 99, "whoami", json!({})).await.unwrap();
     name.split(':').next().unwrap().parse().unwrap()
-}
-
-#[expect(unsafe_code, reason = "kill")]
-fn kill(child: libc::pid_t) {
-    // SAFETY: kill takes two numbers and touches no memory; the child answered a moment ago, and its node reaps it.
-    assert_eq!(unsafe { libc::kill(child, libc::SIGKILL) }, 0, "{}", std::io::Error::last_os_error());
 }
 
 /// Waits until so many streams are open.

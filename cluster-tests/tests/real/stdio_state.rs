@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http_sse::OldClient;
-use cluster_tests::real::install::{npm, or_left_out};
 use cluster_tests::real::marked;
 use cluster_tests::real::mcp::{Session, call, said};
 use cluster_tests::real::places;
+use cluster_tests::real::prepared::npm;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream;
 use cluster_tests::real::wait::{wait_for, wait_until};
@@ -36,8 +37,10 @@ fn folders(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js"]
 async fn what_a_server_keeps_in_its_folder_outlives_its_child_and_ends_with_its_session() {
-    let Some(npm) = or_left_out("stdio_state", npm("typescript").await) else { return };
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let npm = npm("typescript").unwrap();
     let script = npm.module("@modelcontextprotocol/server-memory/dist/index.js");
     let command = ["node".to_owned(), script.to_str().unwrap().to_owned()];
     let route = Route::command(&command).text("sleep_after", "2s");
@@ -52,7 +55,7 @@ async fn what_a_server_keeps_in_its_folder_outlives_its_child_and_ends_with_its_
     assert_eq!(folders(&dir).len(), 2);
     for round in 0..2 {
         if round == 0 {
-            marked::all(&mark).iter().for_each(|child| kill(child.pid));
+            marked::kill_all(&mark);
         } // and then they sleep
         wait_until("its owner knows", SOON, async || {
             cluster.metric_of_all("ringway_children", &[]).await.is_ok_and(|children| children == 0.0)
@@ -134,10 +137,4 @@ async fn a_session_whose_folder_is_too_long_ends() {
     .await;
     assert_eq!(short.count(&url, 2).await.unwrap(), 2);
     assert!(cluster.node("a").process.log().contains("max_state_bytes"));
-}
-
-#[expect(unsafe_code, reason = "kill")]
-pub(crate) fn kill(child: libc::pid_t) {
-    // SAFETY: kill takes two numbers and touches no memory.
-    unsafe { libc::kill(child, libc::SIGKILL) };
 }

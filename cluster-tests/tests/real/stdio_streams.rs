@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use cluster_tests::real::cluster::Cluster;
-use cluster_tests::real::http::{self, Stream};
+use cluster_tests::real::http::Stream;
 use cluster_tests::real::mcp::{Session, call, said};
 use cluster_tests::real::wait::wait_until;
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use super::prepare::{Children, counting_children};
 
@@ -101,6 +103,7 @@ async fn the_newest_stream_takes_over_at_once_and_the_older_ones_hear_nothing_mo
 }
 
 #[tokio::test]
+#[ignore = "waits for the real keep-alive timer"]
 async fn a_quiet_stream_says_that_it_lives() {
     let Children { cluster, .. } = counting_children(1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
@@ -108,10 +111,16 @@ async fn a_quiet_stream_says_that_it_lives() {
         "GET /mcp HTTP/1.1\r\nhost: x\r\naccept: text/event-stream\r\nmcp-session-id: {}\r\n\r\n",
         session.id
     );
-    // A comment is due after 15 s: whoever takes 18 s of silence for the end is still reading after 20 s.
-    let reading = http::raw(cluster.listen("a"), get.as_bytes(), Duration::from_secs(18));
-    let ended = tokio::time::timeout(Duration::from_secs(20), reading).await;
-    assert!(ended.is_err(), "it ended, or fell silent: {ended:?}");
+    let mut connection = TcpStream::connect(cluster.listen("a")).await.unwrap();
+    connection.write_all(get.as_bytes()).await.unwrap();
+    let mut lines = BufReader::new(connection).lines();
+    // The first comment may only open the stream.
+    let two_comments = async {
+        for _ in 0..2 {
+            while !lines.next_line().await.unwrap().expect("the stream ends").starts_with(':') {}
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), two_comments).await.expect("the stream is silent");
 }
 
 #[tokio::test]

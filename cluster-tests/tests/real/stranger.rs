@@ -3,14 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_tests::real::clients::{Drive, Tool};
+use cluster_tests::real::clients::{Drive, Sdk, Tool};
 use cluster_tests::real::cluster::{Cluster, Node, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::mcp::{Session, call};
 use cluster_tests::real::upstream::{self, Upstream};
 use cluster_tests::real::{binaries, http, places};
 use serde_json::{Value, json};
-
-use super::prepare::sdks;
 
 /// A secret of its own in a file of its own.
 async fn secret_file(dir: &Path, name: &str) -> PathBuf {
@@ -47,8 +46,9 @@ async fn assert_apart(cluster: &Cluster, stranger: &Node) {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn a_node_with_another_secret_never_becomes_a_member() {
-    let test = "a_node_with_another_secret_never_becomes_a_member";
+    let _cpu = Cost::HalfCore.reserve().await;
     let dir = places::scratch("secrets").unwrap();
     let (ours, theirs) = (secret_file(&dir, "ours.key").await, secret_file(&dir, "theirs.key").await);
     let upstreams = Upstream::several(1, Upstream::fixture).await.unwrap();
@@ -56,7 +56,7 @@ async fn a_node_with_another_secret_never_becomes_a_member() {
     let mut cluster = plan.start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let mut drivers = Vec::new();
-    for sdk in sdks(test).await {
+    for sdk in Sdk::ALL {
         let mut drive = Drive::new(cluster.urls(), Tool::Count);
         drive.pace = Duration::from_millis(20);
         drivers.push(drive.start(sdk).await.unwrap());

@@ -1,8 +1,10 @@
 //! Long answers: many at once over one hop, unbuffered, and in both versions of HTTP.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::gate::Gate;
 use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize};
 use cluster_tests::real::wait::wait_for;
 use http_body_util::{BodyExt as _, Full};
@@ -21,6 +23,7 @@ async fn more_streams_than_a_connection_allows_stay_open_over_one_hop() {
     // quinn allows 100 streams at once by default, Ringway's connection for calls 256 and the one for
     // streams 1,024; what hangs at any of these limits hangs here.
     const STREAMS: usize = 300;
+    let _cpu = Cost::Core.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let mut open = Vec::new();
     for _ in 0..STREAMS {
@@ -76,14 +79,12 @@ async fn a_slow_answer_begins_before_it_is_done_also_over_a_hop() {
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     for url in cluster.urls() {
-        let asked = Instant::now();
-        let mut answer = session.post_stream(&url, &call(2, "slow", json!({"ms": 3_000}))).await.unwrap();
-        let first = answer.event(SOON).await.unwrap();
-        let began = asked.elapsed();
-        assert!(first.is_some(), "no priming event");
+        let gate = Gate::closed().await;
+        let mut answer = session.post_stream(&url, &gate.call(2)).await.unwrap();
+        assert!(answer.event(SOON).await.unwrap().is_some(), "no priming event");
+        gate.open();
         let reply = answer.message(SOON).await.unwrap().expect("the stream ends without an answer");
-        assert_eq!(reply["id"], 2, "{reply}");
-        assert!(began < asked.elapsed() / 2, "the head was held back until the answer was there");
+        Gate::assert_result(&reply, 2);
     }
 }
 

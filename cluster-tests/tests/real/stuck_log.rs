@@ -1,6 +1,10 @@
 //! A node whose log is blocked goes on serving, and ends when it is told to.
 
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
 use std::net::TcpListener;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_tests::real::binaries::{self, run_ringway};
@@ -13,11 +17,27 @@ use tokio::process::Command;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Runs a command with its stderr in a pipe that is full (pipe(7): 64 KiB) and that nobody reads.
-fn unread() -> Vec<String> {
-    let pipe = places::scratch("log").unwrap().join("unread");
-    let script = "mkfifo \"$0\"; exec 2<>\"$0\"; head -c 65536 /dev/zero >&2; exec \"$@\"";
-    ["sh", "-c", script, pipe.to_str().unwrap()].map(str::to_owned).to_vec()
+/// A named pipe that is full and that nobody reads.
+struct FullPipe {
+    path: PathBuf,
+    _open: File,
+}
+
+impl FullPipe {
+    fn new() -> FullPipe {
+        let path = places::scratch("log").unwrap().join("unread");
+        nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let mut file =
+            File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&path).unwrap();
+        let error = file.write_all(&vec![0; 4 << 20]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::WouldBlock);
+        FullPipe { path, _open: file }
+    }
+
+    /// A command prefix that sends stderr into the pipe.
+    fn as_stderr(&self) -> Vec<String> {
+        ["sh", "-c", "exec \"$@\" 2>\"$0\"", self.path.to_str().unwrap()].map(str::to_owned).to_vec()
+    }
 }
 
 /// One node that logs each request, and answers some.
@@ -35,11 +55,13 @@ async fn serving(upstream: &Upstream, under: Vec<String>) -> Cluster {
 #[tokio::test]
 async fn a_log_that_nobody_reads_stops_neither_calls_nor_the_end() {
     let upstream = Upstream::fixture().await.unwrap();
-    let mut cluster = serving(&upstream, unread()).await;
+    let pipe = FullPipe::new();
+    let mut cluster = serving(&upstream, pipe.as_stderr()).await;
     assert!(cluster.terminate("a", SOON).await.unwrap().success());
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn what_a_full_disk_does_not_take_is_counted() {
     let upstream = Upstream::fixture().await.unwrap();
     let under = ["sh", "-c", "exec \"$@\" 2>/dev/full", "sh"].map(str::to_owned).to_vec();
@@ -61,7 +83,8 @@ async fn an_exit_with_an_error_says_why_and_waits_for_nobody() {
     let said = run_ringway(&node).await.unwrap();
     assert!(said.code == Some(1) && said.stderr.contains(&listen), "{said:?}");
     for (arguments, code) in [(&node[..], 1), (&["node", "--listen", "nonsense"][..], 2)] {
-        let under = unread();
+        let pipe = FullPipe::new();
+        let under = pipe.as_stderr();
         let mut command = Command::new(&under[0]);
         command.args(&under[1..]).arg(binaries::ringway().await.unwrap()).args(arguments);
         die_with_parent(&mut command);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::gate::Gate;
 use cluster_tests::real::http::Answer;
 use cluster_tests::real::mcp::{Session, call, said};
 use cluster_tests::real::upstream::Upstream;
@@ -12,7 +13,7 @@ use cluster_tests::real::wait::wait_for;
 use serde_json::{Value, json};
 
 use super::lost_and_found::{announced, other_than};
-use super::prepare::{Parts, counting_cluster, unread_by};
+use super::prepare::{Parts, counting_cluster, json_cluster};
 
 /// A death is known in 50 ms and silence in 2 s; a request waits 10 s at most. The rest is for a busy machine.
 const IN_TIME: Duration = Duration::from_secs(15);
@@ -193,7 +194,7 @@ async fn a_stopped_nodes_sessions_are_taken_over_and_it_serves_again_as_another(
 
 #[tokio::test]
 async fn a_call_that_was_under_way_is_answered_honestly_and_one_that_only_reads_is_sent_again() {
-    let Parts { mut cluster, upstreams } = counting_cluster(3, 1).await;
+    let Parts { mut cluster, upstreams: _upstreams } = json_cluster(3).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let listed = session.post(&cluster.url("b"), &list_tools(1)).await.unwrap();
     assert!(listed.text().contains("whoami"), "{}", listed.text());
@@ -201,21 +202,16 @@ async fn a_call_that_was_under_way_is_answered_honestly_and_one_that_only_reads_
     let entry = cluster.url(&other_than(&cluster, &owner));
     let before = session.call(&entry, 2, "whoami", json!({})).await.unwrap();
 
-    // Stopped, the server keeps what it is asked: the calls are under way when their owner dies.
-    upstreams[0].process.freeze().unwrap();
-    let post = |id: u64, tool: &'static str| {
+    let gate = Gate::closed().await;
+    let post = |id: u64, tool| {
         let (session, entry) = (session.clone(), entry.clone());
-        tokio::spawn(async move { session.post(&entry, &call(id, tool, json!({}))).await })
+        let message = call(id, tool, gate.arguments());
+        tokio::spawn(async move { session.post(&entry, &message).await })
     };
     let (counts, reads) = (post(7, "count"), post(8, "whoami"));
-    wait_for("both are under way", IN_TIME, async || {
-        let calls = unread_by(upstreams[0].address()?)?;
-        anyhow::ensure!(calls == 2, "{calls} calls have reached the server");
-        Ok(())
-    })
-    .await;
+    gate.wait_for_calls(2).await;
     cluster.kill(&owner).await.unwrap();
-    upstreams[0].process.thaw().unwrap();
+    gate.open();
     let (counts, reads) = (in_time(joined(counts)).await, in_time(joined(reads)).await);
     let reply = counts.reply().unwrap();
     assert_eq!((counts.status, &reply["id"], &reply["error"]["code"]), (200, &json!(7), &json!(-31001)));

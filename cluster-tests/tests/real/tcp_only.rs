@@ -23,6 +23,7 @@ async fn add_behind_proxy(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the loopback address 127.0.0.2")]
 async fn nodes_behind_proxies_are_one_cluster_and_take_over_from_each_other() {
     let upstreams = Upstream::several(2, Upstream::fixture).await.unwrap();
     let plan = Plan::nodes(0).upstreams(&upstream::urls(&upstreams)).config("peers_behind_proxy = true\n");

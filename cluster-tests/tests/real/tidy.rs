@@ -44,11 +44,11 @@ fn no_file_is_in_a_circle_of_more_than_three() {
     let mut circles = BTreeSet::new();
     for source in ["node/src", "proto/src", "cluster-tests/src"].map(Source::read) {
         let imports = source.imports();
-        for module in source.0.keys() {
-            let circle = reached(&imports, module)
-                .into_iter()
-                .filter(|other| reached(&imports, other).contains(module));
-            circles.insert(circle.map(|other| source.0[&other].path.clone()).collect::<Vec<_>>());
+        let reach: BTreeMap<_, _> =
+            imports.keys().map(|module| (module, reached(&imports, module))).collect();
+        for (module, others) in &reach {
+            let circle = others.iter().filter(|other| reach[other].contains(*module));
+            circles.insert(circle.map(|other| source.0[other].path.clone()).collect::<Vec<_>>());
         }
     }
     circles.retain(|circle| circle.len() > 3);

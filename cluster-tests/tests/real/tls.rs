@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cluster_tests::real::binaries::run_ringway;
-use cluster_tests::real::clients::{Drive, Tool};
+use cluster_tests::real::clients::{Drive, Sdk, Tool};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http;
 use cluster_tests::real::https::{Authority, Client, der};
 use cluster_tests::real::mcp::{POST_HEADERS, call, initialize, said};
@@ -17,7 +18,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::prepare::sdks;
 use super::upgrades::reverser;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -41,10 +41,12 @@ async fn encrypted(nodes: usize) -> Encrypted {
 }
 
 #[tokio::test]
+#[ignore = "needs Node.js and Python"]
 async fn sdk_clients_use_sessions_over_tls_at_any_node() {
+    let _cpu = Cost::HalfCore.reserve().await;
     let Encrypted { authority, cluster, upstream: _upstream } = encrypted(2).await;
     let urls: Vec<_> = cluster.urls().iter().map(|url| url.replace("http://", "https://")).collect();
-    for sdk in sdks("sdk_clients_use_sessions_over_tls_at_any_node").await {
+    for sdk in Sdk::ALL {
         let drive = Drive::new(urls.clone(), Tool::Count);
         let report = drive.run_trusting(sdk, &authority.file()).await.unwrap();
         report.assert_flawless(&drive);
@@ -80,6 +82,7 @@ async fn the_version_of_http_is_agreed_on_in_the_handshake() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl"]
 async fn curl_is_served_over_http_2_and_refuses_who_is_not_trusted() {
     let Encrypted { authority, cluster, upstream: _upstream } = encrypted(1).await;
     let url = format!("https://{}/mcp", cluster.listen("a"));
@@ -90,9 +93,7 @@ async fn curl_is_served_over_http_2_and_refuses_who_is_not_trusted() {
         command.arg(initialize(1).to_string()).arg(&url).kill_on_drop(true).output().await
     };
     let ca = authority.file().display().to_string();
-    let Ok(output) = curl(&["--cacert", &ca]).await else {
-        return println!("LEFT OUT curl_is_served_over_http_2: curl is not here");
-    };
+    let output = curl(&["--cacert", &ca]).await.expect("curl is installed");
     let (said, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(said.starts_with("200 "), "{said} {error}");
     println!("curl: {said}");

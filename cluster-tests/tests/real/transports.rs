@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use cluster_tests::real::balancer::Balancer;
 use cluster_tests::real::chromium;
 use cluster_tests::real::cluster::{Cluster, Plan};
-use cluster_tests::real::install::or_left_out;
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::places;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::tours::{
@@ -74,14 +74,11 @@ enum Way {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium, Node.js and Python"]
 async fn every_server_serves_every_client_over_every_transport_at_any_node() {
-    let test = "every_server_serves_every_client_over_every_transport_at_any_node";
+    let _cpu = Cost::TwoCores.reserve().await;
     let places = Places { folder: places::scratch("folder").unwrap(), page: page().await };
-    let Some(mut backends) = or_left_out(test, backends(&places).await) else { return };
-    let browser = chromium::playwright_stdio().await;
-    let browser = or_left_out("playwright in the table of transports", browser);
-    backends.extend(browser.map(|command| Backend::command(Server::Playwright, "/playwright", command)));
-
+    let backends = backends(&places).await.unwrap();
     let routes: Vec<Route> = backends.iter().map(Backend::route).collect();
     let cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let table = fill(&backends, &cluster, &places).await;
@@ -92,25 +89,22 @@ async fn every_server_serves_every_client_over_every_transport_at_any_node() {
 }
 
 async fn backends(places: &Places) -> anyhow::Result<Vec<Backend>> {
-    let folder = upstream::filesystem_stdio(&places.folder).await?;
+    let folder = upstream::filesystem_stdio(&places.folder)?;
     Ok(vec![
-        Backend::command(Server::Everything, "/everything", upstream::everything_stdio().await?),
+        Backend::command(Server::Everything, "/everything", upstream::everything_stdio()?),
         Backend::served(Server::Everything, "/old", Transport::Sse, Upstream::everything_sse().await?),
         Backend::served(Server::Everything, "/new", Transport::StreamableHttp, Upstream::everything().await?),
-        Backend::command(Server::Memory, "/memory", upstream::memory_stdio().await?),
+        Backend::command(Server::Memory, "/memory", upstream::memory_stdio()?),
         Backend::command(Server::Filesystem, "/filesystem", folder),
-        Backend::command(
-            Server::SequentialThinking,
-            "/thinking",
-            upstream::sequential_thinking_stdio().await?,
-        ),
-        Backend::command(Server::FastMcp, "/fastmcp", upstream::fastmcp_stdio().await?),
+        Backend::command(Server::SequentialThinking, "/thinking", upstream::sequential_thinking_stdio()?),
+        Backend::command(Server::FastMcp, "/fastmcp", upstream::fastmcp_stdio()?),
         Backend::served(
             Server::FastMcp,
             "/fastmcp-http",
             Transport::StreamableHttp,
             Upstream::fastmcp().await?,
         ),
+        Backend::command(Server::Playwright, "/playwright", chromium::playwright_stdio()?),
     ])
 }
 
@@ -122,6 +116,10 @@ async fn fill(backends: &[Backend], cluster: &Cluster, places: &Places) -> Table
         let (mut keys, mut tours) = (Vec::new(), Vec::new());
         for backend in backends {
             for (way, transport, target) in backend.ways(&balancer) {
+                // One client shows that the server itself works.
+                if way == Way::Direct && guest != Guest::ALL[0] {
+                    continue;
+                }
                 serial += 1;
                 keys.push((backend.path, guest, way, transport));
                 tours.push(Tour::new(backend.server, transport, target, serial, places));
@@ -161,9 +159,10 @@ impl Table {
                 .to_owned();
         for backend in backends {
             for guest in Guest::ALL {
-                let cell = |way, transport| match &self.cells[&(backend.path, guest, way, transport)] {
-                    Outcome { error: None, ms, .. } => format!("ok, {ms} ms"),
-                    Outcome { error: Some(_), .. } => "failed".to_owned(),
+                let cell = |way, transport| match self.cells.get(&(backend.path, guest, way, transport)) {
+                    Some(Outcome { error: None, ms, .. }) => format!("ok, {ms} ms"),
+                    Some(Outcome { error: Some(_), .. }) => "failed".to_owned(),
+                    None => String::new(),
                 };
                 let _ = writeln!(
                     text,

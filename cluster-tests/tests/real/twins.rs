@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use cluster_tests::real::cluster::{Cluster, names_in_phase};
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::places;
 use cluster_tests::real::upstream::{self, Upstream};
@@ -84,9 +83,9 @@ async fn hour_behind() -> anyhow::Result<Vec<String>> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs LD_PRELOAD")]
 async fn a_first_node_whose_clock_was_set_back_goes_on_above_its_earlier_start() {
-    let test = "a_first_node_whose_clock_was_set_back_goes_on_above_its_earlier_start";
-    let Some(behind) = or_left_out(test, hour_behind().await) else { return };
+    let behind = hour_behind().await.unwrap();
     let upstreams = Upstream::several(1, Upstream::fixture).await.unwrap();
     let mut cluster = Cluster::start(3, &upstream::urls(&upstreams)).await.unwrap();
     let at = cluster.node("a").peer.to_string();

@@ -5,62 +5,64 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster_tests::real::binaries::{made_up_next, ringway};
+use cluster_tests::real::binaries::ringway;
 use cluster_tests::real::clients::Sdk;
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http::Stream;
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::Session;
-use cluster_tests::real::releases;
+use cluster_tests::real::prepared;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{self, Upstream};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::prepare::{opened_at, sdks};
+use super::prepare::opened_at;
 use super::rolling::Rolling;
 
 /// What is expected to happen within a second; the rest is for a busy machine.
 const SOON: Duration = Duration::from_secs(30);
 /// Between two calls of a session.
-const PACE: Duration = Duration::from_millis(50);
+const PACE: Duration = Duration::from_millis(150);
 /// The version that this workspace's nodes say they are.
 const TODAY: &str = env!("CARGO_PKG_VERSION");
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn three_nodes_are_upgraded_and_rolled_back_and_nobody_notices() {
-    let test = "three_nodes_are_upgraded_and_rolled_back_and_nobody_notices";
-    upgrade_three_nodes(test, releases::first().await).await;
+    let _cpu = Cost::HalfCore.reserve().await;
+    upgrade_three_nodes("0.1.0").await;
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn upgrades_from_0_2_0_and_rolls_back() {
-    upgrade_three_nodes("upgrades_from_0_2_0_and_rolls_back", releases::second().await).await;
+    let _cpu = Cost::HalfCore.reserve().await;
+    upgrade_three_nodes("0.2.0").await;
 }
 
-async fn upgrade_three_nodes(test: &str, release: anyhow::Result<PathBuf>) {
-    let Some((release, sdks)) = with_sdks(test, release).await else { return };
+async fn upgrade_three_nodes(version: &str) {
+    let release = prepared::ringway(version).unwrap();
     let (cluster, _upstreams) = cluster_of(3, &release).await;
     let names = cluster.names();
-    let rolling = Rolling::begin(cluster, &names, &sdks, 6, PACE).await;
+    let rolling = Rolling::begin(cluster, &names, &Sdk::ALL, 6, PACE).await;
     let today = ringway().await.unwrap();
     upgrade_and_roll_back(rolling, &names, (&release, &today), true).await;
 }
 
 /// That version adds a field and a variant to every message, fields to records and ids, and messages.
 #[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn three_nodes_are_upgraded_to_a_made_up_next_version_and_back() {
-    let sdks = sdks("three_nodes_are_upgraded_to_a_made_up_next_version_and_back").await;
-    if sdks.is_empty() {
-        return;
-    }
+    let _cpu = Cost::HalfCore.reserve().await;
     let today = ringway().await.unwrap();
     let (cluster, _upstreams) = cluster_of(3, &today).await;
     let names = cluster.names();
-    let rolling = Rolling::begin(cluster, &names, &sdks, 6, PACE).await;
+    let rolling = Rolling::begin(cluster, &names, &Sdk::ALL, 6, PACE).await;
     let cluster =
-        upgrade_and_roll_back(rolling, &names, (&today, &made_up_next().await.unwrap()), true).await;
+        upgrade_and_roll_back(rolling, &names, (&today, &prepared::ringway("made-up-next").unwrap()), true)
+            .await;
     for name in names {
         let log = cluster.node(&name).process.log();
         assert!(!log.contains("ERROR"), "{log}");
@@ -69,46 +71,52 @@ async fn three_nodes_are_upgraded_to_a_made_up_next_version_and_back() {
 
 /// Of more than seven nodes of 0.1.0 some can't reach others' sessions, so clients come in at today's nodes only.
 #[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn nine_nodes_are_upgraded_and_rolled_back_and_nobody_at_the_new_ones_notices() {
-    let test = "nine_nodes_are_upgraded_and_rolled_back_and_nobody_at_the_new_ones_notices";
-    let Some((first, sdks)) = with_sdks(test, releases::first().await).await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let first = prepared::ringway("0.1.0").unwrap();
     let (mut cluster, _upstreams) = cluster_of(9, &first).await;
     cluster.start_with(ringway().await.unwrap());
     cluster.terminate("a", SOON).await.unwrap();
     cluster.join("a").await.unwrap();
     let names = cluster.names();
     let (upgraded, others) = names.split_at(1);
-    let rolling = Rolling::begin(cluster, upgraded, &sdks, 4, 4 * PACE).await;
+    let rolling = Rolling::begin(cluster, upgraded, &Sdk::ALL, 4, 2 * PACE).await;
     let today = ringway().await.unwrap();
     upgrade_and_roll_back(rolling, others, (&first, &today), false).await;
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway"]
 async fn nodes_of_today_take_over_from_one_of_0_1_0() {
-    let test = "nodes_of_today_take_over_from_one_of_0_1_0";
-    let Some(first) = or_left_out(test, releases::first().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let first = prepared::ringway("0.1.0").unwrap();
     take_over("0.1.0", &first, &ringway().await.unwrap()).await;
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway"]
 async fn nodes_of_0_1_0_take_over_from_one_of_today() {
-    let test = "nodes_of_0_1_0_take_over_from_one_of_today";
-    let Some(first) = or_left_out(test, releases::first().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let first = prepared::ringway("0.1.0").unwrap();
     take_over("0.1.0", &ringway().await.unwrap(), &first).await;
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway"]
 async fn takeovers_work_with_0_2_0() {
-    let Some(second) = or_left_out("takeovers_work_with_0_2_0", releases::second().await) else { return };
+    let _cpu = Cost::HalfCore.reserve().await;
+    let second = prepared::ringway("0.2.0").unwrap();
     let today = ringway().await.unwrap();
     take_over("0.2.0", &second, &today).await;
     take_over("0.2.0", &today, &second).await;
 }
 
 #[tokio::test]
+#[ignore = "needs other versions of Ringway"]
 async fn a_node_of_0_1_0_reaches_the_sessions_of_all_todays_nodes_however_many() {
-    let test = "a_node_of_0_1_0_reaches_the_sessions_of_all_todays_nodes_however_many";
-    let Some(first) = or_left_out(test, releases::first().await) else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let first = prepared::ringway("0.1.0").unwrap();
     let upstreams = Upstream::several(1, Upstream::fixture).await.unwrap();
     let plan = Plan::nodes(1).upstreams(&upstream::urls(&upstreams)).program(first);
     let mut cluster = plan.start().await.unwrap();
@@ -121,12 +129,6 @@ async fn a_node_of_0_1_0_reaches_the_sessions_of_all_todays_nodes_however_many()
         let session = opened_at(&cluster, &name, "/mcp").await;
         assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1, "a session of {name}");
     }
-}
-
-/// The program of a release, and clients; `None` where one of the two is left out.
-async fn with_sdks(test: &str, release: anyhow::Result<PathBuf>) -> Option<(PathBuf, Vec<Sdk>)> {
-    let (release, sdks) = (or_left_out(test, release)?, sdks(test).await);
-    (!sdks.is_empty()).then_some((release, sdks))
 }
 
 /// That many nodes of a program, and the servers that they stand in front of.

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where programs for administrators are, which is not in everybody's `PATH`.
-const ADMINISTRATORS: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
+use crate::real::prepared;
 
 /// `None` is left out, and reports say how to install it.
 #[derive(Debug)]
@@ -15,9 +14,7 @@ pub(in super::super) struct Installed {
 
 impl Installed {
     pub(in super::super) fn find() -> Installed {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let find = |name: &str| find(name, std::env::split_paths(&path));
-        Installed { nginx: find("nginx"), haproxy: find("haproxy") }
+        Installed { nginx: prepared::program("nginx").ok(), haproxy: prepared::program("haproxy").ok() }
     }
 
     /// A line for each: its version, or how to get it.
@@ -30,11 +27,6 @@ impl Installed {
         };
         vec![line("nginx", "nginx-light", &self.nginx), line("HAProxy", "haproxy", &self.haproxy)]
     }
-}
-
-fn find(name: &str, path: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
-    let folders = path.chain(ADMINISTRATORS.map(PathBuf::from));
-    folders.map(|folder| folder.join(name)).find(|program| program.is_file())
 }
 
 /// The first line of what it says of itself, on whichever of stdout and stderr it says it.
@@ -51,7 +43,6 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named_with_its_package() {
-        assert_eq!(find("no-such-program", [PathBuf::from("/bin")].into_iter()), None);
         let none = Installed { nginx: None, haproxy: None }.programs();
         assert!(none[0].contains("left out") && none[0].contains("apt-get install nginx-light"), "{none:?}");
         assert!(none[1].contains("apt-get install haproxy"), "{none:?}");

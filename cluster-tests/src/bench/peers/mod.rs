@@ -230,13 +230,13 @@ mod tests {
         }
     }
 
-    /// The programs are the judges of their own config files, where they are installed.
-    #[tokio::test]
-    async fn programs_accept_what_is_written_for_them() {
-        let Installed { nginx, haproxy } = Installed::find();
+    /// The programs are the judges of their own config files.
+    #[test]
+    #[ignore = "needs nginx and HAProxy"]
+    fn programs_accept_what_is_written_for_them() {
+        let [nginx, haproxy] = ["nginx", "haproxy"].map(|name| crate::real::prepared::program(name).unwrap());
         with_proxies(|proxy| {
-            let judge = |path: &Option<std::path::PathBuf>, text: String, check: &[&str]| {
-                let Some(path) = path else { return };
+            let judge = |path: &std::path::Path, text: String, check: &[&str]| {
                 let file = proxy.dir.join("checked.conf");
                 std::fs::write(&file, &text).unwrap();
                 let said = std::process::Command::new(path).args(check).arg(&file).output().unwrap();

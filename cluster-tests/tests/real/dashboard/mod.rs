@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cluster_tests::real::browser::{Browser, Looks};
 use cluster_tests::real::cluster::{Cluster, Node, Plan};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http::{self, Stream};
-use cluster_tests::real::install::or_left_out;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::places;
 use cluster_tests::real::wait::wait_for;
@@ -22,10 +22,6 @@ const SHOWN_IN: Duration = Duration::from_secs(40);
 
 /// A name that would run if the page took it for HTML.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>";
-
-async fn browser(test: &str) -> Option<Browser> {
-    or_left_out(test, Browser::start().await)
-}
 
 /// Sessions opened at every node, each used at every other, so that something is forwarded; some with a stream.
 async fn used_sessions(cluster: &Cluster, count: usize) -> (Vec<Session>, Vec<Stream>) {
@@ -77,8 +73,10 @@ fn events_of<'a>(page: &'a Value, kind: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn the_dashboard_shows_every_node_session_and_forward_as_the_json_has_them() {
-    let Some(mut browser) = browser("dashboard: figures").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     browser.open(&cluster.node("b").admin_url("/"), Looks::DESK).await.unwrap();
     let (sessions, streams) = used_sessions(&cluster, 6).await;
@@ -107,8 +105,10 @@ fn number(figure: &Value) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn a_node_is_seen_to_die_and_to_come_back_and_no_figure_is_ever_wrong() {
-    let Some(mut browser) = browser("dashboard: a death").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let (sessions, streams) = used_sessions(&cluster, 8).await;
     browser.open(&cluster.node("b").admin_url("/"), Looks::DESK).await.unwrap();
@@ -162,8 +162,10 @@ async fn watch(browser: &mut Browser, what: &str, is_so: impl Fn(&Value) -> bool
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn figures_equal_the_json_while_nodes_are_killed_and_started_again_and_again() {
-    let Some(mut browser) = browser("dashboard: chaos").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;
     let (sessions, _streams) = used_sessions(&cluster, 6).await;
     browser.open(&cluster.node("d").admin_url("/"), Looks::DESK).await.unwrap();
@@ -189,8 +191,10 @@ async fn figures_equal_the_json_while_nodes_are_killed_and_started_again_and_aga
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn an_id_is_looked_up_with_the_keyboard_alone_and_marked_on_the_ring() {
-    let Some(mut browser) = browser("dashboard: lookup").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = Session::open(&cluster.url("c")).await.unwrap();
     browser.open(&cluster.node("a").admin_url("/"), Looks::DESK).await.unwrap();
@@ -236,8 +240,10 @@ async fn an_id_is_looked_up_with_the_keyboard_alone_and_marked_on_the_ring() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn many_sessions_are_turned_over_page_by_page() {
-    let Some(mut browser) = browser("dashboard: pages").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let url = cluster.url("a");
     for _ in 0..30 {
@@ -266,8 +272,10 @@ async fn many_sessions_are_turned_over_page_by_page() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn a_page_says_that_its_node_is_silent_and_goes_on_when_it_is_back() {
-    let Some(mut browser) = browser("dashboard: silence").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let admin = cluster.node("a").admin.to_string();
     browser.open(&cluster.node("a").admin_url("/"), Looks::DESK).await.unwrap();
@@ -305,8 +313,10 @@ async fn guarded_node(token: &str) -> (Cluster, Node) {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn the_admin_token_is_asked_for_once_and_kept_in_the_tab() {
-    let Some(mut browser) = browser("dashboard: token").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let token = "a-token-of-twenty-four-c";
     let (_cluster, node) = guarded_node(token).await;
     assert_eq!(http::get(&node.admin_url("/v1/members")).await.unwrap().status, 401);
@@ -340,8 +350,10 @@ async fn the_admin_token_is_asked_for_once_and_kept_in_the_tab() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium"]
 async fn it_fits_a_phone_by_day_and_night_and_can_be_read_aloud() {
-    let Some(mut browser) = browser("dashboard: looks").await else { return };
+    let _cpu = Cost::Core.reserve().await;
+    let mut browser = Browser::start().await.unwrap();
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let (sessions, _streams) = used_sessions(&cluster, 4).await;
     cluster.kill("c").await.unwrap();

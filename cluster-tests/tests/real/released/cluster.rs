@@ -101,7 +101,7 @@ impl Third {
         self.is_ready().await;
 
         Session::open(&self.cluster.url("c")).await.unwrap();
-        let drain = ["drain", "--json", "--deadline", "5", "--token-file", self.token.to_str().unwrap()];
+        let drain = ["drain", "--json", "--deadline", "30", "--token-file", self.token.to_str().unwrap()];
         let mut shape = Shape::default();
         operators::run(&self.cluster, "c", &drain).await.iter().for_each(|line| shape.add(line));
         for kind in ["drain_began", "drain_progress", "drain_ended", "left"] {

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use cluster_tests::real::binaries::{run_ringway, use_ringway};
+use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::https::Authority;
 use cluster_tests::real::issuer::{Issuer, api_key};
 use cluster_tests::real::places;
@@ -43,6 +44,7 @@ fn missing<'a>(released: &'a str, offered: &BTreeSet<String>) -> Vec<&'a str> {
 
 #[tokio::test]
 async fn what_was_offered_still_is() {
+    let _cpu = Cost::Core.reserve().await;
     if let Some(program) = std::env::var_os("RINGWAY_RELEASED_PROGRAM") {
         use_ringway(program.into()).unwrap();
     }

@@ -1,0 +1,63 @@
+//! What the harness needs from the operating system.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg_attr(target_os = "linux", expect(dead_code, reason = "on Linux only its test uses it"))]
+mod portable;
+
+use std::fmt::{self, Display};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+
+#[cfg(target_os = "linux")]
+pub(crate) use linux::*;
+#[cfg(not(target_os = "linux"))]
+pub(crate) use portable::*;
+
+/// Selects the node's system layer. Unlike other settings, nodes inherit it from the test run.
+pub const VARIABLE: &str = "RINGWAY_SYSTEM";
+
+/// One process, as `ps` would show it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Found {
+    pub pid: libc::pid_t,
+    pub parent: libc::pid_t,
+    pub group: libc::pid_t,
+    /// As the kernel writes it: `R`, `S`, `D` and so on. What has ended (`Z`) has no environment and isn't found.
+    pub state: char,
+    pub command: String,
+}
+
+impl Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Found { pid, parent, group, state, command } = self;
+        write!(f, "{pid:>8} {parent:>8} {group:>8} {state} {command}")
+    }
+}
+
+/// Whether nodes use the portable system layer, which guarantees less (docs/deployment.md#platforms).
+pub fn is_portable() -> bool {
+    !cfg!(target_os = "linux") || std::env::var_os(VARIABLE).is_some_and(|value| value == "portable")
+}
+
+/// Sends a signal to a process that the test started, directly or through a node.
+pub fn signal(pid: libc::pid_t, signal: libc::c_int) -> nix::Result<()> {
+    nix::sys::signal::kill(Pid::from_raw(pid), Signal::try_from(signal)?)
+}
+
+/// Sends SIGKILL to such a process, which must exist.
+pub fn kill(pid: libc::pid_t) {
+    signal(pid, libc::SIGKILL).unwrap_or_else(|error| panic!("killing {pid}: {error}"));
+}
+
+/// Raises the limit on open files, which all tests of a program share, and returns the new limit.
+pub fn raise_open_files() -> nix::Result<libc::rlim_t> {
+    /// macOS reports an infinite hard limit, but may refuse more than `OPEN_MAX`.
+    const OPEN_MAX: libc::rlim_t = 10_240;
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let raised = if cfg!(target_os = "linux") { hard } else { hard.min(OPEN_MAX).max(soft) };
+    setrlimit(Resource::RLIMIT_NOFILE, raised, hard)?;
+    Ok(raised)
+}
