@@ -1,0 +1,60 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    # The slow tests create namespaces, which Ubuntu restricts, and need Chromium, which Ubuntu ships only as a snap.
+    # --init reaps the orphans of killed nodes.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init
+    env:
+      # The checkout belongs to the runner's user, not to the container's.
+      GIT_CONFIG_COUNT: 1
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade tests build released versions
+          persist-credentials: false
+      - uses: dtolnay/rust-toolchain@v1
+        with:
+          toolchain: 1.95.0 # pinned, because each release of Clippy adds lints
+          components: clippy, rustfmt
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+      # Python comes from conda-forge: the builds of actions/setup-python are made for Ubuntu's C library.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: ci
+          create-args: python=3.11
+          init-shell: none
+      - run: micromamba run --name ci .ci/run
+      - run: .ci/lint advisories
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: dtolnay/rust-toolchain@v1
+        with:
+          toolchain: stable
+      - run: .ci/test
