@@ -45,7 +45,7 @@ jobs:
           create-args: python=3.11
           init-shell: none
       - run: micromamba run --name ci .ci/run
-      - run: .ci/lint advisories
+      - run: .ci/lint clippy advisories
 
   macos:
     runs-on: macos-15
