@@ -183,6 +183,11 @@ impl Cluster {
         clock::now() < self.serves_until.load(Ordering::Acquire)
     }
 
+    /// See [`Lease::is_parked`].
+    pub(crate) fn is_parked(&self) -> bool {
+        self.lease.locked().is_parked(clock::now())
+    }
+
     /// The current keys.
     pub(crate) fn seal(&self) -> Guard<Arc<SealKeys>> {
         self.seal.load()

@@ -161,6 +161,7 @@ impl EffectRunner {
         let is_leased = self.cluster.is_leased();
         // A draining node gives its lease up itself, which is no event.
         if self.cluster.phase() == Phase::Active
+            && (is_leased || self.cluster.is_parked())
             && self.leased.swap(is_leased, Ordering::Relaxed) != is_leased
         {
             self.events.tell(if is_leased {

@@ -209,6 +209,14 @@ impl Lease {
         now < self.serves_until()
     }
 
+    /// Whether this node lacks its lease because of a failure. For reporting only.
+    ///
+    /// A node that declares new witnesses may not serve until enough of them have answered, usually for one round trip.
+    /// That is a failure only when they have been silent for as long as any witness may be.
+    pub fn is_parked(&self, now: Ms) -> bool {
+        !self.may_serve(now) && !self.own.expects_quorum(self.me, now)
+    }
+
     /// Whether that node has given a sign of life lately: what is sent to it now is not lost with it.
     ///
     /// A node beats to its witnesses, so most nodes of a large cluster hear no beats of it and may

@@ -90,6 +90,14 @@ impl Own {
         latest.map_or(0, |at| at + LEASE)
     }
 
+    /// Whether a quorum has acknowledged a beat, or was sent its first one, less than a lease ago.
+    pub(super) fn expects_quorum(&self, me: NodeRef, now: Ms) -> bool {
+        let is_recent = |at: Option<&Ms>| at.is_some_and(|at| now < at.saturating_add(LEASE));
+        let counts =
+            |node| node == me || is_recent(self.acked.get(&node)) || is_recent(self.asked_since.get(&node));
+        self.established && !self.resigned && self.set.has_quorum(counts)
+    }
+
     /// Whether anybody else has ever taken this node for one that it witnesses for.
     pub(super) fn is_witnessed(&self, me: NodeRef) -> bool {
         self.stored.keys().chain(self.acked.keys()).any(|node| *node != me)

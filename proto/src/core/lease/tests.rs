@@ -519,3 +519,46 @@ fn who_answers_in_place_of_a_process_that_is_gone_has_a_say_in_every_verdict() {
     assert!(asking.is_gone(was));
     assert_eq!(asking.goes_on_as(was), Some(reborn));
 }
+
+/// Node 2 has served alone, and has just declared node 1 as its witness.
+fn pair_with_a_new_witness() -> Pair {
+    let nodes = [1, 2].map(|tag| Lease::new(node(tag), 0, Rules::ALL));
+    let mut pair = Pair { nodes, heard: Vec::new(), now: 0 };
+    (0..100).for_each(|_| pair.pass(20, |_| true));
+    assert!(pair.nodes[1].may_serve(pair.now));
+    pair.nodes[1].see([(node(1), Phase::Active)].into_iter(), true, pair.now);
+    pair.pass(20, |_| false);
+    pair
+}
+
+#[test]
+fn waiting_for_a_new_witness_is_not_parking() {
+    let mut pair = pair_with_a_new_witness();
+    assert!(!pair.nodes[1].may_serve(pair.now) && !pair.nodes[1].is_parked(pair.now));
+    pair.pass(BEAT, |_| true);
+    assert!(pair.nodes[1].may_serve(pair.now));
+}
+
+#[test]
+fn a_new_witness_that_never_answers_parks_the_node() {
+    let mut pair = pair_with_a_new_witness();
+    (0..LEASE / 20).for_each(|_| pair.pass(20, |_| false));
+    assert!(pair.nodes[1].is_parked(pair.now));
+    assert_eq!(pair.nodes[1].missed(pair.now), [node(1)]);
+}
+
+#[test]
+fn an_expired_lease_parks_the_node_at_once_even_while_others_join() {
+    let mut pair = Pair::new();
+    let until = pair.nodes[1].serves_until();
+    pair.nodes[1].see([1, 3, 4].map(|tag| (node(tag), Phase::Active)).into_iter(), true, pair.now);
+    pair.pass(LEASE / 2, |_| false);
+    assert!(!pair.nodes[1].is_parked(until - 1) && pair.nodes[1].is_parked(until));
+}
+
+#[test]
+fn a_fenced_node_is_parked_at_once() {
+    let mut pair = Pair::new();
+    pair.nodes[1].hear(&Note { from: node(1), to: node(2), say: Say::Fenced }, pair.now);
+    assert!(pair.nodes[1].is_parked(pair.now));
+}
