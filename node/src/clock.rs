@@ -8,21 +8,22 @@
 //! lease until it hears from the others, some milliseconds after it goes on, and may answer in between for sessions
 //! that have gone on elsewhere. There is no better clock inside; with the source `tsc` the time of the pause counts.
 
+use crate::sys::{self, Clock};
 use proto::wire::Ms;
 
 /// Milliseconds since the machine started, sleep included.
 pub(crate) fn now() -> Ms {
-    milliseconds(&read(CLOCK))
+    milliseconds(&read(Clock::Boot))
 }
 
 /// Milliseconds of a clock for idle times. It costs a fifth of an exact one and is up to 10 ms behind.
 pub(crate) fn coarse() -> Ms {
-    milliseconds(&read(COARSE))
+    milliseconds(&read(Clock::Coarse))
 }
 
 /// The seconds since 1970, for dates: up to 10 ms late.
 pub(crate) fn unix_second() -> u64 {
-    seconds(&read(COARSE_DATE))
+    seconds(&read(Clock::CoarseDate))
 }
 
 fn milliseconds(time: &libc::timespec) -> Ms {
@@ -34,25 +35,9 @@ fn seconds(time: &libc::timespec) -> u64 {
 }
 
 #[expect(unsafe_code, reason = "clock_gettime has no safe wrapper in the standard library")]
-fn read(clock: libc::clockid_t) -> libc::timespec {
+fn read(clock: Clock) -> libc::timespec {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call gets a valid pointer to a timespec on this stack.
-    unsafe { libc::clock_gettime(clock, &mut time) };
+    unsafe { libc::clock_gettime(sys::current().clock_id(clock), &mut time) };
     time
 }
-
-#[cfg(target_os = "linux")]
-const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
-/// macOS counts sleep in this one.
-#[cfg(not(target_os = "linux"))]
-const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
-
-#[cfg(target_os = "linux")]
-const COARSE: libc::clockid_t = libc::CLOCK_MONOTONIC_COARSE;
-#[cfg(not(target_os = "linux"))]
-const COARSE: libc::clockid_t = libc::CLOCK_MONOTONIC;
-
-#[cfg(target_os = "linux")]
-const COARSE_DATE: libc::clockid_t = libc::CLOCK_REALTIME_COARSE;
-#[cfg(not(target_os = "linux"))]
-const COARSE_DATE: libc::clockid_t = libc::CLOCK_REALTIME;

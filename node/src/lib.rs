@@ -29,19 +29,16 @@ mod routed_request;
 mod router;
 mod sessions;
 mod shared;
+mod sys;
 mod telemetry;
 mod tls;
 mod upstream;
 
-use clap::Parser;
 use std::process::ExitCode;
 
 /// The program, with the arguments of this process.
 pub fn run() -> ExitCode {
-    if let Some(code) = crate::lifecycle::reaper::look_after_orphans() {
-        return code;
-    }
-    let code = crate::cli::run(crate::cli::Cli::parse());
+    let code = crate::cli::main();
     crate::telemetry::flush_log();
     code
 }

@@ -27,7 +27,7 @@ pub(super) fn run(args: &DemoArgs) -> Result<(), Failure> {
 }
 
 async fn show(args: &DemoArgs) -> anyhow::Result<()> {
-    // `PR_SET_PDEATHSIG` fires when the starting *thread* ends; this one is the main thread.
+    // `System::kill_with_parent` fires when the starting *thread* ends; this one is the main thread.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     // All demos use the same development secret. A random name keeps the nodes of another demo out, which may
     // later get a port of this one.

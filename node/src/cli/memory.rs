@@ -1,15 +1,15 @@
 //! Settings of the allocator, so that the memory of many streams returns to the system after they have closed.
 
-use nix::sys::prctl;
+use crate::sys;
 use std::time::Duration;
 
 /// Longer than mimalloc's `purge_delay` (1 s), for which freed memory waits to be used again.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Turns off transparent huge pages: the kernel would fill up a page of 2 MiB again after a part of it was given
-/// back. On a system without this call, memory stays high after a peak.
+/// back.
 pub(super) fn keep_pages_small() {
-    let _ = prctl::set_thp_disable(true);
+    sys::current().allow_huge_pages(false);
 }
 
 /// Returns unused pages to the system: those that all threads have abandoned, and those of the thread it runs on.

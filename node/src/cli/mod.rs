@@ -23,7 +23,7 @@ mod upstreams;
 use crate::auth::api_keys::new_key;
 use crate::membership::name_check::NameTaken;
 use crate::shared::random;
-use crate::{telemetry, upstream};
+use crate::{sys, telemetry, upstream};
 use args::{AdminArgs, DemoArgs, NodeArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
 use clap::{Parser, Subcommand};
 use runtime::Failure;
@@ -32,9 +32,12 @@ use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 /// A cluster of equal gateway nodes for the Model Context Protocol: any node serves any session.
 #[derive(Debug, Parser)]
 #[command(name = "ringway", version = env!("RINGWAY_VERSION"), disable_help_subcommand = true)]
-pub(crate) struct Cli {
+struct Cli {
     #[command(subcommand)]
     command: Command,
+    /// Exit when standard input is closed; for the processes of the demo
+    #[arg(long, global = true, hide = true)]
+    exit_with_stdin: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -119,7 +122,25 @@ enum Command {
     },
 }
 
-pub(crate) fn run(cli: Cli) -> ExitCode {
+pub(crate) fn main() -> ExitCode {
+    if let Err(error) = sys::from_env() {
+        telemetry::say(&format!("ringway: {error}"));
+        return ExitCode::from(2);
+    }
+    match sys::current().run_init() {
+        Ok(Some(code)) => return code,
+        Ok(None) => {}
+        Err(error) => {
+            telemetry::say(&format!("ringway: can't reap orphaned processes of this container: {error}"))
+        }
+    }
+    run(Cli::parse())
+}
+
+fn run(cli: Cli) -> ExitCode {
+    if cli.exit_with_stdin {
+        process::exit_with_stdin();
+    }
     let done = match cli.command {
         Command::Node(args) => node::run(*args),
         Command::Demo(args) => demo::run(&args),

@@ -1,11 +1,16 @@
 //! A child process of the demo.
 
 use crate::config::is_setting;
+use crate::sys;
 use anyhow::{Context, bail};
-use std::{process::Stdio, time::Duration};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{io, process::Stdio, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
+    process::{Child, ChildStdin, Command},
 };
 
 /// Binding the sockets takes milliseconds, asking absent seeds a second.
@@ -13,6 +18,8 @@ const READY_TIME: Duration = Duration::from_secs(15);
 
 pub(super) struct Process {
     child: Child,
+    /// Closed when the demo dies. Kept outside `child`, whose `wait` would close it.
+    _stdin: Option<ChildStdin>,
     /// The words of its ready line.
     ready: Vec<String>,
 }
@@ -24,17 +31,21 @@ impl Process {
         let mut command = Command::new(program);
         // Each has settings of its own.
         std::env::vars_os()
-            .filter(|(name, _)| is_setting(name))
+            .filter(|(name, _)| is_setting(name) && name != sys::VARIABLE)
             .for_each(|(name, _)| _ = command.env_remove(name));
-        command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-        end_with_parent(&mut command);
+        let (flags, server) = args.split_at(args.iter().position(|arg| arg == "--").unwrap_or(args.len()));
+        command.args(flags).arg("--exit-with-stdin").args(server);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        sys::current().kill_with_parent(command.as_std_mut()); // a stopped process can't read its stdin
         let mut child = command.spawn().with_context(|| format!("can't start ringway {}", args.join(" ")))?;
         let stdout = child.stdout.take().context("the child has no stdout")?;
         let mut lines = BufReader::new(stdout).lines();
         match tokio::time::timeout(READY_TIME, lines.next_line()).await {
-            Ok(Ok(Some(line))) => {
-                Ok(Self { child, ready: line.split_whitespace().map(str::to_owned).collect() })
-            }
+            Ok(Ok(Some(line))) => Ok(Self {
+                _stdin: child.stdin.take(),
+                child,
+                ready: line.split_whitespace().map(str::to_owned).collect(),
+            }),
             Ok(_) => bail!("ringway {} ended before it was ready", args.join(" ")),
             Err(_) => bail!("ringway {} is not ready after {READY_TIME:?}", args.join(" ")),
         }
@@ -61,7 +72,7 @@ impl Process {
     /// Sends SIGTERM, and SIGKILL after `patience`.
     pub(super) async fn end(mut self, patience: Duration) {
         if let Some(pid) = self.child.id().and_then(|pid| i32::try_from(pid).ok()) {
-            terminate(pid);
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
         if tokio::time::timeout(patience, self.child.wait()).await.is_err() {
             let _ = self.child.kill().await;
@@ -69,23 +80,10 @@ impl Process {
     }
 }
 
-#[expect(unsafe_code, reason = "kill(2) has no safe wrapper in the standard library")]
-fn terminate(pid: i32) {
-    // SAFETY: kill takes two numbers; the child has not been waited for, so its pid can't have been reused.
-    unsafe { libc::kill(pid, libc::SIGTERM) };
-}
-
-/// Has the kernel kill the child when this process ends for any reason.
-#[expect(unsafe_code, reason = "prctl(2) has no safe wrapper in the standard library")]
-fn end_with_parent(command: &mut Command) {
-    #[cfg(target_os = "linux")]
-    // SAFETY: between fork and exec only prctl is called, which is async-signal-safe.
-    unsafe {
-        command.pre_exec(|| {
-            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-            Ok(())
-        });
-    }
-    #[cfg(not(target_os = "linux"))]
-    let _ = command; // Ctrl-C reaches the whole foreground process group there
+/// Exits when standard input is closed, which tells a [`Process`] that the demo has died.
+pub(super) fn exit_with_stdin() {
+    std::thread::spawn(|| {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        std::process::exit(1);
+    });
 }

@@ -3,8 +3,8 @@
 use super::route::Route;
 use super::time::time;
 use super::written::{At, Mistakes, Table};
-use crate::lifecycle::open_files;
 use crate::shared::budget;
+use crate::sys::open_files;
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 /// Open files for other purposes than clients: sockets and logs (some 20), the admin endpoint's connections (256),

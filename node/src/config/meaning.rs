@@ -384,10 +384,10 @@ fn tls(
     }
 }
 
+/// The default node name. On macOS, a host name can be longer than the 64 characters of a node name.
 fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = name.trim();
-    if name.is_empty() { "node".to_owned() } else { name.to_owned() }
+    let name = nix::unistd::gethostname().unwrap_or_default();
+    if name.is_empty() { "node".to_owned() } else { name.to_string_lossy().chars().take(64).collect() }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub(super) const ADMIN_TOKEN: &str = "admin_token";
 const SESSION: &str = "session";
 const STATE: &str = "state";
 
-const OTHERS: [&str; 7] = ["config", SECRET, TLS_CERT, TLS_KEY, ADMIN_TOKEN, SESSION, STATE];
+const OTHERS: [&str; 8] = ["config", "system", SECRET, TLS_CERT, TLS_KEY, ADMIN_TOKEN, SESSION, STATE];
 
 /// Whether a variable holds what a node knows and the servers that it starts must not. As in [`Variables`], the case of a
 /// key does not matter.
@@ -100,6 +100,7 @@ mod tests {
             ("RINGWAY_LISTEN", "x"),
             ("RINGWAY_MAX_CONNECTIONS", "9"),
             ("RINGWAY_SECRET", "x"),
+            (crate::sys::VARIABLE, "portable"),
             ("RINGWAY_PORT", "tcp://10.0.0.1:8080"),
             ("RINGWAY_SERVICE_HOST", "10.0.0.1"),
             ("RINGWAY_PORT_8080_TCP_ADDR", "10.0.0.1"),

@@ -298,13 +298,8 @@ fn bind_both(at: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
     loop {
         let udp = UdpSocket::bind(at)?;
         let socket = socket2::SockRef::from(&udp);
-        // If the system grants less, that has to do.
-        if socket.recv_buffer_size().is_ok_and(|len| len < SOCKET_BUFFER_LEN) {
-            let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_LEN);
-        }
-        if socket.send_buffer_size().is_ok_and(|len| len < SOCKET_BUFFER_LEN) {
-            let _ = socket.set_send_buffer_size(SOCKET_BUFFER_LEN);
-        }
+        grow_buffer(socket.recv_buffer_size(), |len| socket.set_recv_buffer_size(len));
+        grow_buffer(socket.send_buffer_size(), |len| socket.set_send_buffer_size(len));
         match TcpListener::bind(udp.local_addr()?) {
             Ok(tcp) => return Ok((udp, tcp)),
             Err(error)
@@ -314,6 +309,15 @@ fn bind_both(at: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
             }
             Err(error) => return Err(error),
         }
+    }
+}
+
+/// Grows a socket buffer towards [`SOCKET_BUFFER_LEN`]. Linux caps a size above its limit, but macOS may reject it.
+fn grow_buffer(current: io::Result<usize>, set: impl Fn(usize) -> io::Result<()>) {
+    let Ok(current) = current else { return };
+    let mut len = SOCKET_BUFFER_LEN;
+    while len > current && set(len).is_err() {
+        len /= 2;
     }
 }
 

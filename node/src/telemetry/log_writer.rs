@@ -20,7 +20,7 @@ const WAITING_LEN_MAX: usize = 4 * 1024 * 1024;
 /// So many are written at once, before more are gathered.
 const GATHERED_LEN_MAX: usize = WAITING_LEN_MAX / 4;
 /// Within this length writes to a pipe are atomic (`PIPE_BUF`, pipe(7)).
-pub(super) const PIPE_PIECE_LEN: usize = 4_096;
+pub(super) const PIPE_PIECE_LEN: usize = libc::PIPE_BUF;
 /// At the exit, waits this long for progress, and this long in total.
 const STILL_TIME_MAX: Duration = Duration::from_millis(500);
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
@@ -208,13 +208,18 @@ impl<W: Write + AsFd> Output<W> {
                 Ok(taken) => len += taken,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 // Another process that shares the pipe has made it non-blocking, as Node.js does.
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    let _ = poll(&mut [PollFd::new(self.to.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
-                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => wait_until_writable(&self.to),
                 Err(_) => break, // a full disk or a closed pipe
             }
         }
         len
+    }
+}
+
+fn wait_until_writable(output: impl AsFd) {
+    let mut polled = [PollFd::new(output.as_fd(), PollFlags::POLLOUT)];
+    if poll(&mut polled, PollTimeout::NONE).is_err() || polled[0].revents() != Some(PollFlags::POLLOUT) {
+        thread::sleep(Duration::from_millis(10)); // macOS can't poll devices
     }
 }
 

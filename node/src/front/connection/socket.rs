@@ -154,7 +154,7 @@ pub(in crate::front) struct Paced {
 
 impl Paced {
     pub(in crate::front) fn new(tcp: TcpStream, send_time_max: Duration) -> Self {
-        let _ = SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_LEN_MAX);
+        crate::sys::current().limit_unsent(&tcp, UNSENT_LEN_MAX);
         Self { tcp, send_time_max, patience: None }
     }
 

@@ -3,10 +3,10 @@
 //! hold up nobody else's.
 
 use crate::shared::{MutexExt, cores};
+use crate::sys;
 use proto::id::RouteId;
 use std::{
     collections::HashMap,
-    fs,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -74,30 +74,11 @@ impl Line {
 
 /// Whether the cores that this process may use have been idle for a good part of a moment.
 async fn is_free() -> bool {
-    let (before, began) = (used(), Instant::now());
+    let (before, began) = (sys::current().total_cpu_time(), Instant::now());
     sleep(LOOK).await;
-    let (Some(before), Some(after)) = (before, used()) else { return false };
+    let (Some(before), Some(after)) = (before, sys::current().total_cpu_time()) else { return false };
     let share = after.saturating_sub(before).as_secs_f64() / began.elapsed().as_secs_f64();
     share < cores::count() as f64 * (1.0 - FREE_MIN)
-}
-
-/// For how long cores have been used: of this container, or else of the machine.
-fn used() -> Option<Duration> {
-    let of_group = fs::read_to_string("/sys/fs/cgroup/cpu.stat").ok();
-    of_group.as_deref().and_then(of_container).or_else(|| of_machine(&fs::read_to_string("/proc/stat").ok()?))
-}
-
-fn of_container(stat: &str) -> Option<Duration> {
-    let micros = stat.lines().find_map(|line| line.strip_prefix("usage_usec "))?;
-    Some(Duration::from_micros(micros.trim().parse().ok()?))
-}
-
-/// `cpu user nice system idle iowait irq softirq steal ...`, in hundredths of a second.
-fn of_machine(stat: &str) -> Option<Duration> {
-    let times = stat.lines().next()?.split_whitespace().skip(1).map(str::parse::<u64>);
-    let times: Vec<_> = times.collect::<Result<_, _>>().ok()?;
-    let busy = times.iter().enumerate().filter(|(at, _)| !matches!(at, 3 | 4)).take(6).map(|(_, time)| time);
-    Some(Duration::from_millis(busy.sum::<u64>() * 10))
 }
 
 #[cfg(test)]
@@ -124,14 +105,5 @@ mod tests {
         drop(waits.await);
         held.push(turns.wait_unless(busy).await);
         drop(turns.wait_unless(async || true).await);
-    }
-
-    #[test]
-    fn used_time_is_read() {
-        let millis = |time: Option<Duration>| time.map(|time| time.as_millis());
-        assert_eq!(millis(of_container("usage_usec 1500\nuser_usec 7\n")), Some(1));
-        assert_eq!(millis(of_machine("cpu  1 2 3 400 500 6 7 8 90 100\ncpu0 1\n")), Some(270));
-        assert_eq!((of_container("nr 1"), of_machine("cpu x")), (None, None));
-        assert!(used().is_some());
     }
 }

@@ -136,15 +136,12 @@ impl Stream {
     /// Fails the connection when data or probes stay unacknowledged for 30 s, instead of 15 minutes. Not for HTTP/1.1,
     /// where it would also end an upload that the server is slow to read.
     pub(super) fn limit_retransmissions(&self) {
-        #[cfg(target_os = "linux")]
-        {
-            let tcp = match self {
-                Self::Tcp(stream) => stream,
-                Self::Tls(stream) => stream.get_ref().0,
-                Self::Unix(_) => return,
-            };
-            let _ = SockRef::from(tcp).set_tcp_user_timeout(Some(Duration::from_secs(30)));
-        }
+        let tcp = match self {
+            Self::Tcp(stream) => stream,
+            Self::Tls(stream) => stream.get_ref().0,
+            Self::Unix(_) => return,
+        };
+        crate::sys::current().limit_retransmissions(tcp, Duration::from_secs(30));
     }
 
     /// Whether its server has neither closed it nor sent data without a request. What the system has not reported yet

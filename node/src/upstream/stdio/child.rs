@@ -53,7 +53,7 @@ pub(super) async fn serve(
             () = ends.over.cancelled() => {}
             () = too_long(folder) => {}
         }
-        drop(hold);
+        hold.release().await;
     };
     let output = async {
         listen(&name, stdout, said, &ends).await;
@@ -180,7 +180,7 @@ impl Voice<'_> {
 /// Waits until no process of the session is left, and logs how the child ended.
 async fn attend(name: &Name, pid: i32, mut reports: Reports, ends: &Ends) {
     let Name { route, session } = name;
-    match reports.ended().await {
+    match reports.ended(pid).await {
         Some(status) if status.success() || ends.unwanted.is_cancelled() => {
             tracing::info!(target: "ringway::child", route, session, pid, %status, "a child has ended");
         }

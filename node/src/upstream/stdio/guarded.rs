@@ -1,8 +1,10 @@
 //! The node's side of the guardian: starts it, requests children, and receives the wardens' reports.
 
 use super::folder::Folder;
-use super::guardian::{Order, Report, hand_over};
+use super::guardian::{END_SESSION, Order, Report, hand_over};
 use crate::config::{ChildCommand, FOLDER_PLACE};
+use crate::sys::{self, System};
+use nix::unistd::Pid;
 use std::{
     io,
     os::{
@@ -19,6 +21,7 @@ use tokio::{
         unix::{OwnedReadHalf, OwnedWriteHalf, pipe},
     },
     process::{ChildStderr, Command},
+    sync::Semaphore,
 };
 
 /// The command that makes the program a guardian.
@@ -26,17 +29,14 @@ use tokio::{
 const ARGUMENTS: [&str; 1] = ["guardian"];
 /// The test binary has no commands, but it can run a single named test.
 #[cfg(test)]
-const ARGUMENTS: [&str; 5] = [
-    "upstream::stdio::guardian::tests::the_guardian_itself",
-    "--exact",
-    "--ignored",
-    "--nocapture",
-    "--test-threads=1",
-];
+const ARGUMENTS: [&str; 3] =
+    ["upstream::stdio::guarded::tests::a_guardian_runs_only_for_a_node", "--exact", "--nocapture"];
 
 /// A guardian forks within a millisecond and starts in ten; a machine that can't do that in 10 s can't run a
 /// child either.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
+/// Concurrent requests to the guardian. On macOS, sending descriptors to a full socket fails instead of blocking.
+const STARTING_MAX: usize = 32;
 
 /// The environment variable that names a child's session, for the child and for anybody who looks for its
 /// processes.
@@ -48,16 +48,15 @@ const FOLDER_MARK: &str = "RINGWAY_STATE";
 #[derive(Debug)]
 pub(super) struct Guardian {
     socket: UnixStream,
+    starting: Semaphore,
+    system: &'static dyn System,
 }
 
 impl Guardian {
-    pub(super) fn start() -> io::Result<Self> {
+    pub(super) fn start(system: &'static dyn System) -> io::Result<Self> {
         let (ours, theirs) = Socket::pair()?;
         ours.set_nonblocking(true)?;
-        // Not by the program's path: the file may have been replaced or deleted.
-        let mut process = Command::new("/proc/self/exe")
-            .arg0("ringway")
-            .args(ARGUMENTS)
+        let mut process = guardian_command(system)?
             .stdin(OwnedFd::from(theirs))
             .stdout(Stdio::null())
             .stderr(Stdio::piped()) // if the node's own stderr is blocked, the guardian must not be
@@ -75,7 +74,7 @@ impl Guardian {
                 }
             }
         });
-        Ok(Self { socket })
+        Ok(Self { socket, starting: Semaphore::new(STARTING_MAX), system })
     }
 
     /// Whether it has ended.
@@ -90,6 +89,12 @@ impl Guardian {
     ///
     /// The child's own, or `ConnectionAborted` if the guardian is gone.
     pub(super) async fn start_child(&self, order: &[u8]) -> io::Result<Guarded> {
+        let _permit = self.starting.acquire().await.map_err(io::Error::other)?;
+        let answered = tokio::time::timeout(ANSWER_TIME, self.request_child(order)).await;
+        answered.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the guardian does not answer"))?
+    }
+
+    async fn request_child(&self, order: &[u8]) -> io::Result<Guarded> {
         let (control, wardens_control) = Socket::pair()?;
         let (stdin, childs_stdin) = io::pipe().map(|(reader, writer)| (writer, reader))?;
         let (stdout, childs_stdout) = io::pipe()?;
@@ -101,8 +106,8 @@ impl Guardian {
             let handed_over = self.socket.async_io(Interest::WRITABLE, hand_over).await;
             handed_over.map_err(|_| io::ErrorKind::ConnectionAborted)?;
         }
-        // The node must not keep the warden's and the child's ends open.
-        drop((wardens_control, childs_stdin, childs_stdout, childs_stderr));
+        // The node must not keep the child's ends open.
+        drop((childs_stdin, childs_stdout, childs_stderr));
         control.set_nonblocking(true)?;
         let (reports, hold) = UnixStream::from_std(control)?.into_split();
         let mut guarded = Guarded {
@@ -110,13 +115,29 @@ impl Guardian {
             stdin: pipe::Sender::from_owned_fd(stdin.into())?,
             stdout: pipe::Receiver::from_owned_fd(stdout.into())?,
             stderr: pipe::Receiver::from_owned_fd(stderr.into())?,
-            hold,
-            reports: Reports(reports),
+            hold: Hold(hold),
+            reports: Reports { socket: reports, system: self.system },
         };
-        let answered = tokio::time::timeout(ANSWER_TIME, guarded.begin(order)).await;
-        answered.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the guardian does not answer"))??;
+        tokio::select! {
+        biased;
+        begun = guarded.begin(order) => begun?,
+        () = self.gone() => return Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+        // Not earlier: macOS may garbage-collect a socket whose only descriptor is in transit.
+        drop(wardens_control);
         Ok(guarded)
     }
+
+    /// Returns when the guardian has ended.
+    async fn gone(&self) {
+        while self.socket.readable().await.is_ok() && !self.is_gone() {}
+    }
+}
+
+fn guardian_command(system: &dyn System) -> io::Result<Command> {
+    let mut command = Command::new(system.executable()?);
+    command.arg0("ringway").args(ARGUMENTS).env(sys::VARIABLE, system.name());
+    Ok(command)
 }
 
 /// A child with its warden.
@@ -126,15 +147,14 @@ pub(super) struct Guarded {
     pub(super) stdin: pipe::Sender,
     pub(super) stdout: pipe::Receiver,
     pub(super) stderr: pipe::Receiver,
-    /// Dropping it tells the warden that the session has ended.
-    pub(super) hold: OwnedWriteHalf,
+    pub(super) hold: Hold,
     pub(super) reports: Reports,
 }
 
 impl Guarded {
     async fn begin(&mut self, order: &[u8]) -> io::Result<()> {
         let aborted = io::Error::from(io::ErrorKind::ConnectionAborted);
-        if self.hold.write_all(order).await.is_err() {
+        if self.hold.0.write_all(order).await.is_err() {
             return Err(aborted);
         }
         match self.reports.next().await {
@@ -148,6 +168,18 @@ impl Guarded {
     }
 }
 
+/// Keeps a child running. If it is dropped, the warden acts as if the node had died.
+#[derive(Debug)]
+pub(super) struct Hold(OwnedWriteHalf);
+
+impl Hold {
+    /// Tells the warden to end the child gracefully.
+    pub(super) async fn release(mut self) {
+        let _ = self.0.write_u8(END_SESSION).await; // fails if the warden has ended
+        self.0.forget();
+    }
+}
+
 /// Logs what the guardian writes to stderr, until it and all its wardens have ended.
 async fn log_guardian(stderr: ChildStderr) {
     let mut lines = BufReader::new(stderr).lines();
@@ -158,15 +190,19 @@ async fn log_guardian(stderr: ChildStderr) {
 
 /// A warden's reports about its child.
 #[derive(Debug)]
-pub(super) struct Reports(OwnedReadHalf);
+pub(super) struct Reports {
+    socket: OwnedReadHalf,
+    system: &'static dyn System,
+}
 
 impl Reports {
-    /// How the child has ended; `None` if its warden ended before it.
-    pub(super) async fn ended(&mut self) -> Option<ExitStatus> {
-        match self.next().await? {
-            Report::Ended(status) => Some(status),
-            Report::Started(_) | Report::Failed(_) => None,
+    /// How the child has ended; `None` if its warden was killed, which kills the child too.
+    pub(super) async fn ended(&mut self, child: i32) -> Option<ExitStatus> {
+        if let Some(Report::Ended(status)) = self.next().await {
+            return Some(status);
         }
+        self.system.kill_orphaned_group(Pid::from_raw(child));
+        None
     }
 
     /// Returns when no process is left below the warden.
@@ -176,7 +212,7 @@ impl Reports {
 
     async fn next(&mut self) -> Option<Report> {
         let mut report = [0; Report::LEN];
-        self.0.read_exact(&mut report).await.ok()?;
+        self.socket.read_exact(&mut report).await.ok()?;
         Report::from_bytes(report)
     }
 }
@@ -193,7 +229,41 @@ impl Order {
             env.insert(FOLDER_MARK.to_owned(), path.to_owned());
         }
         env.insert(SESSION_MARK.to_owned(), name.to_owned());
-        let open_files = crate::lifecycle::open_files::at_start();
+        let open_files = sys::open_files::at_start();
         Ok(Self { program: command.program.clone(), arguments, env, open_files })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::upstream::stdio::guardian;
+    use nix::{
+        sys::wait::waitpid,
+        unistd::{ForkResult, fork},
+    };
+
+    /// Also the entry point of every guardian that the test binary starts: see [`ARGUMENTS`].
+    #[test]
+    fn a_guardian_runs_only_for_a_node() {
+        if std::env::args().next().is_some_and(|name| name == "ringway") {
+            become_guardian();
+        }
+        let mut command = guardian_command(sys::current()).expect("the test binary").into_std();
+        let output = command.stdin(Stdio::null()).output().expect("a process");
+        assert_eq!(String::from_utf8_lossy(&output.stderr), "a guardian is started by a node, not by hand\n");
+    }
+
+    /// A guardian must have one thread; forking leaves the test harness's main thread behind.
+    #[expect(unsafe_code, reason = "fork(2) has no safe wrapper")]
+    fn become_guardian() -> ! {
+        // SAFETY: the test harness has opened nothing.
+        unsafe { sys::current().close_inherited() };
+        // SAFETY: the main thread only waits for this one, and holds no lock that the guardian needs.
+        match unsafe { fork() }.expect("a process") {
+            ForkResult::Child => guardian::run().unwrap_or_else(|error| eprintln!("{error}")),
+            ForkResult::Parent { child } => _ = waitpid(child, None),
+        }
+        std::process::exit(0)
     }
 }

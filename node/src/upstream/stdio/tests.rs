@@ -1,8 +1,6 @@
-//! Real children under a real guardian. A session's processes are found in `/proc` by the mark in their
-//! environment.
+//! Real children under a real guardian, with each implementation of [`System`].
 
 use super::*;
-use crate::upstream::stdio::guarded::SESSION_MARK;
 use bytes::Bytes;
 use nix::{
     sys::signal::{self, Signal},
@@ -11,18 +9,37 @@ use nix::{
 use std::{
     collections::BTreeMap,
     fs,
-    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
 
 use tokio::task::JoinSet;
 
+/// Declares a test for each implementation of [`System`], from an async function that takes [`Children`].
+macro_rules! on_each_system {
+    ($test:ident) => {
+        mod $test {
+            #[cfg(target_os = "linux")]
+            #[tokio::test]
+            async fn linux() {
+                super::$test(super::children_on(&crate::sys::Linux)).await;
+            }
+
+            #[tokio::test]
+            async fn portable() {
+                super::$test(super::children_on(&crate::sys::Portable)).await;
+            }
+        }
+    };
+}
+
 mod endings;
 mod logs;
+mod processes;
 
 /// Much longer than anything here takes, for busy machines.
 const PATIENCE: Duration = Duration::from_secs(60);
 const ROUTE: &str = "/shell";
+const SESSION: &str = "test";
 
 fn command(program: &str, arguments: &[&str]) -> ChildCommand {
     ChildCommand {
@@ -41,16 +58,21 @@ fn sh(script: &str) -> ChildCommand {
     command("sh", &["-c", script])
 }
 
-/// A unique name for a session.
-fn a_name() -> String {
-    static COUNT: AtomicU32 = AtomicU32::new(0);
-    format!("test-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
+fn children_on(system: &'static dyn System) -> Children {
+    sys::open_files::raise();
+    Children { system, ..Children::new(&StateFolders::default()) }
 }
 
-/// Starts `script` as a child; returns its session's name, too.
-async fn start(children: &Children, script: &str) -> (Pipe, String) {
-    let name = a_name();
-    (children.start(ROUTE, &sh(script), &name, None).await.expect("a shell"), name)
+/// Starts `script` as a child. Also returns its pid, which is the id of its process group.
+async fn start(children: &Children, script: &str) -> (Pipe, Pid) {
+    let command = sh(&format!("echo $$; {script}"));
+    let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
+    let pid = next_pid(&mut pipe).await;
+    (pipe, pid)
+}
+
+async fn next_pid(pipe: &mut Pipe) -> Pid {
+    Pid::from_raw(serde_json::from_slice(&next(pipe).await.expect("a line")).expect("a pid"))
 }
 
 async fn next(pipe: &mut Pipe) -> Option<Bytes> {
@@ -65,35 +87,22 @@ async fn all_ended(children: &Children) {
     tokio::time::timeout(PATIENCE, children.ended()).await.expect("in time");
 }
 
-/// The processes of a session.
-fn processes(name: &str) -> Vec<Pid> {
-    let mark = format!("{SESSION_MARK}={name}");
-    let is_marked = |pid: &i32| {
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes())
-    };
-    let entries = fs::read_dir("/proc").expect("Linux").flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(is_marked).map(Pid::from_raw).collect()
+fn are_empty(groups: &[Pid]) -> bool {
+    !processes::running().iter().any(|process| groups.contains(&process.group))
 }
 
-fn parent(pid: Pid) -> Pid {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("a process that lives");
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")).expect("a parent");
-    Pid::from_raw(parent.trim().parse().expect("a number"))
+fn adopts_orphans(children: &Children) -> bool {
+    children.system.name() == "linux"
 }
 
-/// The session's first process, started by the warden. It is missing for a moment while a shell executes
-/// another program, since neither of the two has an environment then.
-async fn first_of(name: &str) -> Pid {
-    let mut first = None;
-    until("the session has a child", || {
-        let all = processes(name);
-        first = all.iter().find(|pid| !all.contains(&parent(**pid))).copied();
-        first.is_some()
-    })
-    .await;
-    first.expect("looked for until it was there")
+/// Waits for the end of all sessions, and checks that nothing is left of these process groups.
+async fn all_ended_with(children: &Children, groups: &[Pid]) {
+    all_ended(children).await;
+    if adopts_orphans(children) {
+        assert!(are_empty(groups));
+    } else {
+        until("the killed processes have exited", || are_empty(groups)).await;
+    }
 }
 
 fn kill(pid: Pid) {
@@ -108,9 +117,8 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-#[tokio::test]
-async fn messages_pass_through_a_child_in_their_order() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(messages_pass_through_a_child_in_their_order);
+async fn messages_pass_through_a_child_in_their_order(children: Children) {
     let mut pipe = children.start(ROUTE, &command("cat", &[]), "echo", None).await.expect("cat");
     for _ in 0..3 {
         tell(&pipe, r#"{"id":1}"#).await;
@@ -124,18 +132,16 @@ async fn messages_pass_through_a_child_in_their_order() {
     assert_eq!(children.count(), 0);
 }
 
-#[tokio::test]
-async fn a_message_of_4_mib_passes() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(a_message_of_4_mib_passes);
+async fn a_message_of_4_mib_passes(children: Children) {
     let mut pipe = children.start(ROUTE, &command("cat", &[]), "large", None).await.expect("cat");
     let large = Bytes::from(format!("\"{}\"", "x".repeat(4 * 1024 * 1024)));
     pipe.to.send(large.clone().into()).await.expect("a child that listens");
     assert!(next(&mut pipe).await == Some(large));
 }
 
-#[tokio::test]
-async fn what_is_not_json_is_dropped_and_the_last_line_needs_no_end() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(what_is_not_json_is_dropped_and_the_last_line_needs_no_end);
+async fn what_is_not_json_is_dropped_and_the_last_line_needs_no_end(children: Children) {
     let script = r#"printf 'Starting\n\n{"a":1}\r\n[INFO] up\n{"b":2}'"#;
     let (mut pipe, _) = start(&children, script).await;
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{\"a\":1}")));
@@ -143,9 +149,8 @@ async fn what_is_not_json_is_dropped_and_the_last_line_needs_no_end() {
     assert_eq!(next(&mut pipe).await, None);
 }
 
-#[tokio::test]
-async fn a_damaged_answer_is_mended_or_its_call_gets_an_error() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(a_damaged_answer_is_mended_or_its_call_gets_an_error);
+async fn a_damaged_answer_is_mended_or_its_call_gets_an_error(children: Children) {
     let script = r#"printf '{"jsonrpc":"2.0","id":1,"result":"\326\334!"}\n{"jsonrpc":"2.0","id":2,"result":NaN}\n{}\n'"#;
     let (mut pipe, _) = start(&children, script).await;
     let mended = "{\"jsonrpc\":\"2.0\",\"id\":1,\"result\":\"\u{fffd}\u{fffd}!\"}";
@@ -155,9 +160,8 @@ async fn a_damaged_answer_is_mended_or_its_call_gets_an_error() {
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")));
 }
 
-#[tokio::test]
-async fn a_start_that_fails_names_the_program() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(a_start_that_fails_names_the_program);
+async fn a_start_that_fails_names_the_program(children: Children) {
     let failure = |program: &'static str| {
         let children = &children;
         async move { children.start(ROUTE, &command(program, &[]), "none", None).await.expect_err("no child") }
@@ -171,18 +175,27 @@ async fn a_start_that_fails_names_the_program() {
     assert_eq!(children.count(), 0);
 }
 
-#[tokio::test]
-async fn a_child_gets_its_environment_and_nothing_else() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(a_child_gets_its_environment_and_nothing_else);
+async fn a_child_gets_its_environment_and_nothing_else(children: Children) {
     let (_other, _) = start(&children, "cat").await;
-    let name = a_name();
-    // `ls` opens the directory itself: 0, 1, 2 and 3.
-    let script = r#"echo "[\"$GREETING\",\"$RINGWAY_SESSION\",$(ls /proc/self/fd | wc -l)]"
-        awk '/^Sig(Blk|Ign)/ { print "\"" $2 "\"" }' /proc/self/status"#;
+    let script = r#"for fd in 3 4 5 6 7 8 9; do (: >&$fd) 2>/dev/null && echo $fd; done
+        echo "[\"$GREETING\",\"$RINGWAY_SESSION\",\"$RINGWAY_SYSTEM\"]""#;
     let mut command = sh(script);
     command.env.insert("GREETING".to_owned(), "hello".to_owned());
-    let mut pipe = children.start(ROUTE, &command, &name, None).await.expect("a shell");
-    assert_eq!(next(&mut pipe).await, Some(Bytes::from(format!("[\"hello\",\"{name}\",4]"))));
+    let mut pipe = children.start(ROUTE, &command, "name", None).await.expect("a shell");
+    assert_eq!(next(&mut pipe).await, Some(Bytes::from(r#"["hello","name",""]"#)));
+}
+
+#[cfg(target_os = "linux")]
+on_each_system!(a_child_inherits_no_descriptors_or_signal_settings);
+#[cfg(target_os = "linux")]
+async fn a_child_inherits_no_descriptors_or_signal_settings(children: Children) {
+    let _inheritable = nix::unistd::dup(fs::File::open("/dev/null").expect("a file")).expect("a descriptor");
+    let (_other, _) = start(&children, "cat").await;
+    let (mut pipe, _) = start(&children, "ls /proc/self/fd | wc -l").await;
+    assert_eq!(next(&mut pipe).await, Some(Bytes::from("4")), "stdio, and the directory that `ls` reads");
+    let masks = command("sed", &["-En", r#"s/^Sig(Blk|Ign):.(.*)/"\2"/p"#, "/proc/self/status"]);
+    let mut pipe = children.start(ROUTE, &masks, SESSION, None).await.expect("sed");
     for which in ["blocked", "ignored"] {
         let signals: String = serde_json::from_slice(&next(&mut pipe).await.expect("a line")).expect("JSON");
         let signals = u64::from_str_radix(&signals, 16).expect("a mask");
@@ -191,9 +204,8 @@ async fn a_child_gets_its_environment_and_nothing_else() {
     }
 }
 
-#[tokio::test]
-async fn each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_its_end() {
-    let children = Children::new(&StateFolders::default());
+on_each_system!(each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_its_end);
+async fn each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_its_end(children: Children) {
     let mut command = sh(
         r#"cat "$HOME/said" 2>/dev/null; echo "\"$RINGWAY_STATE\"" > "$HOME/said"; read -r _; sleep 0.3; echo 7 >> {state}/said"#,
     );
@@ -211,9 +223,9 @@ async fn each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_
     all_ended(&children).await;
 }
 
-#[tokio::test]
-async fn spare_children_serve_one_session_each_and_are_replaced() {
-    let (children, spares) = (Arc::new(Children::new(&StateFolders::default())), Spares::default());
+on_each_system!(spare_children_serve_one_session_each_and_are_replaced);
+async fn spare_children_serve_one_session_each_and_are_replaced(children: Children) {
+    let (children, spares) = (Arc::new(children), Spares::default());
     let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("echo $$; cat") });
     let has = async |count: usize| {
         let waiting = async {
@@ -244,9 +256,9 @@ async fn spare_children_serve_one_session_each_and_are_replaced() {
     all_ended(&children).await;
 }
 
-#[tokio::test]
-async fn a_child_has_the_limit_of_open_files_that_is_ordered() {
-    let guardian = Guardian::start().expect("a guardian");
+on_each_system!(a_child_has_the_limit_of_open_files_that_is_ordered);
+async fn a_child_has_the_limit_of_open_files_that_is_ordered(children: Children) {
+    let guardian = children.guardian().expect("a guardian");
     let mut order = Order::of(&sh("ulimit -Sn"), "limit", None).expect("no folder");
     order.open_files = Some(123);
     let mut child = guardian.start_child(&order.to_bytes().expect("short")).await.expect("a shell");
@@ -255,31 +267,23 @@ async fn a_child_has_the_limit_of_open_files_that_is_ordered() {
     assert_eq!(said, "123\n");
 }
 
-#[tokio::test]
-async fn two_hundred_children_start_at_once() {
-    let children = Arc::new(Children::new(&StateFolders::default()));
-    let names: Vec<String> = (0..200).map(|_| a_name()).collect();
-    let begun = Instant::now();
-    let mut starting: JoinSet<_> = (names.iter().cloned())
-        .map(|name| {
-            let (children, cat) = (children.clone(), command("cat", &[]));
-            async move { children.start(ROUTE, &cat, &name, None).await.expect("cat") }
+on_each_system!(two_hundred_children_start_at_once);
+async fn two_hundred_children_start_at_once(children: Children) {
+    let children = Arc::new(children);
+    let starting: JoinSet<_> = (0..200)
+        .map(|_| {
+            let children = children.clone();
+            async move { start(&children, r#"read -r line; echo "$line"; read -r line"#).await }
         })
         .collect();
-    let mut pipes = Vec::new();
-    while let Some(started) = starting.join_next().await {
-        pipes.push(started.expect("no panic"));
-    }
-    println!("200 children started within {:?}", begun.elapsed());
+    let (mut pipes, groups): (Vec<_>, Vec<_>) = starting.join_all().await.into_iter().unzip();
     for pipe in &pipes {
         tell(pipe, "{}").await;
     }
     for pipe in &mut pipes {
         assert_eq!(next(pipe).await, Some(Bytes::from_static(b"{}")));
     }
-    println!("200 children answered after {:?}", begun.elapsed());
     assert_eq!(children.count(), 200);
     drop(pipes);
-    all_ended(&children).await;
-    assert!(names.iter().all(|name| processes(name).is_empty()));
+    all_ended_with(&children, &groups).await;
 }

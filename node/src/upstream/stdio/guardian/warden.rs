@@ -1,30 +1,26 @@
 //! Runs one child, from its start to the end of its last descendant.
 //!
-//! The warden is the child's parent and the *subreaper* (prctl(2)) of all processes below it: a descendant
-//! that detaches itself (`setsid`, a double fork) becomes the warden's child. So the kernel tracks which
-//! processes belong to the session: all those below its warden.
+//! The warden is the child's parent. On Linux it also adopts every descendant that detaches itself (`setsid`, a double
+//! fork), so a session's processes are all those below its warden. On other systems they are the child's process group.
 
 use super::{
-    kin::{self, Deaths},
+    deaths::Deaths,
     wire::{Order, Report},
 };
 use crate::config::is_confidential;
-use crate::lifecycle::reaper::reap;
+use crate::sys::{self, reap};
 use nix::{
-    errno::Errno,
-    poll::{PollFd, PollFlags, PollTimeout},
+    poll::PollTimeout,
     sys::{
-        prctl,
         resource::{Resource, getrlimit, setrlimit},
         signal::{self, SigSet, Signal},
     },
-    unistd::{Pid, getppid},
+    unistd::Pid,
 };
 use std::{
-    collections::HashSet,
-    io::{self, Write},
+    io::{self, Read},
     os::{
-        fd::{AsFd, OwnedFd},
+        fd::OwnedFd,
         unix::{net::UnixStream, process::CommandExt},
     },
     process::Command,
@@ -46,19 +42,19 @@ const LOOK_AGAIN_MAX_MS: u16 = 1_000;
 
 /// Starts the child that `control` orders, and returns when no process of it is left.
 pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
-    prctl::set_name(c"warden")?;
+    sys::current().set_process_name(c"warden");
     let order = Order::read(&control)?;
     let deaths = Deaths::listen()?; // the guardian's does not report this process's children
-    prctl::set_child_subreaper(true)?;
+    sys::current().adopt_orphans()?;
     let mut warden = Warden { control, deaths, child: None, end: End::None };
     match start(&order, pipes) {
         Ok(child) => {
             warden.child = Some(child);
-            warden.report(Report::Started(child.as_raw()));
+            Report::Started(child.as_raw()).send(&warden.control);
             warden.watch()
         }
         Err(error) => {
-            warden.report(Report::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)));
+            Report::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)).send(&warden.control);
             Ok(())
         }
     }
@@ -72,22 +68,14 @@ fn start(order: &Order, [stdin, stdout, stderr]: [OwnedFd; 3]) -> io::Result<Pid
         setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
     }
     let mut command = Command::new(&order.program);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| is_confidential(name)) {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_confidential(name) || name == sys::VARIABLE) {
         command.env_remove(name);
     }
     command.args(&order.arguments).envs(&order.env).process_group(0);
     command.stdin(stdin).stdout(stdout).stderr(stderr);
-    let warden = Pid::this();
-    let prepare = move || {
-        prctl::set_pdeathsig(Signal::SIGKILL)?;
-        let _ = prctl::set_thp_disable(false); // huge pages are off for the node only (`cli::memory`)
-        if getppid() != warden {
-            return Err(Errno::ESRCH.into()); // the warden died before that call
-        }
-        Ok(SigSet::empty().thread_set_mask()?)
-    };
-    // SAFETY: it makes four system calls and touches no memory but its own stack.
-    unsafe { command.pre_exec(prepare) };
+    sys::current().kill_with_parent(&mut command);
+    // SAFETY: the closure makes one system call and does not allocate.
+    unsafe { command.pre_exec(|| Ok(SigSet::empty().thread_set_mask()?)) };
     let child = command.spawn()?.id();
     Ok(Pid::from_raw(child.cast_signed()))
 }
@@ -104,7 +92,7 @@ enum End {
 }
 
 struct Warden {
-    /// The node closes one direction when the session ends; if both are closed, the node has ended.
+    /// The node sends one byte when the session ends; end of file means that the node has ended.
     control: UnixStream,
     deaths: Deaths,
     /// `None` once it was reaped: its pid may then be reused.
@@ -116,13 +104,16 @@ impl Warden {
     fn watch(mut self) -> io::Result<()> {
         let mut is_node_gone = false;
         while self.reap() && self.child.is_some() {
-            let told = self.wait(is_node_gone)?;
+            let control = (!is_node_gone).then_some(&self.control);
+            let wakeup = self.deaths.wait(control, self.time_to_next_step())?;
             let now = Instant::now();
-            if told.contains(PollFlags::POLLHUP) {
-                is_node_gone = true;
-                self.terminate(now + TERM_TIME_WITHOUT_NODE);
-            } else if !told.is_empty() {
-                self.end = End::Grace(now + GRACE);
+            if wakeup.is_readable {
+                is_node_gone = self.control.read_exact(&mut [0]).is_err();
+                if is_node_gone {
+                    self.terminate(now + TERM_TIME_WITHOUT_NODE);
+                } else {
+                    self.end = End::Grace(now + GRACE);
+                }
             }
             match self.end {
                 End::Grace(until) if until <= now => self.terminate(now + TERM_TIME),
@@ -134,28 +125,16 @@ impl Warden {
         self.kill_what_is_left()
     }
 
-    /// Waits for a death, for the node, or for the next step of ending the session. Returns the state of the
-    /// node's socket.
-    fn wait(&self, is_node_gone: bool) -> io::Result<PollFlags> {
-        let (is_ending, patience) = match self.end {
-            End::None => (false, PollTimeout::NONE),
+    fn time_to_next_step(&self) -> PollTimeout {
+        match self.end {
+            End::None => PollTimeout::NONE,
             End::Grace(until) | End::Term(until) => {
                 // Rounded up: woken too early, it would spin until then.
                 let left = until.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
-                (true, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX))
+                PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX)
             }
-            End::Kill => (true, PollTimeout::ZERO),
-        };
-        // After the node has closed its direction, only a hang-up is news, which poll always reports.
-        let news = if is_ending { PollFlags::empty() } else { PollFlags::POLLIN };
-        let mut waiting = vec![PollFd::new(self.deaths.as_fd(), PollFlags::POLLIN)];
-        if !is_node_gone {
-            waiting.push(PollFd::new(self.control.as_fd(), news));
+            End::Kill => PollTimeout::ZERO,
         }
-        kin::poll(&mut waiting, patience)?;
-        let told = waiting.get(1).and_then(PollFd::revents).unwrap_or(PollFlags::empty());
-        self.deaths.forget();
-        Ok(told)
     }
 
     fn terminate(&mut self, until: Instant) {
@@ -170,12 +149,13 @@ impl Warden {
         let mut ended = None;
         let is_left = reap(|pid, status| {
             if self.child == Some(pid) {
+                sys::current().kill_orphaned_group(pid);
                 ended = Some(status);
             }
         });
         if let Some(status) = ended {
             self.child = None;
-            self.report(Report::Ended(status));
+            Report::Ended(status).send(&self.control);
         }
         is_left
     }
@@ -184,18 +164,14 @@ impl Warden {
     fn kill_what_is_left(mut self) -> io::Result<()> {
         if let Some(child) = self.child {
             let _ = signal::killpg(child, Signal::SIGKILL);
+            let _ = signal::kill(child, Signal::SIGKILL); // the child may have left its group
         }
         let mut look_again_ms = LOOK_AGAIN_MIN_MS;
         while self.reap() {
-            kin::kill_children_but(&HashSet::new());
-            let died = self.deaths.wait(look_again_ms.into())?;
+            sys::current().kill_adopted(&|pid| self.child == Some(pid));
+            let died = self.deaths.wait(None, look_again_ms.into())?.has_death;
             look_again_ms = if died { LOOK_AGAIN_MIN_MS } else { (look_again_ms * 2).min(LOOK_AGAIN_MAX_MS) };
         }
         Ok(())
-    }
-
-    /// Five bytes into a buffer for thousands, so this never blocks; if the node is gone, nobody needs them.
-    fn report(&self, report: Report) {
-        let _ = (&self.control).write_all(&report.to_bytes());
     }
 }

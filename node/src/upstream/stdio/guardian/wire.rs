@@ -2,17 +2,18 @@
 //!
 //! To the guardian: one byte for each new child, with four descriptors (`SCM_RIGHTS`): the *control* socket
 //! to its warden, and the child's ends of the three pipes. On the control socket the node sends one [`Order`]
-//! and nothing more; closing its direction ends the session. The warden answers with [`Report`]s, and closes
-//! the socket when no process of the session is left.
+//! and later [`END_SESSION`]; end of file means that the node is gone. The warden answers with [`Report`]s, and
+//! closes the socket when no process of the session is left.
 
 use nix::{
     cmsg_space,
+    fcntl::{FcntlArg, FdFlag, fcntl},
     sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg},
 };
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    io::{self, IoSlice, IoSliceMut, Read},
+    io::{self, IoSlice, IoSliceMut, Read, Write},
     os::{
         fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
         unix::{net::UnixStream, process::ExitStatusExt},
@@ -23,6 +24,9 @@ use std::{
 /// Linux accepts 2 MiB of arguments and environment for a new process (a quarter of its stack's 8 MiB); as
 /// JSON, where a byte may take six, that is 12 MiB.
 const ORDER_LEN_MAX: u32 = 12 * 1024 * 1024;
+
+/// Tells a warden that its session has ended. A half-close would not do: poll(2) on macOS reports it like a close.
+pub(in super::super) const END_SESSION: u8 = 0;
 
 /// The child to start.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -72,6 +76,11 @@ pub(crate) enum Report {
 impl Report {
     pub(in super::super) const LEN: usize = 5;
 
+    /// Never blocks, since the socket's buffer holds all reports. Errors mean that the node is gone, and are ignored.
+    pub(super) fn send(self, mut control: &UnixStream) {
+        let _ = control.write_all(&self.to_bytes());
+    }
+
     pub(crate) fn to_bytes(self) -> [u8; Self::LEN] {
         let (tag, [a, b, c, d]) = match self {
             Self::Started(pid) => (0, pid.to_be_bytes()),
@@ -97,7 +106,7 @@ impl Report {
 pub(in super::super) fn hand_over(guardian: BorrowedFd<'_>, what: [BorrowedFd<'_>; 4]) -> io::Result<()> {
     let what = what.map(|one| one.as_raw_fd());
     let (one_byte, rights) = ([IoSlice::new(&[0])], [ControlMessage::ScmRights(&what)]);
-    sendmsg::<()>(guardian.as_raw_fd(), &one_byte, &rights, MsgFlags::MSG_NOSIGNAL, None)?;
+    sendmsg::<()>(guardian.as_raw_fd(), &one_byte, &rights, MsgFlags::empty(), None)?;
     Ok(())
 }
 
@@ -105,8 +114,7 @@ pub(in super::super) fn hand_over(guardian: BorrowedFd<'_>, what: [BorrowedFd<'_
 pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3])>> {
     let (mut byte, mut room) = ([0], cmsg_space!([RawFd; 4]));
     let mut one_byte = [IoSliceMut::new(&mut byte)];
-    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    let message = recvmsg::<()>(node.as_raw_fd(), &mut one_byte, Some(&mut room), flags)?;
+    let message = recvmsg::<()>(node.as_raw_fd(), &mut one_byte, Some(&mut room), MsgFlags::empty())?;
     if message.bytes == 0 {
         return Ok(None);
     }
@@ -115,6 +123,10 @@ pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [Ow
         if let ControlMessageOwned::ScmRights(descriptors) = part {
             received.extend(descriptors.into_iter().map(own));
         }
+    }
+    // The guardian has one thread, so nothing is spawned before the flag is set.
+    for descriptor in &received {
+        fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
     }
     let received = <[OwnedFd; 4]>::try_from(received);
     let [control, pipes @ ..] =
@@ -131,7 +143,7 @@ fn own(descriptor: RawFd) -> OwnedFd {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::{io::Write, os::fd::AsFd};
+    use std::os::fd::AsFd;
 
     #[test]
     fn orders_and_reports_arrive_as_they_were_sent() {
@@ -152,7 +164,7 @@ mod tests {
 
     #[test]
     fn an_order_that_no_system_would_take_is_refused() {
-        let arguments = vec!["x".repeat(13 * 1024 * 1024)];
+        let arguments = vec!["\0".repeat(ORDER_LEN_MAX as usize / 6)];
         let order = Order { program: "a".to_owned(), arguments, env: BTreeMap::new(), open_files: None };
         let refused = order.to_bytes().expect_err("too long");
         assert_eq!(refused.kind(), io::ErrorKind::ArgumentListTooLong);
@@ -166,7 +178,7 @@ mod tests {
         let (_stdout_end, stdout) = UnixStream::pair().expect("a socket pair");
         let what = [control.as_fd(), stdin.as_fd(), stdout.as_fd(), stdout.as_fd()];
         hand_over(node.as_fd(), what).expect("sent");
-        drop((node, control, stdin));
+        drop(node);
         let (mut control, [stdin, ..]) = take_over(&guardian).expect("received").expect("one child");
         control.write_all(b"a").expect("written");
         stdin_end.write_all(b"b").expect("written");

@@ -1,81 +1,81 @@
 //! However sessions, children, wardens, guardians and nodes end, no process is left.
 
-use super::*;
+use super::{processes::parent, *};
 
-/// A descendant that has left the session's process group and terminal session, and ignores signals.
-const HIDDEN: &str =
-    "setsid sh -c 'trap \"\" TERM HUP INT; while :; do sleep 1000; done' </dev/null >/dev/null 2>&1 &";
-
-async fn nothing_is_left_of(name: &str) {
-    until("nothing is left", || processes(name).is_empty()).await;
+/// Starts `script` and a daemon that ignores signals. Where the system can follow it, the daemon leaves the child's
+/// process group and terminal session. Returns the pids of child and daemon.
+async fn start_with_daemon(children: &Children, script: &str) -> (Pipe, [Pid; 2]) {
+    let detach = if adopts_orphans(children) { "setsid" } else { "" };
+    let daemon = r#"sh -c 'trap "" TERM HUP INT; sleep 1000 & echo $$; wait'"#;
+    let (mut pipe, child) = start(children, &format!("{detach} {daemon} & {script}")).await;
+    let daemon = next_pid(&mut pipe).await;
+    assert!(!are_empty(&[child]));
+    assert_eq!(are_empty(&[daemon]), detach.is_empty());
+    (pipe, [child, daemon])
 }
 
-/// Starts `script` and a hidden descendant, and waits until all `count` processes are there: the shell, its
-/// `sleep`, and those of `script`.
-async fn start_with_hidden(children: &Children, script: &str, count: usize) -> (Pipe, String) {
-    let (pipe, name) = start(children, &format!("{HIDDEN}\n{script}")).await;
-    until("all have started", || processes(&name).len() == count).await;
-    (pipe, name)
+/// A unique path for a file that a script creates.
+fn marker_file() -> std::path::PathBuf {
+    let name = u64::from_ne_bytes(crate::shared::random().expect("random bytes"));
+    std::env::temp_dir().join(format!("ringway-test-{name:016x}"))
 }
 
-#[tokio::test]
-async fn a_session_that_ends_takes_its_daemons_along() {
-    let children = Children::new(&StateFolders::default());
-    let (pipe, name) = start_with_hidden(&children, "exec cat", 3).await;
+on_each_system!(a_session_that_ends_takes_its_daemons_along);
+async fn a_session_that_ends_takes_its_daemons_along(children: Children) {
+    let (pipe, groups) = start_with_daemon(&children, "exec cat").await;
     drop(pipe);
-    all_ended(&children).await;
-    assert_eq!(processes(&name), []);
+    all_ended_with(&children, &groups).await;
 }
 
-#[tokio::test]
-async fn a_child_may_take_its_time_to_end_in_good_order() {
-    let children = Children::new(&StateFolders::default());
-    let file = std::env::temp_dir().join(a_name());
-    let script = format!("cat >/dev/null; sleep 0.5; echo '{{}}'; touch {}", file.display());
+on_each_system!(a_child_may_take_its_time_to_end_in_good_order);
+async fn a_child_may_take_its_time_to_end_in_good_order(children: Children) {
+    let file = marker_file();
+    let script = format!("cat >/dev/null; sleep 0.2; echo '{{}}'; : > '{}'", file.display());
     let (pipe, _) = start(&children, &script).await;
     drop(pipe);
     all_ended(&children).await;
     fs::remove_file(file).expect("it came to its last command");
 }
 
-#[tokio::test]
-async fn a_child_that_ignores_everything_is_killed() {
-    let children = Children::new(&StateFolders::default());
-    let (pipe, name) = start(&children, "trap '' TERM INT HUP; echo '{}'; while :; do sleep 1; done").await;
+on_each_system!(a_child_that_ignores_everything_is_killed);
+async fn a_child_that_ignores_everything_is_killed(children: Children) {
+    let (mut pipe, child) =
+        start(&children, "trap '' TERM INT HUP; echo '{}'; while :; do sleep 1; done").await;
+    next(&mut pipe).await.expect("the trap is set");
     let begun = Instant::now();
     drop(pipe);
-    all_ended(&children).await;
-    assert_eq!(processes(&name), []);
+    all_ended_with(&children, &[child]).await;
     assert!(begun.elapsed() >= Duration::from_secs(5), "2 s of grace and 3 s after SIGTERM");
 }
 
-#[tokio::test]
-async fn a_child_that_ends_by_itself_closes_its_pipe_at_once_and_leaves_nobody() {
-    let children = Children::new(&StateFolders::default());
-    let (mut pipe, name) = start_with_hidden(&children, "sleep 1000 & read line; echo '{}'; exit 3", 4).await;
-    tell(&pipe, "{}").await;
-    assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")));
-    let begun = Instant::now();
-    assert_eq!(next(&mut pipe).await, None, "although `sleep` has its stdout");
-    assert!(begun.elapsed() < Duration::from_secs(2), "nobody was asked to end in good order");
-    all_ended(&children).await;
-    assert_eq!(processes(&name), []);
+on_each_system!(a_child_that_ends_by_itself_closes_its_pipe_at_once_and_leaves_nobody);
+async fn a_child_that_ends_by_itself_closes_its_pipe_at_once_and_leaves_nobody(children: Children) {
+    let script =
+        "read line; (trap 'echo 15' TERM; echo '{}'; sleep 1000 & wait) & read line; echo '{}'; exit 3";
+    let (mut pipe, groups) = start_with_daemon(&children, script).await;
+    for _ in 0..2 {
+        tell(&pipe, "{}").await;
+        assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")));
+    }
+    assert_eq!(
+        next(&mut pipe).await,
+        None,
+        "the descendants that hold stdout are killed without a SIGTERM first"
+    );
+    all_ended_with(&children, &groups).await;
     assert!(pipe.to.is_closed());
 }
 
-#[tokio::test]
-async fn a_child_that_closes_its_stdout_is_ended() {
-    let children = Children::new(&StateFolders::default());
-    let (mut pipe, name) = start(&children, "exec >&-; exec sleep 1000").await;
+on_each_system!(a_child_that_closes_its_stdout_is_ended);
+async fn a_child_that_closes_its_stdout_is_ended(children: Children) {
+    let (mut pipe, child) = start(&children, "exec >&-; exec sleep 1000").await;
     assert_eq!(next(&mut pipe).await, None);
-    all_ended(&children).await;
-    assert_eq!(processes(&name), []);
+    all_ended_with(&children, &[child]).await;
 }
 
-#[tokio::test]
-async fn a_child_that_does_not_read_holds_up_only_its_own_messages() {
-    let children = Children::new(&StateFolders::default());
-    let (pipe, name) = start(&children, "exec sleep 1000").await;
+on_each_system!(a_child_that_does_not_read_holds_up_only_its_own_messages);
+async fn a_child_that_does_not_read_holds_up_only_its_own_messages(children: Children) {
+    let (pipe, child) = start(&children, "exec sleep 1000").await;
     let large = Bytes::from(vec![b' '; 1024 * 1024]); // a pipe holds 64 KiB
     let mut sent = 0;
     while pipe.to.send_timeout(large.clone().into(), Duration::from_secs(1)).await.is_ok() {
@@ -86,16 +86,14 @@ async fn a_child_that_does_not_read_holds_up_only_its_own_messages() {
     tell(&other, "{}").await;
     assert_eq!(next(&mut other).await, Some(Bytes::from_static(b"{}")));
     drop((pipe, other));
-    all_ended(&children).await;
-    assert_eq!(processes(&name), []);
+    all_ended_with(&children, &[child]).await;
 }
 
-#[tokio::test]
-async fn a_child_that_nobody_listens_to_can_end_in_good_order() {
-    let children = Children::new(&StateFolders::default());
-    let file = std::env::temp_dir().join(a_name());
+on_each_system!(a_child_that_nobody_listens_to_can_end_in_good_order);
+async fn a_child_that_nobody_listens_to_can_end_in_good_order(children: Children) {
+    let file = marker_file();
     // More than the pipe holds: without a reader, the script would not reach its last command.
-    let script = format!("cat >/dev/null; yes '{{}}' | head -n 100000; touch {}", file.display());
+    let script = format!("cat >/dev/null; yes '[{:1000}]' | head -n 300; : > '{}'", 0, file.display());
     let (pipe, _) = start(&children, &script).await;
     let Pipe { to, from, .. } = pipe;
     drop(to);
@@ -104,72 +102,58 @@ async fn a_child_that_nobody_listens_to_can_end_in_good_order() {
     drop(from);
 }
 
-#[tokio::test]
-async fn a_line_that_is_too_long_ends_the_child() {
-    let children = Children::new(&StateFolders::default());
-    let (mut pipe, name) = start(&children, "echo '{}'; tr '\\0' x </dev/zero").await;
+on_each_system!(a_line_that_is_too_long_ends_the_child);
+async fn a_line_that_is_too_long_ends_the_child(children: Children) {
+    let (mut pipe, child) = start(&children, "echo '{}'; cat /dev/zero").await;
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")));
     assert_eq!(next(&mut pipe).await, None);
-    all_ended(&children).await;
-    assert_eq!(processes(&name), []);
+    all_ended_with(&children, &[child]).await;
 }
 
-#[tokio::test]
-async fn wardens_survive_their_guardian_and_the_next_child_has_a_new_one() {
-    let children = Children::new(&StateFolders::default());
-    let (mut pipe, name) = start(&children, "exec cat").await;
-    let guardian = parent(parent(first_of(&name).await));
+on_each_system!(wardens_survive_their_guardian_and_the_next_child_has_a_new_one);
+async fn wardens_survive_their_guardian_and_the_next_child_has_a_new_one(children: Children) {
+    let (mut pipe, child) = start(&children, "exec cat").await;
+    let guardian = parent(parent(child));
     kill(guardian);
     tell(&pipe, "{}").await;
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")), "the session goes on");
-    let (mut other, others_name) = start(&children, "exec cat").await;
+    let (mut other, other_child) = start(&children, "exec cat").await;
     tell(&other, "[]").await;
     assert_eq!(next(&mut other).await, Some(Bytes::from_static(b"[]")));
-    assert_ne!(parent(parent(first_of(&others_name).await)), guardian);
+    assert_ne!(parent(parent(other_child)), guardian);
     drop((pipe, other));
-    all_ended(&children).await;
-    assert_eq!((processes(&name), processes(&others_name)), (vec![], vec![]));
+    all_ended_with(&children, &[child, other_child]).await;
 }
 
-#[tokio::test]
-async fn a_warden_that_is_killed_takes_its_session_along_and_no_other() {
-    let children = Children::new(&StateFolders::default());
-    let (mut pipe, name) = start_with_hidden(&children, "exec cat", 3).await;
+on_each_system!(a_warden_that_is_killed_takes_its_session_along_and_no_other);
+async fn a_warden_that_is_killed_takes_its_session_along_and_no_other(children: Children) {
+    let (mut pipe, groups) = start_with_daemon(&children, "exec cat").await;
     let (mut other, _) = start(&children, "exec cat").await;
-    kill(parent(first_of(&name).await));
+    kill(parent(groups[0]));
     assert_eq!(next(&mut pipe).await, None);
-    nothing_is_left_of(&name).await;
+    until("nothing is left", || are_empty(&groups)).await;
     tell(&other, "{}").await;
     assert_eq!(next(&mut other).await, Some(Bytes::from_static(b"{}")));
 }
 
-/// The kernel closes the descriptors of a killed node; shutting down a runtime does the same, all at once.
-#[test]
-fn nothing_is_left_of_the_children_of_a_node_that_is_gone() {
-    let node = tokio::runtime::Runtime::new().expect("a runtime");
-    let children = Children::new(&StateFolders::default());
-    let (names, pipes, guardian) = node.block_on(async {
+on_each_system!(nothing_is_left_of_the_children_of_a_node_that_is_gone);
+async fn nothing_is_left_of_the_children_of_a_node_that_is_gone(children: Children) {
+    // The kernel closes the descriptors of a killed node; shutting down a runtime does the same.
+    let node = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let started = node.spawn(async move {
         let stubborn = "trap '' TERM HUP; while :; do sleep 1000; done";
-        let (first, first_name) = start_with_hidden(&children, "exec cat", 3).await;
-        let (second, second_name) = start_with_hidden(&children, stubborn, 4).await;
-        let guardian = parent(parent(first_of(&first_name).await));
-        ([first_name, second_name], [first, second], guardian)
+        let (first, first_groups) = start_with_daemon(&children, "exec cat").await;
+        let (second, second_groups) = start_with_daemon(&children, stubborn).await;
+        ((children, first, second), [first_groups, second_groups].concat())
     });
-    let begun = Instant::now();
+    let (state, groups) = started.await.expect("no panic");
+    let guardian = parent(parent(groups[0]));
     node.shutdown_background();
-    drop((children, pipes));
-    let after = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    after.block_on(async {
-        for name in &names {
-            nothing_is_left_of(name).await;
-        }
-        println!("the last was gone after {:?}", begun.elapsed());
-        until("the guardian has ended", || is_over(guardian)).await;
-    });
-}
-
-/// Whether the process has ended, reaped or not.
-fn is_over(pid: Pid) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(')').is_none_or(|(_, rest)| rest.starts_with(" Z"))
+    drop(state);
+    until("nothing is left", || are_empty(&groups)).await;
+    until("the guardian and its wardens have ended", || are_empty(&[guardian])).await;
 }

@@ -44,23 +44,21 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-#[tokio::test]
-async fn stderr_goes_to_the_log_with_route_and_session() {
+on_each_system!(stderr_goes_to_the_log_with_route_and_session);
+async fn stderr_goes_to_the_log_with_route_and_session(children: Children) {
     let (log, _guard) = Log::keep();
-    let children = Children::new(&StateFolders::default());
-    let (_pipe, name) = start(&children, "echo 'out of order' >&2; exit 7").await;
+    let (_pipe, _) = start(&children, "echo 'out of order' >&2; exit 7").await;
     all_ended(&children).await;
     let said = |message: &str| log.lines().into_iter().find(|line| line["fields"]["message"] == message);
     let line = said("out of order").expect("the line");
-    assert_eq!((&line["fields"]["route"], &line["fields"]["session"]), (&"/shell".into(), &name.into()));
+    assert_eq!((&line["fields"]["route"], &line["fields"]["session"]), (&"/shell".into(), &SESSION.into()));
     let end = said("a child has failed").expect("its end");
     assert_eq!(end["fields"]["status"], "exit status: 7");
 }
 
-#[tokio::test]
-async fn a_child_that_chats_is_cut_short_and_every_line_accounted_for() {
+on_each_system!(a_child_that_chats_is_cut_short_and_every_line_accounted_for);
+async fn a_child_that_chats_is_cut_short_and_every_line_accounted_for(children: Children) {
     let (log, _guard) = Log::keep();
-    let children = Children::new(&StateFolders::default());
     let (_pipe, _) = start(&children, "seq 1 5000 >&2; head -c 100000 /dev/zero | tr '\\0' x >&2").await;
     all_ended(&children).await;
     let (mut written, mut dropped) = (0, 0);

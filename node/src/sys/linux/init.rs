@@ -5,8 +5,8 @@
 //! The node itself must not reap all processes, since it would take the exit status of a child that another part waits
 //! for. So process 1 forks: it only reaps, and the program runs in the second process.
 
+use crate::sys::reap::reap;
 use nix::{
-    errno::Errno,
     sys::{
         prctl,
         signal::{SigHandler, SigSet, Signal, kill, signal},
@@ -23,25 +23,9 @@ use std::{
 /// The `si_code` of signals from the kernel (sigaction(2)), such as a terminal's, which the program gets itself.
 const FROM_KERNEL: i32 = 0x80;
 
-/// As process 1, forks: returns `None` in the child, and in this process the child's exit code once it has ended.
-/// Otherwise returns `None` at once. Must be called before there are threads.
-pub(crate) fn look_after_orphans() -> Option<ExitCode> {
-    if Pid::this() != Pid::from_raw(1) {
-        return None;
-    }
-    match fork_program() {
-        Ok(forked) => forked,
-        Err(error) => {
-            crate::telemetry::say(&format!(
-                "ringway: can't reap orphaned processes of this container: {error}"
-            ));
-            None
-        }
-    }
-}
-
+/// Returns `None` in the child, and in this process the child's exit code once it has ended.
 #[expect(unsafe_code, reason = "fork(2) and signal(2) have no safe wrappers")]
-fn fork_program() -> io::Result<Option<ExitCode>> {
+pub(super) fn fork_program() -> io::Result<Option<ExitCode>> {
     // SAFETY: the default action is no handler. If it were "ignore", exit statuses would be lost.
     unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }?;
     let mask = SigSet::all().thread_swap_mask(nix::sys::signal::SigmaskHow::SIG_BLOCK)?;
@@ -85,21 +69,6 @@ fn serve(program: Pid, signals: &SignalFd) -> ExitCode {
 fn code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| Some(128 + status.signal()?));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
-}
-
-/// Reaps all children that have ended. Returns whether others are still running.
-#[expect(unsafe_code, reason = "nix loses a child that died of a real-time signal, libc does not")]
-pub(crate) fn reap(mut died: impl FnMut(Pid, ExitStatus)) -> bool {
-    loop {
-        let mut status = 0;
-        // SAFETY: it gets a valid pointer to a number on this stack.
-        match unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) } {
-            0 => return true,
-            -1 if Errno::last() == Errno::EINTR => {}
-            -1 => return false, // ECHILD
-            pid => died(Pid::from_raw(pid), ExitStatus::from_raw(status)),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,102 @@
+//! The Linux implementation. Errors of optional settings are ignored, because some sandboxes lack them.
+
+mod init;
+mod procfs;
+
+use super::system::{Clock, ProcessUsage, System};
+use nix::{
+    errno::Errno,
+    sys::{
+        prctl,
+        signal::{Signal, kill},
+    },
+    unistd::Pid,
+};
+use socket2::SockRef;
+use std::{
+    ffi::CStr,
+    io,
+    os::unix::process::CommandExt,
+    path::PathBuf,
+    process::{Command, ExitCode},
+    time::Duration,
+};
+use tokio::net::TcpStream;
+
+#[derive(Debug)]
+pub(crate) struct Linux;
+
+impl System for Linux {
+    fn name(&self) -> &'static str {
+        "linux"
+    }
+
+    fn clock_id(&self, clock: Clock) -> libc::clockid_t {
+        match clock {
+            Clock::Boot => libc::CLOCK_BOOTTIME,
+            Clock::Coarse => libc::CLOCK_MONOTONIC_COARSE,
+            Clock::CoarseDate => libc::CLOCK_REALTIME_COARSE,
+        }
+    }
+
+    fn executable(&self) -> io::Result<PathBuf> {
+        Ok("/proc/self/exe".into()) // works after the file has been replaced or deleted
+    }
+
+    #[expect(unsafe_code, reason = "close_range(2) has no safe wrapper")]
+    unsafe fn close_inherited(&self) {
+        // SAFETY: the caller guarantees that the descriptors have no owner. Before Linux 5.9 they stay open.
+        unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, 0_u32) };
+    }
+
+    fn adopt_orphans(&self) -> io::Result<()> {
+        Ok(prctl::set_child_subreaper(true)?)
+    }
+
+    fn kill_adopted(&self, is_own: &dyn Fn(Pid) -> bool) {
+        // A child keeps its pid until it is reaped, so no other process can be hit.
+        for pid in procfs::children().filter(|pid| !is_own(*pid)) {
+            let _ = kill(pid, Signal::SIGKILL); // fails for a process of another user
+        }
+    }
+
+    #[expect(unsafe_code, reason = "the compiler can't check code that runs between fork and exec")]
+    fn kill_with_parent(&self, command: &mut Command) {
+        let parent = Pid::this();
+        let prepare = move || {
+            prctl::set_pdeathsig(Signal::SIGKILL)?;
+            // The parent may have died before that call.
+            if Pid::parent() == parent { Ok(()) } else { Err(Errno::ESRCH.into()) }
+        };
+        // SAFETY: the closure makes two system calls and does not allocate.
+        unsafe { command.pre_exec(prepare) };
+    }
+
+    fn run_init(&self) -> io::Result<Option<ExitCode>> {
+        if std::process::id() == 1 { init::fork_program() } else { Ok(None) }
+    }
+
+    fn set_process_name(&self, name: &CStr) {
+        let _ = prctl::set_name(name);
+    }
+
+    fn allow_huge_pages(&self, allow: bool) {
+        let _ = prctl::set_thp_disable(!allow);
+    }
+
+    fn limit_unsent(&self, tcp: &TcpStream, len: u32) {
+        let _ = SockRef::from(tcp).set_tcp_notsent_lowat(len);
+    }
+
+    fn limit_retransmissions(&self, tcp: &TcpStream, time: Duration) {
+        let _ = SockRef::from(tcp).set_tcp_user_timeout(Some(time));
+    }
+
+    fn total_cpu_time(&self) -> Option<Duration> {
+        procfs::total_cpu_time()
+    }
+
+    fn process_usage(&self) -> Option<ProcessUsage> {
+        procfs::process_usage()
+    }
+}

@@ -1,0 +1,103 @@
+//! Reads `/proc` and `/sys`.
+
+use crate::sys::system::ProcessUsage;
+use nix::unistd::Pid;
+use std::{fs, time::Duration};
+
+/// The children of this process.
+pub(super) fn children() -> impl Iterator<Item = Pid> {
+    let own = Pid::this();
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    let is_child = move |pid: &i32| {
+        let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+        parent(&stat) == Some(own)
+    };
+    numbers.filter(is_child).map(Pid::from_raw)
+}
+
+/// The fourth field of `/proc/PID/stat` (proc(5)). The second is a name in parentheses, which may hold
+/// spaces and parentheses itself.
+fn parent(stat: &[u8]) -> Option<Pid> {
+    let name_end = stat.iter().rposition(|byte| *byte == b')')?;
+    let rest = std::str::from_utf8(&stat[name_end + 1..]).ok()?;
+    rest.split_ascii_whitespace().nth(1)?.parse().ok().map(Pid::from_raw)
+}
+
+/// For how long cores have been used: of this container, or else of the machine.
+pub(super) fn total_cpu_time() -> Option<Duration> {
+    let of_group = fs::read_to_string("/sys/fs/cgroup/cpu.stat").ok();
+    of_group.as_deref().and_then(of_container).or_else(|| of_machine(&fs::read_to_string("/proc/stat").ok()?))
+}
+
+fn of_container(stat: &str) -> Option<Duration> {
+    let micros = stat.lines().find_map(|line| line.strip_prefix("usage_usec "))?;
+    Some(Duration::from_micros(micros.trim().parse().ok()?))
+}
+
+/// `cpu user nice system idle iowait irq softirq steal ...`, in hundredths of a second.
+fn of_machine(stat: &str) -> Option<Duration> {
+    let times = stat.lines().next()?.split_whitespace().skip(1).map(str::parse::<u64>);
+    let times: Vec<_> = times.collect::<Result<_, _>>().ok()?;
+    let busy = times.iter().enumerate().filter(|(at, _)| !matches!(at, 3 | 4)).take(6).map(|(_, time)| time);
+    Some(Duration::from_millis(busy.sum::<u64>() * 10))
+}
+
+pub(super) fn process_usage() -> Option<ProcessUsage> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The program's name, in parentheses, may hold anything.
+    let (_, stat) = stat.rsplit_once(')')?;
+    let field = |number: usize| stat.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
+    let number = |name| nix::unistd::sysconf(name).ok().flatten().and_then(|it| u64::try_from(it).ok());
+    let ticks = number(nix::unistd::SysconfVar::CLK_TCK)? as f64;
+    let page = number(nix::unistd::SysconfVar::PAGE_SIZE)?;
+    let system = fs::read_to_string("/proc/stat").ok()?;
+    let booted: u64 = system.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
+    let (files_max, _) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).ok()?;
+    Some(ProcessUsage {
+        cpu_s: (field(14)? + field(15)?) as f64 / ticks,
+        started_s: booted as f64 + field(22)? as f64 / ticks,
+        virtual_len: field(23)?,
+        resident: field(24)? * page,
+        // Without the descriptor that reads the folder.
+        open_files: (fs::read_dir("/proc/self/fd").ok()?.count() as u64).saturating_sub(1),
+        files_max,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::SystemTime;
+
+    #[test]
+    fn a_parent_is_found_behind_any_name() {
+        assert_eq!(parent(b"7 (sh) S 3 7 7 0 -1"), Some(Pid::from_raw(3)));
+        assert_eq!(parent(b"7 (a) S 9 (b) x) R 12 7 7 0"), Some(Pid::from_raw(12)));
+        assert_eq!(parent(b"7 (\xff\xfe) Z 1 7"), Some(Pid::from_raw(1)));
+        assert_eq!(parent(b"7 (sh) S"), None);
+        assert_eq!(parent(b""), None);
+    }
+
+    #[test]
+    fn used_time_is_read() {
+        let millis = |time: Option<Duration>| time.map(|time| time.as_millis());
+        assert_eq!(millis(of_container("usage_usec 1500\nuser_usec 7\n")), Some(1));
+        assert_eq!(millis(of_machine("cpu  1 2 3 400 500 6 7 8 90 100\ncpu0 1\n")), Some(270));
+        assert_eq!((of_container("nr 1"), of_machine("cpu x")), (None, None));
+        assert!(total_cpu_time().is_some());
+    }
+
+    #[test]
+    fn the_readings_are_plausible() {
+        // CPU time is counted in ticks of 10 ms.
+        let mut readings = (0..100_000).map(|_| process_usage().expect("there is a /proc"));
+        let usage = readings.find(|usage| usage.cpu_s > 0.0).expect("reading takes CPU time");
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_secs_f64();
+        assert!(usage.cpu_s < 100_000.0, "{}", usage.cpu_s);
+        // The system knows when it was booted to a second.
+        assert!(usage.started_s < now + 2.0 && usage.started_s > now - 86_400.0, "{}", usage.started_s);
+        assert!(usage.resident > 1 << 20 && usage.virtual_len > usage.resident);
+        assert!(usage.open_files >= 3 && usage.open_files < usage.files_max);
+    }
+}
