@@ -1,5 +1,5 @@
 //! Authenticates callers by a token ([`jwt`]), by an API key ([`api_keys`]) or by the header of a trusted proxy
-//! ([`header`]). The result is a [`Principal`]: a digest that identifies the caller, to which sessions are bound; only
+//! ([`header`]). The result is a `Principal`: a digest that identifies the caller, to which sessions are bound; only
 //! the audit trail and the rules for tools know its name.
 //! `front` checks each request before it reads the body.
 //!

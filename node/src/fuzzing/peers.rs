@@ -1,4 +1,4 @@
-//! What other processes of Ringway send, apart from the messages of [`codec`](super::codec): tunnel frames, control
+//! What other processes of Ringway send, apart from the messages of `codec`: tunnel frames, control
 //! datagrams, gossip values, and the guardian's orders and reports.
 
 use crate::gossip::{Retirements, forgotten};

@@ -161,6 +161,7 @@ async fn look_at(address: SocketAddr, cluster: &Cluster, peers: &Peers) -> AtSee
 mod tests {
     use super::*;
     use crate::config::ClusterName;
+    use crate::peer::test_support::use_fast_clock;
     use crate::peer::{Bound, Greeting, accept_tcp};
     use proto::core::view::{Member, Phase};
     use proto::id::{ClusterSecret, Incarnation, NodeName, NodeRef, SealKeys, Tag};
@@ -200,6 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_seed_that_refuses_is_known_and_one_that_is_silent_is_not() {
+        use_fast_clock();
         let silent = TcpListener::bind(loopback()).expect("a free port");
         let closed = TcpListener::bind(loopback()).and_then(|port| port.local_addr()).expect("a free port");
         let silent_at = silent.local_addr().expect("a bound socket");
@@ -210,6 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_is_known_at_its_address_and_at_one_where_it_answers() {
+        use_fast_clock();
         let (bound, mut other) = node("other");
         let answers_at = other.peer;
         let _accepting = tokio::spawn(accept_tcp(bound));

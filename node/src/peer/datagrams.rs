@@ -518,12 +518,12 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs IPv6"]
     async fn a_socket_of_both_families_speaks_to_either() {
         let name = "a".parse().expect("a plain name");
         let any = SocketAddr::new(IpAddr::from([0u16; 8]), 0);
-        let Ok((bound, mut inbox)) = Bound::bind(any, &secrets(&[1]), &ClusterName::default(), &name) else {
-            return;
-        }; // no IPv6 here
+        let (bound, mut inbox) =
+            Bound::bind(any, &secrets(&[1]), &ClusterName::default(), &name).expect("IPv6");
         let port = bound.local_addr().expect("a bound socket").port();
         let (peers, (b, b_addr, mut b_inbox)) = (Peers::new(Arc::new(bound)), bind("b"));
         let a_addr = SocketAddr::from(([127, 0, 0, 1], port));

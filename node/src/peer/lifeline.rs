@@ -296,6 +296,7 @@ mod tests {
     use crate::peer::accept_tcp::{UNPROVED_MAX, accept_tcp};
     use crate::peer::identity::SERVER_NAME;
     use crate::peer::tcp_port::{Tls, greet};
+    use crate::peer::test_support::{use_fast_clock, wait_until};
     use proto::id::{ClusterSecret, Incarnation, Tag};
     use rustls::pki_types::ServerName;
     use tokio::{net::TcpListener, sync::mpsc::error::TryRecvError, task::JoinHandle, time::timeout};
@@ -439,6 +440,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_is_open_proves_nothing() {
+        use_fast_clock();
         let (lifelines, mut signs) = watcher();
         let (_bound, addr) = bind(1, life(5));
         lifelines.watch([(life(5), addr)]);
@@ -481,6 +483,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stranger_at_the_address_proves_nothing() {
+        use_fast_clock();
         let (lifelines, mut signs) = watcher();
         let (stranger, addr) = bind(2, life(6));
         let listener = stranger.tcp.listener.try_clone().and_then(TcpListener::from_std).expect("a socket");
@@ -494,6 +497,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stranger_who_calls_is_not_greeted_and_one_who_is_silent_is_not_kept() {
+        use_fast_clock();
         let (_bound, addr, _accepting) = start(life(5));
         // It would trust this node, but can present only another secret's key.
         let (stranger, _) = bind(2, life(6));
@@ -511,8 +515,10 @@ mod tests {
 
     #[tokio::test]
     async fn strangers_who_are_many_and_silent_do_not_keep_peers_out() {
+        use_fast_clock();
         let (lifelines, mut signs) = watcher();
         let (_bound, addr, _accepting) = start(life(5));
+        crate::sys::open_files::raise();
         let mut silent = Vec::new();
         for _ in 0..UNPROVED_MAX * 2 {
             silent.push(TcpStream::connect(addr).await.expect("an open port"));
@@ -528,7 +534,8 @@ mod tests {
         lifelines.watch([(life(5), addr)]);
         assert_eq!(next(&mut signs).await, Some(Sign::Alive(life(5))));
         kill(bound, accepting).await;
-        // quinn closes the UDP half a moment later.
-        std::net::TcpListener::bind(addr).expect("free, whatever its connections still wait for");
+        // quinn closes the UDP half a moment later. A process that another test is spawning may briefly hold the
+        // TCP half; TIME_WAIT would outlast this wait.
+        wait_until("the port is free", || std::net::TcpListener::bind(addr).is_ok()).await;
     }
 }

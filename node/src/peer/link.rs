@@ -19,9 +19,10 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// Connections per lane and peer: 64 x 256 calls and 64 x 1,024 streams are far beyond what one node serves.
 /// Beyond that a request is refused instead of left waiting.

@@ -6,7 +6,7 @@
 //! its session's owner, [`ask_once`] short questions, [`gossip`] chitchat's messages; [`accept`] receives all
 //! of these and gives them to a [`Handler`]. [`datagrams`] shares QUIC's UDP socket for messages that must
 //! arrive at once or not at all. [`tcp_port`] is the port's other half: a [`lifeline`] is the TCP connection whose end
-//! shows that a process has died, and a [`tunnel`] takes the datagrams where UDP does not pass. [`accept_tcp`] accepts
+//! shows that a process has died, and a [`tunnel`] takes the datagrams where UDP does not pass. [`mod@accept_tcp`] accepts
 //! both. [`probe`] finds out why a node can't be joined, and [`unauthenticated`] limits and counts callers without the
 //! secret.
 
@@ -26,7 +26,7 @@ mod link;
 mod probe;
 mod tcp_port;
 #[cfg(test)]
-mod test_support;
+pub(crate) mod test_support;
 mod tunnel;
 mod tunnels;
 mod unauthenticated;

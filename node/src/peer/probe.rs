@@ -108,7 +108,7 @@ fn inner<E: std::error::Error + 'static>(error: &io::Error) -> Option<&E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::test_support::{Node, loopback, node, secrets};
+    use crate::peer::test_support::{Node, loopback, node, secrets, use_fast_clock};
     use crate::peer::{Bound, Greeting, accept_tcp};
     use std::{net::TcpListener, sync::Arc};
     use tokio::io::AsyncWriteExt;
@@ -119,6 +119,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_kind_of_answer_at_an_address_is_recognized() {
+        use_fast_clock();
         let (me, peer) = (node("me", &[1]), node("peer", &[1]));
         assert_eq!(peers(&me).probe(peer.addr).await, Probed::Node(peer.bound.greeting().node));
         assert!(peers(&me).answers_quic(peer.addr).await);
@@ -133,6 +134,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_with_another_secret_or_cluster_name_is_of_another_cluster() {
+        use_fast_clock();
         // In the last two, one end accepts the other's key but not the reverse: a rotation that went wrong.
         for (own, theirs) in [([1].as_slice(), [2].as_slice()), (&[1, 2], &[2]), (&[1], &[2, 1])] {
             let (me, stranger) = (node("me", own), node("stranger", theirs));
@@ -153,6 +155,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_version_of_an_incompatible_node_is_reported() {
+        use_fast_clock();
         let (me, later) = (node("me", &[1]), node("later", &[1]));
         let port = tokio::net::TcpListener::bind(loopback()).await.expect("a free port");
         let at = port.local_addr().expect("a bound socket");

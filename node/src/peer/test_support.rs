@@ -50,6 +50,20 @@ impl Handler for Asked {
     }
 }
 
+/// Pauses the clock and advances it in small steps, at most five times as fast as real time.
+///
+/// A paused clock alone would jump to the next timeout while a packet is still in the kernel. Unlike the real clock, this
+/// one stands still while the test waits for a CPU.
+pub(crate) fn use_fast_clock() {
+    tokio::time::pause();
+    tokio::spawn(async {
+        loop {
+            std::thread::sleep(Duration::from_millis(1));
+            tokio::time::sleep(Duration::from_millis(4)).await; // rounded up to the next millisecond
+        }
+    });
+}
+
 pub(super) fn secrets(seeds: &[u8]) -> Vec<ClusterSecret> {
     seeds.iter().map(|seed| ClusterSecret::from_entropy([*seed; 32])).collect()
 }
@@ -59,6 +73,7 @@ pub(super) fn loopback() -> SocketAddr {
 }
 
 pub(super) fn node(name: &str, seeds: &[u8]) -> Node {
+    crate::sys::open_files::raise(); // macOS starts with 256 for all tests together
     let (secrets, name): (_, NodeName) = (secrets(seeds), name.parse().expect("a plain name"));
     let cluster = ClusterName::default();
     let (bound, _inbox) = Bound::bind(loopback(), &secrets, &cluster, &name).expect("a free port");

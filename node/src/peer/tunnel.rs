@@ -154,7 +154,9 @@ async fn send(mut waiting: mpsc::Receiver<Batch>, mut stream: impl AsyncWrite + 
 mod tests {
     use super::*;
     use crate::config::ClusterName;
-    use crate::peer::test_support::{SOON, assert_echoed, echo, loopback, node, relay, secrets, wait_until};
+    use crate::peer::test_support::{
+        SOON, assert_echoed, echo, loopback, node, relay, secrets, use_fast_clock, wait_until,
+    };
     use crate::peer::{Greeting, Peers, accept_tcp, identity};
     use proto::id::{Incarnation, NodeRef, Tag};
     use proto::wire::Lane;
@@ -166,6 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_that_udp_does_not_reach_is_reached_over_tcp() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         // Nobody is there over UDP.
         let (at, _) = relay::tcp(b.addr).await;
@@ -181,6 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_tunnel_is_closed_once_udp_passes() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         // Both ends, as when a firewall is changed under a running cluster.
         a.bound.tunnels.ask_for(b.addr);
@@ -193,6 +197,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stranger_gets_no_tunnel() {
+        use_fast_clock();
         let (a, stranger) = (node("a", &[1]), node("stranger", &[2]));
         stranger.bound.tunnels.ask_for(a.addr);
         let seen = &a.bound.strangers;
@@ -202,6 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_of_0_1_0_does_not_take_the_attempt_for_a_strangers() {
+        use_fast_clock();
         let (a, old) = (node("a", &[1]), TcpListener::bind(loopback()).await.expect("a free port"));
         let lifelines = [Purpose::Lifeline.alpn().to_vec()];
         let tls = identity::tls(&secrets(&[1]), ClusterName::default().as_str(), &lifelines);

@@ -48,7 +48,7 @@ mod tests {
     use super::super::link::PEAK_KEPT;
     use super::super::{Lifelines, Sign};
     use super::*;
-    use crate::peer::test_support::{Node, SOON, node, relay, secrets, wait_until};
+    use crate::peer::test_support::{Node, SOON, node, relay, secrets, use_fast_clock, wait_until};
     use quinn::Connection;
     use tokio::{sync::mpsc::error::TryRecvError, time::timeout};
 
@@ -79,6 +79,7 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_rotation_only_new_requests_use_the_new_connection() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.bound.clone());
         let _renewing = tokio::spawn(peers.clone().keep_up());
@@ -110,6 +111,7 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_peak_all_idle_connections_but_one_are_closed() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.bound.clone());
         let _keeping = tokio::spawn(peers.clone().keep_up());
@@ -132,6 +134,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_connection_that_carried_very_many_streams_is_closed() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.bound.clone());
         let _keeping = tokio::spawn(peers.clone().keep_up());
@@ -149,6 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_is_used_for_as_long_as_the_other_end_accepts_no_other() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let peers = Peers::new(a.bound.clone());
         let _renewing = tokio::spawn(peers.clone().keep_up());
@@ -164,6 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_lifeline_is_replaced_and_nobody_sees_its_end() {
+        use_fast_clock();
         let (a, b) = (node("a", &[1]), node("b", &[1]));
         let (at, recorded) = relay::tcp(b.addr).await;
         let (lifelines, mut signs) = Lifelines::new(a.bound.clone());

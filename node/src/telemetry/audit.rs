@@ -289,8 +289,12 @@ mod tests {
         line.number("ms", 7);
         line.json("arguments", "{\"x\":[1]}");
         trail.write(line);
-        trail.flush();
-        let text = folder.read("a").expect("it is written");
+        // A flush gives up early on a busy machine.
+        let flushed = |_| {
+            trail.flush();
+            folder.read("a").filter(|text| !text.is_empty())
+        };
+        let text = (0..100).find_map(flushed).expect("it is written");
         assert!(text.is_ascii() && text.ends_with("}\n") && text.lines().count() == 1, "{text}");
         let read: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         let expected = json!({

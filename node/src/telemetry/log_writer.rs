@@ -78,10 +78,14 @@ impl LogWriter {
 
     /// Waits until everything is written, or nothing moves.
     pub(super) fn flush(&self) {
+        self.flush_within(STILL_TIME_MAX, FLUSH_TIME_MAX);
+    }
+
+    fn flush_within(&self, still_time_max: Duration, time_max: Duration) {
         let (began, mut state) = (Instant::now(), self.0.state.locked());
-        while (state.is_writing || !state.waiting.is_empty()) && began.elapsed() < FLUSH_TIME_MAX {
+        while (state.is_writing || !state.waiting.is_empty()) && began.elapsed() < time_max {
             let written = state.written;
-            let waited = self.0.moved.wait_timeout(state, STILL_TIME_MAX);
+            let waited = self.0.moved.wait_timeout(state, still_time_max);
             let (now, time) = waited.unwrap_or_else(PoisonError::into_inner);
             state = now;
             if time.timed_out() && state.written == written {
@@ -239,6 +243,8 @@ mod tests {
     use super::*;
     use std::{fs::File, io::Read};
 
+    const PATIENCE: Duration = Duration::from_secs(60);
+
     fn manner() -> Manner {
         let notice: Notice = |lines| format!("{lines} are missing\n");
         Manner { notice, dropped: Counter::default(), gather_time: Duration::ZERO, piece_len: PIPE_PIECE_LEN }
@@ -265,8 +271,13 @@ mod tests {
         let (reader, writer) = io::pipe().expect("a pipe");
         let mut log = LogWriter::start(writer, manner()).expect("a thread");
         let line = |number: usize| format!("{number:099}\n");
-        let many = 3 * WAITING_LEN_MAX / 100;
-        put(&mut log, (0..many).map(line));
+        let many = 2 * WAITING_LEN_MAX / 100;
+        // More than the pipe holds: once the thread has taken these lines, it takes no others.
+        put(&mut log, [(0..20_000).map(line).collect()]);
+        while !log.0.state.locked().is_writing {
+            log.flush();
+        }
+        put(&mut log, (20_000..many).map(line));
         log.flush(); // returns
         // What came first is there and in order, then the gap, then what came after it.
         let read = read_until(&reader, " are missing\n");
@@ -287,20 +298,20 @@ mod tests {
             reader.read_exact(&mut read).map(|()| read)
         });
         put(&mut log, (0..2_000).map(|number| format!("{number:099}\n")));
-        log.flush();
+        log.flush_within(PATIENCE, PATIENCE);
         let state = log.0.state.locked();
         assert!(state.waiting.is_empty() && !state.is_writing);
         assert!(reading.join().expect("no panic").expect("all of it").ends_with(b"1999\n"));
     }
 
     #[test]
-    fn lines_that_a_full_disk_refuses_are_counted() {
-        let full = File::options().write(true).open("/dev/full").expect("Linux has it");
+    fn lines_that_cannot_be_written_are_counted() {
+        let read_only = File::open("/dev/null").expect("a file");
         let (manner, dropped) = (manner(), manner().dropped);
         let mut log =
-            LogWriter::start(full, Manner { dropped: dropped.clone(), ..manner }).expect("a thread");
+            LogWriter::start(read_only, Manner { dropped: dropped.clone(), ..manner }).expect("a thread");
         put(&mut log, (0..1_000).map(|number| format!("{number}\n")));
-        log.flush();
+        log.flush_within(PATIENCE, PATIENCE);
         assert!(dropped.get() >= 1_000);
     }
 

@@ -51,7 +51,7 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 /// Whether lines are JSON.
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// Starts logging. `filter` is a [`log_filter`](super::log_filter).
+/// Starts logging. `filter` is a [`log_filter`](mod@super::log_filter).
 pub(crate) fn start_logging(filter: &str, format: LogFormat) -> anyhow::Result<()> {
     IS_JSON.store(format == LogFormat::Json, Ordering::Relaxed);
     let (filter, handle) = reload::Layer::new(EnvFilter::try_new(filter)?);

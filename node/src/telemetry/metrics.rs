@@ -276,6 +276,12 @@ mod tests {
         metrics
     }
 
+    /// The listed metrics that this system has.
+    fn available() -> impl Iterator<Item = &'static listed::Listed> {
+        let is_linux = crate::sys::current().name() == "linux";
+        LISTED.iter().filter(move |listed| is_linux || !listed.name.starts_with("process_"))
+    }
+
     #[test]
     fn what_is_shown_is_what_is_listed_and_of_that_type() {
         let text = whole().render(Format::Plain);
@@ -288,19 +294,19 @@ mod tests {
             let listed::Listed { name, of: kind, help, .. } = listed;
             format!("# HELP {name} {help}.\n# TYPE {name} {}\n", of(*kind))
         };
-        for listed in &LISTED {
+        for listed in available() {
             assert!(text.contains(&described(listed)), "{}\n{text}", described(listed));
         }
         let shown = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
         let shown: BTreeSet<_> = shown.collect();
-        assert_eq!(shown, LISTED.iter().map(|listed| listed.name).collect::<BTreeSet<_>>());
+        assert_eq!(shown, available().map(|listed| listed.name).collect::<BTreeSet<_>>());
         assert!(whole().render(Format::OpenMetrics).ends_with("# EOF\n"));
     }
 
     #[test]
     fn labels_are_those_that_are_listed() {
         let text = whole().render(Format::Plain);
-        for listed in &LISTED {
+        for listed in available() {
             let samples = text.lines().filter(|line| {
                 line.strip_prefix(listed.name).is_some_and(|rest| {
                     rest.starts_with(['{', ' ']) || rest.starts_with("_bucket") || rest.starts_with("_sum")

@@ -1,4 +1,4 @@
-//! Logs on stderr ([`logging`], filtered by [`log_filter`]), metrics for `/metrics` ([`metrics`]), and spans of sampled requests for a collector
+//! Logs on stderr ([`logging`], filtered by [`mod@log_filter`]), metrics for `/metrics` ([`metrics`]), and spans of sampled requests for a collector
 //! ([`traces`]).
 //!
 //! [`listed`] lists all metrics. [`requests`] and [`peers`] count the most frequent events without looking up labels,

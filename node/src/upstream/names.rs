@@ -147,8 +147,11 @@ mod tests {
 
     #[tokio::test]
     async fn this_machines_own_name_is_found() {
-        let found = look_up("localhost:80").await.expect("every machine has it");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = listener.local_addr().expect("it is bound").port();
+        let found = look_up(&format!("localhost:{port}")).await.expect("every machine has it");
         assert!(found.places.iter().all(|place| place.address.ip().is_loopback()), "{found:?}");
-        assert!(look_up("no-such-name.invalid:80").await.is_err());
+        // An empty label fails without a query to a name server.
+        assert!(look_up("no-such-name..invalid:80").await.is_err());
     }
 }

@@ -7,7 +7,7 @@ use crate::config::ClusterName;
 use crate::peer::identity::SERVER_NAME;
 use crate::peer::tcp_port::Purpose;
 use crate::peer::test_support::relay::Recorded;
-use crate::peer::test_support::{Node, SOON, loopback, node, relay, secrets, wait_until};
+use crate::peer::test_support::{Node, SOON, loopback, node, relay, secrets, use_fast_clock, wait_until};
 use crate::peer::{Bound, Lifelines, Peers, Sign, endpoint, identity};
 use bytes::Bytes;
 use proto::wire::{Lane, WireVersion, codec};
@@ -58,6 +58,7 @@ fn assert_tells_nothing(sent: &[u8]) {
 
 #[tokio::test]
 async fn a_stranger_over_quic_gets_a_handshake_and_not_one_frame_of_anything_else() {
+    use_fast_clock();
     let mut node = rotated();
     for (what, tls) in strangers(&endpoint::alpn(WireVersion::FIRST)) {
         let before = node.bound.strangers.seen(At::Connection);
@@ -99,6 +100,7 @@ async fn a_stranger_over_quic_gets_a_handshake_and_not_one_frame_of_anything_els
 
 #[tokio::test]
 async fn a_stranger_over_tcp_gets_a_handshake_and_not_one_byte_after_it() {
+    use_fast_clock();
     let mut node = rotated();
     for (what, tls) in strangers(Purpose::Lifeline.alpn()) {
         let before = node.bound.strangers.seen(At::Lifeline);
@@ -151,6 +153,7 @@ async fn a_stranger_over_tcp_gets_a_handshake_and_not_one_byte_after_it() {
 
 #[tokio::test]
 async fn a_node_that_dials_a_stranger_tells_it_nothing() {
+    use_fast_clock();
     let node = rotated();
     for seeds in [[9, 2], [1, 2]] {
         let name = "stranger".parse().expect("a plain name");
@@ -168,6 +171,7 @@ async fn a_node_that_dials_a_stranger_tells_it_nothing() {
 
 #[tokio::test]
 async fn garbage_and_half_a_greeting_are_answered_with_an_alert_at_most() {
+    use_fast_clock();
     let mut node = rotated();
     let mut whole = Vec::new();
     let (_, tls) = strangers(Purpose::Lifeline.alpn()).into_iter().next().expect("four of them");
@@ -218,6 +222,7 @@ async fn overhear(node: &mut Node) -> (Recorded, Recorded) {
 
 #[tokio::test]
 async fn a_replayed_conversation_gets_only_the_beginning_of_a_handshake() {
+    use_fast_clock();
     let mut node = rotated();
     let (by_quic, by_tcp) = overhear(&mut node).await;
 
@@ -269,6 +274,7 @@ fn records(mut bytes: &[u8]) -> Vec<(u8, usize)> {
 
 #[tokio::test]
 async fn a_forged_address_gets_at_most_four_times_what_was_sent() {
+    use_fast_clock();
     let mut node = rotated();
     let (by_quic, _) = overhear(&mut node).await;
     let silent = UdpSocket::bind(loopback()).await.expect("a free port");
@@ -281,6 +287,7 @@ async fn a_forged_address_gets_at_most_four_times_what_was_sent() {
 
 #[tokio::test]
 async fn unfinished_handshakes_are_limited_and_keep_no_peer_out() {
+    use_fast_clock();
     let mut node = rotated();
     let firsts = first_packets(2 * UNPROVED_PER_ADDRESS_MAX).await;
     let silent = UdpSocket::bind(loopback()).await.expect("a free port");
@@ -307,6 +314,7 @@ async fn unfinished_handshakes_are_limited_and_keep_no_peer_out() {
     let began = Instant::now();
     while peers.slot(node.addr, Lane::Calls).await.is_err() {
         assert!(began.elapsed() < SOON, "a peer is kept out");
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
     wait_until("they are forgotten", || node.bound.strangers.unproved.locked().all == 0).await;
     assert!(node.bound.strangers.unproved.locked().by_address.is_empty());
@@ -337,6 +345,7 @@ fn one_address_leaves_room_for_others_and_all_together_are_bounded() {
 
 #[tokio::test]
 async fn nothing_is_resumed_not_even_under_a_secret_that_is_still_good() {
+    use_fast_clock();
     // The worst case: the caller was a peer a moment ago, and keeps everything that allows resumption.
     let node = node(NAME, &[1, 2]);
     let (_, mut tls) =

@@ -3,7 +3,7 @@
 //! A node may serve while a quorum of its witnesses has acknowledged a beat that it sent less than a
 //! [lease](LEASE) ago. When it is gone for certain, or silent for longer than any lease, its
 //! witnesses agree on a verdict: its incarnation is over, and these are its heirs. Agreeing is
-//! [fencing](Acceptor::accept): a witness that has agreed acknowledges none of its beats again. So
+//! fencing: a witness that has agreed acknowledges none of its beats again. So
 //! by the time a verdict stands, the node it is about has no lease and never will have one.
 //!
 //! Everything comes in through [`Lease::hear`] and [`Lease::tick`], everything goes out as

@@ -3,7 +3,7 @@
 //!
 //! An owner pushes each record to two backups, the first two of its heirs on their ring, until they
 //! have it; the first of them is who takes over. What a node inherits, gives away or is given
-//! follows from [`Succession`](super::succession::Succession) alone.
+//! follows from [`Succession`] alone.
 //!
 //! A node has hundreds of thousands of sessions, and serves none of them while it is busy here. So nothing
 //! in here looks at all of them at once: what an event changes for many is noted, and done in steps

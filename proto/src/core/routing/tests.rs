@@ -4,8 +4,9 @@
 use super::*;
 use crate::core::succession::Owner;
 use crate::core::view::{Member, tests::member};
-use crate::id::{Principal, RouteId};
+use crate::id::{Incarnation, Principal, RouteId, Tag};
 use crate::wire::Verdict;
+use std::sync::LazyLock;
 
 const HOPS: [Hop; 3] = [Hop::Entry, Hop::Forwarded { same_view: true }, Hop::Forwarded { same_view: false }];
 const NONCE: Nonce = Nonce([7; 12]);
@@ -57,7 +58,13 @@ impl World<'_> {
 }
 
 fn node(name: &str, inc: u64) -> NodeRef {
-    member(name, inc, Phase::Active).node
+    // Called millions of times, so the common names are hashed only once.
+    static TAGS: LazyLock<[Tag; 3]> =
+        LazyLock::new(|| ["a", "b", "c"].map(|name| member(name, 1, Phase::Active).node.tag));
+    match name.as_bytes() {
+        [letter @ b'a'..=b'c'] => NodeRef { tag: TAGS[usize::from(letter - b'a')], inc: Incarnation(inc) },
+        _ => member(name, inc, Phase::Active).node,
+    }
 }
 
 fn birth(home: NodeRef) -> Birth {
@@ -221,9 +228,10 @@ fn what_must_hold_in_every_small_world() {
 
 #[test]
 fn a_session_is_served_only_by_who_holds_it_or_inherits_it_and_only_with_a_lease() {
+    let births = births();
     in_every_world(|world| {
-        for birth in births() {
-            let (decided, owner) = (world.session(&birth), world.owner(&birth));
+        for birth in &births {
+            let (decided, owner) = (world.session(birth), world.owner(birth));
             let serves = matches!(decided, Decision::Here | Decision::Recover);
             if serves {
                 assert!(world.leased, "{decided:?}");
@@ -244,10 +252,11 @@ fn a_session_is_served_only_by_who_holds_it_or_inherits_it_and_only_with_a_lease
 
 #[test]
 fn a_404_is_given_only_when_known() {
+    let births = births();
     in_every_world(|world| {
-        for birth in births() {
-            let Decision::Refuse(refusal) = world.session(&birth) else { continue };
-            let owner = world.owner(&birth);
+        for birth in &births {
+            let Decision::Refuse(refusal) = world.session(birth) else { continue };
+            let owner = world.owner(birth);
             match refusal {
                 Refusal::Gone(GoneWhy::LostOwner) => {
                     assert!(world.on_loss == OnLoss::Expire, "404 only where the route says so");

@@ -34,8 +34,8 @@ fn request(permit: &ConnectionPermit) -> RequestGuard {
     guard
 }
 
-#[test]
-fn connections_without_a_request_are_evicted_first_the_oldest_of_them() {
+#[tokio::test(start_paused = true)]
+async fn connections_without_a_request_are_evicted_first_the_oldest_of_them() {
     let table = ConnectionTable::new(limits(3, None));
     let [served, old, new] = [1, 2, 3].map(|last| table.admit(from(last)).expect("a place"));
     let _answer = request(&served);
@@ -47,8 +47,8 @@ fn connections_without_a_request_are_evicted_first_the_oldest_of_them() {
     assert!(is_sent_away(&new));
 }
 
-#[test]
-fn idle_connections_are_evicted_next_and_busy_ones_never() {
+#[tokio::test(start_paused = true)]
+async fn idle_connections_are_evicted_next_and_busy_ones_never() {
     let table = ConnectionTable::new(limits(2, None));
     let [served, idle] = [1, 2].map(|last| table.admit(from(last)).expect("a place"));
     let _answer = request(&served);
@@ -61,8 +61,8 @@ fn idle_connections_are_evicted_next_and_busy_ones_never() {
     table.admit(from(4)).expect("a place is free");
 }
 
-#[test]
-fn an_upgraded_connection_is_never_idle() {
+#[tokio::test(start_paused = true)]
+async fn an_upgraded_connection_is_never_idle() {
     let table = ConnectionTable::new(limits(1, None));
     let upgraded = table.admit(from(1)).expect("a place");
     let response = request(&upgraded);
@@ -71,8 +71,8 @@ fn an_upgraded_connection_is_never_idle() {
     assert_eq!(table.admit(from(2)).err(), Some(Full::Node));
 }
 
-#[test]
-fn the_limit_per_client_evicts_only_its_own_connections() {
+#[tokio::test(start_paused = true)]
+async fn the_limit_per_client_evicts_only_its_own_connections() {
     let table = ConnectionTable::new(limits(10, Some(2)));
     let other = table.admit(from(9)).expect("a place");
     let [one, two] = [(); 2].map(|()| table.admit(from(1)).expect("a place"));
@@ -83,16 +83,16 @@ fn the_limit_per_client_evicts_only_its_own_connections() {
     table.admit(from(2)).expect("another client");
 }
 
-#[test]
-fn a_network_of_ipv6_is_one_client() {
+#[tokio::test(start_paused = true)]
+async fn a_network_of_ipv6_is_one_client() {
     let table = ConnectionTable::new(limits(9, Some(9)));
     let address = |text: &str| text.parse::<IpAddr>().expect("an address");
     let _permits = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"].map(|from| table.admit(address(from)));
     assert_eq!(table.state.locked().by_client.get(&address("2001:db8::")), 2);
 }
 
-#[test]
-fn an_evicted_connection_is_served_if_there_is_room_again() {
+#[tokio::test(start_paused = true)]
+async fn an_evicted_connection_is_served_if_there_is_room_again() {
     let table = ConnectionTable::new(limits(2, None));
     let [one, two] = [1, 2].map(|last| table.admit(from(last)).expect("a place"));
     let three = table.admit(from(3)).expect("in the place of the first");
@@ -107,8 +107,8 @@ fn an_evicted_connection_is_served_if_there_is_room_again() {
     assert!(is_sent_away(&one), "it is between two requests");
 }
 
-#[test]
-fn idle_connections_are_evicted_before_new_ones() {
+#[tokio::test(start_paused = true)]
+async fn idle_connections_are_evicted_before_new_ones() {
     let table = ConnectionTable::new(limits(3, None));
     let [idle, one, two] = [1, 2, 3].map(|last| table.admit(from(last)).expect("a place"));
     drop(request(&idle));
@@ -116,18 +116,18 @@ fn idle_connections_are_evicted_before_new_ones() {
     assert!(is_sent_away(&idle) && !is_sent_away(&one) && !is_sent_away(&two));
 }
 
-#[test]
-fn slow_clients_are_evicted_before_idle_connections() {
+#[tokio::test(start_paused = true)]
+async fn slow_clients_are_evicted_before_idle_connections() {
     let table = ConnectionTable::new(limits(2, None));
     let [idle, slow] = [1, 2].map(|last| table.admit(from(last)).expect("a place"));
     drop(request(&idle));
-    std::thread::sleep(Duration::from_millis(NEWCOMER_TIME_MS + 1));
+    tokio::time::advance(Duration::from_millis(NEWCOMER_TIME_MS + 1)).await;
     let _new = table.admit(from(3)).expect("in the place of the slow one");
     assert!(is_sent_away(&slow) && !is_sent_away(&idle));
 }
 
-#[test]
-fn a_complete_request_protects_its_connection_from_eviction() {
+#[tokio::test(start_paused = true)]
+async fn a_complete_request_protects_its_connection_from_eviction() {
     let table = ConnectionTable::new(limits(1, None));
     let permit = table.admit(from(1)).expect("a place");
     let guard = permit.handle(false).enter();
@@ -136,8 +136,8 @@ fn a_complete_request_protects_its_connection_from_eviction() {
     assert!(!is_sent_away(&permit));
 }
 
-#[test]
-fn a_client_evicted_within_a_request_is_told_why() {
+#[tokio::test(start_paused = true)]
+async fn a_client_evicted_within_a_request_is_told_why() {
     let table = ConnectionTable::new(limits(1, None));
     let [silent, asking] = [1, 2].map(|last| table.turn_away(from(last), Full::Client).handle(false));
     assert_eq!(asking.refusal(), None, "it is not there any more");
@@ -171,8 +171,8 @@ async fn connections_without_a_slot_are_limited_and_get_time_to_be_read() {
     assert!(table.state.locked().evicted.is_empty() && table.state.locked().heard.is_empty());
 }
 
-#[test]
-fn other_limits_count_for_the_connections_that_there_are() {
+#[tokio::test(start_paused = true)]
+async fn other_limits_count_for_the_connections_that_there_are() {
     let table = ConnectionTable::new(limits(10, None));
     let held: Vec<_> = (0..3).map(|_| table.admit(from(1)).expect("a place")).collect();
     let _answers: Vec<_> = held.iter().map(request).collect();

@@ -74,7 +74,7 @@ async fn what_a_killed_node_has_left_is_removed_and_a_living_ones_stays() {
     assert!(starting.exists() && kept.path.exists() && own.path.exists());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn too_much_in_one_folder_or_in_all_of_them_ends_the_longest() {
     let parent = Parent::new();
     let folders = Folders::new(&parent.0, 300 * 1024);
@@ -118,9 +118,13 @@ async fn a_copy_has_all_that_the_folder_had_and_is_made_only_after_changes() {
     fs::set_permissions(folder.path.join("home/run"), executable).expect("it is ours");
     fs::set_permissions(folder.path.join("home"), fs::Permissions::from_mode(0o500)).expect("it is ours");
     symlink("home/run", folder.path.join("link")).expect("a link");
-    let _socket = UnixListener::bind(folder.path.join("socket")).expect("a socket");
+    // Bound at a shorter path, since macOS allows 104 bytes.
+    let _socket = UnixListener::bind(parent.0.join("s")).expect("a socket");
+    fs::rename(parent.0.join("s"), folder.path.join("socket")).expect("it is ours");
+    // The tar crate does not detect holes on macOS.
+    let hole_len = if cfg!(target_os = "linux") { 1 << 40 } else { 1 << 10 };
     let hole = File::create(folder.path.join("hole")).expect("a file");
-    hole.set_len(1 << 40).expect("it takes no room");
+    hole.set_len(hole_len).expect("it takes no room");
     drop(hole);
 
     let Copied::Now(about) = saved(&folders, nonce(1), &folder, (1, 1)).await else { panic!("it is new") };
@@ -131,7 +135,7 @@ async fn a_copy_has_all_that_the_folder_had_and_is_made_only_after_changes() {
     let run = fs::metadata(restored.path.join("link")).expect("the link leads to it");
     assert_eq!((run.mode() & 0o777, run.len()), (0o750, 9));
     assert_eq!(fs::metadata(restored.path.join("home")).expect("a folder").mode() & 0o777, 0o500);
-    assert_eq!(fs::metadata(restored.path.join("hole")).expect("a file").len(), 1 << 40);
+    assert_eq!(fs::metadata(restored.path.join("hole")).expect("a file").len(), hole_len);
     assert!(!restored.path.join("socket").exists());
 
     fs::write(folder.path.join("more"), "").expect("a file");
@@ -148,22 +152,16 @@ async fn a_folder_is_not_copied_while_somebody_writes_to_it() {
     let parent = Parent::new();
     let folders = Folders::new(&parent.0, 1 << 30);
     let folder = folders.create(1 << 30).expect("a folder");
-    let (path, is_over) = (folder.path.join("log"), CancellationToken::new());
-    let writing = std::thread::spawn({
-        let is_over = is_over.clone();
-        move || {
-            let mut file = File::create(path).expect("a file");
-            while !is_over.is_cancelled() {
-                file.write_all(b"x").expect("there is room");
-            }
+    let mut file = File::create(folder.path.join("log")).expect("a file");
+    assert!(matches!(saved(&folders, nonce(1), &folder, (1, 1)).await, Copied::Now(_)));
+    // On a busy machine, a write may be old enough by the time the folder is read.
+    for attempt in 1.. {
+        file.write_all(b"x").expect("there is room");
+        if folders.save(nonce(1), &folder, (1, 2), 0).await.expect("there is room") == Copied::Changing {
+            break;
         }
-    });
-    for version in 1..20 {
-        let copied = folders.save(nonce(1), &folder, (1, version), 0).await.expect("there is room");
-        assert_eq!(copied, Copied::Changing);
+        assert!(attempt < 1_000, "the folder is always copied right after a write");
     }
-    is_over.cancel();
-    writing.join().expect("it has ended");
     assert!(matches!(saved(&folders, nonce(1), &folder, (1, 20)).await, Copied::Now(_)));
 }
 

@@ -2,8 +2,11 @@
 
 use super::*;
 use crate::upstream::stdio::log::{LOG_LINE_LEN_MAX, LOG_LINES_PER_SECOND};
-use std::{io::Write, sync::Mutex};
-use tracing::{Level, subscriber::DefaultGuard};
+use std::{
+    io::Write,
+    sync::{Mutex, OnceLock},
+};
+use tracing::{Dispatch, Level, subscriber::DefaultGuard};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Records what this thread logs, as long as the guard lives.
@@ -12,6 +15,9 @@ struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
     fn keep() -> (Self, DefaultGuard) {
+        // While only one subscriber exists, tracing disables a call site that a thread without one reaches first.
+        static SECOND: OnceLock<Dispatch> = OnceLock::new();
+        SECOND.get_or_init(|| Dispatch::new(tracing_subscriber::registry()));
         let log = Self::default();
         let subscriber =
             tracing_subscriber::fmt().json().with_max_level(Level::INFO).with_writer(log.clone()).finish();
