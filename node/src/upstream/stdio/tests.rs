@@ -166,7 +166,7 @@ async fn a_start_that_fails_names_the_program(children: Children) {
         let children = &children;
         async move { children.start(ROUTE, &command(program, &[]), "none", None).await.expect_err("no child") }
     };
-    let missing = failure("no-such-program").await;
+    let missing = failure("/no-such-program").await;
     assert_eq!(missing.kind(), io::ErrorKind::NotFound);
     assert!(missing.to_string().contains("no-such-program"), "{missing}");
     let forbidden = failure("/etc/passwd").await;
