@@ -78,7 +78,7 @@ mod tests {
     fn a_secret_survives_its_text_and_shows_nothing_in_debug() {
         let secret = ClusterSecret::from_entropy([7; 32]);
         assert_eq!(secret.to_text().parse::<ClusterSecret>(), Ok(secret.clone()));
-        assert_eq!(format!("{:?}\n", secret).trim(), "ClusterSecret(..)");
+        assert_eq!(format!("{secret:?}"), "ClusterSecret(..)");
         for bad in ["", "rwsec1.", "rwsec1.AAAA", "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc"] {
             assert_eq!(bad.parse::<ClusterSecret>(), Err(BadSecret), "{bad}");
         }
