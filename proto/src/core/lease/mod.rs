@@ -3,7 +3,7 @@
 //! A node may serve while a quorum of its witnesses has acknowledged a beat that it sent less than a
 //! [lease](LEASE) ago. When it is gone for certain, or silent for longer than any lease, its
 //! witnesses agree on a verdict: its incarnation is over, and these are its heirs. Agreeing is
-//! [fencing](Acceptor::accept): a witness that has agreed acknowledges none of its beats again. So
+//! fencing: a witness that has agreed acknowledges none of its beats again. So
 //! by the time a verdict stands, the node it is about has no lease and never will have one.
 //!
 //! Everything comes in through [`Lease::hear`] and [`Lease::tick`], everything goes out as
@@ -207,6 +207,14 @@ impl Lease {
 
     pub fn may_serve(&self, now: Ms) -> bool {
         now < self.serves_until()
+    }
+
+    /// Whether this node lacks its lease because of a failure. For reporting only.
+    ///
+    /// A node that declares new witnesses may not serve until enough of them have answered, usually for one round trip.
+    /// That is a failure only when they have been silent for as long as any witness may be.
+    pub fn is_parked(&self, now: Ms) -> bool {
+        !self.may_serve(now) && !self.own.expects_quorum(self.me, now)
     }
 
     /// Whether that node has given a sign of life lately: what is sent to it now is not lost with it.
