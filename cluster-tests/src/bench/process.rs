@@ -40,7 +40,8 @@ pub(super) fn open_files(pid: libc::pid_t) -> anyhow::Result<usize> {
     Ok(std::fs::read_dir(&folder).with_context(|| format!("reading {folder}"))?.count())
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

@@ -219,12 +219,11 @@ pub(crate) struct EventParser {
 }
 
 impl EventParser {
-    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Vec<Event> {
+    pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Vec<Event> {
         let mut events = Vec::new();
-        for &byte in bytes {
-            if byte != b'\n' {
-                self.line.push(byte);
-                continue;
+        while std::io::BufRead::read_until(&mut bytes, b'\n', &mut self.line).is_ok_and(|len| len > 0) {
+            if self.line.pop_if(|byte| *byte == b'\n').is_none() {
+                break;
             }
             let line =
                 String::from_utf8_lossy(&std::mem::take(&mut self.line)).trim_end_matches('\r').to_owned();

@@ -5,7 +5,7 @@ use super::system;
 pub use super::system::Found;
 
 /// The variable that carries the mark.
-pub const VARIABLE: &str = "RINGWAY_TEST_MARK";
+pub const VARIABLE: &str = "CLUSTER_TEST_MARK";
 
 /// A mark that no other test of any run has.
 pub fn new(label: &str) -> String {

@@ -18,7 +18,9 @@ const SOON: Duration = Duration::from_secs(30);
 #[tokio::test]
 async fn the_demo_serves_a_server_of_ones_own_at_every_node() {
     let mut command = Command::new(binaries::ringway().await.unwrap());
-    command.args(["demo", "--nodes", "2", "--"]).args(upstream::fixture_stdio().await.unwrap());
+    command
+        .args(["demo", "--any-ports", "--nodes", "2", "--"])
+        .args(upstream::fixture_stdio().await.unwrap());
     let dir = places::scratch("demo").unwrap();
     let (mut demo, _) = Process::spawn("demo", command, &dir, Ready::Stdout("Ctrl-C"), SOON).await.unwrap();
     let said = demo.stdout();
@@ -36,6 +38,7 @@ async fn the_demo_serves_a_server_of_ones_own_at_every_node() {
         let line = said.iter().find(|line| line.contains(client));
         assert!(line.is_some_and(|line| line.contains(first)), "{client}: {said:#?}");
     }
+    assert_eq!(demo.log(), "", "a healthy demo logs nothing");
     demo.signal(libc::SIGINT).unwrap();
     assert!(demo.wait(SOON).await.unwrap().success());
 }
@@ -44,7 +47,7 @@ async fn the_demo_serves_a_server_of_ones_own_at_every_node() {
 async fn the_demo_counts_on_when_its_processes_are_killed_and_starts_them_again() {
     let program = binaries::ringway().await.unwrap();
     let mut command = Command::new(&program);
-    command.args(["demo", "--"]).arg(&program).arg("mcp-demo");
+    command.args(["demo", "--any-ports", "--"]).arg(&program).arg("mcp-demo");
     let mark = marked::new("demo");
     command.env(marked::VARIABLE, &mark);
     let dir = places::scratch("demo").unwrap();

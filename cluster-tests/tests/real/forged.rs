@@ -55,7 +55,7 @@ async fn a_forged_id_is_the_same_404_at_every_node_and_no_peer_is_asked() {
     assert_eq!(now, counted, "a peer was asked for a forged id");
     let forged =
         cluster.metric_of_all("ringway_session_not_found_total", &[("why", "forged")]).await.unwrap();
-    assert!(forged > 2_000.0, "{forged} were found to be forged");
+    assert!(forged > (2 * FORGED) as f64, "{forged} were found to be forged");
     for session in sessions {
         assert_eq!(session.count(&cluster.url("b"), 1).await.unwrap(), 1, "what is true goes on");
     }

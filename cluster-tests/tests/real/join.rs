@@ -68,6 +68,7 @@ const JOIN_SESSIONS: usize = 200;
 
 #[tokio::test]
 async fn a_node_that_joins_moves_no_session_and_gets_its_share_of_the_new_ones() {
+    let _cpu = Cost::HalfCore.reserve().await;
     let count = std::env::var("RINGWAY_JOIN_SESSIONS").ok().and_then(|count| count.parse().ok());
     let count: usize = count.unwrap_or(JOIN_SESSIONS);
     let server = Upstream::fixture().await.unwrap();

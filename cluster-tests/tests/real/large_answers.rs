@@ -29,8 +29,9 @@ async fn an_answer_of_64_mib_passes_with_memory_bounded() {
         let before = forget_peaks(&cluster);
         let answer = session.post(&cluster.url(&entry), &call(2, "long", json!({"len": LEN}))).await.unwrap();
         assert_eq!(answer.status, 200);
-        let letters = answer.body.iter().filter(|&&byte| byte == b'x').count();
-        assert!((LEN..LEN + 100).contains(&letters), "{letters} of {LEN} letters");
+        let start = answer.body.windows(2).position(|pair| pair == b"xx").unwrap();
+        let (text, rest) = answer.body[start..].split_at(LEN);
+        assert!(text == vec![b'x'; LEN] && rest.starts_with(b"\""), "the text has changed");
         assert_bounded(&cluster, &before, GROWTH_MAX);
     }
 }

@@ -275,6 +275,7 @@ async fn spoken_to(cluster: &Cluster, bytes: &str) -> String {
 
 /// What is said to whoever says that: the first line, and the rest in short.
 async fn spoken(to: SocketAddr, bytes: &str) -> String {
+    let bytes = bytes.replacen("\r\n", "\r\nconnection: close\r\n", 1);
     let said = http::raw(to, bytes.as_bytes(), SOON).await.unwrap();
     let said = String::from_utf8_lossy(&said);
     let (head, body) = said.split_once("\r\n\r\n").unwrap_or((&said, ""));

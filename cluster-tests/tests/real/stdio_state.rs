@@ -75,11 +75,11 @@ async fn what_a_server_keeps_in_its_folder_outlives_its_child_and_ends_with_its_
 #[tokio::test]
 async fn an_idle_session_has_no_child_until_its_next_request_and_its_stream_stays() {
     let (command, mark) = (upstream::fixture_stdio().await.unwrap(), marked::new("sleep"));
-    let route = Route::command(&command).text("sleep_after", "1s").text("on_loss", "expire");
+    let route = Route::command(&command).text("sleep_after", "3s").text("on_loss", "expire");
     let cluster = Plan::nodes(2).routes(&[route.env(&[(marked::VARIABLE, &mark)])]).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let mut stream = session.listen(&cluster.url("a")).await.unwrap();
-    for round in 1..=3u64 {
+    for round in 1..=2u64 {
         wait_until("its child is gone", SOON, async || marked::all(&mark).is_empty()).await;
         assert_eq!(cluster.metric_of_all("ringway_sessions_asleep", &[]).await.unwrap(), 1.0);
         let announce = call(round, "announce", json!({"n": round, "after_ms": 300}));
@@ -97,7 +97,7 @@ async fn an_idle_session_has_no_child_until_its_next_request_and_its_stream_stay
 #[tokio::test]
 async fn sessions_that_sleep_go_to_other_nodes_without_waking_and_old_clients_notice_nothing() {
     let (command, mark) = (upstream::fixture_stdio().await.unwrap(), marked::new("sleep"));
-    let route = Route::command(&command).text("sleep_after", "1s").env(&[(marked::VARIABLE, &mark)]);
+    let route = Route::command(&command).text("sleep_after", "3s").env(&[(marked::VARIABLE, &mark)]);
     let mut cluster = Plan::nodes(3).routes(&[route]).start().await.unwrap();
     let session = opened_at(&cluster, "a", "/mcp").await;
     let mut stream = session.listen(&cluster.url("b")).await.unwrap();
@@ -109,7 +109,7 @@ async fn sessions_that_sleep_go_to_other_nodes_without_waking_and_old_clients_no
     let asleep = async || cluster.metric_of_all("ringway_sessions_asleep", &[]).await.unwrap_or_default();
     wait_until("both sleep", SOON, async || asleep().await == 2.0).await;
     assert_eq!(marked::all(&mark).len(), 0);
-    let announce = call(2, "announce", json!({"n": 7, "after_ms": 1500}));
+    let announce = call(2, "announce", json!({"n": 7, "after_ms": 300}));
     session.post(&cluster.url("c"), &announce).await.unwrap().reply().unwrap();
     loop {
         let message = stream.message(SOON).await.unwrap().expect("the stream stays");

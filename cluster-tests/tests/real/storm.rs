@@ -67,7 +67,7 @@ async fn a_storm_of_new_sessions_is_paced_and_calls_go_on_meanwhile() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_would_wait_too_long_is_told_when_to_come_back_and_a_storming_client_starves_nobody() {
     const RATE: usize = 20; // so that 160 may wait
-    let _cpu = Cost::Core.reserve().await;
+    let _cpu = Cost::HalfCore.reserve().await;
     let server = Counting::start();
     let cluster = one_node(&server, RATE, "").await;
     let url = cluster.url("a");

@@ -278,7 +278,9 @@ async fn a_drain_finishes_what_it_forwards_and_refuses_new_connections() {
     let ended = cluster.terminate(owner, Duration::from_secs(40));
     let refused = async {
         wait_for("the node that leaves refuses connections", SOON, async || {
-            anyhow::ensure!(http::raw(leaving.split('/').nth(2).unwrap().parse()?, b"", SOON).await.is_err());
+            anyhow::ensure!(
+                tokio::net::TcpStream::connect(leaving.split('/').nth(2).unwrap()).await.is_err()
+            );
             Ok(())
         })
         .await;

@@ -61,6 +61,9 @@ pub(super) struct DemoArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub(super) nodes: u8,
+    /// Let the system choose all ports, instead of starting from 8080, 7400 and 9400
+    #[arg(long)]
+    pub(super) any_ports: bool,
     /// URL of your own MCP server, instead of the built-in one
     #[arg(long, value_name = "URL")]
     pub(super) upstream: Option<String>,

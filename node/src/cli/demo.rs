@@ -46,7 +46,8 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
         };
         let name = char::from(b'a' + at).to_string();
         // The first node has the ports that a node has by default, the others the next ones.
-        let addresses = [8080, 7400, 9400].map(|first| at_port(first + u16::from(at)));
+        let addresses =
+            [8080, 7400, 9400].map(|first| at_port(if args.any_ports { 0 } else { first + u16::from(at) }));
         let seeds = nodes.first().map(|first| first.process.value("peer")).transpose()?;
         let kind =
             Kind::Node { cluster: cluster.clone(), name, seeds: seeds.into_iter().collect(), served_by };
