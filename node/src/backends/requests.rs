@@ -4,16 +4,13 @@ use super::listing;
 use super::routes::Backends;
 use super::upstream_session::UpstreamSession;
 use crate::config::Route;
-use crate::http::headers::{Changed, Headers, PROTOCOL_VERSION};
+use crate::http::headers::{Changed, Headers};
 use crate::http::response::Response;
 use crate::routed_request::{Payload, RoutedRequest};
 use crate::telemetry::{ErrorLabels, Kind, TRACEPARENT, request_context};
 use crate::upstream::{Replica, request::UpstreamRequest};
 use bytes::Bytes;
-use hyper::{
-    Method,
-    header::{AUTHORIZATION, HeaderValue},
-};
+use hyper::Method;
 use proto::wire::Refusal;
 use std::{
     sync::Arc,

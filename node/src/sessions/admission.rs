@@ -8,9 +8,8 @@ use crate::config::{NewSessions, Route};
 use crate::routed_request::{RoutedRequest, neighbours};
 use crate::shared::{Counts, MutexExt};
 use crate::telemetry::request_context;
-use crate::upstream::{Replica, Replicas};
 use proto::id::{Principal, RouteId};
-use proto::wire::{Caller, Limit, Ms, Reason, Refusal};
+use proto::wire::{Caller, Limit, Reason, Refusal};
 use std::{
     collections::HashMap,
     sync::{

@@ -27,7 +27,7 @@ use hyper::header::HeaderValue;
 use proto::core::records::Holding;
 use proto::core::routing::OnLoss;
 use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, UpstreamPlace};
-use proto::wire::{GoneWhy, INITIALIZE_LEN_MAX, Reason, Record, Refusal, WireVersion};
+use proto::wire::{INITIALIZE_LEN_MAX, Reason, Record, Refusal, WireVersion};
 use std::{sync::Arc, time::Instant};
 
 /// The owner renews a record at its backups four times in this time.

@@ -21,7 +21,7 @@ use crate::shared::MutexExt;
 use crate::telemetry::{Metrics, SESSION};
 use crate::upstream::Replica;
 use http_body_util::BodyExt;
-use hyper::{Method, StatusCode, body::Body, header};
+use hyper::{Method, StatusCode, header};
 use proto::core::link::{Call, Next, Observation, Rules, Then};
 use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneWhy, Reason, Refusal, RequestKind};

@@ -6,15 +6,13 @@ use super::table::list::Row;
 use super::takeover::Takeover;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
-use crate::config::Route;
 use crate::mcp;
 use crate::shared::acts;
-use proto::core::recovery::Found;
 use proto::core::ring::Position;
-use proto::id::{Birth, Nonce, RouteId, SessionId};
+use proto::id::{Birth, Nonce, SessionId};
 use proto::wire::{
-    CLIENT_LEN_MAX, EndOutcome, Explained, GoneWhy, Item, LISTED_LEN_MAX, List, Listed, Record, Seen,
-    ServerSeen, SessionState, Whose,
+    CLIENT_LEN_MAX, EndOutcome, Explained, GoneWhy, LISTED_LEN_MAX, List, Listed, Record, Seen, ServerSeen,
+    SessionState, Whose,
 };
 use serde_json::Value;
 use std::sync::Arc;

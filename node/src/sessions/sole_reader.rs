@@ -3,11 +3,9 @@
 use super::stream_readers::{Reading, Stream};
 use super::table::live::{InUse, Live};
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream, Silence, full};
-use crate::http::headers::{Changed, EVENT_STREAM};
+use crate::http::headers::EVENT_STREAM;
 use crate::http::response::Response;
-use crate::routed_request::RoutedRequest;
 use crate::shared::Backoff;
-use crate::upstream::Replica;
 use bytes::Bytes;
 use hyper::{
     StatusCode,
@@ -17,7 +15,6 @@ use hyper::{
 use proto::wire::{Reason, Refusal};
 use std::{
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };

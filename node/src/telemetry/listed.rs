@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     Listed { name, of: Type::Histogram, labels, help }
 }
 
-pub(super) const LISTED: [Listed; 50] = [
+pub(super) const LISTED: [Listed; 51] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",

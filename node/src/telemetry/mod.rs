@@ -29,7 +29,7 @@ pub(crate) use audit::{AuditLine, AuditTrail};
 pub(crate) use history::{SESSION, history_of};
 pub(crate) use labels::{
     ErrorLabels, EventLabels, LossLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels,
-    SecretUseLabels, StateLabels, StrangerLabels, UpstreamLabels, WhyLabels,
+    SecretUseLabels, StateLabels, StrangerLabels, TakeoverLabels, UpstreamLabels, WhyLabels,
 };
 pub(crate) use log_filter::log_filter;
 pub(crate) use logging::{change_logging, flush_log, say, start_logging};

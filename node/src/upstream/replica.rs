@@ -5,7 +5,7 @@ use super::http::{Http, credentials::Credentials, dial::Place};
 use super::reach::{LastError, Reach};
 use crate::clock;
 use crate::config::Upstream;
-use crate::shared::{MutexExt, cores::PerCore};
+use crate::shared::cores::PerCore;
 use crate::telemetry::Histogram;
 use arc_swap::ArcSwapOption;
 use proto::core::link::{Observation, PATIENCE};
@@ -15,10 +15,9 @@ use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
-    time::SystemTime,
 };
 
 /// A replica that did not open a session gets no other one for this long, and then a single one as a trial:

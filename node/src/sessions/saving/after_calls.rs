@@ -5,7 +5,6 @@ use super::saver::StateSaver;
 use super::server_state;
 use crate::sessions::table::live::Live;
 use crate::shared::Backoff;
-use crate::telemetry::OutcomeLabels;
 use proto::core::routing::OnLoss;
 use std::{
     sync::{Arc, atomic::Ordering},

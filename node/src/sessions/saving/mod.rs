@@ -16,4 +16,3 @@ mod server_state;
 pub(super) use folders::Restored;
 pub(super) use notice::notice;
 pub(super) use saver::StateSaver;
-pub(super) use server_state::Loaded;
