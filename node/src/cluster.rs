@@ -161,6 +161,11 @@ impl Cluster {
         Self { isolated, ..self }
     }
 
+    #[cfg(test)]
+    pub(crate) fn leased_for_ever(self) -> Self {
+        Self { serves_until: AtomicU64::new(u64::MAX), ..self }
+    }
+
     pub(crate) fn is_isolated(&self) -> bool {
         self.isolated
     }

@@ -296,7 +296,7 @@ impl Kept {
             let message = self.stream.message(SOON).await.unwrap().expect("the stream ends");
             match message["method"].as_str() {
                 Some("notifications/resources/updated") => return (counted, has_logged),
-                Some("notifications/message") => has_logged = true,
+                Some("notifications/message") => has_logged |= message["params"]["logger"] != "ringway",
                 // Whose server has begun anew is told that everything may have changed.
                 Some(method) if method.ends_with("/list_changed") => {}
                 _ => panic!("{message}"),

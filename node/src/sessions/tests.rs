@@ -1,1 +1,184 @@
+//! The parts of [`Sessions`](super::Sessions) together, in front of servers that fail.
 
+mod node;
+mod server;
+
+use crate::backends::retirement::Retired;
+use crate::http::body::BodyError;
+use crate::http::response::TookOver;
+use crate::peer::test_support::use_fast_clock;
+use crate::routed_request::RoutedRequest;
+use crate::shared::MutexExt;
+use http_body_util::BodyExt;
+use hyper::Method;
+use node::Node;
+use node::Reply::{Anew, Count, Failed, Gone, Status};
+use proto::core::routing::OnLoss::{self, Expire, Reinitialize};
+use proto::id::SessionId;
+use server::{Fault, Gateway, Server};
+use std::{
+    collections::BTreeSet,
+    task::{Context, Waker},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// A node with a session that has counted to 1.
+async fn start(server: &Server, on_loss: OnLoss) -> (Gateway, Node, SessionId) {
+    let gateway = server.gateway().await;
+    let node = Node::new(on_loss, &gateway);
+    let id = node.open().await;
+    (gateway, node, id)
+}
+
+#[tokio::test]
+async fn balancer_without_routes_loses_no_session_however_long() {
+    use_fast_clock();
+    for on_loss in [Reinitialize, Expire] {
+        let (gateway, node, id) = start(&Server::default(), on_loss).await;
+        gateway.set(Fault::Always(404));
+        assert_eq!(node.count(&id).await, Failed { may_have_run: false });
+        let heal = async {
+            sleep(Duration::from_secs(1)).await;
+            gateway.set(None);
+        };
+        assert_eq!(tokio::join!(node.count(&id), heal).0, Count(2), "a call waits for a short outage");
+    }
+}
+
+#[tokio::test]
+async fn disowned_session_is_reported_once_and_without_waiting() {
+    use_fast_clock();
+    for is_terse in [false, true] {
+        let server = Server { is_terse, ..Server::default() };
+        let (_gateway, node, id) = start(&server, Reinitialize).await;
+        server.restart();
+        let began = Instant::now();
+        let replies = tokio::join!(node.count(&id), node.count(&id));
+        assert!(matches!(replies, (Anew(_), Count(_)) | (Count(_), Anew(_))), "{replies:?}");
+        assert!(began.elapsed() < Duration::from_secs(5), "on the test's own clock");
+        assert_eq!((node.count(&id).await, node.losses("disowned")), (Count(3), 1));
+    }
+}
+
+#[tokio::test]
+async fn route_can_end_a_disowned_session() {
+    let server = Server { is_terse: true, ..Server::default() };
+    let (_gateway, node, id) = start(&server, Expire).await;
+    server.restart();
+    assert_eq!((node.count(&id).await, node.losses("disowned")), (Gone, 1));
+}
+
+#[tokio::test]
+async fn session_is_found_at_another_address() {
+    use_fast_clock();
+    for on_loss in [Reinitialize, Expire] {
+        let server = Server::default();
+        let (first, mut node, id) = start(&server, on_loss).await;
+        node.reload(&[&first, &Server::default().gateway().await, &server.gateway().await]).await;
+        first.stop().await;
+        assert_eq!(node.count(&id).await, Count(2));
+    }
+}
+
+#[tokio::test]
+async fn session_survives_a_new_url_for_its_server() {
+    use_fast_clock();
+    let server = Server::default();
+    let (_first, mut node, id) = start(&server, Reinitialize).await;
+    node.reload(&[&server.gateway().await]).await;
+    assert_eq!(node.count(&id).await, Count(2));
+    node.reload(&[&server.gateway().await]).await;
+    node.sessions.sweeper.expire_idle().await;
+    assert_eq!(node.count(&id).await, Count(3), "also when it was idle at the reload");
+
+    let other = Node::new(Expire, &server.gateway().await);
+    other.sessions.takeover.recover(&other.request("ping"), &id).await.expect("the id is enough");
+    assert_eq!(other.count(&id).await, Count(4), "also at a node that never had the old URL");
+}
+
+#[tokio::test]
+async fn retirement_can_be_undone_until_the_next_call() {
+    use_fast_clock();
+    let (first, mut node, id) = start(&Server::default(), Reinitialize).await;
+    node.reload(&[&first, &Server::default().gateway().await]).await;
+    let retired = BTreeSet::from([Retired { url: first.url.as_str().into(), address: None }]);
+    let backends = &node.sessions.backends;
+    backends.set_retired(&retired);
+    node.sessions.sweeper.expire_idle().await;
+    assert!(backends.replicas().iter().all(|replica| replica.sessions == 0));
+    backends.set_retired(&BTreeSet::new());
+    assert_eq!(node.count(&id).await, Count(2));
+    backends.set_retired(&retired);
+    assert_eq!((node.count(&id).await, node.losses("retired")), (Anew(1), 1));
+}
+
+#[tokio::test]
+async fn session_leaves_a_dead_replica_behind_a_balancer() {
+    use_fast_clock();
+    let server = Server::default();
+    let (gateway, node, id) = start(&server, Reinitialize).await;
+    server.restart();
+    gateway.set(Fault::UnknownSessions(502));
+    assert_eq!(node.count(&id).await, Status(502));
+    let began = Instant::now();
+    assert_eq!((node.count(&id).await, node.losses("unreachable")), (Anew(1), 1));
+    assert!(began.elapsed() >= Duration::from_secs(5));
+}
+
+#[tokio::test]
+async fn call_that_may_have_run_is_not_sent_again() {
+    let (gateway, node, id) = start(&Server::default(), Reinitialize).await;
+    gateway.set(Fault::AfterCall(504));
+    assert_eq!(node.count(&id).await, Status(504));
+    gateway.set(Fault::AfterCall(404));
+    assert_eq!(node.count(&id).await, Failed { may_have_run: true });
+    gateway.set(None);
+    assert_eq!(node.count(&id).await, Count(4));
+}
+
+#[tokio::test]
+async fn refused_initialize_keeps_the_session() {
+    let server = Server::default();
+    let (gateway, node, id) = start(&server, Reinitialize).await;
+    server.restart();
+    for (status, reply) in [
+        (401, Status(401)),
+        (403, Status(403)),
+        (404, Failed { may_have_run: false }),
+        (200, Failed { may_have_run: false }),
+    ] {
+        gateway.set(Fault::Initialize(status));
+        assert_eq!(node.count(&id).await, reply, "{status}");
+    }
+    gateway.set(None);
+    assert_eq!(node.count(&id).await, Anew(1));
+    assert_eq!(server.sessions.locked().len(), 1);
+}
+
+#[tokio::test]
+async fn upstream_that_keeps_forgetting_is_diagnosed() {
+    let server = Server::default();
+    let (_gateway, node, id) = start(&server, Reinitialize).await;
+    for reply in [Anew(1), Anew(1), Anew(1), Anew(1), Gone] {
+        server.restart();
+        assert_eq!(node.count(&id).await, reply);
+    }
+    let error = node.sessions.backends.replicas().remove(0).last_error.expect("a diagnosis");
+    assert!(error.what.contains("headless Service"), "{}", error.what);
+}
+
+#[tokio::test]
+async fn reader_displaced_before_its_request_does_not_confirm_a_takeover() {
+    let (gateway, _home, id) = start(&Server::default(), Reinitialize).await;
+    let node = Node::new(Reinitialize, &gateway);
+    let get = RoutedRequest { method: Method::GET, ..node.request("") };
+    node.sessions.takeover.recover(&get, &id).await.expect("the id is enough");
+    let mut readers = [(); 3].map(|()| Box::pin(node.sessions.serve_request(&get, &id)));
+    for reader in &mut readers {
+        assert!(reader.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+    let displaced = readers[1].as_mut().await.expect("a stream");
+    assert!(displaced.extensions().get::<TookOver>().is_none());
+    assert!(matches!(displaced.into_body().frame().await, Some(Err(BodyError::Displaced))));
+}

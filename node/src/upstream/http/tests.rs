@@ -6,6 +6,7 @@ use crate::http::body::{BodyStream, Silence, full, holding, resumed};
 use hyper::{Request, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use std::io;
 use std::{future::pending, time::Duration};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 

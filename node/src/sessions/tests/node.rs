@@ -1,0 +1,145 @@
+//! The sessions of a lone node, and one client.
+
+use super::server::Gateway;
+use crate::backends::{Backends, opening::Candidates};
+use crate::cluster::Cluster;
+use crate::config::{
+    ClusterName, NewSessions, Protocol, Route, ServedRoutes, StateFolders, Upstream, UpstreamUrl,
+};
+use crate::http::headers::{Headers, JSON_OR_EVENTS};
+use crate::mcp;
+use crate::peer::{Bound, Peers};
+use crate::routed_request::{Affinity, Payload, RoutedRequest, Sent, tests::route};
+use crate::sessions::Sessions;
+use crate::telemetry::{LossLabels, Metrics};
+use http_body_util::BodyExt;
+use hyper::{Method, header};
+use proto::core::routing::OnLoss;
+use proto::core::view::{Member, Phase};
+use proto::id::{ClusterSecret, Incarnation, NodeName, NodeRef, Nonce, SealKeys, SessionId, Tag};
+use proto::wire::{Caller, List, Refusal, RequestKind, WireVersion};
+use serde_json::{Value, json};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+pub(super) struct Node {
+    pub(super) sessions: Sessions,
+    metrics: Arc<Metrics>,
+    route: Arc<Route>,
+}
+
+/// What a client gets for a call.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Count(u64),
+    /// The count, after the notice of lost state.
+    Anew(u64),
+    Status(u16),
+    Failed {
+        may_have_run: bool,
+    },
+    Gone,
+}
+
+impl Node {
+    pub(super) fn new(on_loss: OnLoss, gateway: &Gateway) -> Self {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let name: NodeName = "me".parse().expect("a plain name");
+        let secrets = [ClusterSecret::from_entropy([1; 32])];
+        let (bound, _inbox) =
+            Bound::bind(any, &secrets, &ClusterName::default(), &name).expect("a free port");
+        let node = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        let me = Member {
+            name,
+            node,
+            phase: Phase::Active,
+            listen: any,
+            peer: any,
+            admin: any,
+            version: String::new(),
+            wire: WireVersion::NEWEST,
+        };
+        let cluster =
+            Arc::new(Cluster::new(&me, SealKeys::new(&secrets, "ringway")).isolated(true).leased_for_ever());
+        let metrics = Arc::new(Metrics::new());
+        let backends = Backends::new(&metrics, &StateFolders::default());
+        let sessions = Sessions::new(
+            &cluster,
+            &Peers::new(Arc::new(bound)),
+            &metrics,
+            backends,
+            &NewSessions::default(),
+        );
+        let mut node =
+            Self { sessions, metrics, route: Arc::new(Route { on_loss, ..route(Protocol::Mcp, None) }) };
+        node.configure(&[gateway]);
+        node
+    }
+
+    fn configure(&mut self, gateways: &[&Gateway]) {
+        let upstream =
+            |gateway: &&Gateway| Upstream::Http(UpstreamUrl::parse(&gateway.url).expect("a URL").into());
+        self.route = Arc::new(Route {
+            upstreams: gateways.iter().map(upstream).collect(),
+            on_loss: self.route.on_loss,
+            idle_timeout: Duration::from_secs(3_600),
+            ..route(Protocol::Mcp, None)
+        });
+        let served = Arc::new(ServedRoutes::default().next(std::slice::from_ref(&self.route)));
+        self.sessions.configure(&served, &NewSessions::default());
+    }
+
+    pub(super) async fn reload(&mut self, gateways: &[&Gateway]) {
+        self.configure(gateways);
+        self.sessions.sweeper.reroute().await;
+    }
+
+    pub(super) fn request(&self, method: &str) -> RoutedRequest {
+        RoutedRequest {
+            route: self.route.clone(),
+            affinity: Affinity::Open,
+            kind: RequestKind::NotRepeatable,
+            uid: 1,
+            sent: Sent::default(),
+            caller: Caller::Anyone,
+            method: Method::POST,
+            target: self.route.path.clone(),
+            headers: Headers::from_iter([(header::ACCEPT, JSON_OR_EVENTS)]),
+            body: Payload::Buffered(json!({"jsonrpc": "2.0", "id": 1, "method": method}).to_string().into()),
+        }
+    }
+
+    /// Opens the node's only session and counts to 1.
+    pub(super) async fn open(&self) -> SessionId {
+        self.sessions.open_session(&self.request("initialize"), Candidates::All).await.expect("a session");
+        let seen = self.sessions.directory.list(List { from: Nonce([0; 12]), most: 1 }).sessions.remove(0);
+        let id = SessionId { nonce: seen.nonce, birth: seen.birth };
+        assert_eq!(self.count(&id).await, Reply::Count(1));
+        id
+    }
+
+    pub(super) async fn count(&self, id: &SessionId) -> Reply {
+        let response = match self.sessions.serve_request(&self.request("tools/call"), id).await {
+            Ok(response) if response.status().is_success() => response,
+            Ok(response) => return Reply::Status(response.status().as_u16()),
+            Err(Refusal::Gone(_)) => return Reply::Gone,
+            Err(Refusal::Undelivered { may_have_run, .. }) => return Reply::Failed { may_have_run },
+        };
+        let is_stream = mcp::is_event_stream(response.headers());
+        let body = response.into_body().collect().await.expect("a whole body").to_bytes();
+        let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("JSON");
+        let count = |reply: &Value| reply["result"].as_u64().expect("a count");
+        if !is_stream {
+            return Reply::Count(count(&parse(&body)));
+        }
+        let messages: Vec<_> = mcp::events(&body).map(|event| parse(&event.data)).collect();
+        assert_eq!(messages[0]["params"]["level"], "warning");
+        Reply::Anew(count(&messages[1]))
+    }
+
+    pub(super) fn losses(&self, evidence: &'static str) -> u64 {
+        self.metrics
+            .state_losses
+            .get_or_create(&LossLabels { route: self.route.path.clone(), evidence })
+            .get()
+    }
+}

@@ -1,0 +1,122 @@
+//! An MCP server that counts each session's calls, behind any number of gateways that can fail.
+
+use crate::shared::MutexExt;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{Method, Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+use tokio::{
+    net::TcpListener,
+    task::{JoinHandle, JoinSet},
+};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Server {
+    pub(super) sessions: Arc<Mutex<HashMap<String, u64>>>,
+    /// It gives no reason for a 404.
+    pub(super) is_terse: bool,
+}
+
+/// A status that a gateway answers in the server's place.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Always(u16),
+    /// Only for sessions that the server does not have, as when a cookie names a dead replica.
+    UnknownSessions(u16),
+    Initialize(u16),
+    /// Replaces the response to a call that has run.
+    AfterCall(u16),
+}
+
+pub(super) struct Gateway {
+    pub(super) url: String,
+    pub(super) fault: Arc<Mutex<Option<Fault>>>,
+    task: JoinHandle<()>,
+}
+
+impl Gateway {
+    pub(super) fn set(&self, fault: impl Into<Option<Fault>>) {
+        *self.fault.locked() = fault.into();
+    }
+
+    pub(super) async fn stop(self) {
+        self.task.abort();
+        let _ = self.task.await;
+    }
+}
+
+impl Server {
+    pub(super) fn restart(&self) {
+        self.sessions.locked().clear();
+    }
+
+    pub(super) async fn gateway(&self) -> Gateway {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}/mcp", listener.local_addr().expect("it is bound"));
+        let fault = Arc::<Mutex<Option<Fault>>>::default();
+        let (server, current) = (self.clone(), fault.clone());
+        let service = service_fn(move |request| server.clone().answer(request, *current.locked()));
+        let task = tokio::spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                connections.spawn(
+                    http1::Builder::new()
+                        .keep_alive(false)
+                        .serve_connection(TokioIo::new(stream), service.clone()),
+                );
+            }
+        });
+        Gateway { url, fault, task }
+    }
+
+    async fn answer(
+        self,
+        request: Request<Incoming>,
+        fault: Option<Fault>,
+    ) -> Result<Response<Full<Bytes>>, Infallible> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        let message: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let mut session =
+            head.headers.get("mcp-session-id").and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
+        let result =
+            |result| (200, format!("{:#}", json!({"jsonrpc": "2.0", "id": message["id"], "result": result})));
+        let mut sessions = self.sessions.locked();
+        let (status, text) = match (fault, message["method"].as_str(), sessions.get_mut(&session)) {
+            (Some(Fault::Always(status)), ..) | (Some(Fault::Initialize(status)), Some("initialize"), _) => {
+                (status, String::new())
+            }
+            (_, Some("initialize"), _) => {
+                session = format!("{:032}", NEXT.fetch_add(1, Ordering::Relaxed));
+                sessions.insert(session.clone(), 0);
+                result(json!({"protocolVersion": "2025-11-25", "capabilities": {}}))
+            }
+            (Some(Fault::UnknownSessions(status)), _, None) => (status, String::new()),
+            (_, _, None) => (404, if self.is_terse { "" } else { "no such session" }.to_owned()),
+            (_, Some("tools/call"), Some(count)) => {
+                *count += 1;
+                if let Some(Fault::AfterCall(status)) = fault {
+                    (status, String::new())
+                } else {
+                    result(json!(count))
+                }
+            }
+            _ => {
+                sessions.retain(|id, _| head.method != Method::DELETE || *id != session);
+                result(json!({}))
+            }
+        };
+        let response = Response::builder().status(status).header("mcp-session-id", session);
+        Ok(response.header("content-type", "application/json").body(text.into()).expect("a valid response"))
+    }
+}
