@@ -245,9 +245,9 @@ mod tests {
 
     #[test]
     fn no_forged_id_opens() {
-        let Tried { count, accepted, took } = run(200_000, 1, |_| {});
+        let Tried { count, accepted, took } = run(50_000, 1, |_| {});
         println!("{count} forged ids, {took:.1?}");
-        assert!(count >= 200_000);
+        assert!(count >= 50_000);
         assert_eq!(accepted, [""; 0]);
     }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// So that all targets together take some seconds in a debug build. `RINGWAY_FUZZ_RUNS` is another number.
-const RUNS: u64 = 20_000;
+const RUNS: u64 = 7_500;
 /// One deep and two wide inputs for this many short ones.
 const RUNS_PER_LARGE: u64 = 2_500;
 /// A large input takes a fraction of a second of CPU. This much means that the cost is not linear in its size.

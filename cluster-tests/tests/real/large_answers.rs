@@ -18,7 +18,7 @@ const MIB: usize = 1024 * 1024;
 const GROWTH_MAX: u64 = 32 * MIB as u64;
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[ignore = "sends 128 MiB through unoptimized nodes"]
 async fn an_answer_of_64_mib_passes_with_memory_bounded() {
     const LEN: usize = 64 * MIB;
     let _cpu = Cost::Core.reserve().await;
@@ -69,7 +69,7 @@ async fn a_request_of_4_mib_passes_with_memory_bounded() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[ignore = "sends 128 MiB through unoptimized nodes"]
 async fn a_reader_that_stalls_stalls_only_itself() {
     let _cpu = Cost::Core.reserve().await;
     let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;

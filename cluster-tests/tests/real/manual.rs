@@ -59,7 +59,9 @@ fn manual() -> Vec<Page> {
     let root = places::workspace();
     let listed =
         |folder: &str| std::fs::read_dir(root.join(folder)).unwrap().map(|file| file.unwrap().path());
-    let pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].map(|page| root.join(page)).into_iter();
+    let pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"]
+        .map(|page| root.join(page))
+        .into_iter();
     let pages = pages.chain(listed("docs")).chain(listed("deploy"));
     pages.filter(|file| file.extension().is_some_and(|it| it == "md")).map(Page::read).collect()
 }

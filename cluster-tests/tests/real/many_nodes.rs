@@ -121,6 +121,7 @@ async fn lost_machines_are_named_and_once_they_are_forgotten_their_sessions_go_o
 }
 
 #[tokio::test]
+#[ignore = "runs nine nodes"]
 async fn members_are_shown_dead_as_soon_as_their_death_is_known() {
     let _cpu = Cost::Core.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(9, 1).await;

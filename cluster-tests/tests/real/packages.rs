@@ -1,5 +1,5 @@
 //! What `deploy/package` makes, installed and run in real containers. Left out of the usual run, since that takes minutes:
-//! `deploy/package && cargo test -p cluster-tests --test real -- --ignored packages::`
+//! `.ci/prepare && deploy/package && cargo test -p cluster-tests --test real -- --ignored packages::`
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

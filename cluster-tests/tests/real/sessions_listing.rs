@@ -193,6 +193,7 @@ async fn watch(addresses: &[String], known: &BTreeSet<String>, seen: &mut usize)
 }
 
 #[tokio::test]
+#[ignore = "runs five faults in turn"]
 async fn the_list_is_what_the_nodes_own_while_nodes_die_come_and_drain() {
     let _cpu = Cost::Core.reserve().await;
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;

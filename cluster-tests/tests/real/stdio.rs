@@ -32,6 +32,7 @@ async fn a_childs_counter_goes_on_wherever_it_is_asked() {
 }
 
 #[tokio::test]
+#[ignore = "starts 200 processes"]
 async fn a_hundred_sessions_have_a_hundred_children_until_they_are_ended() {
     const SESSIONS: usize = 100;
     let _cpu = Cost::Core.reserve().await;

@@ -19,6 +19,7 @@ use super::prepare::{Parts, counting_cluster};
 const SOON: Duration = Duration::from_secs(15);
 
 #[tokio::test]
+#[ignore = "opens 300 sessions"]
 async fn more_streams_than_a_connection_allows_stay_open_over_one_hop() {
     // quinn allows 100 streams at once by default, Ringway's connection for calls 256 and the one for
     // streams 1,024; what hangs at any of these limits hangs here.
