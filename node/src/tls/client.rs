@@ -1,5 +1,6 @@
 //! TLS towards upstreams and token issuers: whom this node trusts, what it proves, and the handshakes.
 
+use super::pinned::PinnedVerifier;
 use super::server::{BadPair, TlsFiles};
 use rustls::{
     ClientConfig, RootCertStore,
@@ -20,24 +21,26 @@ const HTTP_1: &[u8] = b"http/1.1";
 
 /// Trusted certificate authorities.
 #[derive(Clone)]
-pub(crate) struct Authorities(Arc<RootCertStore>);
+pub(crate) struct Authorities(Trust);
+
+#[derive(Clone)]
+enum Trust {
+    Machine(Arc<RootCertStore>),
+    File(Arc<PinnedVerifier>),
+}
 
 impl fmt::Debug for Authorities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Authorities({})", self.0.len())
+        f.write_str("Authorities")
     }
 }
 
 impl Authorities {
     /// Only those in a PEM file.
     pub(crate) fn read(path: &Path) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
-        let listed = CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
-        for certificate in listed {
-            let certificate = certificate.map_err(|error| error.to_string())?;
-            roots.add(certificate).map_err(|error| error.to_string())?;
-        }
-        if roots.is_empty() { Err("holds no certificate".to_owned()) } else { Ok(Self(Arc::new(roots))) }
+        let listed = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+        let verifier = PinnedVerifier::new(listed.map_err(|error| error.to_string())?)?;
+        Ok(Self(Trust::File(Arc::new(verifier))))
     }
 
     /// Those that this machine trusts, or those in `SSL_CERT_FILE`. Read once: there are some 150.
@@ -46,7 +49,7 @@ impl Authorities {
             let mut roots = RootCertStore::empty();
             let found = rustls_native_certs::load_native_certs();
             roots.add_parsable_certificates(found.certs);
-            Authorities(Arc::new(roots))
+            Authorities(Trust::Machine(Arc::new(roots)))
         });
         OF_THIS_MACHINE.clone()
     }
@@ -99,8 +102,11 @@ impl Connector {
     pub(crate) fn new(authorities: &Authorities, identity: Option<Identity>) -> Result<Self, String> {
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(authorities.0.clone());
+            .map_err(|error| error.to_string())?;
+        let builder = match authorities.0.clone() {
+            Trust::Machine(roots) => builder.with_root_certificates(roots),
+            Trust::File(verifier) => builder.dangerous().with_custom_certificate_verifier(verifier),
+        };
         let mut config = match identity {
             None => builder.with_no_client_auth(),
             Some(Identity { chain, key }) => {
