@@ -54,7 +54,9 @@ pub(super) fn stream(
 
 /// Marks the event ids of a response that carries this stream.
 pub(super) fn marked(live: &Live, stream: Option<Stream>, response: Response) -> Response {
-    let is_to_be = !live.is_bridged() && mcp::is_event_stream(response.headers());
+    let is_to_be = !live.is_bridged()
+        && mcp::is_event_stream(response.headers())
+        && !mcp::is_compressed(response.headers());
     let Some(stream) = stream.filter(|_| is_to_be) else { return response };
     let mark = Mark { renewals: live.renewals, stream };
     let mut prefix = IdPrefix::new(&mark.to_string());

@@ -1,5 +1,6 @@
 //! From the cluster's answer to what the client gets: errors, streams that survive their owner, keep-alives.
 
+mod bare_json;
 pub(super) mod errors;
 pub(crate) mod events;
 pub(crate) mod keep_alive;

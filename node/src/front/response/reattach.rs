@@ -2,6 +2,7 @@
 //! router again for the rest, from the last event that passed. The client notices nothing, and no call runs
 //! twice.
 
+use super::bare_json::Detector;
 use super::events::{Events, GoesOn};
 use super::keep_alive::{Alarm, Watch};
 use crate::http::body::{BodyError, BodyStream, full};
@@ -61,6 +62,7 @@ pub(in crate::front) trait Again: Sized + Send + Unpin + 'static {
 /// The body of a response that is an event stream.
 pub(in crate::front) struct Attached<A> {
     events: Events,
+    bare_json: Detector,
     source: Source<A>,
     /// `None` for a stream that can't be resumed, and while an attempt is in progress.
     again: Option<A>,
@@ -102,7 +104,15 @@ impl<A: Again> Attached<A> {
         watch: Watch,
         metrics: &Arc<Metrics>,
     ) -> Self {
-        Self { events, source: Source::Open(body), again, outage: None, watch, metrics: metrics.clone() }
+        Self {
+            events,
+            source: Source::Open(body),
+            bare_json: Detector::default(),
+            again,
+            outage: None,
+            watch,
+            metrics: metrics.clone(),
+        }
     }
 
     /// The source of the events has ended or broken.
@@ -226,7 +236,8 @@ impl<A: Again> Body for Attached<A> {
             let pass = match &mut this.source {
                 Source::Open(body) => match ready!(Pin::new(body).poll_frame(cx)) {
                     Some(Ok(frame)) => {
-                        let pass = frame.into_data().ok().and_then(|chunk| this.events.take(chunk));
+                        let chunk = frame.into_data().ok().map(|chunk| this.bare_json.check(chunk, body));
+                        let pass = chunk.and_then(|chunk| this.events.take(chunk));
                         if pass.is_some() {
                             this.passes();
                         }

@@ -88,9 +88,10 @@ impl Front {
         if !request.route.speaks_mcp() {
             return Ok(Kept::Response(self.plain(response, &request.method)));
         }
-        // Compressed events can't be read.
-        let is_read = mcp::is_event_stream(response.headers()) && !mcp::is_compressed(response.headers());
-        if is_read && (waited_for || request.method == Method::GET) {
+        if mcp::is_event_stream(response.headers()) && (waited_for || request.method == Method::GET) {
+            if mcp::is_compressed(response.headers()) {
+                return Ok(Kept::Response(response)); // its events can't be read, and must not be held back
+            }
             let (mut head, body) = response.into_parts();
             // An error event may be added, which changes the length.
             head.headers.remove(header::CONTENT_LENGTH);

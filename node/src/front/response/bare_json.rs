@@ -1,0 +1,78 @@
+//! Some servers declare an event stream and send plain JSON. Such a body becomes one event, so that clients, tool rules
+//! and the audit trail all read the same message.
+
+use crate::http::body::{BodyError, BodyStream, IntoBodyStream, full, resumed};
+use crate::mcp;
+use crate::shared::BYTE_ORDER_MARK;
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+/// Examines the beginning of a stream.
+#[derive(Default)]
+pub(super) struct Detector {
+    is_done: bool,
+}
+
+impl Detector {
+    /// Returns what to pass on for `chunk`. If the chunk begins plain JSON, `rest` becomes the rest of the event.
+    pub(super) fn check(&mut self, chunk: Bytes, rest: &mut BodyStream) -> Bytes {
+        if self.is_done {
+            return chunk;
+        }
+        let is_content = |byte: &u8| !byte.is_ascii_whitespace() && !BYTE_ORDER_MARK.contains(byte);
+        let Some(start) = chunk.iter().position(is_content) else { return chunk };
+        self.is_done = true;
+        if !matches!(chunk[start], b'{' | b'[') || memchr::memmem::find(&chunk, b"\ndata:").is_some() {
+            return chunk;
+        }
+        let json = resumed(chunk.slice(start..), std::mem::replace(rest, full("")));
+        *rest = EventData(Some(json)).into_body_stream();
+        Bytes::from_static(b"\ndata: ") // white space may have begun a line
+    }
+}
+
+/// A body on one line, followed by the end of an event.
+struct EventData(Option<BodyStream>);
+
+impl Body for EventData {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let Some(json) = &mut self.0 else { return Poll::Ready(None) };
+        let Some(frame) = ready!(Pin::new(json).poll_frame(cx)) else {
+            self.0 = None;
+            return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b"\n\n")))));
+        };
+        Poll::Ready(Some(frame.map(|frame| frame.map_data(mcp::one_line))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+
+    #[tokio::test]
+    async fn json_is_one_event_wherever_it_is_cut() {
+        for text in ["{\n\n}", "\u{feff} \n {  }", "data: {  }\n\n"] {
+            for cut in 0..text.len() {
+                let whole = Bytes::from(text);
+                let mut body = resumed(whole.slice(..cut), full(whole.slice(cut..)));
+                let (mut detector, mut passed) = (Detector::default(), Vec::new());
+                while let Some(Ok(frame)) = body.frame().await {
+                    passed.extend(detector.check(frame.into_data().expect("data"), &mut body));
+                }
+                let data: Vec<_> = mcp::events(&passed).flat_map(|event| event.data.into_owned()).collect();
+                assert_eq!(data, b"{  }", "{text:?} cut at {cut}");
+            }
+        }
+    }
+}
