@@ -18,15 +18,22 @@ pub(super) fn about(path: &str) -> Option<&str> {
 /// Whether this is a path at which an MCP server has what clients need to log in to it: its resource metadata, which may be
 /// about a route, or the metadata and the default endpoints of its own authorization server (MCP 2025-03-26, "Authorization").
 pub(super) fn of_server(path: &str) -> Option<Option<&str>> {
-    const OF_ISSUERS: [&str; 2] =
-        ["/.well-known/oauth-authorization-server", "/.well-known/openid-configuration"];
     const ENDPOINTS: [&str; 4] = ["/authorize", "/token", "/register", "/revoke"];
     if let Some(about) = about(path) {
         return Some(Some(about));
     }
-    let is_metadata =
-        |start: &str| path.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    (OF_ISSUERS.iter().any(|start| is_metadata(start)) || ENDPOINTS.contains(&path)).then_some(None)
+    (issuer_path(path).is_some() || ENDPOINTS.contains(&path)).then_some(None)
+}
+
+/// The path of the issuer whose metadata are at `path` (RFC 8414, 3.1), without a final slash.
+pub(super) fn issuer_path(path: &str) -> Option<&str> {
+    let prefixes = ["/.well-known/oauth-authorization-server", "/.well-known/openid-configuration"];
+    prefixes.iter().find_map(|prefix| below(path, prefix)).map(|rest| rest.trim_end_matches('/'))
+}
+
+/// The rest of a path that is `parent` or lies below it.
+pub(super) fn below<'a>(path: &'a str, parent: &str) -> Option<&'a str> {
+    path.strip_prefix(parent).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 pub(super) fn document(tokens: &Tokens, path: &str, at: (&str, Option<&str>)) -> Value {

@@ -232,6 +232,13 @@ impl Auth {
             is_http && route.speaks_mcp() && !self.routes.contains_key(&route.id)
         };
         let about = metadata::of_server(path)?;
+        if let Some(issuer) = metadata::issuer_path(path).filter(|issuer| !issuer.is_empty()) {
+            let is_below = |route: &Arc<Route>| metadata::below(&route.path, issuer).is_some();
+            let servers = routes.iter().enumerate().filter(|(_, route)| is_its_own(route) && is_below(route));
+            if let Some((at, _)) = servers.min_by_key(|(_, route)| route.path.len()) {
+                return Some(at);
+            }
+        }
         match routes.iter().position(|route| about.is_some_and(|about| route.endpoint(about).is_some())) {
             Some(at) => is_its_own(&routes[at]).then_some(at),
             None if about.is_none_or(|about| about == "/") => routes.iter().position(is_its_own),
