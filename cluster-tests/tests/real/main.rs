@@ -24,6 +24,7 @@ mod events;
 mod first_minute;
 mod forged;
 mod get_streams;
+mod hosted_servers;
 mod http_sse;
 mod http_sse_servers;
 mod http_versions;

@@ -25,9 +25,12 @@ impl Backend {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// All replicas in service once, beginning with that one.
+    /// All replicas in service once, beginning with that one. Backups come last.
     pub(super) fn beginning_with(&self, first: usize) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.now();
+        if replicas.iter().any(|replica| replica.priority() > 0) {
+            return by_priority(&replicas, first);
+        }
         let (before, from) = replicas.split_at(first.checked_rem(replicas.len()).unwrap_or(0));
         from.iter().chain(before).filter(|replica| !replica.is_retired()).cloned().collect()
     }
@@ -40,7 +43,9 @@ impl Backend {
     /// The replica for a session that has none yet.
     pub(crate) fn least_loaded(&self) -> Option<Arc<Replica>> {
         let replicas = self.beginning_with(self.next_turn()).into_iter();
-        replicas.min_by_key(|replica| (!replica.is_healthy(), !replica.is_prompt(), replica.load()))
+        replicas.min_by_key(|replica| {
+            (!replica.is_healthy(), !replica.is_prompt(), replica.priority(), replica.load())
+        })
     }
 
     /// The replica to ask next for a session, none of those in `asked`; those that failed lately only
@@ -60,12 +65,23 @@ impl Backend {
         }
         let least = |replica: &&Arc<Replica>| replica.load();
         let healthy = others.iter().filter(|replica| replica.is_healthy());
-        let healthy = healthy.min_by_key(|replica| (!replica.is_prompt(), replica.load()));
+        let healthy =
+            healthy.min_by_key(|replica| (!replica.is_prompt(), replica.priority(), replica.load()));
         let last_resort = || others.iter().filter(|_| if_need_be).min_by_key(least);
         let chosen = healthy.map(|replica| (replica, Choice::Healthy));
         let (replica, choice) = chosen.or_else(|| Some((last_resort()?, Choice::LastResort)))?;
         Some((replica.clone(), choice))
     }
+}
+
+/// Rotates the replicas of each priority separately, so that they get equal shares.
+fn by_priority(replicas: &[Arc<Replica>], first: usize) -> Vec<Arc<Replica>> {
+    let mut all: Vec<_> = replicas.iter().filter(|replica| !replica.is_retired()).cloned().collect();
+    all.sort_by_cached_key(|replica| replica.priority());
+    for equals in all.chunk_by_mut(|one, next| one.priority() == next.priority()) {
+        equals.rotate_left(first % equals.len());
+    }
+    all
 }
 
 /// Counts a session at its replica until it ends, or until this is dropped: a request that still holds an
@@ -227,5 +243,18 @@ mod tests {
         let later = NOW + 3_600_000;
         assert!(backend.may_open(later));
         assert!(matches!(next(&[], false, later), Some((_, Choice::Trial))));
+    }
+
+    #[test]
+    fn backup_is_used_only_while_preferred_replicas_fail() {
+        let backend = backend(2);
+        let [backup, preferred] = &*backend.replicas.now() else { panic!("two replicas") };
+        backup.set_priority(10);
+        preferred.add_session();
+        assert!((0..2).all(|turn| Arc::ptr_eq(&backend.beginning_with(turn)[0], preferred)));
+        let next = || backend.next_to_open(0, &[], false, NOW).expect("one is healthy").0;
+        assert!(Arc::ptr_eq(&next(), preferred));
+        preferred.was_unreachable(NOW);
+        assert!(Arc::ptr_eq(&next(), backup));
     }
 }

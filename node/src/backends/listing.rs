@@ -11,9 +11,6 @@ use std::{
     sync::Arc,
 };
 
-/// In characters; a longer error is cut.
-const ERROR_LEN_MAX: usize = 256;
-
 impl Backends {
     /// Every server of every route, once and in order. The configuration may name one twice, and one that it named
     /// otherwise before may still have sessions.
@@ -69,6 +66,6 @@ fn seen(route: Arc<str>, replica: &Replica, now: Ms) -> ReplicaSeen {
 fn error_seen(LastError { at, what }: LastError) -> ErrorSeen {
     let age = at.elapsed().unwrap_or_default().as_secs();
     // Control characters could change an operator's terminal.
-    let what = what.chars().filter(|c| !c.is_control()).take(ERROR_LEN_MAX).collect::<String>();
+    let what = what.chars().filter(|c| !c.is_control()).take(LastError::LEN_MAX).collect::<String>();
     ErrorSeen { what: what.into(), age_s: u32::try_from(age).unwrap_or(u32::MAX) }
 }

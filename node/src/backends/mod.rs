@@ -5,6 +5,7 @@
 
 pub(crate) mod choice;
 mod listing;
+mod logins;
 pub(crate) mod opening;
 mod proxy;
 mod requests;

@@ -6,6 +6,7 @@
 //! give up.
 
 use super::choice::{Choice, OpeningAt, Overdue};
+use super::logins::check_challenge;
 use super::requests::Ending;
 use super::results::READ_LEN_MAX;
 use super::routes::Backends;
@@ -21,7 +22,7 @@ use crate::upstream::{Folder, Replica, request::UpstreamRequest};
 use crate::{clock, mcp};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use hyper::{Method, header};
+use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -156,6 +157,9 @@ impl Backends {
                 None => deadline.min(Instant::now() + ALONE), // another node may have better ones
             };
             match timeout_at(until, asking.0.join_next()).await {
+                Ok(Some(Ok(Ok(opened)))) if opened.response.status() == StatusCode::UNAUTHORIZED => {
+                    return Ok(Box::pin(self.open_at_issuer(handshake, opened, deadline)).await);
+                }
                 Ok(Some(Ok(Ok(opened)))) => return Ok(opened),
                 Ok(Some(Ok(Err(why)))) => refusal = why,
                 Ok(Some(Err(_)) | None) => {}
@@ -163,6 +167,26 @@ impl Backends {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Repeats an `initialize` that got 401 at the replica that serves logins.
+    async fn open_at_issuer(
+        self: &Arc<Self>,
+        handshake: &Arc<Handshake>,
+        refused: Opened,
+        deadline: Instant,
+    ) -> Opened {
+        let Handshake { route, headers, .. } = &**handshake;
+        check_challenge(&refused.at.0, headers, refused.response.headers());
+        for replica in self.of(route).token_issuers(route, headers, &refused.at.0) {
+            let opening = self.clone().open_in_time(handshake.clone(), OpeningAt::new(replica));
+            match timeout_at(deadline, tokio::spawn(with_current(opening))).await {
+                Ok(Ok(Ok(opened))) => return opened,
+                Ok(_) => {}
+                Err(_) => break,
+            }
+        }
+        refused
     }
 
     /// Notes whether the upstream answers, and how fast.
@@ -247,6 +271,7 @@ fn note_silence(route: &Route, replica: &Replica) {
 /// have looked at the request.
 async fn heard(response: Response) -> Result<Response, Refusal> {
     let is_event_stream = mcp::is_event_stream(response.headers());
+    let is_compressed = mcp::is_compressed(response.headers());
     let (head, mut body) = response.into_parts();
     let mut read = BytesMut::new();
     let mut gather = mcp::Gather::default();
@@ -258,7 +283,7 @@ async fn heard(response: Response) -> Result<Response, Refusal> {
         let chunk = frame.into_data().unwrap_or_default();
         read.extend_from_slice(&chunk);
         let has_data = |events: Bytes| mcp::events(&events).any(|event| !event.data.trim_ascii().is_empty());
-        if is_event_stream && gather.take(&chunk).is_ok_and(has_data) {
+        if is_event_stream && (is_compressed || gather.take(&chunk).is_ok_and(has_data)) {
             break;
         }
     }

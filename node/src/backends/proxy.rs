@@ -1,5 +1,6 @@
 //! Serves requests that have no session.
 
+use super::logins::is_login;
 use super::routes::Backends;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -7,6 +8,7 @@ use crate::http::headers::{Changed, SESSION_ID};
 use crate::http::response::Response;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::upstream::Replica;
+use hyper::StatusCode;
 use proto::wire::{Reason, Refusal};
 use std::sync::Arc;
 
@@ -26,8 +28,11 @@ impl Proxy {
     pub(crate) async fn pass(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
         let backend = self.backends.of(&request.route);
         backend.replicas.looked_up().await;
-        let (replica, mut response) = match &request.affinity {
+        let (mut replica, mut response) = match &request.affinity {
             Affinity::Pinned(pin) => self.pass_pinned(request, pin).await?,
+            Affinity::Anyone if is_login(&request.route, &request.target) => {
+                Box::pin(self.pass_login(request, &backend)).await?
+            }
             // A key stays with one replica, as long as that answers.
             Affinity::Key(position) => {
                 self.first_to_answer(request, backend.beginning_with(position.0 as usize)).await?
@@ -38,6 +43,10 @@ impl Proxy {
         };
         if !request.route.speaks_mcp() {
             return Ok(response);
+        }
+        if response.status() == StatusCode::UNAUTHORIZED && !matches!(request.affinity, Affinity::Pinned(_)) {
+            (replica, response) =
+                Box::pin(self.retry_at_issuer(request, &backend, (replica, response))).await?;
         }
         response.headers_mut().remove(SESSION_ID); // the upstream's own never shows
         self.wrapped(request, &replica, response).await

@@ -1,16 +1,17 @@
 //! Sends single requests to upstreams, and ends sessions there.
 
 use super::listing;
+use super::logins::is_login;
 use super::routes::Backends;
 use super::upstream_session::UpstreamSession;
-use crate::config::Route;
+use crate::config::{Route, shown};
 use crate::http::headers::{Changed, Headers};
 use crate::http::response::Response;
 use crate::routed_request::{Payload, RoutedRequest};
 use crate::telemetry::{ErrorLabels, Kind, TRACEPARENT, request_context};
 use crate::upstream::{Replica, request::UpstreamRequest};
 use bytes::Bytes;
-use hyper::Method;
+use hyper::{Method, header};
 use proto::wire::Refusal;
 use std::{
     sync::Arc,
@@ -36,7 +37,7 @@ impl Backends {
         replica: &Arc<Replica>,
         mut request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        let route = request.route;
+        let (route, target) = (request.route, request.target);
         request_context::note_upstream(replica.name().clone());
         let mut span =
             self.metrics.traces.child(request.headers.get_all(TRACEPARENT), Kind::Client, "upstream");
@@ -49,7 +50,10 @@ impl Backends {
         // Boxed, so that the many futures around it stay small.
         let began = Instant::now();
         let answered = Box::pin(self.upstreams.send(replica, request)).await;
-        if answered.is_ok() {
+        if let Ok(response) = &answered {
+            if response.status().is_redirection() && route.speaks_mcp() && !is_login(route, target) {
+                diagnose_redirect(replica, response);
+            }
             let labels = || listing::labels(route, replica);
             let seconds =
                 replica.seconds.get_or_init(|| self.metrics.upstream_seconds.get_or_create_owned(&labels()));
@@ -138,4 +142,15 @@ impl Backends {
         };
         self.ask_upstream(replica, request).await
     }
+}
+
+/// A client that follows a redirect from an MCP endpoint bypasses Ringway, or turns its POST into a GET.
+fn diagnose_redirect(replica: &Replica, response: &Response) {
+    let Some(Ok(location)) = response.headers().get(header::LOCATION).map(|value| value.to_str()) else {
+        return;
+    };
+    replica.diagnose(
+        &format!("it redirects with {} to {}", response.status().as_u16(), shown(location)),
+        "use the final URL as the route's upstream; if that is a login page, send a token with `headers`",
+    );
 }

@@ -2,12 +2,12 @@
 //! session, and the cookies by which a balancer in front of it knows the session, whatever the client does with cookies.
 
 use super::choice::AtReplica;
-use crate::config::{Route, Upstream, UpstreamUrl};
+use crate::config::Route;
 use crate::http::cookies::Cookies;
 use crate::http::headers::{Changed, Headers, SESSION_ID};
 use crate::shared::MutexExt;
 use crate::upstream::{Folder, Held, NOWHERE, Replica};
-use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
+use hyper::header::{HeaderValue, SET_COOKIE};
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::Record;
 use std::sync::{Arc, Mutex, OnceLock, atomic::Ordering};
@@ -29,7 +29,7 @@ impl UpstreamSession {
         cookies: Cookies,
         held: Option<Held>,
     ) -> Self {
-        let cookies = (cookies != Cookies::default()).then(|| Box::new(Mutex::new(cookies)));
+        let cookies = (!cookies.is_empty()).then(|| Box::new(Mutex::new(cookies)));
         Self {
             at: AtReplica::new(replica),
             session,
@@ -58,13 +58,10 @@ impl UpstreamSession {
     }
 
     /// Puts what the upstream has to be shown in place of the client's own.
-    pub(crate) fn show(&self, route: &Route, headers: &mut Changed<'_>) {
+    pub(crate) fn show(&self, _route: &Route, headers: &mut Changed<'_>) {
         headers.insert(SESSION_ID, self.session.clone());
-        if let (Some(cookies), Some(url)) = (self.cookies.get(), url(self.at.replica())) {
-            let shown = cookies.locked().header(path(url, route), url.is_tls(), headers.get(COOKIE));
-            if let Some(shown) = shown {
-                headers.insert(COOKIE, shown);
-            }
+        if let Some(cookies) = self.cookies.get() {
+            cookies.locked().put_into(headers);
         }
     }
 
@@ -89,12 +86,12 @@ impl UpstreamSession {
     }
 
     /// Follows the cookies in a response; returns whether there is something new for the record.
-    pub(crate) fn hear(&self, route: &Route, response: &Headers) -> bool {
-        if !response.contains_key(SET_COOKIE) {
+    pub(crate) fn hear(&self, _route: &Route, response: &Headers) -> bool {
+        if self.cookies.get().is_none() && !response.contains_key(SET_COOKIE) {
             return false;
         }
         let cookies = self.cookies.get_or_init(Box::default);
-        take(&mut cookies.locked(), self.at.replica(), route, response)
+        self.at.replica().update_cookies(&mut cookies.locked(), response)
     }
 
     /// For the session's record.
@@ -104,27 +101,10 @@ impl UpstreamSession {
 }
 
 /// The cookies that a replica's response sets.
-pub(crate) fn cookies_in(replica: &Replica, route: &Route, response: &Headers) -> Cookies {
+pub(crate) fn cookies_in(replica: &Replica, _route: &Route, response: &Headers) -> Cookies {
     let mut cookies = Cookies::default();
-    take(&mut cookies, replica, route, response);
+    replica.update_cookies(&mut cookies, response);
     cookies
-}
-
-fn take(cookies: &mut Cookies, replica: &Replica, route: &Route, response: &Headers) -> bool {
-    let Some(url) = url(replica) else { return false };
-    cookies.take(response, url.host().to_str().unwrap_or_default(), path(url, route), url.is_tls())
-}
-
-/// A bridge keeps its server's cookies itself.
-fn url(replica: &Replica) -> Option<&UpstreamUrl> {
-    match &replica.upstream {
-        Upstream::Http(server) => Some(&server.url),
-        Upstream::HttpSse(_) | Upstream::Stdio(_) => None,
-    }
-}
-
-fn path<'a>(url: &'a UpstreamUrl, route: &'a Route) -> &'a str {
-    if url.path().is_empty() { &route.path } else { url.path() }
 }
 
 /// The replica and the cookies from the record, or for a session that has never moved from its id.

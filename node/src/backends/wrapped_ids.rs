@@ -6,7 +6,8 @@ use super::proxy::Proxy;
 use crate::cluster::Cluster;
 use crate::config::Route;
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream, full, resumed};
-use crate::http::headers::Headers;
+use crate::http::cookies::Cookies;
+use crate::http::headers::{Changed, Headers};
 use crate::http::response::Response;
 use crate::mcp;
 use crate::mcp::modern;
@@ -21,7 +22,7 @@ use hyper::{
     header,
 };
 use proto::id::{NodeRef, Principal, RouteId, UpstreamTag, WrapKind, Wrapped};
-use proto::wire::{Reason, Refusal};
+use proto::wire::{Reason, Refusal, WireVersion};
 use std::{
     collections::HashMap,
     pin::Pin,
@@ -32,6 +33,8 @@ use std::{
 /// A longer id is passed unchanged: wrapped it would be too long for a header (1,024 * 4/3 + 71 bytes are a
 /// third of the 4 KiB that the strictest servers in use allow). SDKs' ids are UUIDs.
 const TASK_LEN_MAX: usize = 1_024;
+/// The most bytes of cookies in an id. With the longest task id, the header stays below 3 KiB.
+const COOKIES_LEN_MAX: usize = 1_024;
 
 impl Proxy {
     /// Whether this node has that upstream, too.
@@ -52,7 +55,9 @@ impl Proxy {
     }
 
     fn unwrapped(&self, request: &RoutedRequest, pin: &PinnedTo) -> RoutedRequest {
-        let mut headers = request.headers.clone();
+        let mut headers = Changed::of(&request.headers);
+        carried_cookies(request).put_into(&mut headers);
+        let mut headers = headers.whole();
         self.unwrap_name(&mut headers, request, pin.upstream);
         let body = match &request.body {
             Payload::Buffered(body) => {
@@ -103,7 +108,8 @@ impl Proxy {
         if named.about == About::Nothing {
             return Ok(response);
         }
-        let names = Names::new(&self.cluster, request, replica.tag(), named);
+        let cookies = self.cookies_for_ids(request, replica, response.headers());
+        let names = Names::new(&self.cluster, request, replica.tag(), named, cookies);
         if mcp::is_event_stream(response.headers()) {
             let (mut head, body) = response.into_parts();
             head.headers.remove(header::CONTENT_LENGTH);
@@ -112,6 +118,32 @@ impl Proxy {
         }
         rename_message(response, &names, request.route.body_len_max).await
     }
+
+    /// The cookies that lead back to the server which gave this response.
+    fn cookies_for_ids(&self, request: &RoutedRequest, replica: &Replica, response: &Headers) -> Vec<String> {
+        let mut cookies = carried_cookies(request);
+        if response.contains_key(header::SET_COOKIE) {
+            replica.update_cookies(&mut cookies, response);
+        }
+        if cookies.is_empty() || self.cluster.world().view.wire() < WireVersion::WRAPPED_COOKIES {
+            return Vec::new();
+        }
+        let lines = cookies.to_lines();
+        if lines.iter().map(String::len).sum::<usize>() > COOKIES_LEN_MAX {
+            replica.diagnose(
+                "its cookies exceed the 1 KiB that a task id or request state can carry",
+                "if a balancer needs them, shorten them or use a name with one address per replica",
+            );
+            return Vec::new();
+        }
+        lines
+    }
+}
+
+/// The cookies in the first wrapped id of a request.
+fn carried_cookies(request: &RoutedRequest) -> Cookies {
+    let Affinity::Pinned(pin) = &request.affinity else { return Cookies::default() };
+    Cookies::from_lines(pin.names.iter().take(1).flat_map(|(_, wrapped)| &wrapped.cookies))
 }
 
 /// Wraps the ids in one response.
@@ -119,6 +151,7 @@ struct Names {
     cluster: Arc<Cluster>,
     home: NodeRef,
     upstream: UpstreamTag,
+    cookies: Vec<String>,
     route: RouteId,
     /// The caller that they are sealed for.
     principal: Principal,
@@ -128,7 +161,13 @@ struct Names {
 }
 
 impl Names {
-    fn new(cluster: &Arc<Cluster>, request: &RoutedRequest, tag: UpstreamTag, named: Request) -> Self {
+    fn new(
+        cluster: &Arc<Cluster>,
+        request: &RoutedRequest,
+        tag: UpstreamTag,
+        named: Request,
+        cookies: Vec<String>,
+    ) -> Self {
         let principal = request.caller.principal();
         let asked = |Spot { kind, text, .. }: Spot| {
             let wrapped = cluster.seal().open_wrapped(kind, request.route.id, principal, &text);
@@ -139,6 +178,7 @@ impl Names {
             cluster: cluster.clone(),
             home: cluster.me(),
             upstream: tag,
+            cookies,
             route: request.route.id,
             principal,
             about: named.about,
@@ -161,7 +201,12 @@ impl Names {
                 return None;
             }
         }
-        let wrapped = Wrapped { home: self.home, upstream: self.upstream, value: own.to_owned() };
+        let wrapped = Wrapped {
+            home: self.home,
+            upstream: self.upstream,
+            value: own.to_owned(),
+            cookies: self.cookies.clone(),
+        };
         Some(self.cluster.seal().wrap(kind, self.route, self.principal, &wrapped))
     }
 }

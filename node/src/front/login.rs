@@ -128,7 +128,8 @@ impl Front {
         let mut pairs = query.authorization(&login.registration())?;
         let endpoints = login.client.endpoints().await.map_err(Failure::Issuer)?;
         let value = json!([seconds_since_epoch(), redirect, state]).to_string();
-        let wrapped = Wrapped { home: self.router.cluster.me(), upstream: UpstreamTag(0), value };
+        let wrapped =
+            Wrapped { home: self.router.cluster.me(), upstream: UpstreamTag(0), value, cookies: Vec::new() };
         let state = self.router.cluster.seal().wrap(WrapKind::State, login.route.id, LOGIN, &wrapped);
         pairs.push(("state", state));
         redirect_to(&endpoints.authorization, pairs)

@@ -3,7 +3,12 @@
 use crate::front::AllowedHosts;
 use crate::front::request::{origin, upgrade};
 use crate::http::request::{IncomingBody, Request};
-use crate::http::{cookies::Cookies, forwarded, headers::Headers, via::Via};
+use crate::http::{
+    cookies::Cookies,
+    forwarded,
+    headers::{Changed, Headers},
+    via::Via,
+};
 use crate::routed_request::key;
 use crate::telemetry::{Format, trace_id};
 use crate::upstream::request::strip_hop_by_hop;
@@ -67,14 +72,14 @@ fn named(name: &'static str, values: &[HeaderValue]) -> Headers {
 
 fn cookies(values: &[HeaderValue]) {
     let mut jar = Cookies::default();
-    jar.take(&named("set-cookie", values), "a.test:443", "/mcp/x", true);
+    jar.update(&named("set-cookie", values), 0);
     let lines = jar.to_lines();
     assert!(lines.len() <= 50 && lines.concat().len() <= 20 * 1024, "a record stays small");
-    let restored = Cookies::from_lines(&lines).to_lines();
-    assert!(restored.iter().all(|line| lines.contains(line)), "{lines:?} became {restored:?}");
-    // Others may have expired meanwhile.
-    assert!(lines.iter().all(|line| line.contains("Expires") || restored.contains(line)));
-    assert!(jar.header("/mcp/x", true, values.first()).is_some(), "the cookies make a valid header");
+    assert_eq!(Cookies::from_lines(&lines).to_lines(), lines);
+    let none = Headers::new();
+    let mut request = Changed::of(&none);
+    jar.put_into(&mut request);
+    assert_eq!(request.get("cookie").is_none(), jar.is_empty(), "the cookies make a valid header");
     if let Some(others) = jar.others(&values[0]) {
         assert_eq!(jar.others(&others), Some(others));
     }

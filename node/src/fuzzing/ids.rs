@@ -48,6 +48,7 @@ pub fn names(bytes: &[u8]) {
             home: birth.home,
             upstream: UpstreamTag::of(upstream),
             value: String::from_utf8_lossy(bytes).into_owned(),
+            cookies: upstream.split_terminator('/').map(str::to_owned).collect(),
         };
         let text = keys().wrap(kind, route, whose, &wrapped);
         assert_eq!(keys().open_wrapped(kind, route, whose, &text).as_ref(), Some(&wrapped));

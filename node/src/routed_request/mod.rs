@@ -395,7 +395,12 @@ pub(crate) mod tests {
         let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let wrap = |kind, at: usize, value: &str| {
             let upstream = route.upstreams[at].tag();
-            seal.wrap(kind, route.id, Principal::ANYONE, &Wrapped { home, upstream, value: value.into() })
+            seal.wrap(
+                kind,
+                route.id,
+                Principal::ANYONE,
+                &Wrapped { home, upstream, value: value.into(), cookies: Vec::new() },
+            )
         };
         let (task, state) = (wrap(WrapKind::Task, 1, "t"), wrap(WrapKind::State, 0, "s"));
         let get = |id: &str| {
@@ -418,7 +423,12 @@ pub(crate) mod tests {
         let seal = SealKeys::new(&[DEVELOPMENT_SECRET], "ringway");
         let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let ids = [(1, "a"), (0, "b"), (1, "c")].map(|(at, value)| {
-            let wrapped = Wrapped { home, upstream: route.upstreams[at].tag(), value: value.into() };
+            let wrapped = Wrapped {
+                home,
+                upstream: route.upstreams[at].tag(),
+                value: value.into(),
+                cookies: Vec::new(),
+            };
             seal.wrap(WrapKind::Task, route.id, Principal::ANYONE, &wrapped)
         });
         let body = serde_json::json!({"method": "subscriptions/listen", "params": {"notifications": {"taskIds": ids}}});

@@ -1,10 +1,13 @@
 //! The addresses behind a name.
 
 use hickory_resolver::{
-    TokioResolver,
+    Hosts, TokioResolver,
     config::{NameServerConfig, ResolveHosts, ResolverConfig},
     net::runtime::TokioRuntimeProvider,
-    proto::rr::Name,
+    proto::{
+        op::Query,
+        rr::{Name, RecordType},
+    },
 };
 use std::{
     collections::BTreeSet,
@@ -26,12 +29,31 @@ pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<BTreeSet<Sock
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(BTreeSet::from([SocketAddr::new(ip, port)]));
     }
+    if let Some(listed) = in_hosts_file(host, port) {
+        return Ok(listed);
+    }
     let found = dns()?.lookup_ip(name(host)?).await.map_err(|error| {
         let kind =
             if error.is_no_records_found() { io::ErrorKind::NotFound } else { io::ErrorKind::TimedOut };
         io::Error::new(kind, error)
     })?;
     Ok(found.iter().map(|ip| SocketAddr::new(ip, port)).collect())
+}
+
+/// The addresses of a name in `/etc/hosts`. Hickory by itself would try search domains first, and ask DNS for the family
+/// that the file lacks.
+pub(crate) fn in_hosts_file(host: &str, port: u16) -> Option<BTreeSet<SocketAddr>> {
+    in_hosts(&Hosts::from_system().ok()?, host, port)
+}
+
+fn in_hosts(hosts: &Hosts, host: &str, port: u16) -> Option<BTreeSet<SocketAddr>> {
+    let name = name(host).ok()?;
+    let found = [RecordType::A, RecordType::AAAA]
+        .map(|kind| hosts.lookup_static_host(&Query::query(name.clone(), kind)));
+    let ips =
+        found.iter().flatten().flat_map(|found| found.answers()).filter_map(|record| record.data.ip_addr());
+    let addresses: BTreeSet<_> = ips.map(|ip| SocketAddr::new(ip, port)).collect();
+    (!addresses.is_empty()).then_some(addresses)
 }
 
 /// Whether no name server has answered (`EAI_AGAIN`). The standard library only shows this in the error's text, which
@@ -78,5 +100,13 @@ mod tests {
             let address = address.parse().expect("an address");
             assert_eq!(addresses(host, 80).await.expect(host), BTreeSet::from([address]));
         }
+    }
+
+    #[test]
+    fn one_family_in_the_hosts_file_is_a_complete_answer() {
+        let mut hosts = Hosts::default();
+        hosts.read_hosts_conf(&b"10.0.0.1 tools\n"[..]).expect("a valid file");
+        assert_eq!(in_hosts(&hosts, "tools", 80), Some([([10, 0, 0, 1], 80).into()].into()));
+        assert_eq!(in_hosts(&hosts, "other", 80), None);
     }
 }

@@ -30,7 +30,8 @@ const WAITING_MAX: usize = 64;
 pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe, Unopened> {
     let http = replica.http().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
     let mut headers = of_any_request(&headers);
-    let Ok(opened) = tokio::time::timeout(OPEN_TIME_MAX, listen(&http, headers.clone())).await else {
+    let Ok(opened) = tokio::time::timeout(OPEN_TIME_MAX, listen(&replica, &http, headers.clone())).await
+    else {
         tracing::warn!(upstream = %http.url, "the upstream's first event names no usable URL for messages");
         return Err(Refusal::not_run(Reason::UpstreamUnreachable).into());
     };

@@ -3,17 +3,24 @@
 use crate::clock;
 use crate::shared::MutexExt;
 use proto::core::link::Address;
+use proto::wire::Ms;
 use std::{
+    collections::BTreeMap,
     io,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 use tokio::{sync::watch, time::timeout};
 
+/// How often the log repeats a diagnosis.
+const LOG_EVERY: Ms = 60_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Reach {
     address: watch::Sender<Address>,
     last_error: Mutex<Option<LastError>>,
+    /// When each remedy may be logged again.
+    next_log: Mutex<BTreeMap<&'static str, Ms>>,
 }
 
 /// The last thing that went wrong with a replica, for operators.
@@ -21,6 +28,11 @@ pub(super) struct Reach {
 pub(crate) struct LastError {
     pub(crate) at: SystemTime,
     pub(crate) what: Arc<str>,
+}
+
+impl LastError {
+    /// In characters; listings cut a longer error.
+    pub(crate) const LEN_MAX: usize = 256;
 }
 
 impl Reach {
@@ -67,6 +79,18 @@ impl Reach {
         *self.last_error.locked() = Some(LastError { at: SystemTime::now(), what: what.into() });
     }
 
+    /// Notes an error whose remedy is never cut off. Returns whether to log it.
+    pub(super) fn diagnose(&self, what: &str, remedy: &'static str, now: Ms) -> bool {
+        let room = LastError::LEN_MAX.saturating_sub(remedy.len() + 2);
+        self.note_error(format!("{what:.room$}; {remedy}"));
+        let mut next_log = self.next_log.locked();
+        let is_due = next_log.get(remedy).is_none_or(|next| *next <= now);
+        if is_due {
+            next_log.insert(remedy, now + LOG_EVERY);
+        }
+        is_due
+    }
+
     pub(super) fn last_error(&self) -> Option<LastError> {
         self.last_error.locked().clone()
     }
@@ -102,5 +126,14 @@ mod tests {
         assert!(reach.connect(LIMIT, ready(Ok(()))).await.is_err());
         reach.update(|address| address.set_listed(true, 1));
         assert!(reach.connect(LIMIT, ready(Ok(()))).await.is_ok());
+    }
+
+    #[test]
+    fn diagnosis_keeps_its_remedy_and_is_logged_once_a_minute() {
+        let reach = Reach::default();
+        let logged = [0, LOG_EVERY - 1, LOG_EVERY].map(|now| reach.diagnose(&"x".repeat(300), "fix it", now));
+        assert_eq!(logged, [true, false, true]);
+        let what = reach.last_error().expect("an error").what;
+        assert!(what.len() == LastError::LEN_MAX && what.ends_with("; fix it"), "{what}");
     }
 }

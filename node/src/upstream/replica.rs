@@ -5,6 +5,7 @@ use super::http::{Http, credentials::Credentials, dial::Place};
 use super::reach::{LastError, Reach};
 use crate::clock;
 use crate::config::Upstream;
+use crate::http::{cookies::Cookies, headers::Headers};
 use crate::shared::cores::PerCore;
 use crate::telemetry::Histogram;
 use arc_swap::ArcSwapOption;
@@ -16,7 +17,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -54,6 +55,7 @@ pub(crate) struct Replica {
     is_retired: AtomicBool,
     /// DNS lists its address, or there is nothing to list.
     is_listed: AtomicBool,
+    priority: AtomicU16,
     pub(super) reach: Arc<Reach>,
     /// How long it takes to answer, in the metrics.
     pub(crate) seconds: OnceLock<Histogram>,
@@ -87,6 +89,7 @@ impl Replica {
             fails_health_check: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
+            priority: AtomicU16::new(0),
             reach: Arc::default(),
             seconds: OnceLock::new(),
         };
@@ -179,7 +182,35 @@ impl Replica {
         self.reach.note_error(what);
     }
 
+    /// Reports a problem that only an operator can solve, in the log and as the last error.
+    pub(crate) fn diagnose(&self, what: &str, remedy: &'static str) {
+        if self.reach.diagnose(what, remedy, clock::now()) {
+            tracing::warn!(upstream = %self, what, remedy, "an upstream needs attention");
+        }
+    }
+
+    /// Applies a response of this replica to `cookies`. Returns whether the session's record has to be updated.
+    pub(crate) fn update_cookies(&self, cookies: &mut Cookies, response: &Headers) -> bool {
+        let update = cookies.update(response, clock::coarse());
+        if let Some(why) = update.refused {
+            self.diagnose(
+                why,
+                "Ringway does not return that cookie: if sessions need it, fix it at the server or balancer",
+            );
+        }
+        update.needs_record
+    }
+
     // --- load ---
+
+    /// Replicas with a lower number are preferred. 0 for all but the backups among SRV records.
+    pub(crate) fn priority(&self) -> u16 {
+        self.priority.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_priority(&self, priority: u16) {
+        self.priority.store(priority, Ordering::Relaxed);
+    }
 
     pub(crate) fn sessions(&self) -> usize {
         self.sessions.load(Ordering::Relaxed)

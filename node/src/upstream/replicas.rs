@@ -6,6 +6,7 @@ use super::health_check::keep_checking;
 use super::http::{credentials::Credentials, dial::Place};
 use super::names;
 use super::unlisted::keep_watching;
+use crate::clock;
 use crate::config::{Server, Upstream};
 use proto::id::UpstreamTag;
 use std::{
@@ -248,12 +249,19 @@ impl Shared {
 
 /// Looks up a name again and again.
 async fn follow(shared: Weak<Shared>, upstream: Upstream, name: Arc<str>) {
+    let mut resolver = names::Resolver::default();
     loop {
-        let found = names::look_up(&name).await;
+        let found = resolver.look_up(&name).await;
         let Some(shared) = shared.upgrade() else { return };
         let pause = match found {
             Ok(found) => {
-                shared.write(|lists| lists.set_places(&upstream, &found.places));
+                shared.write(|lists| {
+                    lists.set_places(&upstream, &found.places);
+                    for replica in replicas_of(&lists.now, &upstream) {
+                        let priority = replica.address.and_then(|address| found.priorities.get(&address));
+                        replica.set_priority(priority.copied().unwrap_or(0));
+                    }
+                });
                 found.again_in
             }
             Err(error) => {
@@ -266,6 +274,9 @@ async fn follow(shared: Weak<Shared>, upstream: Upstream, name: Arc<str>) {
         shared.looked_up.notify_waiters();
         let _ = timeout(pause, shared.look_again.notified()).await;
         tokio::time::sleep(AGAIN_IN.min(pause)).await; // many requests may fail at the same time
+        let replicas = shared.read(|lists| replicas_of(&lists.now, &upstream));
+        resolver.failing =
+            replicas.iter().filter(|one| !one.is_healthy()).filter_map(|one| one.address).collect();
     }
 }
 
@@ -328,11 +339,18 @@ impl Lists {
         let Some(listed) = self.upstreams.iter_mut().find(|listed| listed.upstream == *upstream) else {
             return;
         };
-        if listed.is_unknown {
-            tracing::warn!(%upstream, why, "an upstream has no known address");
-        }
         listed.is_unknown = false;
-        listed.replicas.iter().for_each(|replica| replica.note_error(why));
+        for replica in &listed.replicas {
+            if replica.address.is_some() {
+                replica.note_error(why);
+            } else {
+                replica.was_unreachable(clock::now());
+                replica.diagnose(
+                    why,
+                    "check the host in the route's upstream; a headless Service also needs a ready pod",
+                );
+            }
+        }
     }
 
     fn add_former(&mut self, upstream: &str, address: SocketAddr) -> Option<Arc<Replica>> {
@@ -399,5 +417,19 @@ mod tests {
         assert!(replicas.find("http://other.example/", two.address).is_none());
         replicas.0.write(|lists| lists.set_places(&name, &places(&[2])));
         assert!(Arc::ptr_eq(&replicas.now()[0], two) && two.is_listed(), "it is back");
+    }
+
+    #[test]
+    fn only_a_name_that_never_resolved_is_unreachable() {
+        let name = upstream("http://mcp.example/");
+        let replicas = Replicas::new(std::slice::from_ref(&name));
+        let after_failure = || {
+            replicas.0.write(|lists| lists.note_unknown(&name, "no such name"));
+            replicas.now()[0].state(clock::now()).word()
+        };
+        assert_eq!(after_failure(), "unreachable");
+        assert!(replicas.now()[0].last_error().expect("an error").what.contains("check the host"));
+        replicas.0.write(|lists| lists.set_places(&name, &places(&[1])));
+        assert_eq!(after_failure(), "up");
     }
 }

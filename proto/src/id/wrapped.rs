@@ -3,7 +3,8 @@
 //!
 //! `rwt1.` or `rws1.` and base64url of `version and key id (1) | nonce (12) | sealed`, where the sealed part
 //! is `home (4 + 8) | upstream (8) | the upstream's value`. The kind and the route are authenticated with it,
-//! so a task's id is valid as nothing else and on no other route.
+//! so a task's id is valid as nothing else and on no other route. Cookies may follow the value, each after
+//! a byte 0xff; versions up to 0.2.0 can't open such a text.
 //!
 //! The nonce is not random but a keyed digest of the content, so each value has a single text, and clients
 //! can compare them. Two texts share a nonce as rarely as with random ones (NIST SP 800-38D, 8.3: less than
@@ -18,6 +19,8 @@ const NONCE_LEN: usize = 12;
 const HEAD_LEN: usize = 1 + NONCE_LEN;
 /// A node's tag and incarnation, and an upstream's tag.
 const ORIGIN_LEN: usize = 4 + 8 + 8;
+/// Precedes each cookie. UTF-8 never contains this byte.
+const SEPARATOR: u8 = 0xff;
 
 /// The kind of a wrapped value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +58,8 @@ pub struct Wrapped {
     pub home: NodeRef,
     pub upstream: UpstreamTag,
     pub value: String,
+    /// The cookies by which a balancer finds the server, as `NAME=VALUE`.
+    pub cookies: Vec<String>,
 }
 
 /// The keys of one secret.
@@ -94,11 +99,11 @@ impl WrapKey {
 }
 
 impl SealKeys {
-    /// Wraps a value; returns the text for the client. Its length is 4/3 of the value and 71 bytes: (1 + 12 +
+    /// Wraps a value; returns the text for the client. Its length is 4/3 of the value and cookies, and 71 bytes: (1 + 12 +
     /// 20 + 16) * 4/3 and the prefix.
     pub fn wrap(&self, kind: WrapKind, route: RouteId, principal: Principal, wrapped: &Wrapped) -> String {
         let key = &self.wraps[0];
-        let Wrapped { home, upstream, value } = wrapped;
+        let Wrapped { home, upstream, value, cookies } = wrapped;
         let mut bytes = Vec::with_capacity(HEAD_LEN + ORIGIN_LEN + value.len() + aead::MAX_TAG_LEN);
         bytes.push(key.ver_kid);
         bytes.extend_from_slice(&[0; NONCE_LEN]);
@@ -106,6 +111,10 @@ impl SealKeys {
         bytes.extend_from_slice(&home.inc.0.to_be_bytes());
         bytes.extend_from_slice(&upstream.0.to_be_bytes());
         bytes.extend_from_slice(value.as_bytes());
+        for cookie in cookies {
+            bytes.push(SEPARATOR);
+            bytes.extend_from_slice(cookie.as_bytes());
+        }
         let associated = key.associated(kind, route, principal);
         let nonce = key.nonce(&associated, &bytes[HEAD_LEN..]);
         bytes[1..HEAD_LEN].copy_from_slice(&nonce);
@@ -150,11 +159,14 @@ impl SealKeys {
         self.count_opened(at);
         let (tag, rest) = plain.split_first_chunk::<4>()?;
         let (inc, rest) = rest.split_first_chunk::<8>()?;
-        let (upstream, value) = rest.split_first_chunk::<8>()?;
+        let (upstream, rest) = rest.split_first_chunk::<8>()?;
+        let mut texts =
+            rest.split(|byte| *byte == SEPARATOR).map(|text| String::from_utf8(text.to_vec()).ok());
         Some(Wrapped {
             home: NodeRef { tag: Tag(u32::from_be_bytes(*tag)), inc: Incarnation(u64::from_be_bytes(*inc)) },
             upstream: UpstreamTag(u64::from_be_bytes(*upstream)),
-            value: String::from_utf8(value.to_vec()).ok()?,
+            value: texts.next()??,
+            cookies: texts.collect::<Option<_>>()?,
         })
     }
 }
@@ -176,7 +188,7 @@ mod tests {
     fn wrapped(value: &str) -> Wrapped {
         let home = NodeRef { tag: Tag(0x0102_0304), inc: Incarnation(1_790_000_000_123) };
         let upstream = UpstreamTag::of("http://127.0.0.1:3001/mcp");
-        Wrapped { home, upstream, value: value.to_owned() }
+        Wrapped { home, upstream, value: value.to_owned(), cookies: Vec::new() }
     }
 
     #[test]
@@ -196,6 +208,13 @@ mod tests {
             assert!(text.len() <= value.len() * 4 / 3 + 72, "{}", text.len());
             assert_eq!(keys(&[1]).open_wrapped(WrapKind::State, ROUTE, ANYONE, &text), Some(wrapped));
         }
+    }
+
+    #[test]
+    fn cookies_travel_with_the_value() {
+        let wrapped = Wrapped { cookies: vec!["a=1".into(), "b=ÿ".into()], ..wrapped("ÿ") };
+        let text = keys(&[1]).wrap(WrapKind::Task, ROUTE, ANYONE, &wrapped);
+        assert_eq!(keys(&[1]).open_wrapped(WrapKind::Task, ROUTE, ANYONE, &text), Some(wrapped));
     }
 
     #[test]

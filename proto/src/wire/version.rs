@@ -13,11 +13,13 @@ impl WireVersion {
     pub const FIRST: Self = Self(1);
     /// Since Ringway 0.2.0: messages, records and session ids may have [fields](super::Fields).
     pub const FIELDS: Self = Self(2);
+    /// Since Ringway 0.3.0: task ids and request states may carry cookies.
+    pub const WRAPPED_COOKIES: Self = Self(3);
     /// The highest version that this program reads.
     #[cfg(not(feature = "made-up-next"))]
-    pub const NEWEST: Self = Self::FIELDS;
+    pub const NEWEST: Self = Self::WRAPPED_COOKIES;
     #[cfg(feature = "made-up-next")]
-    pub const NEWEST: Self = Self(3);
+    pub const NEWEST: Self = Self(4);
 
     /// All versions that this program reads, the newest first.
     pub fn all() -> impl Iterator<Item = Self> {

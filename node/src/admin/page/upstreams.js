@@ -37,9 +37,7 @@ function fill(made, seen) {
   say(nodes, same.length === seen.nodes.length ? 'all nodes' : list(same.map((node) => node.name)));
   const last = seen.last_error;
   figure(error, 'error', last?.what, last ? `${duration(last.age_s)} ago: ${last.what}` : undefined);
-  // An error may be long: the style cuts it off, the tooltip shows all.
-  error.className = 'cut';
-  error.title = last?.what ?? '';
+  error.className = 'wrapped';
 }
 
 /** What is wrong with the servers, as a sentence and the verdict's colour; null if nothing is. */

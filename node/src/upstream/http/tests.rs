@@ -6,7 +6,7 @@ use crate::http::body::{BodyStream, Silence, full, holding, resumed};
 use hyper::{Request, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use std::{future::pending, time::Duration};
+use std::{future::pending, io, time::Duration};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 
 const VERSIONS: [HttpVersion; 2] = [HttpVersion::Http1, HttpVersion::Http2];
@@ -208,5 +208,24 @@ async fn unreachable_server_leaves_the_body() {
         let sent = http.send_to("/", Method::POST, Changed::of(&Headers::new()), &payload).await;
         assert_eq!(sent.err(), Some(Refusal::not_run(Reason::UpstreamUnreachable)));
         assert!(payload.take().is_some(), "{version:?}");
+    }
+}
+
+#[tokio::test]
+async fn https_server_is_not_told_http() {
+    for (scheme, claim, is_sent) in
+        [("https", "http", false), ("https", "https", true), ("http", "http", true)]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = UpstreamUrl::parse(&format!("{scheme}://{}", listener.local_addr().expect("bound")));
+        let server = HttpServer::from(url.expect("a URL"));
+        let http = Http::new(&server, Credentials::of(&server), None, Arc::default());
+        let own = Headers::from_iter([(FORWARDED_PROTO, HeaderValue::from_static(claim))]);
+        let (mut headers, body) = (Changed::of(&own), message());
+        tokio::select! {
+            sent = http.exchange("/", Method::POST, &mut headers, &body) => panic!("{sent:?}"),
+            _ = soon(listener.accept()) => {}
+        }
+        assert_eq!(headers.get(FORWARDED_PROTO).is_some(), is_sent, "{scheme} {claim}");
     }
 }

@@ -9,7 +9,7 @@ use crate::http::headers::{Changed, EVENT_STREAM, Headers};
 use crate::mcp::{self, Gather};
 use crate::routed_request::Payload;
 use crate::shared::budget::BUDGET;
-use crate::upstream::{http::Http, pipe::Unopened};
+use crate::upstream::{Replica, http::Http, pipe::Unopened};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::{Method, header};
@@ -31,6 +31,7 @@ struct Event {
 
 /// Asks for the stream; returns the target for messages, too, and the cookies that the server has set.
 pub(super) async fn listen(
+    replica: &Replica,
     http: &Http,
     mut headers: Headers,
 ) -> Result<(Listening, String, Cookies), Unopened> {
@@ -53,7 +54,7 @@ pub(super) async fn listen(
         return Err(invalid("the response is no event stream").into());
     }
     let mut cookies = Cookies::default();
-    cookies.take(response.headers(), &String::from_utf8_lossy(url.host().as_bytes()), &target, false);
+    replica.update_cookies(&mut cookies, response.headers());
     let mut listening =
         Listening { body: response.into_body(), gather: Gather::default(), ready: VecDeque::new() };
     loop {

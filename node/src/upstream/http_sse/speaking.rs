@@ -9,11 +9,11 @@ use crate::http::response::Response;
 use crate::mcp::{self, Calls, Rpc};
 use crate::routed_request::Payload;
 use crate::shared::MutexExt;
+use crate::upstream::Replica;
 use crate::upstream::pipe::{Client, Told};
-use crate::upstream::{Replica, http::Http};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
-use hyper::{Method, StatusCode, header};
+use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal};
 use serde_json::{json, value::RawValue};
 use std::{
@@ -127,12 +127,12 @@ impl Speaking {
         let http = self.replica.http().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
         let sent = self.headers(by);
         let mut headers = Changed::of(&sent);
-        let cookie = self.cookies.locked().header(&self.endpoint, false, headers.get(header::COOKIE));
-        if let Some(cookie) = cookie {
-            headers.insert(header::COOKIE, cookie);
-        }
+        self.cookies.locked().put_into(&mut headers);
         let response = http.send_to(&self.endpoint, Method::POST, headers, &Payload::Buffered(json)).await?;
-        self.take_cookies(&http, &response);
+        // With an error, a balancer may set the cookie of a replica that does not have the session.
+        if response.status().is_success() {
+            self.replica.update_cookies(&mut self.cookies.locked(), response.headers());
+        }
         Ok(response)
     }
 
@@ -144,13 +144,6 @@ impl Speaking {
             *last = Arc::new(headers);
         }
         last.clone()
-    }
-
-    fn take_cookies(&self, http: &Http, response: &Response) {
-        if response.headers().contains_key(header::SET_COOKIE) {
-            let host = String::from_utf8_lossy(http.url.host().as_bytes());
-            self.cookies.locked().take(response.headers(), &host, &self.endpoint, false);
-        }
     }
 
     /// Sends an error for each of these calls, as the server's answer.

@@ -1,0 +1,163 @@
+//! Servers as they are hosted: behind sticky balancers, with their own OAuth, and with unusual responses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::http::{self, Answer};
+use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize, result};
+use cluster_tests::real::route::Route;
+use cluster_tests::real::wait::wait_until;
+use http_body_util::Full;
+use hyper::{Request, Response};
+use serde_json::{Value, json};
+
+use super::upstreams::{answer, mcp_answer, server};
+
+const SOON: Duration = Duration::from_secs(30);
+
+fn with(mut response: Response<Full<Bytes>>, name: &'static str, value: &str) -> Response<Full<Bytes>> {
+    response.headers_mut().insert(name, value.parse().unwrap());
+    response
+}
+
+fn mentions(request: &Request<Bytes>, text: &str) -> bool {
+    String::from_utf8_lossy(request.body()).contains(text)
+}
+
+async fn post(url: &str, headers: &[(&str, &str)], message: &Value) -> Answer {
+    http::request("POST", url, &[&POST_HEADERS[..], headers].concat(), message.to_string()).await.unwrap()
+}
+
+#[tokio::test]
+async fn sessions_and_tasks_return_a_public_cookie() {
+    let upstream = server(async |request: Request<Bytes>| {
+        let needs_cookie =
+            request.headers().contains_key("mcp-session-id") || mentions(&request, "tasks/get");
+        if needs_cookie && request.headers().get("cookie").is_none_or(|cookie| cookie != "replica=7") {
+            return answer(404, "");
+        }
+        let task = result(&json!(2), json!({"resultType": "task", "taskId": "t", "status": "working"}));
+        let response = if request.headers().contains_key("mcp-name") {
+            answer(200, task.to_string())
+        } else {
+            mcp_answer(&request)
+        };
+        with(response, "set-cookie", "replica=7; Secure; Domain=public.test; Path=/public")
+    })
+    .await;
+    let cluster = Cluster::start(2, &[upstream]).await.unwrap();
+    let (a, b) = (cluster.url("a"), cluster.url("b"));
+    assert_eq!(Session::open(&a).await.unwrap().count(&b, 2).await.unwrap(), 1);
+
+    let modern =
+        |method, name| [("mcp-protocol-version", "2026-07-28"), ("mcp-method", method), ("mcp-name", name)];
+    let created = post(&a, &modern("tools/call", "job"), &call(2, "job", json!({}))).await.json().unwrap();
+    let id = created["result"]["taskId"].as_str().unwrap();
+    let get = json!({"jsonrpc": "2.0", "id": 2, "method": "tasks/get", "params": {"taskId": id}});
+    assert_eq!(post(&b, &modern("tasks/get", id), &get).await.json().unwrap()["result"]["taskId"], id);
+}
+
+#[tokio::test]
+async fn problems_are_reported_with_their_remedy() {
+    let upstream = server(async |request: Request<Bytes>| match request.uri().path() {
+        "/cookie" => with(mcp_answer(&request), "set-cookie", "no value"),
+        "/moved" => with(answer(301, ""), "location", "https://other.test/mcp"),
+        "/challenge" => {
+            with(answer(401, ""), "www-authenticate", "Bearer resource_metadata=\"https://other.test/m\"")
+        }
+        "/metadata" => answer(401, ""),
+        _ => answer(200, r#"{"resource":"https://other.test/mcp"}"#),
+    })
+    .await;
+    let cases = [
+        ("/cookie", "fix it at the server"),
+        ("/moved", "final URL"),
+        ("/challenge", "public URL"),
+        ("/metadata", "public URL"),
+    ];
+    let routes = cases.map(|(path, _)| Route::upstreams(std::slice::from_ref(&upstream)).at(path));
+    let cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
+    let node = cluster.node("a");
+    let metadata = http::get(&node.url("/.well-known/oauth-protected-resource/metadata")).await.unwrap();
+    assert_eq!(metadata.json().unwrap()["resource"], "https://other.test/mcp");
+    for (path, remedy) in cases {
+        post(&node.url(path), &[], &initialize(1)).await;
+        wait_until(path, SOON, async || {
+            let all = cluster.admin_json("a", "/v1/upstreams").await.unwrap();
+            let row = all["upstreams"].as_array().unwrap().iter().find(|row| row["route"] == path).unwrap();
+            row["state"] == "up"
+                && row["last_error"].to_string().contains(remedy)
+                && node.process.log().contains(remedy)
+        })
+        .await;
+    }
+}
+
+/// A server that answers login paths with its token, and accepts no other token.
+async fn issuer(token: &'static str) -> String {
+    server(move |request: Request<Bytes>| async move {
+        match request.headers().get("authorization") {
+            _ if request.uri().path() != "/mcp" => answer(200, token),
+            Some(shown) if *shown == format!("Bearer {token}") => mcp_answer(&request),
+            _ => answer(401, ""),
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn login_and_token_reach_one_replica_from_every_node() {
+    let cluster = Cluster::start(2, &[issuer("one").await, issuer("two").await]).await.unwrap();
+    for node in ["a", "b"].map(|name| cluster.node(name)) {
+        for path in ["/register", "/authorize", "/token"] {
+            assert_eq!(http::get(&node.url(path)).await.unwrap().text(), "one");
+        }
+        for message in [initialize(1), call(2, "count", json!({}))] {
+            for (token, status) in [("Bearer one", 200), ("Bearer one", 200), ("Bearer wrong", 401)] {
+                let answer = post(&node.url("/mcp"), &[("authorization", token)], &message).await;
+                assert_eq!(answer.status, status, "{token} {message}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn issuer_metadata_come_from_the_server_below_their_path() {
+    let routes = [
+        Route::upstreams(&[issuer("notes").await]).at("/notes/mcp"),
+        Route::upstreams(&[issuer("tickets").await]).at("/tickets/mcp"),
+    ];
+    let cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
+    for (path, expected) in
+        [("/tickets", "tickets"), ("/tickets/mcp", "tickets"), ("/tick", "notes"), ("", "notes")]
+    {
+        let url = cluster.node("a").url(&format!("/.well-known/oauth-authorization-server{path}"));
+        assert_eq!(http::get(&url).await.unwrap().text(), expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn unusual_event_streams_obey_tool_rules() {
+    /// Stored blocks of gzip contain their text literally.
+    const COMPRESSED: &str = "\x1f\nid: 1\ndata: hidden";
+    let upstream = server(async |request: Request<Bytes>| {
+        let list = result(&json!(2), json!({"tools": [{"name": "search"}, {"name": "hidden"}]}));
+        let response = match request.uri().query() {
+            Some("bare") => answer(200, format!("{list:#}\n\n")),
+            Some(_) => with(answer(200, COMPRESSED), "content-encoding", "gzip"),
+            None => return mcp_answer(&request),
+        };
+        with(response, "content-type", "text/event-stream")
+    })
+    .await;
+    let route = Route::upstreams(&[upstream]).toml("tools", r#"[{ name = "search" }]"#);
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let [bare, compressed] = ["/mcp?bare", "/mcp?compressed"].map(|path| cluster.node("a").url(path));
+    let list = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/list"});
+    let listed = session.post(&bare, &list).await.unwrap().reply().unwrap();
+    assert_eq!(listed["result"]["tools"], json!([{"name": "search"}]));
+    assert_eq!(session.post(&compressed, &list).await.unwrap().reply().unwrap()["error"]["code"], -31001);
+    assert_eq!(session.post(&compressed, &call(3, "search", json!({}))).await.unwrap().text(), COMPRESSED);
+}
