@@ -234,7 +234,7 @@ impl<A: Again> Body for Attached<A> {
                 Poll::Pending => {}
             }
             let pass = match &mut this.source {
-                Source::Open(body) => match ready!(Pin::new(body).poll_frame(cx)) {
+                Source::Open(body) => match ready!(Pin::new(&mut *body).poll_frame(cx)) {
                     Some(Ok(frame)) => {
                         let chunk = frame.into_data().ok().map(|chunk| this.bare_json.check(chunk, body));
                         let pass = chunk.and_then(|chunk| this.events.take(chunk));
