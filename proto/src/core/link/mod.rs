@@ -14,6 +14,8 @@ mod address;
 mod call;
 mod repair;
 mod rules;
+#[cfg(test)]
+mod tests;
 
 pub use address::Address;
 pub use call::{Call, Next, Then};
@@ -104,7 +106,10 @@ impl Observation {
 
     /// Whether this way may lead to the session a moment later.
     fn is_temporary(self) -> bool {
-        matches!(self, Self::Refused | Self::Silent | Self::GatewayError | Self::Inconclusive)
+        matches!(
+            self,
+            Self::Refused | Self::Silent | Self::GatewayError | Self::NotFound | Self::Inconclusive
+        )
     }
 
     /// Combines the probes of [`Action::TryOthers`] into the result that leaves the most hope.

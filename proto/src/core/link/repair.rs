@@ -193,7 +193,9 @@ impl Repair {
         match self.own {
             Observation::SessionUnknown => Some(Evidence::Disowned),
             Observation::NotFound if has_endpoint => Some(Evidence::Disowned),
-            Observation::Retired => Some(Evidence::Retired),
+            Observation::Retired => no_other_way.then_some(Evidence::Retired),
+            Observation::Exited => Some(Evidence::Exited),
+            Observation::Asleep => Some(Evidence::Slept),
             Observation::LeftDns => no_other_way.then_some(Evidence::LeftDns),
             Observation::SettingsChanged => no_other_way.then_some(Evidence::NotConfigured),
             Observation::Down => no_other_way.then_some(Evidence::Unreachable),
@@ -204,9 +206,7 @@ impl Repair {
             Observation::Answered
             | Observation::Unauthorized
             | Observation::Inconclusive
-            | Observation::Incompatible
-            | Observation::Exited
-            | Observation::Asleep => None,
+            | Observation::Incompatible => None,
         }
     }
 
