@@ -1,10 +1,13 @@
 //! `vopr`: runs simulated clusters that may fail, each from a seed (the name is TigerBeetle's).
 //!
 //! `cargo vopr 42` prints one run as a log; `cargo vopr --seeds 0..10000` runs many; `cargo vopr --mutations
-//! [SEEDS [RULE]]` switches off each rule in turn and shows which invariant fails without it.
+//! [SEEDS [RULE]]` switches off each rule in turn and shows which invariant fails without it. With `--upstream`
+//! first, the same commands simulate upstream failures.
 
-use cluster_tests::sim::{self, Counts, Telling};
+use cluster_tests::sim::{self, Counts, Telling, upstream};
 use proto::core::lease::{Rule, Rules};
+use proto::core::link;
+use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -14,7 +17,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const USAGE: &str = "usage: vopr SEED [--without RULE]
        vopr --seeds FROM..TO
        vopr --mutations [SEEDS [RULE]]
-       vopr --large [NODES]";
+       vopr --large [NODES]
+       vopr --upstream [SEED [--without RULE] | --seeds FROM..TO | --mutations]";
 /// How many runs a rule may be switched off in before it counts as unnecessary.
 const MUTANTS_MAX: u64 = 10_000;
 
@@ -22,6 +26,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
+        ["--upstream", words @ ..] => upstream_command(words).unwrap_or_else(misused),
         ["--mutations"] => mutations(MUTANTS_MAX, &Rule::ALL),
         ["--mutations", seeds, rule] => {
             let rule = Rule::ALL.into_iter().find(|it| format!("{it:?}") == *rule);
@@ -31,11 +36,7 @@ fn main() -> ExitCode {
         ["--mutations", seeds] => {
             seeds.parse().map_or_else(|_| misused(), |seeds| mutations(seeds, &Rule::ALL))
         }
-        ["--seeds", seeds] => {
-            let range = seeds.split_once("..").map(|(from, to)| (from.parse(), to.parse()));
-            let Some((Ok(from), Ok(to))) = range else { return misused() };
-            many(from, to)
-        }
+        ["--seeds", seeds] => range(seeds).map_or_else(misused, many),
         ["--large"] => large(1_000),
         ["--large", nodes] => nodes.parse().map_or_else(|_| misused(), large),
         [seed] => seed.parse().map_or_else(|_| misused(), |seed| replay(seed, Rules::ALL)),
@@ -46,6 +47,11 @@ fn main() -> ExitCode {
         }
         _ => misused(),
     }
+}
+
+fn range(text: &str) -> Option<Range<u64>> {
+    let (from, to) = text.split_once("..")?;
+    Some(from.parse().ok()?..to.parse().ok()?)
 }
 
 fn misused() -> ExitCode {
@@ -67,9 +73,9 @@ fn replay(seed: u64, rules: Rules) -> ExitCode {
     }
 }
 
-fn many(from: u64, to: u64) -> ExitCode {
+fn many(seeds: Range<u64>) -> ExitCode {
     let began = Instant::now();
-    let tally = sim::many(from..to, |counts, failed| {
+    let tally = sim::many(seeds, |counts, failed| {
         if let Some((seed, violation)) = failed {
             eprintln!("seed {seed}: {} is violated: {}", violation.invariant, violation.text);
         }
@@ -150,4 +156,58 @@ fn mutations(worlds: u64, rules: &[Rule]) -> ExitCode {
         }
     }
     if all_caught { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn upstream_command(words: &[&str]) -> Option<ExitCode> {
+    let passed = match words {
+        [] => upstream_many(0..100_000),
+        ["--seeds", seeds] => upstream_many(range(seeds)?),
+        ["--mutations"] => upstream_mutations(),
+        [seed] => upstream_replay(seed.parse().ok()?, link::Rules::ALL),
+        [seed, "--without", rule] => {
+            let rule = link::Rule::ALL.into_iter().find(|it| format!("{it:?}") == *rule)?;
+            upstream_replay(seed.parse().ok()?, link::Rules::without(rule))
+        }
+        _ => return None,
+    };
+    Some(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn upstream_replay(seed: u64, rules: link::Rules) -> bool {
+    upstream::run(seed, rules, true)
+        .inspect(|_| println!("world {seed} is clean"))
+        .inspect_err(|violation| println!("world {seed}: {violation}"))
+        .is_ok()
+}
+
+fn upstream_many(seeds: Range<u64>) -> bool {
+    let (mut total, mut failed) = (upstream::Counts::new(), 0);
+    for seed in seeds.clone() {
+        match upstream::run(seed, link::Rules::ALL, false) {
+            Ok(counts) => {
+                counts.into_iter().for_each(|(name, count)| *total.entry(name).or_default() += count)
+            }
+            Err(violation) => {
+                println!("seed {seed}: {violation}");
+                failed += 1;
+            }
+        }
+    }
+    for (name, count) in total {
+        println!("{count:>12} {name}");
+    }
+    println!("{failed} of {} worlds failed", seeds.count());
+    failed == 0
+}
+
+fn upstream_mutations() -> bool {
+    println!("| rule left out | at seed | what is seen |\n|---|---|---|");
+    let mutants = link::Rule::ALL.map(|rule| (rule, upstream::mutate(rule, 0..MUTANTS_MAX)));
+    for (rule, caught) in &mutants {
+        match caught {
+            Some((seed, violation)) => println!("| {rule:?} | {seed} | {violation} |"),
+            None => println!("| {rule:?} | - | nothing in {MUTANTS_MAX} worlds |"),
+        }
+    }
+    mutants.iter().all(|(_, caught)| caught.is_some())
 }

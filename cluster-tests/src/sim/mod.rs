@@ -24,6 +24,7 @@ mod runs;
 mod sights;
 mod story;
 mod truth;
+pub mod upstream;
 mod world;
 
 pub use large::{Large, large};

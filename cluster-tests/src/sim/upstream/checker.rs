@@ -1,0 +1,152 @@
+//! Compares the gateway's decisions with what was true.
+
+use super::Counts;
+use super::world::UpstreamSession;
+use proto::core::link::{Evidence, PATIENCE};
+use proto::wire::Ms;
+use std::fmt;
+
+/// A decision rests on two brief probes, and can't reflect a recovery during them.
+const DECISION_TIME_MAX: Ms = 4_200;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Invariant {
+    /// A living session is given up only after every way has failed for [`PATIENCE`], while a new session opened.
+    Proof,
+    /// A change of addresses or settings loses no session that the new ones lead to.
+    Identity,
+    /// Every loss is reported, and its evidence is true.
+    Reporting,
+    /// An unsafe call runs at most once, and not at all if its client is told so.
+    AtMostOnce,
+    /// No request goes to an address that has left DNS and then stopped answering.
+    Credentials,
+    /// Repairs end, and calls are served after healing.
+    Progress,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    pub invariant: Invariant,
+    pub text: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} is violated: {}", self.invariant, self.text)
+    }
+}
+
+/// The real state of the client's upstream session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Truth {
+    Gone,
+    /// The server has the session, but no address that the node may use belongs to that server.
+    NoWay,
+    /// Every way that the node may use has failed since this time.
+    Unreachable {
+        since: Ms,
+    },
+    Reachable,
+}
+
+/// A time during which the session was not reachable.
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    since: Ms,
+    until: Option<Ms>,
+    had_no_way: bool,
+    has_opened_session: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Checker {
+    outage: Option<Outage>,
+    /// The upstream session whose state the client relies on.
+    relied_on: Option<UpstreamSession>,
+    is_safe: bool,
+    has_run_unsafe: bool,
+    counts: Counts,
+    violation: Option<Violation>,
+}
+
+impl Checker {
+    pub(super) fn track(&mut self, truth: Truth, now: Ms) {
+        let (since, had_no_way) = match truth {
+            Truth::Gone => return,
+            Truth::Reachable => return self.ongoing_outage().into_iter().for_each(|it| it.until = Some(now)),
+            Truth::NoWay => (now, true),
+            Truth::Unreachable { since } => (since, false),
+        };
+        match self.ongoing_outage() {
+            Some(outage) => {
+                outage.since = outage.since.min(since);
+                outage.had_no_way |= had_no_way;
+            }
+            None => self.outage = Some(Outage { since, until: None, had_no_way, has_opened_session: false }),
+        }
+    }
+
+    pub(super) fn opened(&mut self) {
+        if let Some(outage) = self.ongoing_outage() {
+            outage.has_opened_session = true;
+        }
+    }
+
+    pub(super) fn called(&mut self, is_safe: bool) {
+        (self.is_safe, self.has_run_unsafe) = (is_safe, false);
+    }
+
+    pub(super) fn ran(&mut self, session: UpstreamSession) {
+        if std::mem::replace(&mut self.has_run_unsafe, !self.is_safe) {
+            self.fail(Invariant::AtMostOnce, "an unsafe call ran twice");
+        }
+        if *self.relied_on.get_or_insert(session) != session {
+            self.fail(Invariant::Reporting, "a call ran in another upstream session without a report");
+        }
+    }
+
+    pub(super) fn reported_not_run(&mut self) {
+        if self.has_run_unsafe {
+            self.fail(Invariant::AtMostOnce, "an unsafe call ran, and its client was told otherwise");
+        }
+    }
+
+    pub(super) fn lost(&mut self, evidence: Evidence, truth: Truth, now: Ms) {
+        self.track(truth, now);
+        self.count(evidence.word());
+        self.relied_on = None;
+        let outage = self.outage.take().filter(|it| now - it.until.unwrap_or(now) <= DECISION_TIME_MAX);
+        let is_proven = outage.is_some_and(|it| {
+            it.had_no_way || (it.has_opened_session && it.until.unwrap_or(now) - it.since >= PATIENCE)
+        });
+        let invariant = match evidence {
+            _ if truth == Truth::Gone => return,
+            Evidence::Disowned | Evidence::Exited | Evidence::Slept => Invariant::Reporting,
+            _ if is_proven => return,
+            Evidence::Unreachable => Invariant::Proof,
+            Evidence::LeftDns | Evidence::NotConfigured | Evidence::Retired => Invariant::Identity,
+        };
+        self.fail(invariant, format!("a living session was given up as {}", evidence.word()));
+    }
+
+    pub(super) fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    pub(super) fn fail(&mut self, invariant: Invariant, text: impl Into<String>) {
+        self.violation.get_or_insert(Violation { invariant, text: text.into() });
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.violation.is_some()
+    }
+
+    pub(super) fn verdict(self) -> Result<Counts, Violation> {
+        self.violation.map_or(Ok(self.counts), Err)
+    }
+
+    fn ongoing_outage(&mut self) -> Option<&mut Outage> {
+        self.outage.as_mut().filter(|outage| outage.until.is_none())
+    }
+}
