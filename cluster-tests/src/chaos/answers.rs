@@ -15,6 +15,9 @@ pub(super) fn outcome(asked: Asked, id: u64, answer: &Answer) -> Outcome {
     if answer.status == 404 {
         return Outcome::NotFound;
     }
+    if answer.status == 502 {
+        return Outcome::BadGateway;
+    }
     if answer.status != 200 {
         return Outcome::Strange(format!("HTTP {}", answer.status));
     }
@@ -97,6 +100,7 @@ mod tests {
             strange("JSON-RPC error -32603")
         );
         assert_eq!(outcome(Asked::Count, 7, &answer(404, &Value::Null)), Outcome::NotFound);
-        assert_eq!(outcome(Asked::Count, 7, &answer(502, &Value::Null)), strange("HTTP 502"));
+        assert_eq!(outcome(Asked::Count, 7, &answer(502, &Value::Null)), Outcome::BadGateway);
+        assert_eq!(outcome(Asked::Count, 7, &answer(500, &Value::Null)), strange("HTTP 500"));
     }
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
+use super::backend::Backend;
 use super::links::Links;
+use super::load::Load;
 use super::options::{Options, Upstreams};
 use super::scene::Scene;
 use super::schedule::{Fault, FaultKind};
@@ -18,7 +20,7 @@ use crate::real::cluster::{Cluster, Plan, SETTLE_DEADLINE};
 use crate::real::upstream::Upstream;
 use crate::real::{binaries, places, upstream, wait};
 
-/// Replicas of the MCP server that no fault hits: several, since each session has to stay at its own.
+/// Replicas of the MCP server: several, since each session has to stay at its own.
 const REPLICAS: usize = 3;
 
 /// The ports of docs/deployment.md#ports-and-firewalls, if every node has addresses of its own. On loopback
@@ -43,6 +45,8 @@ pub(super) struct Field {
     links: Option<Links>,
     /// MCP servers that no fault hits.
     _replicas: Vec<Upstream>,
+    /// Has the replicas instead, in a run with upstream faults.
+    backend: Option<Backend>,
     /// One MCP server per node, if they die with their nodes.
     local: BTreeMap<String, Upstream>,
     has_local: bool,
@@ -72,7 +76,14 @@ impl Field {
         let file = places::scratch("secret")?.join("cluster.key");
         std::fs::write(&file, secret.stdout).context("writing the secret")?;
 
-        let mut plan = Plan::nodes(0).upstreams(&upstream::urls(&replicas));
+        let backend = options
+            .has_upstream_faults()
+            .then(|| Backend::start(std::mem::take(&mut replicas)))
+            .transpose()?;
+        let mut plan = match &backend {
+            Some(backend) => Plan::nodes(0).routes(&[backend.route()]),
+            None => Plan::nodes(0).upstreams(&upstream::urls(&replicas)),
+        };
         plan = plan.flags(&["--secret-file", &file.to_string_lossy()]);
         for name in names {
             if let Some(links) = &links {
@@ -84,8 +95,18 @@ impl Field {
         let (local, busy) = (BTreeMap::new(), None);
         let names = names.to_vec();
         let drain_in = options.drain_in;
-        let mut field =
-            Field { scene, names, cluster, links, _replicas: replicas, local, has_local, drain_in, busy };
+        let mut field = Field {
+            scene,
+            names,
+            cluster,
+            links,
+            _replicas: replicas,
+            backend,
+            local,
+            has_local,
+            drain_in,
+            busy,
+        };
         for name in field.names.clone() {
             field.start(&name).await?;
         }
@@ -109,12 +130,19 @@ impl Field {
     }
 
     /// Applies a fault. For faults whose nodes drain, returns when they have left.
-    pub(super) async fn strike(&mut self, fault: &Fault) -> anyhow::Result<()> {
+    pub(super) async fn strike(&mut self, fault: &Fault, load: &Arc<Load>) -> anyhow::Result<()> {
         for name in &fault.nodes {
             ensure!(self.runs(name), "{name} does not run");
             self.strike_node(fault.kind, name).await?;
         }
         match fault.kind {
+            FaultKind::Upstream(fault) => {
+                self.backend
+                    .as_mut()
+                    .context("there is no balancer")?
+                    .strike(fault, &self.cluster, load)
+                    .await
+            }
             FaultKind::Rollout => self.roll_out().await,
             FaultKind::Loss => self.links()?.lose().await,
             FaultKind::Busy => {
@@ -132,6 +160,9 @@ impl Field {
 
     /// Reverts a fault.
     pub(super) async fn mend(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        if let (FaultKind::Upstream(fault), Some(backend)) = (fault.kind, &mut self.backend) {
+            return backend.mend(fault).await;
+        }
         let took_all = fault.kind == FaultKind::Rollout;
         let nodes = if took_all { self.names.clone() } else { fault.nodes.clone() };
         for name in &nodes {
@@ -146,7 +177,7 @@ impl Field {
                     }
                     self.start(name).await?;
                 }
-                FaultKind::Loss | FaultKind::Busy => {}
+                FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_) => {}
             }
             self.phase(name, Phase::Up);
         }
@@ -205,7 +236,7 @@ impl Field {
                 self.end_local(name).await?;
                 ensure!(status.success(), "{name} left with {status}");
             }
-            FaultKind::Rollout | FaultKind::Loss | FaultKind::Busy => {}
+            FaultKind::Rollout | FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_) => {}
         }
         Ok(())
     }

@@ -93,6 +93,7 @@ impl Ledger {
             Outcome::Read
             | Outcome::Honest { .. }
             | Outcome::NotFound
+            | Outcome::BadGateway
             | Outcome::Broken
             | Outcome::TimedOut
             | Outcome::Strange(_) => None,
@@ -122,6 +123,12 @@ impl Ledger {
             |book: &Book| book.owner().is_some_and(|owner| fault.nodes.iter().any(|node| node == owner));
         let sessions = self.in_use().filter(|(_, book)| taken(book)).map(|(no, _)| no).collect();
         self.impacts.push(Impact::new(fault, at, sessions, self.nodes));
+    }
+
+    /// A server process is about to be killed. Each of its sessions may start over once.
+    pub(super) fn server_dies(&mut self, pid: libc::pid_t) {
+        let prefix = format!("{pid}:");
+        self.books.iter_mut().for_each(|book| book.server_dies(&prefix));
     }
 
     /// The fault did not happen as planned.

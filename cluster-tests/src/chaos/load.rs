@@ -179,6 +179,28 @@ impl Load {
         Ok(silent)
     }
 
+    /// Finds out which sessions live in a server process, and tells the ledger that they will lose their state.
+    pub(super) async fn expect_loss_of(self: &Arc<Self>, pid: libc::pid_t) -> anyhow::Result<()> {
+        let clients = self.called().clone();
+        for batch in clients.chunks(SIDE_BY_SIDE) {
+            let locating: JoinSet<_> =
+                batch.iter().map(|client| self.clone().locate(client.clone())).collect();
+            timeout(LAST_CHANCE, locating.join_all()).await.context("a session does not name its server")?;
+        }
+        self.scene.ledger().server_dies(pid);
+        Ok(())
+    }
+
+    async fn locate(self: Arc<Self>, client: Arc<Client>) {
+        let _turn = client.turn.lock().await;
+        // The first two calls settle an earlier loss, so that the ledger can't confuse it with the next one.
+        for asked in [Asked::WhoAmI, Asked::Count, Asked::WhoAmI] {
+            while !client.is_set_aside() && !self.ask(&client, asked, &[]).await.is_good() {
+                sleep(AGAIN).await;
+            }
+        }
+    }
+
     /// The number of sessions that are being called.
     pub(super) fn in_use(&self) -> usize {
         self.called().len()
@@ -345,6 +367,7 @@ fn says_gone(outcome: &Outcome) -> bool {
         Outcome::Counted(_)
         | Outcome::Named(_)
         | Outcome::Read
+        | Outcome::BadGateway
         | Outcome::Broken
         | Outcome::TimedOut
         | Outcome::Strange(_) => false,

@@ -5,9 +5,10 @@
 //! faults to it, over `links` that can be cut, in an `own_network`. `load` and `streams` are the clients,
 //! which reach the nodes through `targets` and interpret `answers`. Their observations go into the `ledger`,
 //! which judges them, and into the `timeline`, which `svg` draws; `report` prints the result. `schedule`,
-//! `answers`, `ledger`, `timeline`, `quantiles` and `svg` are pure.
+//! `answers`, `ledger`, `timeline`, `quantiles` and `svg` are pure. `backend` applies upstream faults.
 
 mod answers;
+mod backend;
 mod field;
 mod ledger;
 mod links;
@@ -40,7 +41,7 @@ use load::Load;
 use options::Options;
 use report::{Report, progress};
 use scene::Scene;
-use schedule::{Fault, FaultKind, Schedule};
+use schedule::{Fault, FaultKind, Schedule, UpstreamFault};
 use streams::StreamTally;
 use targets::Targets;
 
@@ -164,7 +165,7 @@ impl Director<'_> {
         self.scene.timeline().begun(fault.to_string(), at);
         let waiting = self.scene.ledger().waiting(Wait::Takeover).len();
         self.load.chase(Wait::Takeover, &fault.nodes);
-        if let Err(error) = self.field.strike(fault).await {
+        if let Err(error) = self.field.strike(fault, &self.load).await {
             self.mishap(format!("{fault}: {error:#}"));
         }
         sleep(self.length_of(fault.kind)).await;
@@ -210,14 +211,16 @@ impl Director<'_> {
     /// How long the fault lasts.
     fn length_of(&self, kind: FaultKind) -> Duration {
         match kind {
-            FaultKind::Kill => self.options.down,
+            FaultKind::Kill | FaultKind::Upstream(UpstreamFault::ReplicaKill) => self.options.down,
             FaultKind::Freeze
             | FaultKind::Partition
             | FaultKind::OneWay
             | FaultKind::Loss
             | FaultKind::Busy => self.options.hold,
             // These are over when the node has left, or when all are back.
-            FaultKind::Drain | FaultKind::Restart | FaultKind::Rollout => Duration::ZERO,
+            FaultKind::Drain | FaultKind::Restart | FaultKind::Rollout | FaultKind::Upstream(_) => {
+                Duration::ZERO
+            }
         }
     }
 

@@ -17,6 +17,9 @@ use super::schedule::FaultKind;
 ///
 /// No call may fail because of a drain, a restart, a rollout, lost packets or busy cores. Of a kill, a freeze and a
 /// cut, only calls that were sent through the node that was hit, or were in progress there and may have run.
+///
+/// Naming an upstream fault puts a sticky-cookie balancer in front of the replicas. Calls may fail during such a
+/// fault, except config-reload. A session may lose its state only if its replica was killed.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "chaos")]
 pub struct Options {
@@ -36,6 +39,7 @@ pub struct Options {
     pub rate: u32,
     /// What may happen; each kind once before any comes again
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = FaultKind::value_variants())]
+    #[arg(value_parser = FaultKind::parser())]
     pub faults: Vec<FaultKind>,
     /// For how long faults begin; the last one is undone and every session asked again after that
     #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = time)]
@@ -106,7 +110,14 @@ impl Options {
         if self.streams.is_some_and(|streams| streams > self.sessions) {
             return Err("--streams: more streams than --sessions".to_owned());
         }
+        if self.has_upstream_faults() && self.upstream == Upstreams::Local {
+            return Err("--faults: upstream faults need --upstream http".to_owned());
+        }
         Ok(())
+    }
+
+    pub(super) fn has_upstream_faults(&self) -> bool {
+        self.faults.iter().any(|kind| matches!(kind, FaultKind::Upstream(_)))
     }
 
     /// How many sessions hold a stream.
@@ -162,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_a_list_and_all_of_them_by_default() {
+    fn faults_are_a_list_and_all_node_faults_by_default() {
         let line = "chaos --nodes 3 --faults kill,one-way,rollout --for 20s";
         let options = Options::try_parse_from(line.split(' ')).unwrap();
         assert_eq!(options.faults, [FaultKind::Kill, FaultKind::OneWay, FaultKind::Rollout]);
@@ -170,6 +181,14 @@ mod tests {
         let all = Options::try_parse_from(["chaos"]).unwrap().faults;
         assert_eq!(all, FaultKind::value_variants());
         assert!(Options::try_parse_from(["chaos", "--faults", "flood"]).is_err());
+    }
+
+    #[test]
+    fn upstream_faults_need_shared_replicas() {
+        for (upstream, is_ok) in [("http", true), ("local", false)] {
+            let words = ["chaos", "--faults", "kill,replica-kill", "--upstream", upstream];
+            assert_eq!(Options::try_parse_from(words).unwrap().check().is_ok(), is_ok);
+        }
     }
 
     #[test]

@@ -175,9 +175,10 @@ impl Report<'_> {
             );
             rows.insert(0, HEAD.map(str::to_owned));
         }
+        let width = rows.iter().map(|[kind, ..]| kind.len()).fold(10, usize::max);
         for [kind, counts @ ..] in rows {
             let cells: String = counts.iter().map(|cell| format!("{cell:>10}")).collect();
-            line(text, format!("    {kind:<10}{cells}").trim_end());
+            line(text, format!("    {kind:<width$}{cells}").trim_end());
         }
         let needless: usize = ledger.impacts().iter().map(|impact| impact.needless.len()).sum();
         row(text, "needless", &format!("{needless} takeovers while cores were busy or packets lost"));

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use clap::ValueEnum;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use crate::dice::Dice;
 
@@ -27,9 +28,38 @@ pub enum FaultKind {
     Rollout,
     /// As many busy loops as there are cores
     Busy,
+    #[value(skip)]
+    Upstream(UpstreamFault),
+}
+
+/// What can happen behind a cluster. These faults happen only if `--faults` names them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum UpstreamFault {
+    /// The balancer in front of the replicas answers a bare 404 for a moment
+    BalancerReload,
+    /// The balancer cuts its connections, refuses new ones, then answers 404 for a moment
+    BalancerRestart,
+    /// SIGKILL to a replica; the balancer answers 502 until it is replaced after --down
+    ReplicaKill,
+    /// One replica after the other is killed and replaced
+    ReplicaRollout,
+    /// The balancer moves to another port, and the nodes' configuration follows
+    AddressChange,
+    /// A header of the nodes' route changes
+    ConfigReload,
 }
 
 impl FaultKind {
+    /// Parses the names of node faults and of upstream faults.
+    pub(super) fn parser() -> impl TypedValueParser<Value = FaultKind> {
+        let of_nodes = FaultKind::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+        let of_upstreams = UpstreamFault::value_variants().iter().filter_map(ValueEnum::to_possible_value);
+        PossibleValuesParser::new(of_nodes.chain(of_upstreams)).try_map(|name| {
+            FaultKind::from_str(&name, false)
+                .or_else(|_| UpstreamFault::from_str(&name, false).map(FaultKind::Upstream))
+        })
+    }
+
     pub(super) fn name(self) -> &'static str {
         match self {
             FaultKind::Kill => "kill",
@@ -41,6 +71,12 @@ impl FaultKind {
             FaultKind::Restart => "restart",
             FaultKind::Rollout => "rollout",
             FaultKind::Busy => "busy",
+            FaultKind::Upstream(UpstreamFault::BalancerReload) => "balancer-reload",
+            FaultKind::Upstream(UpstreamFault::BalancerRestart) => "balancer-restart",
+            FaultKind::Upstream(UpstreamFault::ReplicaKill) => "replica-kill",
+            FaultKind::Upstream(UpstreamFault::ReplicaRollout) => "replica-rollout",
+            FaultKind::Upstream(UpstreamFault::AddressChange) => "address-change",
+            FaultKind::Upstream(UpstreamFault::ConfigReload) => "config-reload",
         }
     }
 
@@ -53,13 +89,13 @@ impl FaultKind {
             | FaultKind::OneWay
             | FaultKind::Drain
             | FaultKind::Restart => true,
-            FaultKind::Rollout | FaultKind::Loss | FaultKind::Busy => false,
+            FaultKind::Rollout | FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_) => false,
         }
     }
 
     /// Whether every node stays and serves, so that no session needs another owner.
     pub(super) fn leaves_owners(self) -> bool {
-        matches!(self, FaultKind::Loss | FaultKind::Busy)
+        matches!(self, FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_))
     }
 
     /// Whether it comes without warning, so that what runs on its nodes is gone or stuck.
@@ -70,7 +106,8 @@ impl FaultKind {
             | FaultKind::Drain
             | FaultKind::Restart
             | FaultKind::Rollout
-            | FaultKind::Busy => false,
+            | FaultKind::Busy
+            | FaultKind::Upstream(_) => false,
         }
     }
 
@@ -95,6 +132,9 @@ pub(super) struct Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let FaultKind::Upstream(_) = self.kind {
+            return f.write_str(self.kind.name());
+        }
         let nodes = if self.nodes.is_empty() { "all".to_owned() } else { self.nodes.join("+") };
         write!(f, "{} {nodes}", self.kind.name())
     }

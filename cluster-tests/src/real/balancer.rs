@@ -137,7 +137,7 @@ async fn accept(listener: TcpListener, targets: Arc<Targets>) {
     }
 }
 
-type AnswerBody = BoxBody<Bytes, hyper::Error>;
+pub(super) type AnswerBody = BoxBody<Bytes, hyper::Error>;
 
 /// One request to the next target; 502 where that can't be reached.
 async fn carry(request: Request<Incoming>, targets: &Targets) -> Response<AnswerBody> {
@@ -148,7 +148,10 @@ async fn carry(request: Request<Incoming>, targets: &Targets) -> Response<Answer
     }
 }
 
-async fn forward(mut request: Request<Incoming>, target: SocketAddr) -> anyhow::Result<Response<AnswerBody>> {
+pub(super) async fn forward(
+    mut request: Request<Incoming>,
+    target: SocketAddr,
+) -> anyhow::Result<Response<AnswerBody>> {
     // A connection for each request: one from a pool could be dead, and its failure would say nothing about a node.
     let connection = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(target))
         .await
@@ -185,10 +188,14 @@ fn strip(headers: &mut HeaderMap) {
     }
 }
 
-fn bad_gateway(why: &str) -> Response<AnswerBody> {
+pub(super) fn bad_gateway(why: &str) -> Response<AnswerBody> {
+    own_answer(StatusCode::BAD_GATEWAY, why)
+}
+
+pub(super) fn own_answer(status: StatusCode, why: &str) -> Response<AnswerBody> {
     let body = Full::new(Bytes::from(why.to_owned())).map_err(|never| match never {}).boxed();
     let mut response = Response::new(body);
-    *response.status_mut() = StatusCode::BAD_GATEWAY;
+    *response.status_mut() = status;
     response
 }
 

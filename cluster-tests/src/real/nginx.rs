@@ -33,7 +33,6 @@ pub struct Logged {
 
 impl Nginx {
     pub async fn start(server: SocketAddr) -> anyhow::Result<Nginx> {
-        let program = prepared::program("nginx")?;
         let (authority, address) =
             (Authority::new(), SocketAddr::from(([127, 0, 0, 1], upstream::free_port()?)));
         authority.renew();
@@ -59,12 +58,23 @@ http {{
 "#
         );
         authority.put("nginx.conf", &config);
-        let mut command = Command::new(program);
+        Ok(Nginx { process: Nginx::spawn(&authority, address).await?, authority, address })
+    }
+
+    /// Cuts all connections, and returns when a new process listens.
+    pub async fn restart(&mut self) -> anyhow::Result<()> {
+        self.process.terminate(START_DEADLINE).await?;
+        self.process = Nginx::spawn(&self.authority, self.address).await?;
+        Ok(())
+    }
+
+    async fn spawn(authority: &Authority, address: SocketAddr) -> anyhow::Result<Process> {
+        let mut command = Command::new(prepared::program("nginx")?);
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&authority.dir);
         let ready = Ready::Listening(address);
         let (process, _) =
             Process::spawn_parent("nginx", command, &authority.dir, ready, START_DEADLINE).await?;
-        Ok(Nginx { process, authority, address })
+        Ok(process)
     }
 
     /// A route to it that trusts its certificate.

@@ -26,6 +26,24 @@ async fn nine_nodes_are_replaced_one_by_one_and_no_call_fails() {
     assert!(report.contains("rollout       9 nodes in "), "there was no rollout");
 }
 
+#[tokio::test]
+#[ignore = "takes half a minute"]
+async fn upstream_faults_lose_no_living_session() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    let run = async |faults: &str, length: &str| {
+        chaos(&format!(
+            "--nodes 3 --sessions 9 --rate 30 --pause 0s --down 1s --faults {faults} --for {length}"
+        ))
+        .await
+    };
+    // A run of its own makes sure that each fault happens, however slow the machine is.
+    let faults = "balancer-reload,balancer-restart,replica-kill,replica-rollout,address-change,config-reload";
+    for fault in faults.split(',') {
+        assert!(run(fault, "500ms").await.contains(&format!("    {fault} ")), "there was no {fault}");
+    }
+    run(&format!("kill,{faults}"), "10s").await;
+}
+
 /// Runs `chaos`, which must find nothing wrong, and returns its report.
 async fn chaos(arguments: &str) -> String {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));

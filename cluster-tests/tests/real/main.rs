@@ -10,6 +10,7 @@ mod admin_token;
 mod api_keys;
 mod audit;
 mod bad_input;
+mod balancers;
 mod bare;
 mod buffers;
 mod chaos;

@@ -2,7 +2,7 @@
 //!
 //! For each call with an unknown outcome one number may be missing, now or later, but no more. An upstream
 //! that dies with its node may start again at 1, but only in a later epoch of the session's ownership, from
-//! which its client can tell.
+//! which its client can tell. A session whose replica was killed may start again once.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,8 @@ pub(super) struct Book {
     named_at: u64,
     /// The upstream session is another one, and it is unknown whether the last number came from it.
     may_begin_again: bool,
+    /// The upstream session's server was killed.
+    is_orphaned: bool,
     owner: Option<String>,
     /// The owner in each epoch.
     owners: BTreeMap<u64, String>,
@@ -45,6 +47,11 @@ impl Book {
 
     pub(super) fn unexplained(&self) -> Option<Mistake> {
         self.unexplained.clone()
+    }
+
+    /// The names of the dying server's sessions start with `prefix`.
+    pub(super) fn server_dies(&mut self, prefix: &str) {
+        self.is_orphaned |= self.name.as_ref().is_some_and(|name| name.starts_with(prefix));
     }
 
     /// A call for a number ended without one, but may have run.
@@ -129,7 +136,7 @@ impl Book {
     /// its node and the owner has changed since, which a later look-up may have to show.
     fn fresh(&mut self, upstreams: Upstreams, mistake: Mistake) -> Option<Mistake> {
         if upstreams == Upstreams::Http {
-            return Some(mistake);
+            return (!std::mem::take(&mut self.is_orphaned)).then_some(mistake);
         }
         let newest = self.newest.map(|(newest, _)| newest);
         if newest > self.began {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::super::schedule::Fault;
+use super::super::schedule::{Fault, FaultKind, UpstreamFault};
 use super::observations::{Asked, At, Call, Outcome, SessionNo};
 
 /// What is being waited for.
@@ -138,6 +138,10 @@ impl Impact {
     /// Whether the call may fail (docs/failover.md#calls-in-progress). A drain excuses no failure, nor do
     /// lost packets and busy cores.
     pub(super) fn excuses(&self, call: &Call) -> bool {
+        if let FaultKind::Upstream(fault) = self.fault.kind {
+            let is_honest = matches!(call.outcome, Outcome::Honest { .. } | Outcome::BadGateway);
+            return fault != UpstreamFault::ConfigReload && is_honest && self.is_during(call);
+        }
         let is_hit = call.done >= self.at && self.healed.is_none_or(|healed| call.sent <= healed);
         self.fault.kind.is_abrupt() && is_hit && (self.was_entry(call) || self.was_in_progress(call))
     }
@@ -151,6 +155,7 @@ impl Impact {
             | Outcome::Named(_)
             | Outcome::Read
             | Outcome::NotFound
+            | Outcome::BadGateway
             | Outcome::Strange(_) => false,
         };
         is_honest && (self.hits_all || self.takes(&call.entry))

@@ -32,6 +32,8 @@ pub(in super::super) enum Outcome {
     },
     /// 404: "Session not found".
     NotFound,
+    /// A balancer's 502, passed on.
+    BadGateway,
     /// The connection broke before the response was complete.
     Broken,
     TimedOut,
@@ -48,7 +50,7 @@ impl Outcome {
     pub(super) fn is_unknown(&self) -> bool {
         match self {
             Outcome::Honest { may_have_run, .. } => *may_have_run,
-            Outcome::Broken | Outcome::TimedOut | Outcome::Strange(_) => true,
+            Outcome::BadGateway | Outcome::Broken | Outcome::TimedOut | Outcome::Strange(_) => true,
             Outcome::Counted(_) | Outcome::Named(_) | Outcome::Read | Outcome::NotFound => false,
         }
     }
@@ -60,6 +62,7 @@ impl Outcome {
             Outcome::Honest { reason, may_have_run: true } => format!("-31001 {reason}, may have run"),
             Outcome::Honest { reason, may_have_run: false } => format!("-31001 {reason}, has not run"),
             Outcome::NotFound => "404 session not found".to_owned(),
+            Outcome::BadGateway => "HTTP 502".to_owned(),
             Outcome::Broken => "connection broke".to_owned(),
             Outcome::TimedOut => "no answer in time".to_owned(),
             Outcome::Strange(what) => what.clone(),

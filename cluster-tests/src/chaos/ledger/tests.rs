@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::super::schedule::FaultKind;
+use super::super::schedule::{FaultKind, UpstreamFault};
 use super::impact::Served;
 use super::*;
 
@@ -392,4 +392,32 @@ fn a_lost_session_is_a_verdict_unless_it_comes_back() {
     assert!(!ledger.is_clean());
     ledger.regained(1);
     assert!(ledger.is_clean());
+}
+
+#[test]
+fn state_may_be_lost_only_once_and_with_its_server() {
+    for (killed, counts, is_clean) in
+        [(71, [1, 2, 1, 2], true), (7, [1, 2, 1, 2], false), (71, [1, 2, 1, 1], false)]
+    {
+        let mut ledger = two_sessions(Upstreams::Http);
+        ledger.called(&call(0, Asked::WhoAmI, Outcome::Named("71:1".to_owned())));
+        ledger.server_dies(killed);
+        numbers(&mut ledger, &counts);
+        assert_eq!(ledger.is_clean(), is_clean, "{killed}, {counts:?}");
+    }
+}
+
+#[test]
+fn upstream_faults_excuse_only_honest_failures() {
+    for (fault, outcome, is_clean) in [
+        (UpstreamFault::BalancerRestart, honest(true), true),
+        (UpstreamFault::BalancerRestart, Outcome::NotFound, false),
+        (UpstreamFault::ReplicaKill, Outcome::BadGateway, true),
+        (UpstreamFault::ConfigReload, honest(false), false),
+    ] {
+        let mut ledger = two_sessions(Upstreams::Http);
+        ledger.begun(Fault { kind: FaultKind::Upstream(fault), nodes: Vec::new() }, ms(0));
+        ledger.called(&call(100, Asked::Count, outcome));
+        assert_eq!(ledger.is_clean(), is_clean, "{fault:?}");
+    }
 }

@@ -1,0 +1,101 @@
+//! Replicas behind a sticky balancer, and the upstream faults that hit them.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::ensure;
+
+use super::load::Load;
+use super::schedule::UpstreamFault;
+use crate::real::cluster::{Cluster, SETTLE_DEADLINE};
+use crate::real::route::Route;
+use crate::real::sticky::Sticky;
+use crate::real::upstream::Upstream;
+use crate::real::wait;
+
+#[derive(Debug)]
+pub(super) struct Backend {
+    /// The oldest first.
+    replicas: Vec<Upstream>,
+    balancer: Sticky,
+    /// The value of a header in the nodes' route.
+    revision: u32,
+}
+
+impl Backend {
+    pub(super) fn start(replicas: Vec<Upstream>) -> anyhow::Result<Backend> {
+        Ok(Backend { balancer: Sticky::start(addresses(&replicas)?)?, replicas, revision: 0 })
+    }
+
+    pub(super) fn route(&self) -> Route {
+        Route::upstreams(&[self.balancer.url()])
+            .table("headers", &[("x-revision", &self.revision.to_string())])
+    }
+
+    pub(super) async fn strike(
+        &mut self,
+        fault: UpstreamFault,
+        cluster: &Cluster,
+        load: &Arc<Load>,
+    ) -> anyhow::Result<()> {
+        match fault {
+            UpstreamFault::BalancerReload => self.balancer.reload().await,
+            UpstreamFault::BalancerRestart => self.balancer.restart().await?,
+            UpstreamFault::ReplicaKill => self.kill_oldest(load).await?,
+            UpstreamFault::ReplicaRollout => {
+                for _ in 0..self.replicas.len() {
+                    self.kill_oldest(load).await?;
+                    self.replace_oldest().await?;
+                }
+            }
+            UpstreamFault::AddressChange => {
+                let old = std::mem::replace(&mut self.balancer, Sticky::start(addresses(&self.replicas)?)?);
+                self.reconfigure(cluster).await?;
+                drop(old);
+            }
+            UpstreamFault::ConfigReload => {
+                self.revision += 1;
+                self.reconfigure(cluster).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn mend(&mut self, fault: UpstreamFault) -> anyhow::Result<()> {
+        if fault == UpstreamFault::ReplicaKill {
+            self.replace_oldest().await?;
+        }
+        Ok(())
+    }
+
+    async fn kill_oldest(&mut self, load: &Arc<Load>) -> anyhow::Result<()> {
+        let process = &mut self.replicas[0].process;
+        load.expect_loss_of(process.pid()).await?;
+        process.kill().await.map(drop)
+    }
+
+    async fn replace_oldest(&mut self) -> anyhow::Result<()> {
+        let host = self.replicas[0].address()?.ip();
+        self.replicas[0] = Upstream::fixture_at(&[], &format!("{host}:0")).await?;
+        self.replicas.rotate_left(1);
+        self.balancer.set_replicas(addresses(&self.replicas)?);
+        Ok(())
+    }
+
+    /// Writes the route, and waits until every node has loaded it.
+    async fn reconfigure(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        let reloads = async || cluster.metric_of_all("ringway_events_total", &[("kind", "reloaded")]).await;
+        let expected = reloads().await? + cluster.names().len() as f64;
+        cluster.write_config(&self.route().to_string())?;
+        wait::try_wait_for("every node has reloaded", SETTLE_DEADLINE, async || {
+            let missing = expected - reloads().await?;
+            ensure!(missing <= 0.0, "{missing} nodes have not");
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn addresses(replicas: &[Upstream]) -> anyhow::Result<Vec<SocketAddr>> {
+    replicas.iter().map(Upstream::address).collect()
+}

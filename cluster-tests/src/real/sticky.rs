@@ -1,0 +1,115 @@
+//! A balancer that keeps sessions at their replicas with a `Secure` cookie. Like Traefik, it answers a bare 404 while
+//! it loads its routes, and picks another replica for a cookie that it does not know.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::{COOKIE, SET_COOKIE};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::balancer::{AnswerBody, bad_gateway, forward, own_answer};
+
+const DOWN_TIME: Duration = Duration::from_millis(300);
+const LOADING_TIME: Duration = Duration::from_millis(500);
+const BACKLOG: u32 = 4_096;
+
+/// The replicas, with the one for the next new session first. Empty while the routes load.
+type Replicas = watch::Sender<Vec<SocketAddr>>;
+
+/// Dropping the balancer closes its connections.
+#[derive(Debug)]
+pub struct Sticky {
+    address: SocketAddr,
+    replicas: Replicas,
+    accepting: JoinSet<()>,
+}
+
+impl Sticky {
+    /// Listens on a free port of the first replica's host.
+    pub fn start(replicas: Vec<SocketAddr>) -> anyhow::Result<Sticky> {
+        let socket = bind(SocketAddr::new(replicas[0].ip(), 0))?;
+        let mut sticky = Sticky {
+            address: socket.local_addr()?,
+            replicas: Replicas::new(replicas),
+            accepting: JoinSet::new(),
+        };
+        sticky.listen(socket)?;
+        Ok(sticky)
+    }
+
+    pub fn url(&self) -> String {
+        format!("http://{}/mcp", self.address)
+    }
+
+    pub fn set_replicas(&self, replicas: Vec<SocketAddr>) {
+        self.replicas.send_replace(replicas);
+    }
+
+    /// Answers 404 for a moment. Connections stay open.
+    pub async fn reload(&self) {
+        let replicas = self.replicas.send_replace(Vec::new());
+        sleep(LOADING_TIME).await;
+        self.set_replicas(replicas);
+    }
+
+    /// Cuts all connections, refuses new ones for a moment, and reloads.
+    pub async fn restart(&mut self) -> anyhow::Result<()> {
+        self.accepting.shutdown().await;
+        let socket = bind(self.address)?; // reserves the port
+        sleep(DOWN_TIME).await;
+        self.listen(socket)?;
+        self.reload().await;
+        Ok(())
+    }
+
+    fn listen(&mut self, socket: TcpSocket) -> anyhow::Result<()> {
+        self.accepting.spawn(accept(socket.listen(BACKLOG)?, self.replicas.clone()));
+        Ok(())
+    }
+}
+
+fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+async fn accept(listener: TcpListener, replicas: Replicas) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((connection, _)) = listener.accept().await else { continue };
+        while connections.try_join_next().is_some() {}
+        let _ = connection.set_nodelay(true);
+        let replicas = replicas.clone();
+        let service = service_fn(move |request| serve(request, replicas.clone()));
+        connections.spawn(http1::Builder::new().serve_connection(TokioIo::new(connection), service));
+    }
+}
+
+async fn serve(request: Request<Incoming>, replicas: Replicas) -> Result<Response<AnswerBody>, Infallible> {
+    let cookie = request.headers().get(COOKIE);
+    let named = cookie.and_then(|cookie| cookie.to_str().ok()?.strip_prefix("replica=")?.parse().ok());
+    let known = named.filter(|replica| replicas.borrow().contains(replica));
+    let Some(replica) = known.or_else(|| replicas.borrow().first().copied()) else {
+        return Ok(own_answer(StatusCode::NOT_FOUND, "404 page not found\n"));
+    };
+    if known.is_none() {
+        replicas.send_modify(|all| all.sort_by_key(|other| *other == replica)); // to the back of the queue
+    }
+    let mut response = forward(request, replica).await.unwrap_or_else(|_| bad_gateway("Bad Gateway"));
+    if known.is_none() {
+        let cookie = format!("replica={replica}; Path=/; HttpOnly; Secure");
+        response.headers_mut().insert(SET_COOKIE, cookie.parse().expect("an address is ASCII"));
+    }
+    Ok(response)
+}

@@ -1,0 +1,75 @@
+//! Traefik with a `Secure` sticky cookie in front of MCP servers, over both HTTP and HTTPS.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::process::Command;
+
+use super::https::Authority;
+use super::process::{Process, Ready};
+use super::route::Route;
+use super::{prepared, upstream};
+
+const START_DEADLINE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub struct Traefik {
+    process: Process,
+    authority: Authority,
+    /// Serves both protocols.
+    address: SocketAddr,
+}
+
+impl Traefik {
+    /// Returns when Traefik listens. It answers 404 until it has loaded its routes.
+    pub async fn start(servers: &[SocketAddr]) -> anyhow::Result<Traefik> {
+        let servers: Vec<_> =
+            servers.iter().map(|server| json!({"url": format!("http://{server}")})).collect();
+        let cookie = json!({"name": "_mcp_backend", "httpOnly": true, "secure": true, "sameSite": "strict"});
+        let config = json!({
+            "http": {
+                "routers": {
+                    "http": {"rule": "PathPrefix(`/mcp`)", "service": "mcp"},
+                    "https": {"rule": "PathPrefix(`/mcp`)", "service": "mcp", "tls": {}},
+                },
+                "services": {"mcp": {"loadBalancer": {"servers": servers, "sticky": {"cookie": cookie}}}},
+            },
+            // A client that connects to an IP address sends no server name.
+            "tls": {"stores": {"default": {"defaultCertificate": {"certFile": "cert.pem", "keyFile": "key.pem"}}}},
+        });
+        let authority = Authority::new();
+        authority.renew();
+        authority.put("routes.yml", &config.to_string());
+        let address = SocketAddr::from(([127, 0, 0, 1], upstream::free_port()?));
+        Ok(Traefik { process: spawn(&authority, address).await?, authority, address })
+    }
+
+    /// Routes to Traefik, at `/http` and `/https`.
+    pub fn routes(&self) -> [Route; 2] {
+        let route = |scheme| {
+            Route::upstreams(&[format!("{scheme}://{}/mcp", self.address)]).at(&format!("/{scheme}"))
+        };
+        let ca = self.authority.file().display().to_string();
+        [route("http"), route("https").table("upstream_tls", &[("ca", &ca)])]
+    }
+
+    /// Cuts all connections, and returns when a new process listens.
+    pub async fn restart(&mut self) -> anyhow::Result<()> {
+        self.process.kill().await?;
+        self.process = spawn(&self.authority, self.address).await?;
+        Ok(())
+    }
+}
+
+async fn spawn(authority: &Authority, address: SocketAddr) -> anyhow::Result<Process> {
+    let mut command = Command::new(prepared::program("traefik")?);
+    command.current_dir(&authority.dir).args([
+        "--global.checkNewVersion=false",
+        "--global.sendAnonymousUsage=false",
+        "--providers.file.filename=routes.yml",
+        "--providers.file.watch=false",
+        &format!("--entryPoints.web.address={address}"),
+    ]);
+    Ok(Process::spawn("traefik", command, &authority.dir, Ready::Listening(address), START_DEADLINE).await?.0)
+}

@@ -1,0 +1,124 @@
+//! Real balancers between the nodes and their servers restart during calls. No session loses state, and no call runs
+//! twice.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::mcp::{self, Session};
+use cluster_tests::real::nginx::Nginx;
+use cluster_tests::real::route::Route;
+use cluster_tests::real::traefik::Traefik;
+use cluster_tests::real::upstream::Upstream;
+use cluster_tests::real::wait::wait_for;
+use cluster_tests::real::{http, metrics};
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+const RESTARTS: usize = 10;
+const SESSIONS_PER_SETUP: usize = 3;
+const PACE: Duration = Duration::from_millis(200);
+const DEADLINE: Duration = Duration::from_secs(60);
+
+#[tokio::test]
+#[ignore = "needs Traefik"]
+async fn sessions_survive_traefik_restarts() {
+    let _cpu = Cost::Core.reserve().await;
+    let servers = Upstream::several(3, Upstream::fixture_with_json).await.unwrap();
+    let addresses: Vec<_> = servers.iter().map(|server| server.address().unwrap()).collect();
+    let mut traefik = Traefik::start(&addresses).await.unwrap();
+    survive(&servers, &traefik.routes(), &["/http", "/https"], async || traefik.restart().await.unwrap())
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "needs nginx"]
+async fn sessions_survive_nginx_restarts() {
+    let server = Upstream::fixture_with_json().await.unwrap();
+    let mut nginx = Nginx::start(server.address().unwrap()).await.unwrap();
+    survive(&[server], &[nginx.route()], &["/mcp"], async || nginx.restart().await.unwrap()).await;
+}
+
+/// Counts on every route, through two clustered and two isolated nodes, while the balancer restarts.
+async fn survive(servers: &[Upstream], routes: &[Route], paths: &[&str], mut restart: impl AsyncFnMut()) {
+    let routes: String = routes.iter().map(Route::to_string).collect();
+    let cluster = Plan::nodes(2).config(&routes).start().await.unwrap();
+    let isolated = Plan::nodes(0).config(format!("isolated = true\n{routes}")).start().await.unwrap();
+    let (c, d) = tokio::try_join!(isolated.start_alone("c", &[]), isolated.start_alone("d", &[])).unwrap();
+    let pairs = [[cluster.node("a"), cluster.node("b")], [&c, &d]];
+    let mut counters = Vec::new();
+    for nodes in pairs {
+        for path in paths.repeat(SESSIONS_PER_SETUP) {
+            counters.push(Counter::open(nodes.map(|node| node.url(path))).await);
+        }
+    }
+
+    for round in 0..RESTARTS {
+        // Frozen servers hold their calls, so every other restart cuts calls in progress.
+        let frozen = if round % 2 == 0 { servers } else { &[] };
+        frozen.iter().for_each(|server| server.process.freeze().unwrap());
+        let has_restarted = Cell::new(false);
+        let restarting = async {
+            sleep(PACE).await;
+            restart().await;
+            frozen.iter().for_each(|server| server.process.thaw().unwrap());
+            has_restarted.set(true);
+        };
+        let counting = join_all(counters.iter_mut().map(|counter| counter.count_past(&has_restarted)));
+        tokio::join!(timeout(DEADLINE, counting), restarting).0.expect("every session is served again");
+    }
+
+    for node in pairs.as_flattened() {
+        let text = http::get(&node.admin_url("/metrics")).await.unwrap().text();
+        assert_eq!(metrics::sum(&text, "ringway_state_losses_total", &[]), 0.0);
+    }
+}
+
+/// A session that calls `count` through two nodes in turn.
+struct Counter {
+    session: Session,
+    urls: [String; 2],
+    request_id: u64,
+    last: u64,
+    /// Failed calls that may have run. Each explains one skipped number.
+    uncertain: u64,
+}
+
+impl Counter {
+    async fn open(urls: [String; 2]) -> Counter {
+        let session =
+            wait_for("the balancer has its routes", DEADLINE, async || Session::open(&urls[0]).await).await;
+        let last = session.count(&urls[1], 2).await.unwrap();
+        Counter { session, urls, request_id: 2, last, uncertain: 0 }
+    }
+
+    /// Counts until a call is served after the restart.
+    async fn count_past(&mut self, has_restarted: &Cell<bool>) {
+        while !(self.count().await && has_restarted.get()) {
+            sleep(PACE).await;
+        }
+    }
+
+    /// Returns whether the call was served.
+    async fn count(&mut self) -> bool {
+        self.request_id += 1;
+        self.urls.reverse();
+        let url = &self.urls[0];
+        let answer = self.session.post(url, &mcp::call(self.request_id, "count", json!({}))).await.unwrap();
+        assert_eq!(answer.status, 200, "{url}: {}", answer.text());
+        let reply = answer.reply().unwrap();
+        let Some(number) = mcp::said(&reply) else {
+            assert_eq!(reply["error"]["code"], -31001, "{url}: {reply}");
+            self.uncertain += u64::from(reply["error"]["data"]["mayHaveRun"] == true);
+            return false;
+        };
+        let number: u64 = number.parse().unwrap();
+        assert!(number > self.last, "{url} lost state: {number} after {}", self.last);
+        let skipped = number - self.last - 1;
+        assert!(skipped <= self.uncertain, "{url} ran a call twice: {number} after {}", self.last);
+        (self.last, self.uncertain) = (number, self.uncertain - skipped);
+        true
+    }
+}
