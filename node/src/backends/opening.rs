@@ -248,7 +248,7 @@ impl Backends {
         }
         let session = response.headers().get(SESSION_ID).filter(|_| status.is_success()).map(headers::copied);
         let session = session.map(|session| {
-            let cookies = cookies_in(&at.0, route, response.headers());
+            let cookies = cookies_in(&at.0, response.headers());
             let place = UpstreamSession::new(at.0.clone(), session, cookies, None);
             place.at.leave();
             let credentials =

@@ -103,7 +103,7 @@ impl Backends {
     ) -> Result<Response, Refusal> {
         let response = self.send_own(Method::POST, route, place, headers, body).await?;
         if response.status().is_success() {
-            place.hear(route, response.headers());
+            place.hear(response.headers());
         }
         Ok(response)
     }
@@ -117,7 +117,7 @@ impl Backends {
         body: Bytes,
     ) -> Result<Response, Refusal> {
         let mut headers = Changed::of(headers);
-        place.show(route, &mut headers);
+        place.show(&mut headers);
         let body = &Payload::Buffered(body);
         let request =
             UpstreamRequest { route, method, target: &route.path, headers, body, caller: None, folder: None };

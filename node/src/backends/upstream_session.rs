@@ -2,7 +2,6 @@
 //! session, and the cookies by which a balancer in front of it knows the session, whatever the client does with cookies.
 
 use super::choice::AtReplica;
-use crate::config::Route;
 use crate::http::cookies::Cookies;
 use crate::http::headers::{Changed, Headers, SESSION_ID};
 use crate::shared::MutexExt;
@@ -58,7 +57,7 @@ impl UpstreamSession {
     }
 
     /// Puts what the upstream has to be shown in place of the client's own.
-    pub(crate) fn show(&self, _route: &Route, headers: &mut Changed<'_>) {
+    pub(crate) fn show(&self, headers: &mut Changed<'_>) {
         headers.insert(SESSION_ID, self.session.clone());
         if let Some(cookies) = self.cookies.get() {
             cookies.locked().put_into(headers);
@@ -86,7 +85,7 @@ impl UpstreamSession {
     }
 
     /// Follows the cookies in a response; returns whether there is something new for the record.
-    pub(crate) fn hear(&self, _route: &Route, response: &Headers) -> bool {
+    pub(crate) fn hear(&self, response: &Headers) -> bool {
         if self.cookies.get().is_none() && !response.contains_key(SET_COOKIE) {
             return false;
         }
@@ -101,7 +100,7 @@ impl UpstreamSession {
 }
 
 /// The cookies that a replica's response sets.
-pub(crate) fn cookies_in(replica: &Replica, _route: &Route, response: &Headers) -> Cookies {
+pub(crate) fn cookies_in(replica: &Replica, response: &Headers) -> Cookies {
     let mut cookies = Cookies::default();
     replica.update_cookies(&mut cookies, response);
     cookies

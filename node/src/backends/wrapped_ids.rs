@@ -125,7 +125,11 @@ impl Proxy {
         if response.contains_key(header::SET_COOKIE) {
             replica.update_cookies(&mut cookies, response);
         }
-        if cookies.is_empty() || self.cluster.world().view.wire() < WireVersion::WRAPPED_COOKIES {
+        // An isolated node does not know the versions of the nodes that will read the id.
+        let can_be_read = || {
+            !self.cluster.is_isolated() && self.cluster.world().view.wire() >= WireVersion::WRAPPED_COOKIES
+        };
+        if cookies.is_empty() || !can_be_read() {
             return Vec::new();
         }
         let lines = cookies.to_lines();

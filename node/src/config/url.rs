@@ -124,11 +124,6 @@ impl UpstreamUrl {
         matches!(self.server, Server::Tcp { is_tls: true, .. })
     }
 
-    /// Empty where the route's path is passed on.
-    pub(crate) fn path(&self) -> &str {
-        &self.path
-    }
-
     /// The request target at this upstream for a client's `target` on the route `route`. A URL with a path replaces the
     /// route's path; one without a path passes it on. The two parts are joined by exactly one slash, and two queries by
     /// an ampersand.

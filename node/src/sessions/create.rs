@@ -130,7 +130,7 @@ impl Creator {
         {
             return Err(invalid(&request.route, &"too long"));
         }
-        let cookies = cookies_in(&at.0, &request.route, response.headers());
+        let cookies = cookies_in(&at.0, response.headers());
         let place = self.backends.place_at(at.0.clone(), session, cookies);
         drop(at);
         let renewed = self.table.renew(live, place, None, |record| {
@@ -157,7 +157,7 @@ impl Creator {
             return Ok(response); // no session was opened, whatever the header says
         }
         let (replica, upstream_session) = (at.0.clone(), headers::copied(&shown));
-        let cookies = cookies_in(&replica, &request.route, response.headers());
+        let cookies = cookies_in(&replica, response.headers());
         let lives = UpstreamBirth {
             url: replica.upstream.name(),
             session: upstream_session.to_str().map_err(|error| invalid(&request.route, &error))?.into(),

@@ -147,7 +147,7 @@ impl Exchange {
         };
         let replica = place.at.replica();
         let mut headers = Changed::of(&request.headers);
-        place.show(&request.route, &mut headers);
+        place.show(&mut headers);
         let stream = event_ids::stream(live, request, &mut headers)?;
         let mut reading = match request.method {
             Method::GET => Some(live.readers().admit(stream).ok_or(MOVED)?),
@@ -178,7 +178,7 @@ impl Exchange {
         replica.answered();
         // With an error, a balancer may set the cookie of a replica that does not have the session.
         if response.status().is_success() {
-            if place.hear(&request.route, response.headers()) {
+            if place.hear(response.headers()) {
                 self.table.change_if_current(live, |record| place.put_into(record));
             }
             if !reading.as_ref().is_some_and(Reading::is_over) && live.confirm() {
@@ -196,7 +196,8 @@ impl Exchange {
         let response = event_ids::marked(live, stream, response);
         Ok(Attempt::Served(match reading {
             Some(reading) if mcp::is_event_stream(response.headers()) => {
-                response.map(|body| sole_reader::read(reading, body, in_use))
+                let is_compressed = mcp::is_compressed(response.headers());
+                response.map(|body| sole_reader::read(reading, body, in_use, is_compressed))
             }
             Some(_) | None => response.map(|body| holding(body, in_use)),
         }))

@@ -81,8 +81,8 @@ fn displaced_response(why: BodyError) -> Result<Response, Refusal> {
 }
 
 /// The upstream's response, for as long as `reading` is its reader.
-pub(super) fn read(mut reading: Reading, body: BodyStream, in_use: InUse) -> BodyStream {
-    let news_due = reading.begin(body);
+pub(super) fn read(mut reading: Reading, body: BodyStream, in_use: InUse, is_compressed: bool) -> BodyStream {
+    let news_due = reading.begin(body) && !is_compressed;
     Read { reading, in_use, news_due }.into_body_stream()
 }
 
@@ -110,7 +110,7 @@ impl Body for Read {
 /// The stream of a server that is not there: it says nothing, and ends when another one is.
 pub(super) fn silence(live: &Live, in_use: InUse) -> Result<Response, Refusal> {
     let reading = live.readers().admit(Some(Stream::Own)).ok_or(Refusal::not_run(Reason::Moved))?;
-    let mut response = Response::new(read(reading, Silence.into_body_stream(), in_use));
+    let mut response = Response::new(read(reading, Silence.into_body_stream(), in_use, false));
     response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
     Ok(response)
 }

@@ -10,14 +10,16 @@ use tokio::{net::TcpStream, task::JoinSet};
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 /// Long enough for one lost SYN.
 const PROBE_TIME_MAX: Duration = Duration::from_millis(1_250);
-/// How long an address without sessions here is watched, for tasks and for the sessions of other nodes.
-const WATCHED_FOR: Ms = 300_000;
+/// An address without sessions here is watched for tasks and for the sessions of other nodes: after this long, only in
+/// every few rounds.
+const WATCHED_CLOSELY_FOR: Ms = 300_000;
+const ROUNDS_APART: usize = 10;
 
 /// Returns when `former` has no more replicas to give.
 pub(super) async fn keep_watching(former: impl Fn() -> Option<Vec<Arc<Replica>>>) {
     let mut probes = JoinSet::new();
-    while let Some(replicas) = former() {
-        for replica in replicas.into_iter().filter(|replica| is_watched(replica)) {
+    for (round, replicas) in std::iter::from_fn(former).enumerate() {
+        for replica in replicas.into_iter().filter(|replica| is_due(replica, round)) {
             probes.spawn(probe(replica));
         }
         tokio::time::sleep(PROBE_EVERY).await;
@@ -25,10 +27,14 @@ pub(super) async fn keep_watching(former: impl Fn() -> Option<Vec<Arc<Replica>>>
     }
 }
 
-fn is_watched(replica: &Replica) -> bool {
+fn is_due(replica: &Replica, round: usize) -> bool {
     // A stranger can't show the certificate, and the addresses of a CDN change all the time.
     let is_tls = replica.upstream.server().is_some_and(|server| server.url.is_tls());
-    let is_needed = |since| replica.sessions() > 0 || clock::now() < since + WATCHED_FOR;
+    let is_needed = |since| {
+        replica.sessions() > 0
+            || clock::now() < since + WATCHED_CLOSELY_FOR
+            || round.is_multiple_of(ROUNDS_APART)
+    };
     !is_tls && replica.reach.address().unlisted_since().is_some_and(is_needed)
 }
 

@@ -88,6 +88,7 @@ impl<'a> Replay<'a> {
 
     async fn accept(&self, Opened { response, at, claim }: Opened) -> Result<Spare, Unopened> {
         match response.status().as_u16() {
+            200..300 if mcp::is_compressed(response.headers()) => return Err(INCOMPATIBLE), // can't be read
             200..300 => {}
             400 => return Err(INCOMPATIBLE),
             401 | 403 => return Err((Observation::Unauthorized, Ok(response))),
@@ -96,7 +97,7 @@ impl<'a> Replay<'a> {
                 return Err(failed(Refusal::not_run(Reason::UpstreamStatus(status))));
             }
         }
-        let cookies = cookies_in(&at.0, &self.handshake.route, response.headers());
+        let cookies = cookies_in(&at.0, response.headers());
         let session = response.headers().get(SESSION_ID).map(headers::copied);
         // Held from here on, so that a handshake that fails or is cancelled leaves no child behind.
         let place = session.map(|session| self.backends.place_at(at.0.clone(), session, cookies));

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 const MOVED: Refusal = Refusal::not_run(Reason::Moved);
 
-const NO_AFFINITY: &str = "it does not know sessions that it has just opened or served. If this address balances \
-    between replicas, enable sticky cookies there, or use a name with one address per replica (a headless Service)";
+const NO_AFFINITY_REMEDY: &str = "if this address balances between replicas without session affinity, enable sticky \
+    cookies there, or use a name with one address per replica (a headless Service)";
 
 pub(super) struct Run {
     recovery: Arc<Recovery>,
@@ -83,8 +83,8 @@ impl Run {
         if (contradicts_itself || (is_forgetful && outcome == Outcome::Ended))
             && let Some(replica) = self.replica()
         {
-            tracing::warn!(route = self.route().path, upstream = %replica, "an upstream has no session affinity: {NO_AFFINITY}");
-            replica.note_error(NO_AFFINITY);
+            replica
+                .diagnose("it does not know sessions that it has just opened or served", NO_AFFINITY_REMEDY);
         }
         self.live.renewal().link.locked().repaired(outcome);
         let failure = match failure {
@@ -123,6 +123,12 @@ impl Run {
                     continue;
                 }
                 Action::Move => return Ok((self.move_to_found()?, last)),
+                // The replica is back in service.
+                Action::Reinitialize(_)
+                    if policy.can_stay && !self.replica().is_some_and(|own| own.is_retired()) =>
+                {
+                    return Ok((self.keep(Outcome::Restored), last));
+                }
                 Action::Reinitialize(evidence) => {
                     let limit = replay::time_max(self.route());
                     timeout(limit, self.reinitialize(evidence)).await.unwrap_or(Err(UNREACHABLE))?;
