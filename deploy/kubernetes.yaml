@@ -31,6 +31,7 @@ spec:
       ports:
         - { port: 7400, protocol: TCP }
         - { port: 7400, protocol: UDP }
+
 ---
 # Source: ringway/templates/availability.yaml
 apiVersion: policy/v1
@@ -47,6 +48,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: ringway
       app.kubernetes.io/instance: ringway
+
 ---
 # Source: ringway/templates/services.yaml
 # For clients.
@@ -86,6 +88,7 @@ spec:
     - { name: peer-tcp, port: 7400 }
     - { name: peer-udp, port: 7400, protocol: UDP }
     - { name: admin, port: 9400 }
+
 ---
 # Source: ringway/templates/statefulset.yaml
 apiVersion: apps/v1
