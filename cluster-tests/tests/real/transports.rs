@@ -1,4 +1,4 @@
-//! Every server with every client over every transport: directly, and through a cluster whose balancer sends each
+//! Every server with every client and over every transport: directly, and through a cluster whose balancer sends each
 //! request to the next node. Prints the table, and leaves it in `target/transports.md`.
 
 use std::collections::BTreeMap;
@@ -53,6 +53,20 @@ impl Backend {
         };
         let route = route.at(self.path);
         if self.transport == Transport::Sse { route.text("transport", "sse") } else { route }
+    }
+
+    /// Starting a stdio server takes seconds. Except for server-everything, each client tours it by one transport.
+    fn is_toured(&self, guest: Guest, way: Way, transport: Transport) -> bool {
+        let takes_sse = (guest as usize + self.server as usize).is_multiple_of(2);
+        match way {
+            Way::Direct => guest == Guest::ALL[0], // one client shows that the server itself works
+            Way::AnyNode
+                if self.transport == Transport::Stdio && !matches!(self.server, Server::Everything) =>
+            {
+                takes_sse == (transport == Transport::Sse)
+            }
+            Way::AnyNode => true,
+        }
     }
 
     /// Directly, and over both transports that the cluster offers.
@@ -116,8 +130,7 @@ async fn fill(backends: &[Backend], cluster: &Cluster, places: &Places) -> Table
         let (mut keys, mut tours) = (Vec::new(), Vec::new());
         for backend in backends {
             for (way, transport, target) in backend.ways(&balancer) {
-                // One client shows that the server itself works.
-                if way == Way::Direct && guest != Guest::ALL[0] {
+                if !backend.is_toured(guest, way, transport) {
                     continue;
                 }
                 serial += 1;
