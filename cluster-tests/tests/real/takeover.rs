@@ -246,7 +246,12 @@ async fn a_session_whose_server_died_with_its_node_begins_anew_under_its_id() {
         assert_eq!(count(&session, &url, counted).await, counted);
     }
     assert_eq!(lookup(&cluster, "b", &session).await["epoch"], 2);
-    let changed = stream.message(IN_TIME).await.unwrap().expect("the stream ended");
+    let mut changed = stream.message(IN_TIME).await.unwrap().expect("the stream ended");
+    // The notice of the loss comes here or with a call, whichever is first.
+    if changed["params"]["logger"] == "ringway" {
+        changed = stream.message(IN_TIME).await.unwrap().expect("the stream ended");
+    }
+    assert_eq!(cluster.metric_of_all("ringway_state_losses_total", &[]).await.unwrap(), 1.0);
     assert!(changed["method"].as_str().is_some_and(|it| it.ends_with("/list_changed")), "{changed}");
     super::lost_and_found::announce(&entry, &session, 4).await;
     assert_eq!(announced(&mut stream, 1).await, [4]);

@@ -5,6 +5,7 @@ use super::record_updates::Recorder;
 use super::recovery::observe::{Sent, observe};
 use super::recovery::{Recovery, can_leave};
 use super::replication::Replicator;
+use super::responses::{body, in_living_session, is_call, with_notice, with_own_id};
 use super::sole_reader;
 use super::stream_readers::Reading;
 use super::table::Table;
@@ -12,24 +13,21 @@ use super::table::live::{InUse, Live};
 use crate::backends::Backends;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::cluster::Cluster;
-use crate::http::body::{full, holding, resumed};
-use crate::http::headers::{Changed, EVENT_STREAM, SESSION_ID};
+use crate::http::body::{full, holding};
+use crate::http::headers::Changed;
 use crate::http::response::{Response, TookOver};
-use crate::mcp::{self, Calls};
-use crate::routed_request::{Payload, RoutedRequest};
+use crate::mcp;
+use crate::routed_request::RoutedRequest;
 use crate::shared::MutexExt;
 use crate::telemetry::{Metrics, SESSION};
 use crate::upstream::Replica;
-use http_body_util::BodyExt;
-use hyper::{Method, StatusCode, header};
+use hyper::{Method, StatusCode};
 use proto::core::link::{Call, Next, Observation, Rules, Then};
 use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneWhy, Reason, Refusal, RequestKind};
 use std::{ops::ControlFlow, sync::Arc};
 
 const MOVED: Refusal = Refusal::not_run(Reason::Moved);
-/// A larger JSON response is not turned into an event, because clients limit the size of events.
-const NOTICE_CARRIER_LEN_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Exchange {
@@ -44,8 +42,8 @@ pub(super) struct Exchange {
 
 enum Attempt {
     Served(Response),
-    /// With the upstream's response, if there was one.
-    NeedsRepair(Observation, Option<Response>),
+    /// With the result of the request, if sending was tried.
+    NeedsRepair(Observation, Option<Sent>),
 }
 
 impl Exchange {
@@ -170,7 +168,7 @@ impl Exchange {
                     Next::PassOn => sent?,
                     Next::Repair => {
                         in_use.is_change = false;
-                        return Ok(Attempt::NeedsRepair(seen, sent.ok()));
+                        return Ok(Attempt::NeedsRepair(seen, Some(sent)));
                     }
                 }
             }
@@ -218,7 +216,7 @@ impl Exchange {
         live: &Arc<Live>,
         call: &mut Call,
         cause: Observation,
-        response: Option<Response>,
+        response: Option<Sent>,
     ) -> ControlFlow<Sent> {
         let has_no_server = matches!(cause, Observation::Exited | Observation::Asleep);
         if request.method == Method::DELETE {
@@ -235,8 +233,8 @@ impl Exchange {
         let repaired = self.recovery.repair(live, &request.headers, cause, call.has_new_session()).await;
         ControlFlow::Break(match (call.repaired(repaired.outcome), response) {
             (Then::Send, _) => return ControlFlow::Continue(()),
-            (Then::PassOn, Some(response)) => in_living_session(request, response),
-            (Then::Fail { may_have_run: true }, Some(response)) if !live.is_gone() => Ok(response),
+            (Then::PassOn, Some(Ok(response))) => in_living_session(request, cause, response).await,
+            (Then::PassOn | Then::Fail { may_have_run: true }, Some(sent)) => sent,
             (Then::PassOn | Then::Fail { .. }, _) => repaired.failure,
         })
     }
@@ -249,76 +247,4 @@ impl Exchange {
             .end_soon(ended.filter(|ended| !Arc::ptr_eq(ended, live)).and_then(|other| other.ending()));
         self.replicator.end_copied(live.nonce, GoneWhy::Deleted).await;
     }
-}
-
-/// Replaces the upstream's session id, which clients never see.
-fn with_own_id(request: &RoutedRequest, mut response: Response) -> Response {
-    if response.headers().contains_key(SESSION_ID)
-        && let Some(own) = request.headers.get(SESSION_ID)
-    {
-        response.headers_mut().insert(SESSION_ID, own.clone());
-    }
-    response
-}
-
-/// Passes on an error of a session that is alive. A client would take a 404 for the end of the session.
-fn in_living_session(request: &RoutedRequest, mut response: Response) -> Sent {
-    if response.status() != StatusCode::NOT_FOUND {
-        return Ok(response);
-    }
-    if request.method != Method::GET {
-        return Err(Refusal::perhaps_run(Reason::UpstreamStatus(StatusCode::NOT_FOUND.as_u16())));
-    }
-    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED; // the server has no such stream
-    Ok(response)
-}
-
-/// Puts the notice of lost state before a response. A JSON response becomes an event stream if the client accepts one.
-async fn with_notice(request: &RoutedRequest, live: &Live, response: Response) -> Sent {
-    let notice = || live.renewal().take_notice().unwrap_or_default();
-    if response.status() != StatusCode::OK
-        || request.method != Method::POST
-        || mcp::is_compressed(response.headers())
-    {
-        return Ok(response); // a GET stream takes the notice when it is read
-    }
-    let accepts_events =
-        |accept: &header::HeaderValue| accept.to_str().is_ok_and(|list| list.contains("text/event-stream"));
-    let (mut head, mut body) = response.into_parts();
-    if mcp::is_event_stream(&head.headers) {
-        head.headers.remove(header::CONTENT_LENGTH);
-        return Ok(Response::from_parts(head, resumed(notice(), body)));
-    }
-    if !request.headers.get_all(header::ACCEPT).any(accepts_events) || !is_call(request) {
-        return Ok(Response::from_parts(head, body));
-    }
-    let mut json = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Refusal::perhaps_run(Reason::UpstreamBroke))?;
-        json.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if json.len() > NOTICE_CARRIER_LEN_MAX {
-            return Ok(Response::from_parts(head, resumed(json.into(), body)));
-        }
-    }
-    if !json.trim_ascii_start().starts_with(b"{") {
-        return Ok(Response::from_parts(head, full(json)));
-    }
-    json.retain(|byte| !matches!(byte, b'\r' | b'\n')); // only whitespace: JSON strings escape them
-    head.headers.remove(header::CONTENT_LENGTH);
-    head.headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
-    Ok(Response::from_parts(head, full([notice(), mcp::event(&json)].concat())))
-}
-
-fn body(request: &RoutedRequest) -> &[u8] {
-    match &request.body {
-        Payload::Buffered(body) => body,
-        Payload::Streaming(_) => &[], // never on an MCP route
-    }
-}
-
-/// Whether somebody waits for the answer.
-fn is_call(request: &RoutedRequest) -> bool {
-    let Payload::Buffered(body) = &request.body else { return false };
-    request.method == Method::POST
-        && mcp::peek(body, true).is_ok_and(|message| !matches!(message.calls, Calls::None))
 }

@@ -25,6 +25,7 @@ mod record_updates;
 mod recovery;
 mod renewal;
 mod replication;
+mod responses;
 mod saving;
 mod sole_reader;
 pub(crate) mod stream_readers;

@@ -1,10 +1,12 @@
 //! Compares the gateway's decisions with what was true.
 
-use super::Counts;
 use super::world::UpstreamSession;
 use proto::core::link::{Evidence, PATIENCE};
 use proto::wire::Ms;
 use std::fmt;
+
+/// How often each result of a call, and each kind of evidence, occurred.
+pub type Counts = std::collections::BTreeMap<&'static str, u64>;
 
 /// A decision rests on two brief probes, and can't reflect a recovery during them.
 const DECISION_TIME_MAX: Ms = 4_200;

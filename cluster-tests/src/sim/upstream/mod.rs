@@ -23,15 +23,12 @@ mod gateway;
 mod plan;
 mod world;
 
-pub use checker::{Invariant, Violation};
+pub use checker::{Counts, Invariant, Violation};
 
 use gateway::Gateway;
 use proto::core::link::{Rule, Rules};
-use std::{collections::BTreeMap, ops::Range};
+use std::ops::Range;
 use world::World;
-
-/// How often each result of a call, and each kind of evidence, occurred.
-pub type Counts = BTreeMap<&'static str, u64>;
 
 /// After healing, one call may find a dead replica, and another the end of its session. The third must be served.
 const CALLS_TO_RECOVER: usize = 3;

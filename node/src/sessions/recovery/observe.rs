@@ -38,6 +38,10 @@ pub(in crate::sessions) async fn observe(
             replica.was_unreachable(clock::now());
             return (replica.failure(), sent);
         }
+        // A TCP proxy without a server accepts connections and closes them.
+        Err(Refusal::Undelivered { reason: Reason::UpstreamBroke, .. }) if !is_bridged => {
+            return (Observation::GatewayError, sent);
+        }
         Err(_) => return (Observation::Inconclusive, sent),
     };
     replica.answered();
@@ -91,7 +95,7 @@ fn classify(status: StatusCode, text: &[u8], request: &[u8]) -> Observation {
     // A balancer's error page may contain any word.
     let is_page = text.trim_start().starts_with('<');
     let is_bad_request = status == StatusCode::BAD_REQUEST;
-    if (names_session && !is_page) || (!is_bad_request && json.get("jsonrpc").is_some()) {
+    if names_session && !is_page {
         Observation::SessionUnknown
     } else if names_session || !is_bad_request || request.is_empty() {
         Observation::NotFound // a 400 to a GET may be about anything
@@ -110,8 +114,12 @@ mod tests {
         for (status, text, expected) in [
             (404, r#"{"jsonrpc":"2.0","id":7,"error":{"code":-32601,"message":"invalid method"}}"#, Answered),
             (400, r#"{"jsonrpc":"2.0","id":7,"result":{}}"#, Answered),
-            (404, r#"{"jsonrpc":"2.0","id":7,"error":{"code":-32001,"message":"Unknown"}}"#, SessionUnknown),
-            (404, r#"{"jsonrpc":"2.0","id":8,"error":{"code":-32601,"message":"invalid"}}"#, SessionUnknown),
+            (
+                404,
+                r#"{"jsonrpc":"2.0","id":7,"error":{"code":-32001,"message":"Session gone"}}"#,
+                SessionUnknown,
+            ),
+            (404, r#"{"jsonrpc":"2.0","id":8,"error":{"code":-32601,"message":"invalid"}}"#, NotFound),
             (400, "Bad Request: Unknown Mcp-Session-Id header", SessionUnknown),
             (400, "Server not initialized", SessionUnknown),
             (410, "session expired", SessionUnknown),

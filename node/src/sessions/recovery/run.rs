@@ -108,6 +108,7 @@ impl Run {
             }
             let seen;
             match action {
+                Action::Probe { .. } if self.is_id_reused() => seen = Observation::SessionUnknown,
                 Action::Probe { is_brief } => {
                     (seen, last) = self.prober.ping(self.own().ok_or(MOVED)?, is_brief).await
                 }
@@ -254,6 +255,13 @@ impl Run {
         self.recovery.metrics.state_losses.get_or_create(&labels).inc();
         let lost_at = self.replica().map(ToString::to_string);
         tracing::warn!(route, lost_at, evidence = evidence.word(), "{consequence}; server state is lost");
+    }
+
+    /// Whether the new session has the old one's id, as after the restart of a server that numbers its sessions.
+    fn is_id_reused(&self) -> bool {
+        self.spare.as_ref().zip(self.own()).is_some_and(|((spare, _), own)| {
+            spare.place.session == own.session && Arc::ptr_eq(spare.place.at.replica(), own.at.replica())
+        })
     }
 
     fn route(&self) -> &Arc<Route> {

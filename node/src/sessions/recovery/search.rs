@@ -6,14 +6,19 @@ use crate::backends::upstream_session::{UpstreamSession, place_of};
 use crate::config::Route;
 use crate::http::cookies::Cookies;
 use crate::http::headers::Headers;
-use crate::shared::random;
 use crate::upstream::Replica;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::core::link::Observation;
 use proto::wire::{Reason, Record, Refusal};
 use serde_json::json;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::{task::JoinSet, time::timeout};
 
 const BRIEF_TIME_MAX: Duration = Duration::from_secs(2);
@@ -34,8 +39,9 @@ pub(super) struct Prober {
 
 impl Prober {
     pub(super) async fn ping(&self, place: &UpstreamSession, is_brief: bool) -> (Observation, Sent) {
-        // A request id may be used only once in a session.
-        let id = format!("ringway-ping-{:x}", u64::from_le_bytes(random().unwrap_or_default()));
+        // Concurrent pings by several ways may reach one server.
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let id = format!("ringway-ping-{:x}", NEXT.fetch_add(1, Ordering::Relaxed));
         let ping = Bytes::from(json!({"jsonrpc": "2.0", "id": id, "method": "ping"}).to_string());
         let pinging = async {
             let sent = self.backends.post_in_session(&self.route, place, &self.headers, ping.clone()).await;

@@ -234,7 +234,7 @@ fn a_session_recovered_for_an_earlier_incarnation_is_ignored() {
 #[test]
 fn a_reinitialized_session_keeps_its_id_and_changes_its_upstream_session() {
     let (table, in_use) = table(Duration::MAX);
-    let renewed = table.renew(&in_use.live, place(), None, |record| record.renewals += 1);
+    let renewed = table.renew(&in_use.live, place(), None, |_| {});
     assert_eq!(renewed.expect("it is still there").renewals, 1);
     assert_eq!(table.record(nonce(1)).map(|record| (record.renewals, record.rev > 0)), Some((1, true)));
     table.end(nonce(1), GoneWhy::Deleted);

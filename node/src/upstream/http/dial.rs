@@ -151,6 +151,19 @@ impl Stream {
         crate::sys::current().limit_retransmissions(tcp, Duration::from_secs(30));
     }
 
+    /// Asks the system whether the server has closed the connection.
+    pub(super) fn has_ended(&self) -> bool {
+        let socket = match self {
+            Self::Tcp(stream) => SockRef::from(stream),
+            Self::Tls(stream) => SockRef::from(stream.get_ref().0),
+            Self::Unix(stream) => SockRef::from(stream),
+        };
+        match socket.peek(&mut [std::mem::MaybeUninit::uninit()]) {
+            Ok(len) => len == 0,
+            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+        }
+    }
+
     /// Whether its server has neither closed it nor sent data without a request. What the system has not reported yet
     /// costs no system call.
     pub(super) fn is_open(&mut self) -> bool {

@@ -54,6 +54,10 @@ impl Reusable for Stream {
     }
 
     fn on_this_core(self) -> Option<Self> {
+        // The other core may be too busy to have noticed that the server closed the connection.
+        if self.has_ended() {
+            return None;
+        }
         match self {
             // Then this core hears of its answers first.
             Self::Tcp(stream) => TcpStream::from_std(stream.into_std().ok()?).ok().map(Self::Tcp),

@@ -1,5 +1,6 @@
 use super::Observation::*;
 use super::*;
+use crate::wire::Ms;
 use proptest::{collection::vec, prelude::*, sample::select};
 
 const REINITIALIZE: Policy = Policy { reinitializes: true, can_stay: false };
