@@ -76,6 +76,8 @@ pub(super) struct Renewal {
     pub(super) is_settled: AtomicBool,
     /// For the client: its server has begun anew. Sent on the first stream that there is.
     notice: Mutex<Option<Bytes>>,
+    /// No response to a call has carried the notice yet.
+    pub(super) is_untold: AtomicBool,
     /// Notifications for the client's next GET stream: what it should request again.
     news: Mutex<Option<Bytes>>,
     since: Instant,
@@ -110,6 +112,7 @@ impl Renewal {
             folder: self.folder.clone(),
             confirmed: AtomicBool::new(self.confirmed.load(Ordering::Relaxed)),
             notice: Mutex::new(self.take_notice()),
+            is_untold: AtomicBool::new(self.has_notice()),
             since: self.since,
             ..Self::after(self.short_lived, self.news.locked().take())
         }
@@ -132,6 +135,7 @@ impl Renewal {
             leaves: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
             notice: Mutex::default(),
+            is_untold: AtomicBool::new(false),
             news: Mutex::new(news),
             since: Instant::now(),
             short_lived,
@@ -158,10 +162,11 @@ impl Renewal {
     }
 
     pub(super) fn has_notice(&self) -> bool {
-        self.notice.locked().is_some()
+        self.is_untold.load(Ordering::Relaxed)
     }
 
     pub(super) fn notify(&self, notice: Option<Bytes>) {
+        self.is_untold.store(notice.is_some(), Ordering::Relaxed);
         *self.notice.locked() = notice;
     }
 }

@@ -3,7 +3,7 @@
 use super::recovery::observe::Sent;
 use super::table::live::Live;
 use crate::http::body::{full, resumed};
-use crate::http::headers::{EVENT_STREAM, SESSION_ID};
+use crate::http::headers::SESSION_ID;
 use crate::http::response::Response;
 use crate::mcp::{self, Calls};
 use crate::routed_request::{Payload, RoutedRequest};
@@ -11,8 +11,9 @@ use http_body_util::BodyExt;
 use hyper::{Method, StatusCode, header};
 use proto::core::link::Observation;
 use proto::wire::{Reason, Refusal};
+use std::sync::atomic::Ordering;
 
-/// A larger JSON response is not turned into an event, because clients limit the size of events.
+/// A larger JSON response is not buffered for the notice; the next response gets it.
 const NOTICE_CARRIER_LEN_MAX: usize = 64 * 1024;
 
 /// Replaces the upstream's session id, which clients never see.
@@ -49,24 +50,17 @@ pub(super) async fn in_living_session(
     Ok(response)
 }
 
-/// Puts the notice of lost state before a response. A JSON response becomes an event stream if the client accepts one.
+/// Tells the client of lost state: by a log message before a streamed response, or in the `_meta` of a JSON result.
 pub(super) async fn with_notice(request: &RoutedRequest, live: &Live, response: Response) -> Sent {
-    let notice = || live.renewal().take_notice().unwrap_or_default();
-    if response.status() != StatusCode::OK
-        || request.method != Method::POST
-        || mcp::is_compressed(response.headers())
-    {
+    if response.status() != StatusCode::OK || !is_call(request) || mcp::is_compressed(response.headers()) {
         return Ok(response); // a GET stream takes the notice when it is read
     }
-    let accepts_events =
-        |accept: &header::HeaderValue| accept.to_str().is_ok_and(|list| list.contains("text/event-stream"));
+    let renewal = live.renewal();
     let (mut head, mut body) = response.into_parts();
+    head.headers.remove(header::CONTENT_LENGTH);
     if mcp::is_event_stream(&head.headers) {
-        head.headers.remove(header::CONTENT_LENGTH);
-        return Ok(Response::from_parts(head, resumed(notice(), body)));
-    }
-    if !request.headers.get_all(header::ACCEPT).any(accepts_events) || !is_call(request) {
-        return Ok(Response::from_parts(head, body));
+        renewal.is_untold.store(false, Ordering::Relaxed);
+        return Ok(Response::from_parts(head, resumed(renewal.take_notice().unwrap_or_default(), body)));
     }
     let mut json = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -76,13 +70,20 @@ pub(super) async fn with_notice(request: &RoutedRequest, live: &Live, response: 
             return Ok(Response::from_parts(head, resumed(json.into(), body)));
         }
     }
-    if !json.trim_ascii_start().starts_with(b"{") {
-        return Ok(Response::from_parts(head, full(json)));
-    }
-    json.retain(|byte| !matches!(byte, b'\r' | b'\n')); // only whitespace: JSON strings escape them
-    head.headers.remove(header::CONTENT_LENGTH);
-    head.headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
-    Ok(Response::from_parts(head, full([notice(), mcp::event(&json)].concat())))
+    let marked = marked(&json).filter(|_| renewal.is_untold.swap(false, Ordering::Relaxed));
+    Ok(Response::from_parts(head, full(marked.unwrap_or(json))))
+}
+
+/// Adds the mark of lost state to a result, and changes no other byte.
+fn marked(json: &[u8]) -> Option<Vec<u8>> {
+    let (object, member) = match mcp::value_at(json, &["result", "_meta"]) {
+        Some(meta) => (meta, r#""ringway/stateLost":true"#),
+        None => (mcp::value_at(json, &["result"])?, r#""_meta":{"ringway/stateLost":true}"#),
+    };
+    let members = object.strip_prefix('{')?;
+    let comma = if members.trim_start().starts_with('}') { "" } else { "," };
+    let (before, after) = json.split_at(members.as_ptr().addr() - json.as_ptr().addr());
+    Some([before, member.as_bytes(), comma.as_bytes(), after].concat())
 }
 
 pub(super) fn body(request: &RoutedRequest) -> &[u8] {
@@ -97,4 +98,24 @@ pub(super) fn is_call(request: &RoutedRequest) -> bool {
     let Payload::Buffered(body) = &request.body else { return false };
     request.method == Method::POST
         && mcp::peek(body, true).is_ok_and(|message| !matches!(message.calls, Calls::None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mark_joins_the_servers_own_meta() {
+        for (json, expected) in [
+            (r#"{"result":{ }}"#, Some(r#"{"result":{"_meta":{MARK} }}"#)),
+            (r#"{"result": {"a":1.0}}"#, Some(r#"{"result": {"_meta":{MARK},"a":1.0}}"#)),
+            (r#"{"result":{"_meta":{"a":1}}}"#, Some(r#"{"result":{"_meta":{MARK,"a":1}}}"#)),
+            (r#"{"result":{"_meta":null}}"#, None),
+            (r#"{"error":{}}"#, None),
+        ] {
+            let expected =
+                expected.map(|text| text.replace("MARK", r#""ringway/stateLost":true"#).into_bytes());
+            assert_eq!(marked(json.as_bytes()), expected, "{json}");
+        }
+    }
 }

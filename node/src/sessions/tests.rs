@@ -127,6 +127,20 @@ async fn session_leaves_a_dead_replica_behind_a_balancer() {
 }
 
 #[tokio::test]
+async fn busy_server_behind_an_impatient_gateway_keeps_its_session() {
+    use_fast_clock();
+    let (gateway, mut node, id) = start(&Server::default(), Reinitialize).await;
+    node.reload(&[&gateway, &Server::default().gateway().await]).await;
+    gateway.set(Fault::Always(504));
+    assert_eq!(node.count(&id).await, Status(504));
+    let heal = async {
+        sleep(Duration::from_secs(11)).await;
+        gateway.set(None);
+    };
+    assert_eq!(tokio::join!(node.count(&id), heal).0, Count(2));
+}
+
+#[tokio::test]
 async fn call_that_may_have_run_is_not_sent_again() {
     let (gateway, node, id) = start(&Server::default(), Reinitialize).await;
     gateway.set(Fault::AfterCall(504));

@@ -78,7 +78,7 @@ impl Resolver {
 
     /// Lists the servers of all priorities, so that no server leaves the list because another one fails or recovers.
     async fn by_srv(&mut self, host: &str) -> io::Result<Found> {
-        let answer = dns()?.srv_lookup(name(host)?).await.map_err(io::Error::other)?;
+        let answer = dns()?.srv_lookup(name(host)?).await.map_err(failure)?;
         let mut again_in = kept_for(answer.valid_until());
         let mut targets = JoinSet::new();
         for record in answer.answers() {
@@ -130,6 +130,14 @@ impl Resolver {
     }
 }
 
+/// The kind is `NotFound` if DNS says that the name has no records, rather than failing to answer.
+fn failure(error: hickory_resolver::net::NetError) -> io::Error {
+    io::Error::new(
+        if error.is_no_records_found() { io::ErrorKind::NotFound } else { io::ErrorKind::Other },
+        error,
+    )
+}
+
 /// A host's addresses from the hosts file or else from DNS, and how long they are valid.
 async fn addresses(host: &str, port: u16, needs_ipv6: bool) -> io::Result<(BTreeSet<SocketAddr>, Duration)> {
     if let Some(listed) = names::in_hosts_file(host, port) {
@@ -142,7 +150,7 @@ async fn addresses(host: &str, port: u16, needs_ipv6: bool) -> io::Result<(BTree
     };
     let answer = tokio::select! {
         biased;
-        both = resolver.lookup_ip(name.clone()) => Lookup::from(both.map_err(io::Error::other)?),
+        both = resolver.lookup_ip(name.clone()) => Lookup::from(both.map_err(failure)?),
         Ok(ipv4) = ipv4_only, if !needs_ipv6 => ipv4,
     };
     let ips = answer.answers().iter().filter_map(|record| record.data.ip_addr());

@@ -10,6 +10,7 @@ use crate::clock;
 use crate::config::{Server, Upstream};
 use proto::id::UpstreamTag;
 use std::{
+    io,
     net::SocketAddr,
     sync::{
         Arc, PoisonError, RwLock, Weak,
@@ -231,8 +232,12 @@ impl Shared {
             if let Some(name) = name {
                 tasks.push(runtime.spawn(follow(shared.clone(), named.clone(), name)));
                 let (shared, named) = (shared.clone(), named.clone());
-                let former = move || Some(shared.upgrade()?.read(|lists| replicas_of(&lists.former, &named)));
-                tasks.push(runtime.spawn(keep_watching(former)));
+                let all = move || {
+                    Some(shared.upgrade()?.read(|lists| {
+                        [replicas_of(&lists.now, &named), replicas_of(&lists.former, &named)].concat()
+                    }))
+                };
+                tasks.push(runtime.spawn(keep_watching(all)));
             }
             let replicas = move || Some(shared.upgrade()?.read(|lists| replicas_of(&lists.now, &named)));
             tasks.extend(check.map(|path| runtime.spawn(keep_checking(path, replicas))));
@@ -265,9 +270,7 @@ async fn follow(shared: Weak<Shared>, upstream: Upstream, name: Arc<str>) {
                 found.again_in
             }
             Err(error) => {
-                shared.write(|lists| {
-                    lists.note_unknown(&upstream, &format!("its name can't be looked up: {error}"))
-                });
+                shared.write(|lists| lists.note_unknown(&upstream, &error));
                 AGAIN_IN
             }
         };
@@ -314,6 +317,7 @@ impl Lists {
         let Some(listed) = upstreams.iter_mut().find(|listed| listed.upstream == *upstream) else { return };
         listed.is_unknown = false;
         if listed.replicas.iter().map(|replica| replica.place.as_ref()).eq(places.iter().map(Some)) {
+            listed.replicas.iter().for_each(|replica| replica.set_listed(true));
             return;
         }
         let mut before = std::mem::take(&mut listed.replicas);
@@ -335,7 +339,8 @@ impl Lists {
         self.refresh();
     }
 
-    fn note_unknown(&mut self, upstream: &Upstream, why: &str) {
+    fn note_unknown(&mut self, upstream: &Upstream, error: &io::Error) {
+        let why = &*format!("its name can't be looked up: {error}");
         let Some(listed) = self.upstreams.iter_mut().find(|listed| listed.upstream == *upstream) else {
             return;
         };
@@ -343,6 +348,10 @@ impl Lists {
         for replica in &listed.replicas {
             if replica.address.is_some() {
                 replica.note_error(why);
+                // The last addresses stay in use while they answer, but they have left DNS like any other.
+                if error.kind() == io::ErrorKind::NotFound {
+                    replica.set_listed(false);
+                }
             } else {
                 replica.was_unreachable(clock::now());
                 replica.diagnose(
@@ -424,12 +433,27 @@ mod tests {
         let name = upstream("http://mcp.example/");
         let replicas = Replicas::new(std::slice::from_ref(&name));
         let after_failure = || {
-            replicas.0.write(|lists| lists.note_unknown(&name, "no such name"));
+            replicas.0.write(|lists| lists.note_unknown(&name, &io::Error::other("no such name")));
             replicas.now()[0].state(clock::now()).word()
         };
         assert_eq!(after_failure(), "unreachable");
         assert!(replicas.now()[0].last_error().expect("an error").what.contains("check the host"));
         replicas.0.write(|lists| lists.set_places(&name, &places(&[1])));
         assert_eq!(after_failure(), "up");
+    }
+
+    #[test]
+    fn last_address_leaves_dns_only_when_dns_says_so() {
+        let name = upstream("http://mcp.example/");
+        let replicas = Replicas::new(std::slice::from_ref(&name));
+        replicas.0.write(|lists| {
+            lists.set_places(&name, &places(&[1]));
+            lists.note_unknown(&name, &io::ErrorKind::TimedOut.into());
+            assert!(lists.now[0].is_listed());
+            lists.note_unknown(&name, &io::ErrorKind::NotFound.into());
+            assert!(!lists.now[0].is_listed());
+            lists.set_places(&name, &places(&[1]));
+            assert!(lists.now[0].is_listed());
+        });
     }
 }

@@ -15,10 +15,10 @@ const PROBE_TIME_MAX: Duration = Duration::from_millis(1_250);
 const WATCHED_CLOSELY_FOR: Ms = 300_000;
 const ROUNDS_APART: usize = 10;
 
-/// Returns when `former` has no more replicas to give.
-pub(super) async fn keep_watching(former: impl Fn() -> Option<Vec<Arc<Replica>>>) {
+/// Returns when `all` has no more replicas to give.
+pub(super) async fn keep_watching(all: impl Fn() -> Option<Vec<Arc<Replica>>>) {
     let mut probes = JoinSet::new();
-    for (round, replicas) in std::iter::from_fn(former).enumerate() {
+    for (round, replicas) in std::iter::from_fn(all).enumerate() {
         for replica in replicas.into_iter().filter(|replica| is_due(replica, round)) {
             probes.spawn(probe(replica));
         }

@@ -24,6 +24,8 @@ use tokio::{
 
 /// How long a request waits for a repair: as long as it may wait for its owner (docs/clients.md#error--31001).
 const WAIT_MAX: Duration = Duration::from_secs(10);
+/// After a gateway error the server may be busy, and a direct call would wait too. SDK clients give up after 60 s.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(50);
 /// The most sessions that are opened at once, so that the sessions of a lost server do not overrun the others.
 const OPENING_MAX: usize = 32;
 
@@ -85,7 +87,8 @@ impl Recovery {
                 repaired.failure.as_ref().err().map(|refusal| (Instant::now(), repaired.outcome, *refusal));
             repaired
         };
-        timeout(WAIT_MAX, repairing).await.unwrap_or_else(|_| with(Outcome::Unavailable))
+        let limit = if cause == Observation::GatewayError { BUSY_WAIT_MAX } else { WAIT_MAX };
+        timeout(limit, repairing).await.unwrap_or_else(|_| with(Outcome::Unavailable))
     }
 }
 

@@ -20,6 +20,9 @@ use std::{sync::Arc, time::Duration};
 /// The time for the rest of a handshake, after the server has started.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// A balancer without health checks sends some attempts to its dead replicas.
+const ROUNDS_MAX: usize = 6;
+
 /// Why no session was opened, and what the client gets if that is final.
 pub(super) type Unopened = (Observation, Sent);
 
@@ -71,10 +74,20 @@ impl<'a> Replay<'a> {
     pub(super) async fn open_anywhere(&self, rank: usize) -> Result<Spare, Unopened> {
         let mut asked = Vec::new();
         let mut failure = None::<Unopened>;
+        let mut rounds = 1..ROUNDS_MAX;
         loop {
             let opened =
                 match self.backends.first_to_open(&self.handshake, &mut asked, Candidates::All, rank).await {
                     Ok(opened) => opened,
+                    Err(Refusal::Undelivered {
+                        reason: Reason::UpstreamStatus(502..=504) | Reason::UpstreamBroke,
+                        ..
+                    }) if !asked.iter().any(|replica| replica.upstream.is_bridged())
+                        && rounds.next().is_some() =>
+                    {
+                        asked.clear();
+                        continue;
+                    }
                     Err(refusal) => return Err(failure.unwrap_or_else(|| failed(refusal))),
                 };
             match self.accept(opened).await {

@@ -13,7 +13,7 @@ use crate::sessions::saving::{Restored, notice};
 use crate::sessions::table::live::Live;
 use crate::shared::MutexExt;
 use crate::telemetry::LossLabels;
-use crate::upstream::Replica;
+use crate::upstream::{NOWHERE, Replica};
 use hyper::header;
 use proto::core::link::{Action, Evidence, Observation, Outcome, Policy, Repair, Rules};
 use proto::core::routing::OnLoss;
@@ -226,7 +226,8 @@ impl Run {
             Some(_) => self.report_loss(evidence, "session reinitialized at an upstream"),
             None => tracing::info!(route = self.route().path, "session reinitialized at an upstream"),
         }
-        renewed.renewal().notify(notice.or_else(|| live.renewal().take_notice()));
+        let untold = || live.renewal().take_notice().filter(|_| live.renewal().has_notice());
+        renewed.renewal().notify(notice.or_else(untold));
         recovery.saver.save_after_calls(&renewed);
         recovery.metrics.count_takeover("reinitialize", "served");
         if let Some(old) = self.own().filter(|old| !old.at.replica().upstream.is_bridged()) {
@@ -253,7 +254,8 @@ impl Run {
         let route = &self.route().path;
         let labels = LossLabels { route: route.clone(), evidence: evidence.word() };
         self.recovery.metrics.state_losses.get_or_create(&labels).inc();
-        let lost_at = self.replica().map(ToString::to_string);
+        let lost_at =
+            self.replica().filter(|replica| replica.address != Some(NOWHERE)).map(ToString::to_string);
         tracing::warn!(route, lost_at, evidence = evidence.word(), "{consequence}; server state is lost");
     }
 

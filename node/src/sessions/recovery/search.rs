@@ -8,7 +8,7 @@ use crate::http::cookies::Cookies;
 use crate::http::headers::Headers;
 use crate::upstream::Replica;
 use bytes::Bytes;
-use hyper::header::HeaderValue;
+use hyper::{StatusCode, header::HeaderValue};
 use proto::core::link::Observation;
 use proto::wire::{Reason, Record, Refusal};
 use serde_json::json;
@@ -45,7 +45,10 @@ impl Prober {
         let ping = Bytes::from(json!({"jsonrpc": "2.0", "id": id, "method": "ping"}).to_string());
         let pinging = async {
             let sent = self.backends.post_in_session(&self.route, place, &self.headers, ping.clone()).await;
-            observe(place.at.replica(), &ping, sent).await
+            let (seen, sent) = observe(place.at.replica(), &ping, sent).await;
+            let is_timeout =
+                sent.as_ref().is_ok_and(|response| response.status() == StatusCode::GATEWAY_TIMEOUT);
+            (if is_timeout { Observation::GatewayTimeout } else { seen }, sent)
         };
         // A server that accepted the connection and stays silent for long may be busy with a call.
         let (limit, if_late) = match is_brief {

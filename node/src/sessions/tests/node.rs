@@ -7,7 +7,6 @@ use crate::config::{
     ClusterName, NewSessions, Protocol, Route, ServedRoutes, StateFolders, Upstream, UpstreamUrl,
 };
 use crate::http::headers::{Headers, JSON_OR_EVENTS};
-use crate::mcp;
 use crate::peer::{Bound, Peers};
 use crate::routed_request::{Affinity, Payload, RoutedRequest, Sent, tests::route};
 use crate::sessions::Sessions;
@@ -31,7 +30,7 @@ pub(super) struct Node {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Count(u64),
-    /// The count, after the notice of lost state.
+    /// The count, with the mark of lost state.
     Anew(u64),
     Status(u16),
     Failed {
@@ -124,16 +123,10 @@ impl Node {
             Err(Refusal::Gone(_)) => return Reply::Gone,
             Err(Refusal::Undelivered { may_have_run, .. }) => return Reply::Failed { may_have_run },
         };
-        let is_stream = mcp::is_event_stream(response.headers());
         let body = response.into_body().collect().await.expect("a whole body").to_bytes();
-        let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("JSON");
-        let count = |reply: &Value| reply["result"].as_u64().expect("a count");
-        if !is_stream {
-            return Reply::Count(count(&parse(&body)));
-        }
-        let messages: Vec<_> = mcp::events(&body).map(|event| parse(&event.data)).collect();
-        assert_eq!(messages[0]["params"]["level"], "warning");
-        Reply::Anew(count(&messages[1]))
+        let result = &serde_json::from_slice::<Value>(&body).expect("JSON")["result"];
+        let count = result["count"].as_u64().expect("a count");
+        if result["_meta"]["ringway/stateLost"] == true { Reply::Anew(count) } else { Reply::Count(count) }
     }
 
     pub(super) fn losses(&self, evidence: &'static str) -> u64 {

@@ -108,7 +108,7 @@ impl Server {
                 if let Some(Fault::AfterCall(status)) = fault {
                     (status, String::new())
                 } else {
-                    result(json!(count))
+                    result(json!({"count": count}))
                 }
             }
             _ => {

@@ -140,8 +140,8 @@ impl Stream {
         matches!(self, Self::Tls(stream) if !is_http_2(stream))
     }
 
-    /// Fails the connection when data or probes stay unacknowledged for 30 s, instead of 15 minutes. Not for HTTP/1.1,
-    /// where it would also end an upload that the server is slow to read.
+    /// Fails the connection when data or probes stay unacknowledged for 30 s, instead of 15 minutes. Not for large
+    /// HTTP/1.1 uploads, which it would also end if the server is slow to read them.
     pub(super) fn limit_retransmissions(&self) {
         let tcp = match self {
             Self::Tcp(stream) => stream,

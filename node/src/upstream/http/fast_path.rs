@@ -81,6 +81,7 @@ pub(super) async fn send(pool: &Arc<Pool<Stream>>, request: Whole<'_>) -> Result
     // Boxed, since it is rare, and needs more room than all the rest of a call.
     let connected = Box::pin(pool.server.connect(HttpVersion::Http1)).await;
     let stream = connected.map_err(|error| Failure::Unreachable(error, ()))?;
+    stream.limit_retransmissions();
     exchange(pool, stream, written, request.method).await
 }
 

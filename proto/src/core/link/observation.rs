@@ -18,6 +18,8 @@ pub enum Observation {
     Down,
     /// Status 502, 503 or 504, or a connection that broke before its response. The request may have run.
     GatewayError,
+    /// Status 504 for a probe. The server may be busy with an earlier call.
+    GatewayTimeout,
     /// Status 401 or 403.
     Unauthorized,
     /// The server said that it does not know the session.
@@ -55,7 +57,12 @@ impl Observation {
     pub(super) fn is_temporary(self) -> bool {
         matches!(
             self,
-            Self::Refused | Self::Silent | Self::GatewayError | Self::NotFound | Self::Inconclusive
+            Self::Refused
+                | Self::Silent
+                | Self::GatewayError
+                | Self::GatewayTimeout
+                | Self::NotFound
+                | Self::Inconclusive
         )
     }
 

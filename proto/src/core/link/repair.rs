@@ -11,6 +11,9 @@ use crate::wire::Ms;
 const PAUSE_MIN: Ms = 100;
 const PAUSE_MAX: Ms = 1_000;
 
+/// How long a server may be too busy to answer its gateway.
+const BUSY_PATIENCE: Ms = 60_000;
+
 /// What may become of a session.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
@@ -163,7 +166,10 @@ impl Repair {
             return Action::Keep(if_reached);
         }
         let is_believed = seen == Observation::NotFound && !self.rules.has(Rule::DoubtNotFound);
-        self.own = if is_believed { Observation::SessionUnknown } else { seen };
+        // A brief probe gives up before the address can report that it is still down.
+        if (self.own, seen) != (Observation::Down, Observation::Silent) {
+            self.own = if is_believed { Observation::SessionUnknown } else { seen };
+        }
         self.search()
     }
 
@@ -194,6 +200,9 @@ impl Repair {
             Observation::SessionUnknown => Some(Evidence::Disowned),
             Observation::NotFound if has_endpoint => Some(Evidence::Disowned),
             Observation::Retired => no_other_way.then_some(Evidence::Retired),
+            Observation::GatewayTimeout => {
+                (now.saturating_sub(self.began) >= BUSY_PATIENCE).then_some(Evidence::Unreachable)
+            }
             Observation::Exited => Some(Evidence::Exited),
             Observation::Asleep => Some(Evidence::Slept),
             Observation::LeftDns => no_other_way.then_some(Evidence::LeftDns),
@@ -252,7 +261,11 @@ impl Repair {
     fn wait(&mut self, now: Ms) -> Action {
         self.control = None;
         let waited = now.saturating_sub(self.began);
-        Action::Wait(waited.clamp(PAUSE_MIN, PAUSE_MAX).min(PATIENCE.saturating_sub(waited)))
+        Action::Wait(
+            waited
+                .clamp(PAUSE_MIN, PAUSE_MAX)
+                .min(PATIENCE.checked_sub(waited).filter(|left| *left > 0).unwrap_or(PAUSE_MAX)),
+        )
     }
 
     fn has_waited(&self, now: Ms) -> bool {
