@@ -242,6 +242,12 @@ impl Backends {
         };
         let response = self.ask_upstream(&at.0, request).await.map_err(harmless)?;
         let status = response.status();
+        if status == hyper::StatusCode::NOT_FOUND {
+            at.0.diagnose(
+                "it answered initialize with 404",
+                "if this lasts, check the path in the route's upstream",
+            );
+        }
         if status.is_server_error() {
             at.0.note_error(format!("it answered initialize with {status}"));
             return Err(Refusal::not_run(Reason::UpstreamStatus(status.as_u16())));

@@ -89,19 +89,20 @@ impl Backends {
     /// Ends an upstream session. An upstream that does not answer is left to its own idle timeout.
     pub(crate) async fn end(&self, Ending { route, place, headers }: Ending) {
         let Ok(_permit) = self.ending.acquire().await else { return };
-        let ending = self.send_own(Method::DELETE, &route, &place, &headers, Bytes::new());
+        let ending = self.send_own(Method::DELETE, &route, &route.path, &place, &headers, Bytes::new());
         let _ = tokio::time::timeout(END_UPSTREAM_TIME_MAX, ending).await;
     }
 
-    /// Sends a message of Ringway's own in a session. `headers` are a client's.
+    /// Sends a message of Ringway's own in a session. `target` and `headers` are a client's.
     pub(crate) async fn post_in_session(
         &self,
         route: &Route,
+        target: &str,
         place: &UpstreamSession,
         headers: &Headers,
         body: Bytes,
     ) -> Result<Response, Refusal> {
-        let response = self.send_own(Method::POST, route, place, headers, body).await?;
+        let response = self.send_own(Method::POST, route, target, place, headers, body).await?;
         if response.status().is_success() {
             place.hear(response.headers());
         }
@@ -112,6 +113,7 @@ impl Backends {
         &self,
         method: Method,
         route: &Route,
+        target: &str,
         place: &UpstreamSession,
         headers: &Headers,
         body: Bytes,
@@ -119,8 +121,7 @@ impl Backends {
         let mut headers = Changed::of(headers);
         place.show(&mut headers);
         let body = &Payload::Buffered(body);
-        let request =
-            UpstreamRequest { route, method, target: &route.path, headers, body, caller: None, folder: None };
+        let request = UpstreamRequest { route, method, target, headers, body, caller: None, folder: None };
         self.ask_upstream(place.at.replica(), request).await
     }
 

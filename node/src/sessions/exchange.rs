@@ -230,7 +230,7 @@ impl Exchange {
         if has_no_server && call.has_new_session() {
             return ControlFlow::Break(Err(Refusal::not_run(Reason::UpstreamBroke)));
         }
-        let repaired = self.recovery.repair(live, &request.headers, cause, call.has_new_session()).await;
+        let repaired = self.recovery.repair(live, request, cause, call.has_new_session()).await;
         ControlFlow::Break(match (call.repaired(repaired.outcome), response) {
             (Then::Send, _) => return ControlFlow::Continue(()),
             (Then::PassOn, Some(Ok(response))) => in_living_session(request, cause, response).await,

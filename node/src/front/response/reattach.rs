@@ -86,6 +86,8 @@ struct Outage {
     backoff: Backoff,
     /// When the last attempt got a stream, of which nothing has come yet.
     attached: Option<Instant>,
+    /// What the client is told if the stream can't be resumed.
+    ends_with: BodyError,
 }
 
 /// What follows from an answered attempt.
@@ -123,6 +125,16 @@ impl<A: Again> Attached<A> {
         // For the client it makes no difference whether the owner died or gave the session away.
         let broke = broke.map(|broke| if broke == BodyError::Moved { BodyError::Hop } else { broke });
         self.outage.take_if(|outage| outage.stood());
+        // A client could resume a call by itself, but would wait for ever if the server has lost the session.
+        let is_resumable_call = || {
+            !self.events.is_own()
+                && self.again.is_some()
+                && matches!(self.events.goes_on(), Some(GoesOn::After(_)))
+        };
+        if broke == Some(BodyError::Upstream) && is_resumable_call() {
+            self.outage
+                .get_or_insert_with(|| Outage { ends_with: BodyError::Response, ..Outage::new(false) });
+        }
         // rmcp answers a resume that it can't serve with an empty stream.
         let in_vain = self.outage.is_some() && !self.events.is_own();
         if broke == Some(BodyError::Hop) || in_vain { self.take_up() } else { self.end(broke) }
@@ -186,11 +198,11 @@ impl<A: Again> Attached<A> {
     /// Ends the client's stream.
     fn end(&mut self, broke: Option<BodyError>) -> Option<Result<Bytes, BodyError>> {
         self.source = Source::Ended;
-        let gives_up = self.outage.take().is_some();
-        if gives_up {
+        let given_up = self.outage.take().map(|outage| outage.ends_with);
+        if given_up.is_some() {
             self.count("given_up");
         }
-        self.events.last(if gives_up { Some(BodyError::Hop) } else { broke })
+        self.events.last(given_up.or(broke))
     }
 
     /// An event for the client has come.
@@ -263,7 +275,7 @@ impl Outage {
     fn new(is_own: bool) -> Self {
         let time_max = if is_own { OWN_TIME_MAX } else { WAITED_TIME_MAX };
         let backoff = Backoff::at_once(PAUSE_MIN, PAUSE_MAX);
-        Self { deadline: Instant::now() + time_max, backoff, attached: None }
+        Self { deadline: Instant::now() + time_max, backoff, attached: None, ends_with: BodyError::Hop }
     }
 
     /// When the next attempt begins, and when it must have been answered.

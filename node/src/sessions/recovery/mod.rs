@@ -10,7 +10,7 @@ use super::saving::StateSaver;
 use super::table::{Table, live::Live};
 use crate::backends::Backends;
 use crate::cluster::Cluster;
-use crate::http::headers::Headers;
+use crate::routed_request::RoutedRequest;
 use crate::telemetry::{Metrics, request_context::with_current};
 use crate::upstream::Replica;
 use proto::core::link::{Observation, Outcome};
@@ -57,11 +57,11 @@ impl Recovery {
         })
     }
 
-    /// Starts a repair with the credentials in `headers`, or joins the running one.
+    /// Starts a repair with the credentials of `request`, or joins the running one.
     pub(super) async fn repair(
         self: &Arc<Self>,
         live: &Arc<Live>,
-        headers: &Headers,
+        request: &RoutedRequest,
         cause: Observation,
         is_new: bool,
     ) -> Repaired {
@@ -77,7 +77,7 @@ impl Recovery {
             };
             repairs.running.take_if(|running| running.is_finished()); // its result is outdated
             let running = repairs.running.get_or_insert_with(|| {
-                let run = Run::new(self, live, record, headers.clone());
+                let run = Run::new(self, live, record, request);
                 tokio::spawn(with_current(run.repair(cause, is_new)))
             });
             let repaired = running.await.unwrap_or_else(|_| with(Outcome::Unavailable));

@@ -1,6 +1,7 @@
 //! Opens a new upstream session from a session's record, as if the client had connected again.
 
 use super::observe::{Sent, observe};
+use super::search::Prober;
 use crate::backends::Backends;
 use crate::backends::choice::OpeningAt;
 use crate::backends::opening::{Candidates, Claim, Handshake, OPEN_TIME_MAX, Opened};
@@ -48,8 +49,7 @@ pub(super) struct Spare {
 
 impl<'a> Replay<'a> {
     pub(super) fn new(
-        backends: &'a Arc<Backends>,
-        route: &Arc<Route>,
+        Prober { backends, route, target, .. }: &'a Prober,
         record: &Record,
         mut headers: Headers,
         folder: Option<Arc<Folder>>,
@@ -59,7 +59,7 @@ impl<'a> Replay<'a> {
             [] => own_initialize(negotiated.as_ref()),
             recorded => Bytes::copy_from_slice(recorded),
         };
-        let mut handshake = Handshake::new(route, &route.path, headers, body);
+        let mut handshake = Handshake::new(route, target, headers, body);
         handshake.folder = folder;
         Self { backends, handshake: Arc::new(handshake), negotiated }
     }
@@ -105,10 +105,7 @@ impl<'a> Replay<'a> {
             200..300 => {}
             400 => return Err(INCOMPATIBLE),
             401 | 403 => return Err((Observation::Unauthorized, Ok(response))),
-            status => {
-                at.0.note_error(format!("it answered initialize with {}", response.status()));
-                return Err(failed(Refusal::not_run(Reason::UpstreamStatus(status))));
-            }
+            status => return Err(failed(Refusal::not_run(Reason::UpstreamStatus(status)))),
         }
         let cookies = cookies_in(&at.0, response.headers());
         let session = response.headers().get(SESSION_ID).map(headers::copied);
@@ -131,8 +128,7 @@ impl Spare {
     /// Completes the handshake, and repeats what the client has set since.
     pub(super) async fn complete(
         &self,
-        backends: &Backends,
-        route: &Route,
+        Prober { backends, route, target, .. }: &Prober,
         record: &Record,
     ) -> Result<(), Refusal> {
         let level = record.log_level.iter().map(|level| ("logging/setLevel", json!({"level": level})));
@@ -144,7 +140,8 @@ impl Spare {
         }));
         for message in messages {
             let body = Bytes::from(message.to_string());
-            let sent = backends.post_in_session(route, &self.place, &self.headers, body.clone()).await;
+            let sent =
+                backends.post_in_session(route, target, &self.place, &self.headers, body.clone()).await;
             let (seen, sent) = observe(self.place.at.replica(), &body, sent).await;
             let response = sent?;
             if seen == Observation::GatewayError {

@@ -7,7 +7,8 @@ use super::search::Prober;
 use crate::backends::Ending;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::config::Route;
-use crate::http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
+use crate::http::headers::{JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
+use crate::routed_request::RoutedRequest;
 use crate::sessions::renewal::Repaired;
 use crate::sessions::saving::{Restored, notice};
 use crate::sessions::table::live::Live;
@@ -44,13 +45,19 @@ impl Run {
         recovery: &Arc<Recovery>,
         live: &Arc<Live>,
         record: Arc<Record>,
-        mut headers: Headers,
+        request: &RoutedRequest,
     ) -> Self {
+        let mut headers = request.headers.clone();
         headers.remove(LAST_EVENT_ID);
         headers.remove(header::CONTENT_LENGTH);
         headers.insert(header::ACCEPT, JSON_OR_EVENTS);
         headers.insert(header::CONTENT_TYPE, JSON);
-        let prober = Prober { backends: recovery.backends.clone(), route: live.route(), headers };
+        let prober = Prober {
+            backends: recovery.backends.clone(),
+            route: live.route(),
+            target: request.target.clone(),
+            headers,
+        };
         let former = live.place.is_none().then(|| recovery.backends.place(&prober.route, &record)).flatten();
         Self {
             recovery: recovery.clone(),
@@ -182,7 +189,7 @@ impl Run {
         if folder.as_ref().is_some_and(|folder| folder.is_too_long()) {
             return Err(INCOMPATIBLE);
         }
-        let replay = Replay::new(&self.recovery.backends, self.route(), &self.record, headers, folder);
+        let replay = Replay::new(&self.prober, &self.record, headers, folder);
         let spare = match self.replica().filter(|_| at_own_address) {
             Some(replica) => replay.open_at(replica).await?,
             None => replay.open_anywhere(self.recovery.cluster.rank()).await?,
@@ -211,7 +218,7 @@ impl Run {
     async fn reinitialize(&mut self, evidence: Evidence) -> Result<(), Refusal> {
         let (spare, restored) = self.spare.take().ok_or(MOVED)?;
         let Self { recovery, live, record, .. } = &*self;
-        spare.complete(&recovery.backends, self.route(), record).await?;
+        spare.complete(&self.prober, record).await?;
         let Spare { place, claim, headers, news } = spare;
         let loaded = recovery.saver.load_server_state(self.route(), &place, &headers, record).await;
         // As the last server left it, or as it was after the last call.

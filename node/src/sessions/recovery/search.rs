@@ -33,7 +33,8 @@ const UNIQUE_ID_LEN_MIN: usize = 16;
 pub(super) struct Prober {
     pub(super) backends: Arc<Backends>,
     pub(super) route: Arc<Route>,
-    /// The client's, with its credentials.
+    /// The client's path and query, and its headers. Either may carry credentials.
+    pub(super) target: String,
     pub(super) headers: Headers,
 }
 
@@ -44,7 +45,10 @@ impl Prober {
         let id = format!("ringway-ping-{:x}", NEXT.fetch_add(1, Ordering::Relaxed));
         let ping = Bytes::from(json!({"jsonrpc": "2.0", "id": id, "method": "ping"}).to_string());
         let pinging = async {
-            let sent = self.backends.post_in_session(&self.route, place, &self.headers, ping.clone()).await;
+            let sent = self
+                .backends
+                .post_in_session(&self.route, &self.target, place, &self.headers, ping.clone())
+                .await;
             let (seen, sent) = observe(place.at.replica(), &ping, sent).await;
             let is_timeout =
                 sent.as_ref().is_ok_and(|response| response.status() == StatusCode::GATEWAY_TIMEOUT);

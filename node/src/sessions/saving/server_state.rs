@@ -163,7 +163,7 @@ impl StateSaver {
         let asking = async {
             let response = self
                 .backends
-                .post_in_session(route, place, headers, request.to_string().into())
+                .post_in_session(route, &route.path, place, headers, request.to_string().into())
                 .await
                 .ok()?;
             read_result(response).await

@@ -101,7 +101,7 @@ impl Node {
             sent: Sent::default(),
             caller: Caller::Anyone,
             method: Method::POST,
-            target: self.route.path.clone(),
+            target: format!("{}?key=1", self.route.path),
             headers: Headers::from_iter([(header::ACCEPT, JSON_OR_EVENTS)]),
             body: Payload::Buffered(json!({"jsonrpc": "2.0", "id": 1, "method": method}).to_string().into()),
         }

@@ -96,6 +96,7 @@ impl Server {
             (Some(Fault::Always(status)), ..) | (Some(Fault::Initialize(status)), Some("initialize"), _) => {
                 (status, String::new())
             }
+            _ if head.method == Method::POST && head.uri.query() != Some("key=1") => (401, String::new()),
             (_, Some("initialize"), _) => {
                 session = format!("{:032}", NEXT.fetch_add(1, Ordering::Relaxed));
                 sessions.insert(session.clone(), 0);

@@ -117,7 +117,7 @@ impl Dialer {
 /// Adds what an operator can do about a certificate that is not trusted.
 fn with_advice(error: io::Error) -> io::Error {
     let text = error.to_string();
-    let advice = if text.contains("UnknownIssuer") {
+    let advice = if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
         "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }"
     } else if text.contains("not valid for name") || text.contains("NotValidForName") {
         "the certificate is for another name: use that in the URL, or set upstream_tls = { name = \"...\" }"

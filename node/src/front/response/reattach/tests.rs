@@ -51,11 +51,18 @@ async fn a_stream_that_ends_cleanly_without_the_answer_ends_in_an_error_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_can_resume_at_the_owner_gets_no_error() {
-    for end in [End::Clean, End::BodyError(BodyError::Upstream)] {
-        let again = Met::Stream(&[ANSWER], End::Clean);
-        let mut client = Client::of(calls(), said(&[PRIMING], end), &[again]);
-        assert_eq!(client.sees(LONG).await, (PRIMING.to_owned(), false));
-        assert!(client.asked().is_empty());
+    let mut client = Client::of(calls(), said(&[PRIMING], End::Clean), &[Met::Stream(&[ANSWER], End::Clean)]);
+    assert_eq!(client.sees(LONG).await, (PRIMING.to_owned(), false));
+    assert!(client.asked().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_whose_upstream_breaks_gets_its_result_or_an_error() {
+    let lost = Met::Rejection(Refusal::perhaps_run(Reason::OwnerLost));
+    for (met, expected) in [(Met::Stream(&[ANSWER], End::Clean), ANSWER), (lost, "upstream_broke")] {
+        let mut client = Client::of(calls(), said(&[PRIMING], End::BodyError(BodyError::Upstream)), &[met]);
+        let (text, reset) = client.sees(LONG).await;
+        assert!(!reset && text.contains(expected), "{text}");
     }
 }
 
