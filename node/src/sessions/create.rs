@@ -3,6 +3,7 @@
 
 use super::admission::Admission;
 use super::admission::{Admitted, OfClient};
+use super::base::Base;
 use super::event_ids;
 use super::replication::Replicator;
 use super::saving::StateSaver;
@@ -63,19 +64,17 @@ pub(super) struct Creator {
 
 impl Creator {
     pub(super) fn new(
-        cluster: &Arc<Cluster>,
-        metrics: &Arc<Metrics>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
+        base: &Base,
         admission: &Arc<Admission>,
         replicator: &Arc<Replicator>,
         saver: &Arc<StateSaver>,
     ) -> Arc<Self> {
+        let Base { cluster, metrics, table, backends } = base.clone();
         Arc::new(Self {
-            cluster: cluster.clone(),
-            metrics: metrics.clone(),
-            table: table.clone(),
-            backends: backends.clone(),
+            cluster,
+            metrics,
+            table,
+            backends,
             admission: admission.clone(),
             replicator: replicator.clone(),
             saver: saver.clone(),

@@ -1,5 +1,6 @@
 //! Serves one request of a session that lives here.
 
+use super::base::Base;
 use super::event_ids;
 use super::record_updates::Recorder;
 use super::recovery::observe::{Sent, observe};
@@ -47,22 +48,16 @@ enum Attempt {
 }
 
 impl Exchange {
-    pub(super) fn new(
-        cluster: &Arc<Cluster>,
-        metrics: &Arc<Metrics>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
-        replicator: &Arc<Replicator>,
-        recovery: &Arc<Recovery>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base, replicator: &Arc<Replicator>, recovery: &Arc<Recovery>) -> Arc<Self> {
+        let Base { cluster, metrics, table, backends } = base.clone();
         Arc::new(Self {
-            recorder: Recorder::new(metrics, table),
+            recorder: Recorder::new(&metrics, &table),
             recovery: recovery.clone(),
             replicator: replicator.clone(),
-            backends: backends.clone(),
-            table: table.clone(),
-            metrics: metrics.clone(),
-            cluster: cluster.clone(),
+            backends,
+            table,
+            metrics,
+            cluster,
         })
     }
 
@@ -112,9 +107,20 @@ impl Exchange {
     }
 
     /// The way by which a request can be sent now.
-    fn way<'a>(&self, live: &'a Live, call: &Call) -> Result<&'a UpstreamSession, Observation> {
+    fn way<'a>(
+        &self,
+        request: &RoutedRequest,
+        live: &'a Live,
+        call: &Call,
+    ) -> Result<&'a UpstreamSession, Observation> {
         match (&live.place, live.link().obstacle()) {
             (Some(place), _) if place.at.replica().is_abandoned() => Err(Observation::LeftDns),
+            // A busy server may be waiting for this cancellation, or for this answer to its own request.
+            (Some(place), Some(Observation::GatewayError))
+                if request.method == Method::POST && !is_call(request) =>
+            {
+                Ok(place)
+            }
             (_, Some(obstacle)) => Err(obstacle),
             // A session leaves a retired replica between two calls.
             (Some(_), None)
@@ -134,7 +140,7 @@ impl Exchange {
         mut in_use: InUse,
     ) -> Result<Attempt, Refusal> {
         let live = &in_use.live;
-        let place = match self.way(live, call) {
+        let place = match self.way(request, live, call) {
             Ok(place) => place,
             Err(Observation::Asleep)
                 if request.method == Method::GET && request.kind != RequestKind::Resumes =>

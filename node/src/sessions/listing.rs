@@ -1,5 +1,6 @@
 //! Operators' view of this node's sessions, and ending one for an operator.
 
+use super::base::Base;
 use super::replication::Replicator;
 use super::table::Table;
 use super::table::list::Row;
@@ -28,17 +29,12 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    pub(super) fn new(
-        cluster: &Arc<Cluster>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
-        replicator: &Arc<Replicator>,
-        takeover: &Arc<Takeover>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base, replicator: &Arc<Replicator>, takeover: &Arc<Takeover>) -> Arc<Self> {
+        let Base { cluster, table, backends, .. } = base.clone();
         Arc::new(Self {
-            cluster: cluster.clone(),
-            table: table.clone(),
-            backends: backends.clone(),
+            cluster,
+            table,
+            backends,
             replicator: replicator.clone(),
             takeover: takeover.clone(),
         })

@@ -15,6 +15,7 @@
 //! | [`listing`] | answers operators |
 
 mod admission;
+mod base;
 mod create;
 pub(crate) mod event_ids;
 mod exchange;
@@ -46,6 +47,7 @@ use crate::peer::Peers;
 use crate::routed_request::RoutedRequest;
 use crate::telemetry::Metrics;
 use admission::Admission;
+use base::Base;
 use create::Creator;
 use exchange::Exchange;
 use http_sse::LegacySse;
@@ -87,14 +89,16 @@ impl Sessions {
         let table = Arc::new(Table::new(cluster.me(), cluster.sessions(), metrics));
         let admission = Admission::new(&backends, limits);
         let replicator = Replicator::new(cluster, peers, &table);
-        let saver = StateSaver::new(cluster, peers, metrics, &table, &backends, &replicator);
-        let creator = Creator::new(cluster, metrics, &table, &backends, &admission, &replicator, &saver);
-        let takeover = Takeover::new(cluster, metrics, &table, &backends, &replicator, &saver);
-        let recovery = Recovery::new(cluster, metrics, &table, &backends, &saver);
-        let exchange = Exchange::new(cluster, metrics, &table, &backends, &replicator, &recovery);
-        let legacy_sse = LegacySse::new(cluster, &table, &backends, &proxy, &replicator, &creator, &exchange);
-        let sweeper = Sweeper::new(cluster, metrics, &table, &backends, &saver);
-        let directory = Directory::new(cluster, &table, &backends, &replicator, &takeover);
+        let base =
+            Base { cluster: cluster.clone(), metrics: metrics.clone(), table, backends: backends.clone() };
+        let saver = StateSaver::new(&base, peers, &replicator);
+        let creator = Creator::new(&base, &admission, &replicator, &saver);
+        let takeover = Takeover::new(&base, &replicator, &saver);
+        let recovery = Recovery::new(&base, &saver);
+        let exchange = Exchange::new(&base, &replicator, &recovery);
+        let legacy_sse = LegacySse::new(&base, &proxy, &replicator, &creator, &exchange);
+        let sweeper = Sweeper::new(&base, &saver);
+        let directory = Directory::new(&base, &replicator, &takeover);
         Self {
             backends,
             proxy,

@@ -1,5 +1,6 @@
 //! Periodic work on all sessions: expiry, sleep, and leaving replicas that are out of service.
 
+use super::base::Base;
 use super::recovery::can_leave;
 use super::saving::StateSaver;
 use super::table::BREATH;
@@ -24,20 +25,9 @@ pub(crate) struct Sweeper {
 }
 
 impl Sweeper {
-    pub(super) fn new(
-        cluster: &Arc<Cluster>,
-        metrics: &Arc<Metrics>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
-        saver: &Arc<StateSaver>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            cluster: cluster.clone(),
-            metrics: metrics.clone(),
-            table: table.clone(),
-            backends: backends.clone(),
-            saver: saver.clone(),
-        })
+    pub(super) fn new(base: &Base, saver: &Arc<StateSaver>) -> Arc<Self> {
+        let Base { cluster, metrics, table, backends } = base.clone();
+        Arc::new(Self { cluster, metrics, table, backends, saver: saver.clone() })
     }
 
     /// Ends the sessions that have idled for longer than their route allows: here at once, upstream in the

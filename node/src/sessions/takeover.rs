@@ -1,5 +1,6 @@
 //! Changes of ownership: sessions that this node takes over, is given, gives away and loses.
 
+use super::base::Base;
 use super::create::first_record;
 use super::replication::Replicator;
 use super::saving::StateSaver;
@@ -35,19 +36,13 @@ pub(crate) struct Takeover {
 }
 
 impl Takeover {
-    pub(super) fn new(
-        cluster: &Arc<Cluster>,
-        metrics: &Arc<Metrics>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
-        replicator: &Arc<Replicator>,
-        saver: &Arc<StateSaver>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base, replicator: &Arc<Replicator>, saver: &Arc<StateSaver>) -> Arc<Self> {
+        let Base { cluster, metrics, table, backends } = base.clone();
         Arc::new(Self {
-            cluster: cluster.clone(),
-            metrics: metrics.clone(),
-            table: table.clone(),
-            backends: backends.clone(),
+            cluster,
+            metrics,
+            table,
+            backends,
             replicator: replicator.clone(),
             saver: saver.clone(),
             catching_up: Semaphore::new(1),

@@ -134,7 +134,7 @@ async fn busy_server_behind_an_impatient_gateway_keeps_its_session() {
     gateway.set(Fault::Always(504));
     assert_eq!(node.count(&id).await, Status(504));
     let heal = async {
-        sleep(Duration::from_secs(11)).await;
+        sleep(Duration::from_secs(8)).await;
         gateway.set(None);
     };
     assert_eq!(tokio::join!(node.count(&id), heal).0, Count(2));

@@ -5,12 +5,14 @@ mod replay;
 mod run;
 mod search;
 
+use super::base::Base;
 use super::renewal::Repaired;
 use super::saving::StateSaver;
 use super::table::{Table, live::Live};
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::routed_request::RoutedRequest;
+use crate::shared::MutexExt;
 use crate::telemetry::{Metrics, request_context::with_current};
 use crate::upstream::Replica;
 use proto::core::link::{Observation, Outcome};
@@ -24,8 +26,6 @@ use tokio::{
 
 /// How long a request waits for a repair: as long as it may wait for its owner (docs/clients.md#error--31001).
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// After a gateway error the server may be busy, and a direct call would wait too. SDK clients give up after 60 s.
-const BUSY_WAIT_MAX: Duration = Duration::from_secs(50);
 /// The most sessions that are opened at once, so that the sessions of a lost server do not overrun the others.
 const OPENING_MAX: usize = 32;
 
@@ -40,18 +40,13 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(
-        cluster: &Arc<Cluster>,
-        metrics: &Arc<Metrics>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
-        saver: &Arc<StateSaver>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base, saver: &Arc<StateSaver>) -> Arc<Self> {
+        let Base { cluster, metrics, table, backends } = base.clone();
         Arc::new(Self {
-            cluster: cluster.clone(),
-            metrics: metrics.clone(),
-            table: table.clone(),
-            backends: backends.clone(),
+            cluster,
+            metrics,
+            table,
+            backends,
             saver: saver.clone(),
             opening: Semaphore::new(OPENING_MAX),
         })
@@ -87,8 +82,13 @@ impl Recovery {
                 repaired.failure.as_ref().err().map(|refusal| (Instant::now(), repaired.outcome, *refusal));
             repaired
         };
-        let limit = if cause == Observation::GatewayError { BUSY_WAIT_MAX } else { WAIT_MAX };
-        timeout(limit, repairing).await.unwrap_or_else(|_| with(Outcome::Unavailable))
+        timeout(WAIT_MAX, repairing).await.unwrap_or_else(|_| {
+            // The server may be busy, or ignore pings. The request takes its chance while the repair goes on.
+            let outcome =
+                if cause == Observation::GatewayError { Outcome::Intact } else { Outcome::Unavailable };
+            live.renewal().link.locked().repaired(outcome);
+            with(outcome)
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use super::fetches::Fetches;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::peer::Peers;
+use crate::sessions::base::Base;
 use crate::sessions::replication::Replicator;
 use crate::sessions::table::Table;
 use crate::telemetry::Metrics;
@@ -29,19 +30,17 @@ pub(crate) struct StateSaver {
 
 impl StateSaver {
     pub(in crate::sessions) fn new(
-        cluster: &Arc<Cluster>,
+        base: &Base,
         peers: &Arc<Peers>,
-        metrics: &Arc<Metrics>,
-        table: &Arc<Table>,
-        backends: &Arc<Backends>,
         replicator: &Arc<Replicator>,
     ) -> Arc<Self> {
+        let Base { cluster, metrics, table, backends } = base.clone();
         Arc::new(Self {
-            cluster: cluster.clone(),
+            cluster,
             peers: peers.clone(),
-            metrics: metrics.clone(),
-            table: table.clone(),
-            backends: backends.clone(),
+            metrics,
+            table,
+            backends,
             replicator: replicator.clone(),
             leaving: Semaphore::new(LEAVING_MAX),
             fetches: Fetches::default(),
