@@ -55,6 +55,10 @@ pub(super) async fn with_notice(request: &RoutedRequest, live: &Live, response: 
     if response.status() != StatusCode::OK || !is_call(request) || mcp::is_compressed(response.headers()) {
         return Ok(response); // a GET stream takes the notice when it is read
     }
+    let is_ping = mcp::value_at(body(request), &["method"]) == Some(r#""ping""#);
+    if is_ping && !mcp::is_event_stream(response.headers()) {
+        return Ok(response); // clients discard the result of a ping
+    }
     let renewal = live.renewal();
     let (mut head, mut body) = response.into_parts();
     head.headers.remove(header::CONTENT_LENGTH);

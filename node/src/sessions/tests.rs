@@ -62,6 +62,15 @@ async fn disowned_session_is_reported_once_and_without_waiting() {
 }
 
 #[tokio::test]
+async fn ping_does_not_consume_the_notice() {
+    let server = Server::default();
+    let (_gateway, node, id) = start(&server, Reinitialize).await;
+    server.restart();
+    node.sessions.serve_request(&node.request("ping"), &id).await.expect("an answer");
+    assert_eq!(node.count(&id).await, Anew(1));
+}
+
+#[tokio::test]
 async fn route_can_end_a_disowned_session() {
     let server = Server { is_terse: true, ..Server::default() };
     let (_gateway, node, id) = start(&server, Expire).await;
