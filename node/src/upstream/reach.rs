@@ -15,6 +15,9 @@ use tokio::{sync::watch, time::timeout};
 /// How often the log repeats a diagnosis.
 const LOG_EVERY: Ms = 60_000;
 
+pub(super) const UNKNOWN_NAME_REMEDY: &str =
+    "check the host in the route's upstream; a headless Service also needs a ready pod";
+
 #[derive(Debug, Default)]
 pub(super) struct Reach {
     address: watch::Sender<Address>,

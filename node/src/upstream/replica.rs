@@ -28,7 +28,7 @@ const ASIDE_MS: Ms = 10_000;
 /// The address in the record of a session whose real address was abandoned. Connecting to it fails.
 pub(crate) const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// Times are those of [`clock::now`](crate::clock::now); 0 means none.
+/// Times are those of [`clock::now`]; 0 means none.
 #[derive(Debug)]
 pub(crate) struct Replica {
     /// Identifies the server. The settings in use are those of `http`.

@@ -354,10 +354,7 @@ impl Lists {
                 }
             } else {
                 replica.was_unreachable(clock::now());
-                replica.diagnose(
-                    why,
-                    "check the host in the route's upstream; a headless Service also needs a ready pod",
-                );
+                replica.diagnose(why, super::reach::UNKNOWN_NAME_REMEDY);
             }
         }
     }

@@ -3,7 +3,7 @@
 use super::credentials::Credentials;
 use crate::config::{HttpServer, HttpVersion, Server};
 use crate::tls::client::{TlsStream, is_http_2};
-use crate::upstream::reach::Reach;
+use crate::upstream::reach::{Reach, UNKNOWN_NAME_REMEDY, is_own};
 use hyper::http::uri::Scheme;
 use socket2::{SockRef, TcpKeepalive};
 use std::{
@@ -17,7 +17,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpStream, UnixStream},
+    net::{TcpStream, UnixStream, lookup_host},
 };
 
 /// A listening server accepts within a round trip; a host that is down does not answer at all.
@@ -101,7 +101,7 @@ impl Dialer {
     async fn open(&self, may_be_http_2: bool) -> io::Result<Stream> {
         let stream = match &self.to {
             To::Unix(path) => return Ok(Stream::Unix(UnixStream::connect(path).await?)),
-            To::Name(name) => TcpStream::connect(&**name).await?,
+            To::Name(name) => TcpStream::connect(&*resolve(name).await?).await?,
             To::Address(address) => TcpStream::connect(address).await?,
         };
         stream.set_nodelay(true)?;
@@ -111,6 +111,15 @@ impl Dialer {
             self.credentials.tls().ok_or_else(|| io::Error::other("its TLS settings can't be read"))?;
         let connected = connector.connect(name, stream, may_be_http_2).await;
         Ok(Stream::Tls(Box::new(connected.map_err(with_advice)?)))
+    }
+}
+
+/// The error repeats the remedy, because it replaces the replica's last error.
+async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    match lookup_host(name).await {
+        Ok(addresses) => Ok(addresses.collect()),
+        Err(error) if is_own(&error) => Err(error),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{error}; {UNKNOWN_NAME_REMEDY}"))),
     }
 }
 
@@ -229,5 +238,16 @@ impl AsyncWrite for Stream {
 
     fn is_write_vectored(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_lookup_names_the_remedy() {
+        let error = resolve("no\0host:80").await.expect_err("it fails without a DNS query");
+        assert!(error.to_string().ends_with(UNKNOWN_NAME_REMEDY), "{error}");
     }
 }
