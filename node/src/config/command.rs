@@ -1,22 +1,20 @@
 //! What a route says of its command, besides the words: where the server's state is kept, and when its processes run.
 
 use super::ChildCommand;
+use super::state::{self, StatePolicy};
 use super::time::time;
 use super::upstream::{SavedBy, ToolCall};
 use super::written::{At, Mistakes, Table, WordOrTable};
 use serde_json::Value;
 use std::time::Duration;
 
-/// A browser's profile has some tens of MiB.
-const STATE_LEN_MAX_DEFAULT: u64 = 256 * 1024 * 1024;
 /// In arguments: the folder of the session's server.
 pub(crate) const FOLDER_PLACE: &str = "{state}";
 /// In the arguments of `load_state`: what the tool of `save_state` has answered.
 pub(crate) const SAVED_PLACE: &str = "{saved}";
 
 pub(super) struct CommandSettings {
-    state: Option<At<bool>>,
-    state_len_max: Option<At<usize>>,
+    state: At<StatePolicy>,
     save: Option<At<ToolCall>>,
     load: Option<At<ToolCall>>,
     spare: Option<At<usize>>,
@@ -26,8 +24,7 @@ pub(super) struct CommandSettings {
 impl CommandSettings {
     pub(super) fn read(table: &mut Table<'_>, m: &mut Mistakes) -> Self {
         Self {
-            state: table.boolean("state", m),
-            state_len_max: table.integer("max_state_bytes", m),
+            state: StatePolicy::read(table, m),
             save: tool_call(table, "save_state", m),
             load: tool_call(table, "load_state", m),
             spare: table.integer("spare", m),
@@ -38,25 +35,21 @@ impl CommandSettings {
     /// For a route without a command.
     pub(super) fn refuse(self, m: &mut Mistakes) {
         let places = [
-            self.state.map(|at| at.place),
-            self.state_len_max.map(|at| at.place),
+            self.state.place.map(Some),
             self.save.map(|at| at.place),
             self.load.map(|at| at.place),
             self.spare.map(|at| at.place),
             self.sleep_after.map(|at| at.place),
         ];
         if let Some(place) = places.into_iter().flatten().next() {
-            let keys = "state, max_state_bytes, save_state, load_state, spare and sleep_after";
+            let keys = state::KEYS.join(", ") + ", save_state, load_state, spare and sleep_after";
             m.add(place, format!("{keys} are for a command"));
         }
     }
 
     pub(super) fn apply(self, command: ChildCommand, m: &mut Mistakes) -> ChildCommand {
-        let Self { state, state_len_max, save, load, spare, sleep_after } = self;
-        let keeps_state = state.is_some_and(|at| at.value);
-        if let Some(at) = state_len_max.as_ref().filter(|_| !keeps_state) {
-            m.add(at.place, "max_state_bytes is for a command with state = true");
-        }
+        let Self { state, save, load, spare, sleep_after } = self;
+        let keeps_state = state.value.scope.is_some();
         for at in [&save, &load].into_iter().flatten().filter(|_| !keeps_state) {
             if mentions(&at.value, FOLDER_PLACE) {
                 m.add(at.place, format!("{FOLDER_PLACE} is for a command with state = true"));
@@ -70,9 +63,8 @@ impl CommandSettings {
                 None
             }
         };
-        let len_max = state_len_max.map_or(STATE_LEN_MAX_DEFAULT, |at| at.value as u64);
         ChildCommand {
-            state_len_max: keeps_state.then_some(len_max),
+            state: state.value,
             saved_by,
             spare: spare.map_or(0, |at| at.value),
             sleep_after: sleep_after.map(|at| at.value),

@@ -71,7 +71,7 @@ pub(crate) struct StateFolders {
 
 impl Default for StateFolders {
     fn default() -> Self {
-        Self { parent: std::env::temp_dir(), len_max: STATE_LEN_MAX_DEFAULT }
+        Self { parent: super::state::default_dir(), len_max: STATE_LEN_MAX_DEFAULT }
     }
 }
 

@@ -1,6 +1,7 @@
 //! A route of the configuration.
 
 use super::{Auth, Key, Protocol, ToolRule, Upstream};
+use super::{ChildCommand, StateScope};
 use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::{sync::Arc, time::Duration};
@@ -95,12 +96,21 @@ impl Route {
         self.upstreams.iter().all(Upstream::is_bridged)
     }
 
-    /// After how long an idle session's server is ended until the next request.
-    pub(crate) fn sleep_after(&self) -> Option<Duration> {
+    /// The command of a route to a stdio server.
+    pub(crate) fn command(&self) -> Option<&Arc<ChildCommand>> {
         self.upstreams.iter().find_map(|upstream| match upstream {
-            Upstream::Stdio(command) => command.sleep_after,
+            Upstream::Stdio(command) => Some(command),
             Upstream::Http(_) | Upstream::HttpSse(_) => None,
         })
+    }
+
+    pub(crate) fn has_caller_state(&self) -> bool {
+        self.command().is_some_and(|command| command.state.scope == Some(StateScope::Caller))
+    }
+
+    /// After how long an idle session's server is ended until the next request.
+    pub(crate) fn sleep_after(&self) -> Option<Duration> {
+        self.command()?.sleep_after
     }
 
     /// The path for the messages of HTTP+SSE clients.

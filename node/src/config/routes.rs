@@ -5,8 +5,8 @@ use super::command::CommandSettings;
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::written::{At, Mistakes, Place, Table};
 use super::{
-    Auth, ChildCommand, HttpServer, Protocol, ServerSettings, Upstream, UpstreamUrl, affinity, auth,
-    server_settings, tool_rules,
+    Auth, ChildCommand, HttpServer, Key, Protocol, ServerSettings, StatePolicy, Upstream, UpstreamUrl,
+    affinity, auth, server_settings, tool_rules,
 };
 use crate::config::time::time;
 use hyper::Uri;
@@ -14,7 +14,7 @@ use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
-const ROUTE_KEYS: [&str; 28] = [
+const ROUTE_KEYS: [&str; 31] = [
     "path",
     "upstream",
     "transport",
@@ -23,6 +23,9 @@ const ROUTE_KEYS: [&str; 28] = [
     "start_timeout",
     "state",
     "max_state_bytes",
+    "max_state_lag",
+    "state_retention",
+    "serial_calls",
     "save_state",
     "load_state",
     "spare",
@@ -144,6 +147,14 @@ fn route(
         Some(asked) => asked.auth,
         None => default.filter(|_| route.speaks_mcp()).cloned(),
     };
+    if route.has_caller_state() {
+        if route.auth.is_none() {
+            m.add(place, "state = \"caller\" needs auth, which tells callers apart");
+        }
+        if route.key.replace(Key::Principal).is_some_and(|key| !matches!(key, Key::Principal)) {
+            m.add(place, "state = \"caller\" routes by the caller: remove affinity");
+        }
+    }
     route.tools = match tool_rules::read(&mut table, route.auth.as_deref(), m) {
         Some(At { place, .. }) if !route.speaks_mcp() => {
             m.add(place, "tools is for MCP routes");
@@ -299,7 +310,7 @@ pub(super) fn child(words: Vec<String>) -> Option<ChildCommand> {
         arguments: words.collect(),
         env: BTreeMap::new(),
         start_timeout: START_TIMEOUT_DEFAULT,
-        state_len_max: None,
+        state: StatePolicy::default(),
         saved_by: None,
         spare: 0,
         sleep_after: None,

@@ -20,6 +20,7 @@ fn duration(text: &str) -> Option<Duration> {
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
+        "d" => 86_400_000,
         _ => return None,
     };
     Some(Duration::from_millis(amount.checked_mul(unit_ms)?))
@@ -32,8 +33,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_time_is_its_amount_in_its_unit(amount in any::<u64>(), short in 0u64..100_000, at in 0usize..4) {
-            let (unit, ms) = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)][at];
+        fn a_time_is_its_amount_in_its_unit(amount in any::<u64>(), short in 0u64..100_000, at in 0usize..5) {
+            let (unit, ms) = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)][at];
             prop_assert_eq!(duration(&format!("{short}{unit}")), Some(Duration::from_millis(short * ms)));
             let expected = amount.checked_mul(ms).map(Duration::from_millis);
             prop_assert_eq!(duration(&format!("{amount}{unit}")), expected, "too large is no time");
@@ -43,7 +44,7 @@ mod tests {
         fn nothing_else_is_a_time(text in "[0-9]{0,3}[ .+-]?[0-9a-zA-Z]{0,3}") {
             let is_written_so = text.trim_start_matches(|c: char| c.is_ascii_digit());
             let has_amount = text.starts_with(|c: char| c.is_ascii_digit());
-            let is_time = has_amount && ["ms", "s", "m", "h"].contains(&is_written_so);
+            let is_time = has_amount && ["ms", "s", "m", "h", "d"].contains(&is_written_so);
             prop_assert_eq!(duration(&text).is_some(), is_time, "{}", text);
         }
     }

@@ -1,5 +1,6 @@
 //! The kinds of upstreams.
 
+use super::StatePolicy;
 use super::{ServerSettings, UpstreamUrl};
 use proto::id::UpstreamTag;
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
@@ -45,8 +46,7 @@ pub(crate) struct ChildCommand {
     pub(crate) env: BTreeMap<String, String>,
     /// How long it may take to answer its first message.
     pub(crate) start_timeout: Duration,
-    /// The size of the folder in which the children of a session keep its state; `None` if it has none.
-    pub(crate) state_len_max: Option<u64>,
+    pub(crate) state: StatePolicy,
     /// The server's own tools by which its state is saved and loaded again.
     pub(crate) saved_by: Option<SavedBy>,
     /// A session that was idle for so long has no child until its next request.

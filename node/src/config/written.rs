@@ -179,6 +179,17 @@ impl<'a> Table<'a> {
         self.take((key, Form::Toml), "true or false", mistakes, toml::de::DeValue::as_bool)
     }
 
+    /// A string, or a boolean as `"true"` or `"false"`.
+    pub(crate) fn switch_or_word(
+        &mut self,
+        key: &'static str,
+        mistakes: &mut Mistakes,
+    ) -> Option<At<String>> {
+        self.take((key, Form::Toml), "true, false or a string", mistakes, |value| {
+            value.as_bool().map(|on| on.to_string()).or_else(|| value.as_str().map(str::to_owned))
+        })
+    }
+
     pub(crate) fn number(&mut self, key: &'static str, mistakes: &mut Mistakes) -> Option<At<f64>> {
         self.take((key, Form::Toml), "a number", mistakes, |value| {
             let whole = value.as_integer().and_then(|integer| f64::from_str(integer.as_str()).ok());

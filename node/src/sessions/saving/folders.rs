@@ -77,7 +77,7 @@ impl StateSaver {
         let Some(about) = record.folder_copy() else { return (None, Restored::AsItWas) };
         let route = self.backends.route(record.birth.route);
         let len_max = route.iter().flat_map(|route| &route.upstreams).find_map(|upstream| match upstream {
-            Upstream::Stdio(command) => command.state_len_max,
+            Upstream::Stdio(command) => command.state.scope.map(|_| command.state.len_max),
             Upstream::Http(_) | Upstream::HttpSse(_) => None,
         });
         let Some(len_max) = len_max else { return (None, Restored::AsItWas) };

@@ -47,7 +47,7 @@ fn command(program: &str, arguments: &[&str]) -> ChildCommand {
         arguments: arguments.iter().map(|&one| one.to_owned()).collect(),
         env: BTreeMap::new(),
         start_timeout: PATIENCE,
-        state_len_max: None,
+        state: Default::default(),
         spare: 0,
         saved_by: None,
         sleep_after: None,
@@ -210,7 +210,7 @@ async fn each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_
         r#"cat "$HOME/said" 2>/dev/null; echo "\"$RINGWAY_STATE\"" > "$HOME/said"; read -r _; sleep 0.3; echo 7 >> {state}/said"#,
     );
     command.env.insert("HOME".to_owned(), "{state}".to_owned());
-    command.state_len_max = Some(1 << 20);
+    command.state.scope = Some(crate::config::StateScope::Session);
     let first = children.start(ROUTE, &command, "one", None).await.expect("a shell");
     let folder = first.folder.clone().expect("it has one");
     drop(first);
