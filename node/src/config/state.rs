@@ -48,6 +48,8 @@ impl Default for StatePolicy {
 }
 
 impl StatePolicy {
+pub(crate) fn is_per_caller(self) -> bool { self.scope == Some(StateScope::Caller) }
+
     /// The place is that of the first setting, if there is one.
     pub(super) fn read(table: &mut Table<'_>, m: &mut Mistakes) -> At<Self> {
         let state = table.switch_or_word("state", m);

@@ -9,6 +9,7 @@ pub mod recovery;
 pub mod ring;
 pub mod routing;
 pub mod seeds;
+pub mod state;
 pub mod succession;
 pub mod view;
 pub mod witness;

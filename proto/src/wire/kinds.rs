@@ -39,10 +39,11 @@ pub enum Kind {
     History = 31,
     FetchFolder = 32,
     FolderFetched = 33,
+StateStream = 34,
 }
 
 impl Kind {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::Hello,
         Self::HelloAck,
         Self::Gossip,
@@ -74,6 +75,7 @@ impl Kind {
         Self::History,
         Self::FetchFolder,
         Self::FolderFetched,
+Self::StateStream,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

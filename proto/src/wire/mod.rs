@@ -16,6 +16,7 @@ mod kinds;
 mod listing;
 #[cfg(feature = "made-up-next")]
 mod made_up_next;
+mod manifest;
 mod phase;
 #[cfg(test)]
 mod properties;
@@ -24,6 +25,7 @@ mod refusal;
 #[cfg(test)]
 mod released;
 mod saved;
+mod state;
 mod upstreams;
 mod version;
 
@@ -39,6 +41,8 @@ pub use listing::{
     CLIENT_LEN_MAX, Came, Count, Counted, End, EndAnswer, EndOutcome, Explain, Explained, Forwards,
     LISTED_LEN_MAX, List, Listed, NEWS_LEN_MAX, News, Seen, ServerSeen, SessionState, Whose,
 };
+pub use manifest::{Extent, FileEntry, FileKind, Manifest};
+pub use state::{ChunkHash, Content, Head, Label, StateId, StateRef, StateStream, Version};
 pub use phase::Phase;
 pub use record::{
     Give, INITIALIZE_LEN_MAX, Item, Keep, Kept, ON_RECORD_LEN_MAX, RECORDS_AT_ONCE, RECORDS_LEN_MAX, Recall,

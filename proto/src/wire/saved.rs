@@ -1,6 +1,5 @@
-//! What is saved of a session's MCP server, so that the next one goes on with it: a text that the server itself has given
-//! out, which is in the session's record, and a copy of the folder in which it keeps its files, which nodes ask each other
-//! for.
+//! How nodes of 0.2.0 keep the state of a stdio server: a text in the session's record, and a tar archive of the folder,
+//! which they fetch from each other.
 
 use super::{Field, Kind, Message, Record};
 use crate::id::Nonce;

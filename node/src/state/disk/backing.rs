@@ -1,0 +1,48 @@
+//! A file, or its stand-in on a node without a writable `state_dir`.
+
+use std::{fs::File, io, os::unix::fs::FileExt};
+
+#[derive(Debug)]
+pub(super) enum Backing {
+    File(File),
+    Memory(Vec<u8>),
+}
+
+impl Backing {
+    pub(super) fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
+        match self {
+            Self::File(file) => {
+                let mut bytes = vec![0; len];
+                file.read_exact_at(&mut bytes, at).map(|()| bytes)
+            }
+            Self::Memory(all) => Ok(all.get(at as usize..at as usize + len).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec()),
+        }
+    }
+
+    pub(super) fn write(&mut self, at: u64, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::File(file) => file.write_all_at(bytes, at)?,
+            Self::Memory(all) => {
+                let end = at as usize + bytes.len();
+                all.resize(end.max(all.len()), 0);
+                all[at as usize..end].copy_from_slice(bytes);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn truncate(&mut self, len: u64) -> io::Result<()> {
+        match self {
+            Self::File(file) => file.set_len(len)?,
+            Self::Memory(all) => all.truncate(len as usize),
+        }
+        Ok(())
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        match self {
+            Self::File(file) => file.sync_data(),
+            Self::Memory(_) => Ok(()),
+        }
+    }
+}

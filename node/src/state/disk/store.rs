@@ -1,0 +1,240 @@
+//! A node's directory in `state_dir`. Several nodes may share a `state_dir`; each locks its own store.
+
+use super::pack::sync_parent;
+use crate::shared::{MutexExt, random};
+use nix::fcntl::{Flock, FlockArg};
+use proto::id::{ClusterSecret, NodeName, NodeRef};
+use proto::wire::StateId;
+use serde::{Deserialize, Serialize};
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::{Mutex, OnceLock},
+};
+
+const FORMAT: u32 = 1;
+const IDENTITY: &str = "node.json";
+
+/// The content of `node.json`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Identity {
+    format: u32,
+    cluster: String,
+    name: NodeName,
+    former_names: Vec<NodeName>,
+    /// Only of a node without a configured secret, so that its session ids outlive it.
+    secret: Option<String>,
+    roster: Roster,
+}
+
+/// What a node remembers of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::state) struct Roster {
+    /// The other members.
+    pub(in crate::state) members: Vec<(NodeName, NodeRef)>,
+    /// The homes of stored sessions that have ended, or end with this process.
+    pub(in crate::state) ended: Vec<NodeRef>,
+}
+
+pub(crate) struct Store {
+    root: PathBuf,
+    /// `state_dir` can't be written to, so texts are kept in memory and folders are refused.
+    pub(in crate::state) is_volatile: bool,
+    pub(in crate::state) former_names: Vec<NodeName>,
+    /// As the previous process left it.
+    pub(in crate::state) former_roster: Roster,
+    identity: Mutex<Identity>,
+    /// Created with the first state.
+    dir: OnceLock<(PathBuf, Flock<File>)>,
+}
+
+impl std::fmt::Debug for Store {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Store").field(&self.root).finish()
+    }
+}
+
+impl Store {
+    /// Takes up the store of this name. A cluster's only store is taken up under any name: a new container has a new
+    /// host name.
+    pub(crate) fn open(root: &Path, cluster: &str, name: &NodeName) -> io::Result<Self> {
+        let root = std::path::absolute(root)?;
+        let is_volatile = crate::config::check_dir(&root).is_err();
+        let mut stores = if is_volatile { Vec::new() } else { list_stores(&root)? };
+        stores.retain(|(_, identity)| identity.cluster == cluster);
+        if stores.len() > 1 {
+            stores.retain(|(_, identity)| identity.name == *name);
+        }
+        let found = stores.into_iter().find_map(|(path, identity)| Some(((lock(&path).ok()?, path), identity)));
+        let (dir, identity) = found.unzip();
+        let mut identity = identity.unwrap_or_else(|| Identity {
+            format: FORMAT,
+            cluster: cluster.to_owned(),
+            name: name.clone(),
+            former_names: Vec::new(),
+            secret: None,
+            roster: Roster::default(),
+        });
+        if let Some((_, path)) = dir.as_ref().filter(|_| identity.name != *name) {
+            tracing::info!(former = %identity.name, "took up the saved state of a node with another name");
+            identity.former_names.push(std::mem::replace(&mut identity.name, name.clone()));
+            write_identity(path, &identity)?;
+        }
+        Ok(Self {
+            root,
+            is_volatile,
+            former_names: identity.former_names.clone(),
+            former_roster: identity.roster.clone(),
+            identity: Mutex::new(identity),
+            dir: dir.map_or_else(OnceLock::new, |(lock, path)| OnceLock::from((path, lock))),
+        })
+    }
+
+    /// Checks that this version can read the stores in `root`.
+    pub(crate) fn check(root: &Path) -> io::Result<()> {
+        list_stores(root).map(drop)
+    }
+
+    /// The secret for a node that has none configured.
+    pub(crate) fn own_secret(&self) -> anyhow::Result<ClusterSecret> {
+        let new = ClusterSecret::from_entropy(random()?).to_text();
+        let mut secret = String::new();
+        self.update(|identity| secret.clone_from(identity.secret.get_or_insert(new)))?;
+        Ok(secret.parse()?)
+    }
+
+    pub(in crate::state) fn remember(&self, roster: Roster) -> io::Result<()> {
+        self.update(|identity| identity.roster = roster)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+        let mut identity = self.identity.locked();
+        let mut changed = identity.clone();
+        change(&mut changed);
+        if let Some((path, _)) = self.dir.get().filter(|_| changed != *identity) {
+            write_identity(path, &changed)?;
+        }
+        *identity = changed;
+        Ok(())
+    }
+
+pub(in crate::state) fn exists(&self) -> bool { self.dir.get().is_some() }
+
+    /// The store's directory; creates it if need be.
+    pub(crate) fn dir(&self) -> io::Result<&Path> {
+        let identity = self.identity.locked();
+        if self.dir.get().is_none() {
+            let named = |error: io::Error| io::Error::new(error.kind(), format!("state_dir {}: {error}", self.root.display()));
+            let _ = self.dir.set(self.create(&identity).map_err(named)?);
+        }
+        Ok(&self.dir.get().expect("set above").0)
+    }
+
+    fn create(&self, identity: &Identity) -> io::Result<(PathBuf, Flock<File>)> {
+        private().recursive(true).create(&self.root)?;
+        let mut number = 1;
+        let path = loop {
+            let path = self.root.join(format!("store-{number}"));
+            match private().create(&path) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+                created => break created.map(|()| path)?,
+            }
+        };
+        let lock = lock(&path)?;
+        write_identity(&path, identity).inspect_err(|_| drop(fs::remove_dir_all(&path)))?;
+        sync_parent(&path)?;
+        let _ = sync_parent(&self.root); // the parent may be unreadable; then this node has not created the root
+        Ok((path, lock))
+    }
+
+    pub(in crate::state) fn files(&self) -> io::Result<Vec<PathBuf>> {
+        let Some((path, _)) = self.dir.get() else { return Ok(Vec::new()) };
+        fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect()
+    }
+
+    /// `None` in memory.
+    pub(in crate::state) fn pack_path(&self, id: StateId) -> io::Result<Option<PathBuf>> {
+        (!self.is_volatile).then(|| Ok(self.dir()?.join(format!("{id}.state")))).transpose()
+    }
+
+    /// The parent of servers' folders, which is the same on all nodes with this `state_dir`.
+    pub(in crate::state) fn folders(&self) -> PathBuf {
+        self.root.join("folders")
+    }
+
+    /// An unused name that the next process deletes.
+    pub(in crate::state) fn scratch_path(&self) -> io::Result<PathBuf> {
+        let name = u64::from_ne_bytes(random().map_err(io::Error::other)?);
+        Ok(self.dir()?.join(format!("{name:016x}.tmp")))
+    }
+
+    /// A file without a name.
+    pub(crate) fn scratch_file(&self) -> io::Result<File> {
+        let path = self.scratch_path()?;
+        let file = File::create_new(&path)?;
+        fs::remove_file(path).map(|()| file)
+    }
+}
+
+/// For this user only.
+pub(in crate::state) fn private() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder
+}
+
+/// Fails if another process has locked the directory.
+pub(in crate::state) fn lock(dir: &Path) -> io::Result<Flock<File>> {
+    Ok(Flock::lock(File::open(dir)?, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| errno)?)
+}
+
+fn list_stores(root: &Path) -> io::Result<Vec<(PathBuf, Identity)>> {
+    let entries = match fs::read_dir(root) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    // The fallback's name can be guessed, so another user may have created it.
+    if root == crate::config::temporary_dir() && root.symlink_metadata()?.uid() != nix::unistd::geteuid().as_raw() {
+        return Err(io::Error::other(format!("{} belongs to another user: set state_dir", root.display())));
+    }
+    let mut stores = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b"store-") {
+            continue;
+        }
+        let file = entry.path().join(IDENTITY);
+        match read_identity(&file) {
+            Ok(identity) => stores.push((entry.path(), identity)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !has_states(&entry.path()) => {} // being created
+            Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", file.display()))),
+        }
+    }
+    stores.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(stores)
+}
+
+fn has_states(dir: &Path) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "state"))
+}
+
+fn read_identity(file: &Path) -> io::Result<Identity> {
+    let json: serde_json::Value = serde_json::from_slice(&fs::read(file)?)?;
+    if json["format"] != FORMAT {
+        return Err(io::Error::other(format!("it has format {}, and this version of Ringway reads {FORMAT}", json["format"])));
+    }
+    Ok(serde_json::from_value(json)?)
+}
+
+fn write_identity(dir: &Path, identity: &Identity) -> io::Result<()> {
+    let path = dir.join(IDENTITY);
+    let temporary = path.with_extension("new");
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(&serde_json::to_vec(identity)?)?;
+    file.sync_all()?;
+    fs::rename(temporary, &path)?;
+    sync_parent(&path)
+}

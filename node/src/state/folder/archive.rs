@@ -1,0 +1,99 @@
+//! A state as a tar archive, for operators and for nodes of 0.2.0.
+
+use super::restore::Source;
+use crate::state::error::Result;
+use proto::wire::{Extent, FileEntry, FileKind, Label};
+use serde::{Deserialize, Serialize};
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, BufReader, BufWriter, Read, Seek, Write},
+    os::unix::{ffi::OsStrExt, fs::FileExt},
+    path::Path,
+    sync::Arc,
+};
+use tar::{EntryType, Header};
+
+const DETAILS: &str = ".ringway-state.json";
+/// The two empty blocks at the end of an archive.
+const END_LEN: usize = 1_024;
+
+/// What an export has besides the files.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub(crate) label: Option<Label>,
+    pub(crate) text: Option<Arc<str>>,
+}
+
+pub(in crate::state) fn write(files: &[FileEntry], details: Option<&Details>, to: &File, source: Source<'_>) -> Result<()> {
+    let mut archive = tar::Builder::new(BufWriter::new(to));
+    let header = |kind, mode, modified: i64, len| {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_mode(mode);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(modified.try_into().unwrap_or(0));
+        header.set_size(len);
+        header
+    };
+    for entry in files {
+        let path = OsStr::from_bytes(&entry.path);
+        let header = |kind, len| header(kind, entry.mode, entry.modified.0, len);
+        match &entry.kind {
+            FileKind::Directory => archive.append_data(&mut header(EntryType::Directory, 0), path, io::empty()),
+            FileKind::Symlink(to) => archive.append_link(&mut header(EntryType::Symlink, 0), path, OsStr::from_bytes(to)),
+            FileKind::HardLink(to) => archive.append_link(&mut header(EntryType::Link, 0), path, OsStr::from_bytes(to)),
+            FileKind::File(extents) => {
+                let mut header = header(EntryType::Regular, extents.iter().map(|extent| extent.len).sum());
+                archive.append_data(&mut header, path, FileReader { extents, current: Box::new(io::empty()), source })
+            }
+        }?;
+    }
+    if let Some(details) = details {
+        let json = serde_json::to_vec(details).map_err(io::Error::from)?;
+        archive.append_data(&mut header(EntryType::Regular, 0o600, 1, json.len() as u64), DETAILS, &json[..])?;
+    }
+    Ok(archive.into_inner()?.flush()?)
+}
+
+/// Unpacks an archive into an empty directory.
+pub(in crate::state) fn unpack(mut file: &File, dir: &Path) -> io::Result<Details> {
+    // The tar crate takes an empty or truncated file for a complete archive.
+    let mut end = [1; END_LEN];
+    let _ = file.read_exact_at(&mut end, file.metadata()?.len().saturating_sub(END_LEN as u64));
+    if end != [0; END_LEN] {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not a complete, uncompressed tar archive"));
+    }
+    file.rewind()?;
+    let mut archive = tar::Archive::new(BufReader::new(file));
+    archive.unpack(dir)?;
+    let path = dir.join(DETAILS);
+    if !path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        return Ok(Details::default());
+    }
+    let details = serde_json::from_slice(&fs::read(&path)?)?;
+    fs::remove_file(path).map(|()| details)
+}
+
+struct FileReader<'a> {
+    extents: &'a [Extent],
+    current: Box<dyn Read>,
+    source: Source<'a>,
+}
+
+impl Read for FileReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let read = self.current.read(buffer)?;
+            if read > 0 || buffer.is_empty() {
+                return Ok(read);
+            }
+            let Some(next) = self.extents.split_off_first() else { return Ok(0) };
+            self.current = match &next.chunk {
+                Some(chunk) => Box::new(io::Cursor::new((self.source)(chunk).map_err(io::Error::other)?)),
+                None => Box::new(io::repeat(0).take(next.len)),
+            };
+        }
+    }
+}

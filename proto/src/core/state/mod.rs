@@ -1,0 +1,144 @@
+//! Decides from which copy of a durable state a new owner continues.
+//!
+//! An owner acknowledges a change when every holder in the version's [`Head`] has synced it. It removes a holder only
+//! while it has a lease, and tells that holder. So the newest version is certainly among the reported ones if either
+//!
+//! - a node reports that it is *current*: it has been a holder without interruption, or
+//! - all holders of the newest reported version have answered, and so has the last node that claimed the state.
+//!
+//! Otherwise an absent node may have a newer version, and the state waits for it.
+
+use crate::id::NodeName;
+use crate::wire::Head;
+use serde::{Deserialize, Serialize};
+
+/// A node's bid to own a state. A node that has accepted it rejects versions of lower terms.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    pub term: u64,
+    pub by: NodeName,
+}
+
+/// What a node has on disk about a state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stored {
+    pub claim: Option<Claim>,
+    pub head: Option<Head>,
+    /// Otherwise the head only points to the holders.
+    pub has_data: bool,
+}
+
+impl Stored {
+    pub fn term(&self) -> u64 {
+        let claimed = self.claim.as_ref().map_or(0, |claim| claim.term);
+        claimed.max(self.head.as_ref().map_or(0, |head| head.version.term))
+    }
+}
+
+/// What one node knows about a state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub node: NodeName,
+    /// Names under which the node's store was used before.
+    pub former_names: Vec<NodeName>,
+    pub stored: Stored,
+    /// The node has a file that it can't read.
+    pub is_damaged: bool,
+    /// The node has a lease, and has been a holder in this incarnation ever since it stored its version.
+    pub is_current: bool,
+    /// The node owns the state now.
+    pub is_open: bool,
+    /// One of the node's sessions needs the state.
+    pub is_wanted: bool,
+    /// The age of the oldest change that the node, as the owner, has not saved.
+    pub unsaved_ms: u64,
+    /// Members before the node's restart, of which nothing has been heard since.
+    pub awaited: Vec<NodeName>,
+}
+
+/// The answers of the living members.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    pub reports: Vec<Report>,
+    /// Members that have not answered.
+    pub silent: Vec<NodeName>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start<'a> {
+    /// Continue from this version, or with an empty state.
+    From { head: Option<&'a Head>, may_have_lost: bool },
+    /// These nodes may have a newer version.
+    WaitFor(Vec<NodeName>),
+    /// The state exists, and no copy can be read.
+    Damaged,
+}
+
+impl Survey {
+    /// The highest term that any node has seen.
+    pub fn term(&self) -> u64 {
+        self.reports.iter().map(|report| report.stored.term()).max().unwrap_or(0)
+    }
+
+    pub fn owner(&self) -> Option<&Report> {
+        self.reports.iter().filter(|report| report.is_open).max_by_key(|report| report.stored.term())
+    }
+
+    pub fn newest(&self) -> Option<&Head> {
+        self.heads(|_| true).max_by_key(|head| head.version)
+    }
+
+    /// The newest version whose content can be fetched.
+    pub fn newest_with_data(&self) -> Option<&Head> {
+        self.heads(|stored| stored.has_data).max_by_key(|head| head.version)
+    }
+
+    fn heads(&self, counts: fn(&Stored) -> bool) -> impl Iterator<Item = &Head> {
+        self.reports.iter().filter(move |report| counts(&report.stored)).flat_map(|report| &report.stored.head)
+    }
+
+    fn report_of(&self, name: &NodeName) -> Option<&Report> {
+        let reports = self.reports.iter().filter(|report| report.node == *name || report.former_names.contains(name));
+        reports.max_by_key(|report| report.stored.term())
+    }
+
+    /// `expected` is a node known to have stored the state. `is_forgotten` says that an operator has given a node up.
+    pub fn decide(&self, expected: Option<&NodeName>, is_forgotten: impl Fn(&NodeName) -> bool) -> Start<'_> {
+        let newest = self.newest().filter(|head| head.root.is_some());
+        let head = newest.and(self.newest_with_data());
+        let claims = self.reports.iter().filter_map(|report| report.stored.claim.as_ref());
+        let claimant = claims.max_by_key(|claim| claim.term).map(|claim| &claim.by);
+        let is_certain = head == newest && self.reports.iter().any(|report| report.is_current);
+
+        let mut absent: Vec<_> = match newest {
+            // A silent claimant may still be serving.
+            Some(_) if is_certain => claimant.into_iter().filter(|name| self.silent.contains(name)).collect(),
+            Some(newest) => newest.holders.iter().chain(claimant).collect(),
+            None => {
+                let awaited = self.reports.iter().flat_map(|report| &report.awaited);
+                awaited.chain(&self.silent).chain(expected.filter(|_| self.newest().is_none())).collect()
+            }
+        };
+        absent.retain(|name| self.report_of(name).is_none());
+        absent.sort();
+        absent.dedup();
+        let awaited: Vec<_> = absent.iter().copied().filter(|name| !is_forgotten(name)).cloned().collect();
+        if !awaited.is_empty() {
+            return Start::WaitFor(awaited);
+        }
+        let is_deleted = newest != self.newest();
+        if head.is_none() && !is_deleted && self.reports.iter().any(|report| report.is_damaged) {
+            return Start::Damaged;
+        }
+        let has_lost_its_copy = |name| self.report_of(name).is_some_and(|report| report.stored.head.is_none());
+        let may_have_lost = match newest {
+            Some(_) if is_certain => false,
+            Some(newest) => head != Some(newest) || !absent.is_empty() || newest.holders.iter().any(has_lost_its_copy),
+            None => expected.is_some(),
+        };
+        Start::From { head, may_have_lost }
+    }
+}
+
+#[cfg(test)]
+mod tests;

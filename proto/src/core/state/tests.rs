@@ -1,0 +1,102 @@
+use super::*;
+use crate::wire::Version;
+use proptest::prelude::*;
+
+fn names(letters: &str) -> Vec<NodeName> {
+    letters.chars().map(|letter| letter.to_string().parse().expect("a name")).collect()
+}
+
+fn empty(node: &str) -> Report {
+    Report {
+        node: names(node).remove(0),
+        former_names: Vec::new(),
+        stored: Stored::default(),
+        is_damaged: false,
+        is_current: false,
+        is_open: false,
+        is_wanted: false,
+        unsaved_ms: 0,
+        awaited: Vec::new(),
+    }
+}
+
+fn copy(node: &str, seq: u64, holders: &str) -> Report {
+    let head = Head { version: Version { term: 1, seq }, holders: names(holders), root: Some([0; 32]), ..Head::default() };
+    Report { stored: Stored { claim: None, head: Some(head), has_data: true }, ..empty(node) }
+}
+
+fn decide(reports: &[Report], expected: &str, forgotten: &str) -> String {
+    let survey = Survey { reports: reports.to_vec(), silent: Vec::new() };
+    match survey.decide(names(expected).first(), |name| forgotten.contains(name.as_str())) {
+        Start::From { head, may_have_lost } => {
+            format!("{}{}", head.map_or(0, |head| head.version.seq), if may_have_lost { " lost" } else { "" })
+        }
+        Start::WaitFor(nodes) => format!("wait {}", nodes.iter().map(NodeName::as_str).collect::<String>()),
+        Start::Damaged => "damaged".to_owned(),
+    }
+}
+
+#[test]
+fn a_restarted_holder_waits_for_the_others() {
+    assert_eq!(decide(&[copy("c", 5, "abc")], "", ""), "wait ab");
+    assert_eq!(decide(&[copy("c", 5, "abc"), copy("b", 9, "ab")], "", ""), "wait a");
+    assert_eq!(decide(&[copy("c", 5, "abc"), copy("a", 12, "a")], "", ""), "12");
+    assert_eq!(decide(&[Report { is_current: true, ..copy("c", 5, "abc") }], "", ""), "5");
+    assert_eq!(decide(&[Report { former_names: names("a"), ..copy("x", 5, "a") }], "", ""), "5");
+}
+
+#[test]
+fn a_forgotten_or_wiped_holder_means_possible_loss() {
+    assert_eq!(decide(&[copy("b", 9, "ab")], "", "a"), "9 lost");
+    assert_eq!(decide(&[copy("b", 9, "ab"), empty("a")], "", ""), "9 lost");
+    assert_eq!(decide(&[empty("a")], "a", ""), "0 lost");
+}
+
+#[test]
+fn known_state_does_not_start_empty() {
+    assert_eq!(decide(&[empty("b")], "", ""), "0");
+    assert_eq!(decide(&[empty("b")], "a", ""), "wait a");
+    assert_eq!(decide(&[Report { awaited: names("a"), ..empty("b") }], "", ""), "wait a");
+    assert_eq!(decide(&[Report { is_damaged: true, ..empty("b") }], "", ""), "damaged");
+    let mut pointer = copy("d", 3, "ab");
+    pointer.stored.has_data = false;
+    assert_eq!(decide(&[pointer], "", ""), "wait ab");
+}
+
+#[test]
+fn a_deletion_outweighs_a_stale_copy() {
+    let mut deleted = copy("a", 6, "a");
+    deleted.stored.has_data = false;
+    deleted.stored.head.as_mut().expect("a head").root = None;
+    assert_eq!(decide(&[deleted, copy("b", 5, "ab")], "", ""), "0");
+}
+
+proptest! {
+    /// Between two saves any nodes stop, start or restart.
+    #[test]
+    fn no_owner_continues_from_a_stale_version(steps in prop::collection::vec((1u8..32, 0u8..32), 1..40)) {
+        let mut nodes = ["a", "b", "c", "d", "e"].map(|name| copy(name, 1, "abc"));
+        let mut acknowledged = 1;
+        for (up, restarted) in steps.into_iter().chain([(31, 31)]) {
+            for (at, node) in nodes.iter_mut().enumerate() {
+                node.is_current &= (up & !restarted) >> at & 1 == 1;
+            }
+            let living: Vec<_> = (0..5).filter(|at| up >> at & 1 == 1).collect();
+            let reports: Vec<_> = living.iter().map(|at| nodes[*at].clone()).collect();
+            let decided = decide(&reports, "", "");
+            if decided.starts_with("wait") && up != 31 {
+                continue;
+            }
+            prop_assert_eq!(decided, acknowledged.to_string());
+            acknowledged += 1;
+            let holders: String = reports.iter().take(3).map(|report| report.node.as_str()).collect();
+            for (rank, at) in living.into_iter().enumerate() {
+                if rank < 3 {
+                    nodes[at] = copy(nodes[at].node.as_str(), acknowledged, &holders);
+                }
+                nodes[at].is_current = rank < 3;
+                nodes[at].stored.claim = Some(Claim { term: acknowledged, by: reports[0].node.clone() });
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The content of one version of a state. Part of disk format 1 (docs/state.md).
+
+use super::ChunkHash;
+use crate::encoding::{pack_into, unpack_large};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// Each directory precedes its entries.
+    pub files: Arc<[FileEntry]>,
+    /// What the server has given out, by its tool or by the capability.
+    pub text: Option<Arc<str>>,
+    /// The session's record, as a `Recalled` frame. `None` after the session has ended.
+    pub record: Option<Arc<[u8]>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileEntry {
+    /// Relative to the folder.
+    pub path: Vec<u8>,
+    pub mode: u32,
+    /// Unix time in seconds and nanoseconds.
+    pub modified: (i64, i64),
+    pub kind: FileKind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileKind {
+    Directory,
+    File(Arc<[Extent]>),
+    Symlink(Vec<u8>),
+    /// To an earlier entry's path.
+    HardLink(Vec<u8>),
+}
+
+/// A part of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extent {
+    pub len: u64,
+    /// `None` for zeros.
+    pub chunk: Option<ChunkHash>,
+}
+
+impl Manifest {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        pack_into(&mut bytes, self);
+        bytes
+    }
+
+    /// `None` if the bytes are malformed, or a path leaves the folder.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let is_inside =
+            |path: &[u8]| path.split(|byte| *byte == b'/').all(|name| !matches!(name, b"" | b"." | b".."));
+        let is_valid = |entry: &FileEntry| {
+            is_inside(&entry.path) && !matches!(&entry.kind, FileKind::HardLink(to) if !is_inside(to))
+        };
+        unpack_large::<Self>(bytes).ok().filter(|manifest| manifest.files.iter().all(is_valid))
+    }
+
+    /// The chunks of all files.
+    pub fn chunks(&self) -> impl Iterator<Item = ChunkHash> {
+        let extents = self.files.iter().flat_map(|entry| match &entry.kind {
+            FileKind::File(extents) => &extents[..],
+            FileKind::Directory | FileKind::Symlink(_) | FileKind::HardLink(_) => &[],
+        });
+        extents.filter_map(|extent| extent.chunk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(path: &str, kind: FileKind) -> FileEntry {
+        FileEntry { path: path.into(), mode: 7, modified: (1, 2), kind }
+    }
+
+    #[test]
+    fn format_1_is_unchanged() {
+        let extents = [Extent { len: 5, chunk: None }, Extent { len: 6, chunk: Some([9; 32]) }];
+        let files = [
+            entry("d", FileKind::Directory),
+            entry("f", FileKind::File(extents.into())),
+            entry("s", FileKind::Symlink(b"/".into())),
+            entry("h", FileKind::HardLink(b"f".into())),
+        ];
+        let manifest = Manifest { files: files.into(), text: Some("t".into()), record: Some([8].into()) };
+        let stored = [
+            &b"\x04\x01d\x07\x02\x04\x00\x01f\x07\x02\x04\x01\x02\x05\x00\x06\x01"[..],
+            &[9; 32],
+            b"\x01s\x07\x02\x04\x02\x01/\x01h\x07\x02\x04\x03\x01f\x01\x01t\x01\x01\x08",
+        ];
+        assert_eq!(manifest.encode(), stored.concat());
+        assert_eq!(Manifest::decode(&stored.concat()), Some(manifest));
+    }
+
+    #[test]
+    fn paths_stay_inside_the_folder() {
+        for path in ["/a", "../a", "a/../../b", ""] {
+            for entry in [entry(path, FileKind::Directory), entry("a", FileKind::HardLink(path.into()))] {
+                let manifest = Manifest { files: [entry].into(), ..Manifest::default() };
+                assert_eq!(Manifest::decode(&manifest.encode()), None, "{path}");
+            }
+        }
+    }
+}

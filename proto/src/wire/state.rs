@@ -1,0 +1,154 @@
+//! Durable state of stdio servers: its names, and the head that describes one version (docs/state.md).
+
+use super::{Field, Kind, Message, Record};
+use crate::id::{Fingerprint, NodeName, NodeRef, Nonce, Principal, RouteId};
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
+use serde::{Deserialize, Serialize};
+use std::{fmt, str::FromStr};
+
+/// Random for a session's state, and derived from route and caller for a caller's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StateId(pub [u8; 16]);
+
+impl fmt::Display for StateId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&HEX.encode(&self.0))
+    }
+}
+
+impl FromStr for StateId {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        HEX.decode(text.as_bytes()).map_err(drop)?.try_into().map(Self).map_err(drop)
+    }
+}
+
+/// The BLAKE3 hash of a chunk.
+pub type ChunkHash = [u8; 32];
+
+/// Orders the versions of a state. Each owner writes in a higher term than all owners before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version {
+    pub term: u64,
+    pub seq: u64,
+}
+
+/// Whose state it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Label {
+    pub route: String,
+    pub caller: Option<Principal>,
+    /// The session's nonce and home. `None` for a caller's state.
+    pub session: Option<(Nonce, NodeRef)>,
+    pub content: Content,
+}
+
+/// What a state consists of, besides its session's record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    /// Files, and perhaps a text.
+    #[default]
+    Folder,
+    /// A text that the server gives out.
+    Text,
+    /// Nothing: the session uses its caller's state.
+    RecordOnly,
+}
+
+/// One version of a state. Stored and sent as JSON, so later versions can add members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    pub version: Version,
+    pub label: Label,
+    /// The nodes that store this version, the owner first. Only they can have continued from it.
+    pub holders: Vec<NodeName>,
+    /// The chunk that lists the manifest's chunks. `None` once the state is deleted.
+    pub root: Option<ChunkHash>,
+    pub len: u64,
+    /// The size limit in force when this version was saved.
+    pub len_max: u64,
+    /// How often the files or the text have changed.
+    pub changes: u64,
+    /// Unix time of the last change.
+    pub saved_s: u64,
+    /// Unix time from which the retention counts.
+    pub used_s: u64,
+    /// Applies on nodes that do not have the route.
+    pub retention_s: Option<u64>,
+    /// An owner began without knowing whether versions between these two exist.
+    pub gap: (Version, Version),
+    /// Acknowledged changes may be missing. The next owner has to tell the client.
+    pub is_incomplete: bool,
+    /// A node other than the holders may have a copy.
+    pub has_strays: bool,
+}
+
+impl Head {
+    /// Whether `other` has changes that this version's history has skipped.
+    pub fn has_skipped(&self, other: Version) -> bool {
+        self.gap.0 < other && other < self.gap.1
+    }
+}
+
+/// Names a session's state in its record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateRef {
+    pub id: StateId,
+    pub content: Content,
+    /// A node that has stored the state.
+    pub holder: NodeName,
+    /// The [`Record::settings_digest`] of the record that is stored with the state.
+    pub settings: u64,
+    /// The [`Record::legacy_digest`] of what the state includes.
+    pub legacy: u64,
+    /// The [`Head::changes`] that the fields for nodes of 0.2.0 describe.
+    pub mirrored: u64,
+}
+
+impl Record {
+    pub fn state(&self) -> Option<StateRef> {
+        self.fields.get(Field::State)
+    }
+
+    pub fn set_state(&mut self, state: &StateRef) {
+        self.fields.set(Field::State, state);
+    }
+
+    /// Changes with what the client has set.
+    pub fn settings_digest(&self) -> u64 {
+        digest(&(&self.initialize, &self.log_level, &self.subscriptions))
+    }
+
+    /// Changes with the state that nodes of 0.2.0 keep in a record; 0 if there is none.
+    pub fn legacy_digest(&self) -> u64 {
+        match (self.folder_copy(), self.saved_text()) {
+            (None, None) => 0,
+            saved => digest(&saved),
+        }
+    }
+
+    /// Whether a node of 0.2.0 has saved the newest state.
+    pub fn has_legacy_state(&self) -> bool {
+        self.legacy_digest() != self.state().map_or(0, |state| state.legacy)
+    }
+}
+
+fn digest(value: &impl Serialize) -> u64 {
+    let mut bytes = Vec::new();
+    crate::encoding::pack_into(&mut bytes, value);
+    Fingerprint::of(&bytes).0
+}
+
+/// Begins a conversation about state. Frames follow in both directions, each after its length in four bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateStream {
+    /// With the node's store.
+    Store,
+    /// With a caller's server on this route.
+    Server(RouteId),
+}
+
+impl Message for StateStream {
+    const KIND: Kind = Kind::StateStream;
+}
