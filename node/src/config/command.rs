@@ -2,14 +2,13 @@
 
 use super::ChildCommand;
 use super::state::{self, StatePolicy};
+use super::template::FOLDER_PLACE;
 use super::time::time;
 use super::upstream::{SavedBy, ToolCall};
 use super::written::{At, Mistakes, Table, WordOrTable};
 use serde_json::Value;
 use std::time::Duration;
 
-/// In arguments: the folder of the session's server.
-pub(crate) const FOLDER_PLACE: &str = "{state}";
 /// In the arguments of `load_state`: what the tool of `save_state` has answered.
 pub(crate) const SAVED_PLACE: &str = "{saved}";
 

@@ -5,14 +5,14 @@ use super::command::CommandSettings;
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::written::{At, Mistakes, Place, Table};
 use super::{
-    Auth, ChildCommand, HttpServer, Key, Protocol, ServerSettings, StatePolicy, Upstream, UpstreamUrl,
-    affinity, auth, server_settings, tool_rules,
+    Auth, ChildCommand, HttpServer, Key, Protocol, ServerSettings, Upstream, UpstreamUrl, affinity, auth,
+    server_settings, tool_rules,
 };
 use crate::config::time::time;
 use hyper::Uri;
 use proto::core::routing::OnLoss;
 use proto::id::RouteId;
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 const ROUTE_KEYS: [&str; 31] = [
     "path",
@@ -308,11 +308,7 @@ pub(super) fn child(words: Vec<String>) -> Option<ChildCommand> {
     Some(ChildCommand {
         program: words.next()?,
         arguments: words.collect(),
-        env: BTreeMap::new(),
         start_timeout: START_TIMEOUT_DEFAULT,
-        state: StatePolicy::default(),
-        saved_by: None,
-        spare: 0,
-        sleep_after: None,
+        ..ChildCommand::default()
     })
 }

@@ -1,13 +1,13 @@
 //! How a route's HTTP servers are reached, besides their URLs: headers such as a token, TLS, the HTTP version, and a
 //! health check.
 
+use super::template::{Source, Template};
 use super::written::{At, Mistakes, Place, Table, WordOrTable};
 use crate::tls::client::{Authorities, Identity};
 use crate::tls::server::TlsFiles;
 use hyper::header::{self, HeaderName, HeaderValue};
 use std::{
     collections::BTreeMap,
-    fmt,
     path::{Path, PathBuf},
 };
 
@@ -74,70 +74,24 @@ impl ServerSettings {
 }
 
 /// A header's value, parts of which may be in files that change.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct HeaderText(Vec<Part>);
-
-#[derive(Clone, PartialEq, Eq)]
-enum Part {
-    Text(String),
-    File(PathBuf),
-}
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HeaderText(pub(super) Template);
 
 impl HeaderText {
-    fn parse(text: &str, beside: &impl Fn(&str) -> PathBuf) -> Result<Self, String> {
-        let (mut parts, mut rest) = (Vec::new(), text);
-        while let Some((before, from)) = rest.split_once("${") {
-            let (name, after) = from.split_once('}').ok_or("has a ${ without its }")?;
-            parts.push(Part::Text(before.to_owned()));
-            parts.push(match name.split_once(':') {
-                Some(("env", variable)) => {
-                    let value = std::env::var(variable);
-                    Part::Text(value.map_err(|_| format!("the environment variable {variable} is not set"))?)
-                }
-                Some(("file", path)) => Part::File(beside(path)),
-                _ => return Err("has ${...} that is neither ${env:NAME} nor ${file:PATH}".to_owned()),
-            });
-            rest = after;
-        }
-        parts.push(Part::Text(rest.to_owned()));
-        Ok(Self(parts))
-    }
-
     fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.0.iter().filter_map(|part| match part {
-            Part::File(path) => Some(path),
-            Part::Text(_) => None,
+        self.0.sources().filter_map(|source| match source {
+            Source::File(path) => Some(path),
+            Source::Env(_) | Source::Header(_) => None,
         })
     }
 
-    /// The value as it is now. Line ends around it are left out, as editors and secret stores add them.
-    /// A blank file is an error: it is usually left by a failed attempt to renew a token.
+    /// The current value.
     pub(crate) fn read(&self) -> Result<HeaderValue, String> {
-        let mut text = String::new();
-        for part in &self.0 {
-            match part {
-                Part::Text(part) => text.push_str(part),
-                Part::File(path) => {
-                    let read = std::fs::read_to_string(path);
-                    let read = read.map_err(|error| format!("{}: {error}", path.display()))?;
-                    match read.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}') {
-                        "" => return Err(format!("{}: the file is empty", path.display())),
-                        content => text.push_str(content),
-                    }
-                }
-            }
-        }
+        let text = self.0.expand(None)?;
         let mut value = HeaderValue::from_str(text.trim())
             .map_err(|_| "is not a header's value: it has control characters")?;
         value.set_sensitive(true);
         Ok(value)
-    }
-}
-
-/// Shows no values: they are mostly secrets.
-impl fmt::Debug for HeaderText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HeaderText({} parts)", self.0.len())
     }
 }
 
@@ -206,7 +160,8 @@ fn read_headers(
             if is_ringways_own(&parsed) {
                 return Err(format!("headers: Ringway itself sets {name}"));
             }
-            let text = HeaderText::parse(&value, beside).map_err(|what| format!("headers: {name} {what}"))?;
+            let text = Template::parse_strictly(&value, &beside("")).map(HeaderText);
+            let text = text.map_err(|what| format!("headers: {name} {what}"))?;
             text.read().map_err(|what| format!("headers: {name} {what}"))?;
             Ok((parsed, text))
         });

@@ -1,9 +1,9 @@
 //! The kinds of upstreams.
 
 use super::StatePolicy;
-use super::{ServerSettings, UpstreamUrl};
+use super::{Private, ServerSettings, UpstreamUrl};
 use proto::id::UpstreamTag;
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 /// An upstream of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +37,18 @@ impl From<UpstreamUrl> for HttpServer {
     }
 }
 
-/// How a child process is started.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// How a child process is started. The texts are as written, with their references, so `program` may be logged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChildCommand {
     pub(crate) program: String,
     pub(crate) arguments: Vec<String>,
     /// Added to the node's own environment.
     pub(crate) env: BTreeMap<String, String>,
+    pub(crate) cwd: Option<String>,
+    /// Where relative paths in `cwd` and in references start.
+    pub(crate) base: PathBuf,
+    pub(crate) is_sandboxed: bool,
+    pub(crate) private: Private,
     /// How long it may take to answer its first message.
     pub(crate) start_timeout: Duration,
     pub(crate) state: StatePolicy,

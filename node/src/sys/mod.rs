@@ -14,7 +14,7 @@ mod system;
 pub(crate) use linux::Linux;
 pub(crate) use portable::Portable;
 pub(crate) use reap::reap;
-pub(crate) use system::{Clock, System};
+pub(crate) use system::{Clock, Sandbox, System};
 
 use std::sync::LazyLock;
 

@@ -1,7 +1,9 @@
 //! The interface to the operating system.
 
 use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     ffi::CStr,
     fmt::Debug,
     io,
@@ -46,6 +48,16 @@ pub(crate) trait System: Debug + Sync {
     /// Has the kernel kill the command's process when the thread that spawns it exits.
     fn kill_with_parent(&self, _command: &mut Command) {}
 
+    /// The processes below `ancestor`, parents first.
+    fn descendants(&self, _ancestor: Pid) -> Vec<Pid> {
+        Vec::new()
+    }
+
+    /// Whether a process is known to have a thread that is neither stopped nor dead.
+    fn is_running(&self, _pid: Pid) -> bool {
+        false
+    }
+
     /// In process 1 of a container, forks and reaps orphans until the fork exits, then returns its exit code. Returns
     /// `None` in the process that is to run the program. Must be called before any thread is started.
     fn run_init(&self) -> io::Result<Option<ExitCode>> {
@@ -73,6 +85,14 @@ pub(crate) trait System: Debug + Sync {
     fn process_usage(&self) -> Option<ProcessUsage> {
         None
     }
+}
+
+/// What a sandbox hides.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Sandbox {
+    pub(crate) state_dir: PathBuf,
+    pub(crate) files: BTreeSet<PathBuf>,
+    pub(crate) admin_port: u16,
 }
 
 #[derive(Clone, Copy, Debug)]

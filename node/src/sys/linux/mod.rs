@@ -55,7 +55,7 @@ impl System for Linux {
 
     fn kill_adopted(&self, is_own: &dyn Fn(Pid) -> bool) {
         // A child keeps its pid until it is reaped, so no other process can be hit.
-        for pid in procfs::children().filter(|pid| !is_own(*pid)) {
+        for pid in procfs::scan_children(Pid::this()).filter(|pid| !is_own(*pid)) {
             let _ = kill(pid, Signal::SIGKILL); // fails for a process of another user
         }
     }
@@ -70,6 +70,14 @@ impl System for Linux {
         };
         // SAFETY: the closure makes two system calls and does not allocate.
         unsafe { command.pre_exec(prepare) };
+    }
+
+    fn descendants(&self, ancestor: Pid) -> Vec<Pid> {
+        procfs::descendants(ancestor)
+    }
+
+    fn is_running(&self, pid: Pid) -> bool {
+        procfs::is_running(pid)
     }
 
     fn run_init(&self) -> io::Result<Option<ExitCode>> {

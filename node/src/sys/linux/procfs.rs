@@ -2,26 +2,57 @@
 
 use crate::sys::system::ProcessUsage;
 use nix::unistd::Pid;
-use std::{fs, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
-/// The children of this process.
-pub(super) fn children() -> impl Iterator<Item = Pid> {
-    let own = Pid::this();
+/// Parents come before their children.
+pub(super) fn descendants(ancestor: Pid) -> Vec<Pid> {
+    let (mut found, mut next) = (children(ancestor), 0);
+    while let Some(&pid) = found.get(next) {
+        found.extend(children(pid));
+        next += 1;
+    }
+    found
+}
+
+pub(super) fn is_running(pid: Pid) -> bool {
+    of_threads(pid, "stat").any(|stat| !matches!(field(&stat, 3), None | Some("T" | "t" | "Z" | "X")))
+}
+
+fn children(pid: Pid) -> Vec<Pid> {
+    if !Path::new("/proc/thread-self/children").exists() {
+        return scan_children(pid).collect(); // a kernel without CONFIG_PROC_CHILDREN
+    }
+    let lists = of_threads(pid, "children").collect::<Vec<_>>().join(&b' ');
+    String::from_utf8_lossy(&lists).split_whitespace().flat_map(str::parse).map(Pid::from_raw).collect()
+}
+
+/// The contents of `file` for each thread of a process.
+fn of_threads(pid: Pid, file: &str) -> impl Iterator<Item = Vec<u8>> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.flat_map(move |thread| fs::read(thread.path().join(file)))
+}
+
+/// Finds the children of a process in the whole process table.
+pub(super) fn scan_children(of: Pid) -> impl Iterator<Item = Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let is_child = move |pid: &i32| {
         let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
-        parent(&stat) == Some(own)
+        parent(&stat) == Some(of)
     };
     numbers.filter(is_child).map(Pid::from_raw)
 }
 
-/// The fourth field of `/proc/PID/stat` (proc(5)). The second is a name in parentheses, which may hold
-/// spaces and parentheses itself.
 fn parent(stat: &[u8]) -> Option<Pid> {
+    field(stat, 4)?.parse().ok().map(Pid::from_raw)
+}
+
+/// The third or a later field of `/proc/PID/stat` (proc(5)). The second is a name in parentheses, which may hold
+/// spaces and parentheses itself.
+fn field(stat: &[u8], number: usize) -> Option<&str> {
     let name_end = stat.iter().rposition(|byte| *byte == b')')?;
     let rest = std::str::from_utf8(&stat[name_end + 1..]).ok()?;
-    rest.split_ascii_whitespace().nth(1)?.parse().ok().map(Pid::from_raw)
+    rest.split_ascii_whitespace().nth(number - 3)
 }
 
 /// For how long cores have been used: of this container, or else of the machine.
@@ -44,10 +75,8 @@ fn of_machine(stat: &str) -> Option<Duration> {
 }
 
 pub(super) fn process_usage() -> Option<ProcessUsage> {
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The program's name, in parentheses, may hold anything.
-    let (_, stat) = stat.rsplit_once(')')?;
-    let field = |number: usize| stat.split_whitespace().nth(number - 3)?.parse::<u64>().ok();
+    let stat = fs::read("/proc/self/stat").ok()?;
+    let field = |number| field(&stat, number)?.parse::<u64>().ok();
     let number = |name| nix::unistd::sysconf(name).ok().flatten().and_then(|it| u64::try_from(it).ok());
     let ticks = number(nix::unistd::SysconfVar::CLK_TCK)? as f64;
     let page = number(nix::unistd::SysconfVar::PAGE_SIZE)?;

@@ -1,11 +1,12 @@
 //! The node's side of the guardian: starts it, requests children, and receives the wardens' reports.
 
-use super::folder::Folder;
 use super::guardian::{END_SESSION, Order, Report, hand_over};
-use crate::config::{ChildCommand, FOLDER_PLACE};
+use super::processes::Processes;
+use crate::config::ChildCommand;
 use crate::sys::{self, System};
 use nix::unistd::Pid;
 use std::{
+    collections::BTreeMap,
     io,
     os::{
         fd::{AsFd, OwnedFd},
@@ -116,7 +117,7 @@ impl Guardian {
             stdout: pipe::Receiver::from_owned_fd(stdout.into())?,
             stderr: pipe::Receiver::from_owned_fd(stderr.into())?,
             hold: Hold(hold),
-            reports: Reports { socket: reports, system: self.system },
+            reports: Reports { socket: reports, system: self.system, processes: Processes::new(self.system) },
         };
         tokio::select! {
         biased;
@@ -152,18 +153,26 @@ pub(super) struct Guarded {
 }
 
 impl Guarded {
+    pub(super) fn processes(&self) -> Processes {
+        self.reports.processes.clone()
+    }
+
     async fn begin(&mut self, order: &[u8]) -> io::Result<()> {
         let aborted = io::Error::from(io::ErrorKind::ConnectionAborted);
         if self.hold.0.write_all(order).await.is_err() {
             return Err(aborted);
         }
-        match self.reports.next().await {
-            Some(Report::Started(pid)) => {
-                self.pid = pid;
-                Ok(())
+        loop {
+            match self.reports.next().await {
+                Some(Report::Forked(pid)) => self.reports.processes.set_warden(pid),
+                Some(Report::Started(pid)) => {
+                    self.pid = pid;
+                    self.reports.processes.set_child(Some(pid));
+                    return Ok(());
+                }
+                Some(Report::Failed(errno)) => return Err(io::Error::from_raw_os_error(errno)),
+                Some(Report::Ended(_)) | None => return Err(aborted),
             }
-            Some(Report::Failed(errno)) => Err(io::Error::from_raw_os_error(errno)),
-            Some(Report::Ended(_)) | None => Err(aborted),
         }
     }
 }
@@ -192,13 +201,16 @@ async fn log_guardian(stderr: ChildStderr) {
 #[derive(Debug)]
 pub(super) struct Reports {
     socket: OwnedReadHalf,
+    processes: Processes,
     system: &'static dyn System,
 }
 
 impl Reports {
     /// How the child has ended; `None` if its warden was killed, which kills the child too.
     pub(super) async fn ended(&mut self, child: i32) -> Option<ExitStatus> {
-        if let Some(Report::Ended(status)) = self.next().await {
+        let report = self.next().await;
+        self.processes.set_child(None);
+        if let Some(Report::Ended(status)) = report {
             return Some(status);
         }
         self.system.kill_orphaned_group(Pid::from_raw(child));
@@ -217,20 +229,24 @@ impl Reports {
     }
 }
 
+impl Drop for Reports {
+    fn drop(&mut self) {
+        self.processes.set_child(None); // its pid may be reused unnoticed from now on
+    }
+}
+
 impl Order {
     /// The order for `command`, with the session's `name` and its folder.
-    pub(super) fn of(command: &ChildCommand, name: &str, folder: Option<&Folder>) -> io::Result<Self> {
-        let (mut arguments, mut env) = (command.arguments.clone(), command.env.clone());
-        if let Some(folder) = folder {
-            let path = folder.path()?;
-            for text in arguments.iter_mut().chain(env.values_mut()) {
-                *text = text.replace(FOLDER_PLACE, path);
-            }
-            env.insert(FOLDER_MARK.to_owned(), path.to_owned());
-        }
-        env.insert(SESSION_MARK.to_owned(), name.to_owned());
-        let open_files = sys::open_files::at_start();
-        Ok(Self { program: command.program.clone(), arguments, env, open_files })
+    pub(super) fn of(
+        command: &ChildCommand,
+        name: &str,
+        folder: Option<&str>,
+        caller_env: &BTreeMap<String, String>,
+    ) -> io::Result<Self> {
+        let mut launch = command.launch(folder, caller_env).map_err(io::Error::other)?;
+        launch.env.extend(folder.map(|path| (FOLDER_MARK.to_owned(), path.to_owned())));
+        launch.env.insert(SESSION_MARK.to_owned(), name.to_owned());
+        Ok(Self { launch, folder: folder.map(Into::into), open_files: sys::open_files::at_start() })
     }
 }
 

@@ -7,7 +7,6 @@ use nix::{
     unistd::Pid,
 };
 use std::{
-    collections::BTreeMap,
     fs,
     time::{Duration, Instant},
 };
@@ -45,12 +44,8 @@ fn command(program: &str, arguments: &[&str]) -> ChildCommand {
     ChildCommand {
         program: program.to_owned(),
         arguments: arguments.iter().map(|&one| one.to_owned()).collect(),
-        env: BTreeMap::new(),
         start_timeout: PATIENCE,
-        state: Default::default(),
-        spare: 0,
-        saved_by: None,
-        sleep_after: None,
+        ..ChildCommand::default()
     }
 }
 

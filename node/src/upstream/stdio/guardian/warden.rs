@@ -10,6 +10,7 @@ use super::{
 use crate::config::is_confidential;
 use crate::sys::{self, reap};
 use nix::{
+    fcntl::{Flock, FlockArg},
     poll::PollTimeout,
     sys::{
         resource::{Resource, getrlimit, setrlimit},
@@ -46,8 +47,10 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
     let order = Order::read(&control)?;
     let deaths = Deaths::listen()?; // the guardian's does not report this process's children
     sys::current().adopt_orphans()?;
-    let mut warden = Warden { control, deaths, child: None, end: End::None };
-    match start(&order, pipes) {
+    Report::Forked(Pid::this().as_raw()).send(&control);
+    let mut warden = Warden { lock: None, control, deaths, child: None, end: End::None };
+    let locked = order.folder.as_deref().map(lock).transpose().map(|lock| warden.lock = lock);
+    match locked.and_then(|()| start(&order, pipes)) {
         Ok(child) => {
             warden.child = Some(child);
             Report::Started(child.as_raw()).send(&warden.control);
@@ -60,6 +63,10 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
     }
 }
 
+fn lock(folder: &std::path::Path) -> io::Result<Flock<std::fs::File>> {
+    Flock::lock(std::fs::File::open(folder)?, FlockArg::LockShared).map_err(|(_, errno)| errno.into())
+}
+
 /// Starts the child in a process group of its own, with an empty signal mask.
 #[expect(unsafe_code, reason = "what a child does between fork and exec can't be checked by the compiler")]
 fn start(order: &Order, [stdin, stdout, stderr]: [OwnedFd; 3]) -> io::Result<Pid> {
@@ -67,11 +74,11 @@ fn start(order: &Order, [stdin, stdout, stderr]: [OwnedFd; 3]) -> io::Result<Pid
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
     }
-    let mut command = Command::new(&order.program);
+    let mut command = Command::new(&order.launch.program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_confidential(name) || name == sys::VARIABLE) {
         command.env_remove(name);
     }
-    command.args(&order.arguments).envs(&order.env).process_group(0);
+    command.args(&order.launch.arguments).envs(&order.launch.env).process_group(0);
     command.stdin(stdin).stdout(stdout).stderr(stderr);
     sys::current().kill_with_parent(&mut command);
     // SAFETY: the closure makes one system call and does not allocate.
@@ -92,6 +99,8 @@ enum End {
 }
 
 struct Warden {
+    /// Dropped before `control`, whose end tells the node that the folder is free.
+    lock: Option<Flock<std::fs::File>>,
     /// The node sends one byte when the session ends; end of file means that the node has ended.
     control: UnixStream,
     deaths: Deaths,

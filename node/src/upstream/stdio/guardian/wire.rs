@@ -5,6 +5,7 @@
 //! and later [`END_SESSION`]; end of file means that the node is gone. The warden answers with [`Report`]s, and
 //! closes the socket when no process of the session is left.
 
+use crate::config::Launch;
 use nix::{
     cmsg_space,
     fcntl::{FcntlArg, FdFlag, fcntl},
@@ -12,12 +13,12 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
     io::{self, IoSlice, IoSliceMut, Read, Write},
     os::{
         fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
         unix::{net::UnixStream, process::ExitStatusExt},
     },
+    path::PathBuf,
     process::ExitStatus,
 };
 
@@ -31,10 +32,9 @@ pub(in super::super) const END_SESSION: u8 = 0;
 /// The child to start.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Order {
-    pub(in super::super) program: String,
-    pub(in super::super) arguments: Vec<String>,
-    /// Added to the node's own environment.
-    pub(in super::super) env: BTreeMap<String, String>,
+    pub(in super::super) launch: Launch,
+    /// The state folder. The warden holds a shared lock on it until no process is left.
+    pub(in super::super) folder: Option<PathBuf>,
     /// The soft limit of open files.
     pub(in super::super) open_files: Option<u64>,
 }
@@ -65,6 +65,8 @@ impl Order {
 /// A warden's reports.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Report {
+    /// The warden's own pid, which is its first report.
+    Forked(i32),
     /// The child's pid.
     Started(i32),
     /// The child could not be started: the system's error number.
@@ -86,6 +88,7 @@ impl Report {
             Self::Started(pid) => (0, pid.to_be_bytes()),
             Self::Failed(errno) => (1, errno.to_be_bytes()),
             Self::Ended(status) => (2, status.into_raw().to_be_bytes()),
+            Self::Forked(pid) => (3, pid.to_be_bytes()),
         };
         [tag, a, b, c, d]
     }
@@ -96,6 +99,7 @@ impl Report {
             0 => Some(Self::Started(number)),
             1 => Some(Self::Failed(number)),
             2 => Some(Self::Ended(ExitStatus::from_raw(number))),
+            3 => Some(Self::Forked(number)),
             _ => None,
         }
     }
@@ -147,25 +151,27 @@ mod tests {
 
     #[test]
     fn orders_and_reports_arrive_as_they_were_sent() {
-        let order = Order {
+        let launch = Launch {
             program: "server".to_owned(),
             arguments: vec!["--stdio".to_owned(), "\"\n".to_owned()],
             env: [("KEY".to_owned(), "ä=b".to_owned())].into(),
-            open_files: Some(1_024),
+            ..Launch::default()
         };
+        let order = Order { launch, folder: Some("/state".into()), open_files: Some(1_024) };
         let sent = order.to_bytes().expect("a short order");
         assert_eq!(Order::read(&sent[..]).expect("the same"), order);
         assert!(Order::read(&sent[..sent.len() - 1]).is_err(), "a part of an order is none");
         for report in [Report::Started(77), Report::Failed(2), Report::Ended(ExitStatus::from_raw(9))] {
             assert_eq!(Report::from_bytes(report.to_bytes()), Some(report));
         }
-        assert_eq!(Report::from_bytes([3, 0, 0, 0, 0]), None);
+        assert_eq!(Report::from_bytes([255, 0, 0, 0, 0]), None);
     }
 
     #[test]
     fn an_order_that_no_system_would_take_is_refused() {
         let arguments = vec!["\0".repeat(ORDER_LEN_MAX as usize / 6)];
-        let order = Order { program: "a".to_owned(), arguments, env: BTreeMap::new(), open_files: None };
+        let order =
+            Order { launch: Launch { arguments, ..Launch::default() }, folder: None, open_files: None };
         let refused = order.to_bytes().expect_err("too long");
         assert_eq!(refused.kind(), io::ErrorKind::ArgumentListTooLong);
     }
