@@ -27,14 +27,16 @@ use crate::peer::{
 use crate::peer_requests::PeerRequests;
 use crate::router::Router;
 use crate::sessions::Sessions;
-use crate::shared::{budget::BUDGET, random};
+use crate::shared::budget::BUDGET;
+use crate::state::{States, Store, maintenance::Maintenance};
+use crate::state_network::StateNetwork;
 use crate::sys::open_files;
 use crate::telemetry::{self, AuditTrail, Metrics, Requests};
 use crate::tls::server::{Renewal, Tls};
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use proto::core::view::{Member, Phase};
-use proto::id::{ClusterSecret, Incarnation, NodeRef, SealKeys, Tag};
+use proto::id::{Incarnation, NodeRef, SealKeys, Tag};
 use proto::wire::{News, Note, WireVersion, codec};
 use std::{
     net::SocketAddr,
@@ -114,11 +116,12 @@ impl Node {
     /// Binds every address, builds every part and starts it. Nothing is accepted before all is bound.
     pub(crate) async fn start(mut config: Config, source: Source) -> anyhow::Result<Self> {
         open_files::raise();
+        let store = open_store(&config)?;
         if config.secrets.is_empty() {
             // Not the development secret: everybody knows it, and could make session ids with it.
-            config.secrets.push(ClusterSecret::from_entropy(random()?));
+            config.secrets.push(store.own_secret()?);
             tracing::info!(
-                "without a cluster secret no other node can join, and sessions end with this process"
+                "without a cluster secret no other node can join, and sessions without saved state end with this process"
             );
         }
         for warning in config.exposures().into_iter().chain(config.rule_warnings()) {
@@ -135,8 +138,14 @@ impl Node {
         let fixed = config.fixed();
         let routes = Arc::new(ServedRoutes::default().next(&config.routes));
         let auth = Arc::new(Auth::new(&routes, config.trusted_proxies.clone(), None)?);
-        let router =
-            Arc::new(router(&config, &routes, &me, &sockets.bound, (metrics.clone(), events.clone())));
+        let router = Arc::new(router(
+            &config,
+            &routes,
+            &me,
+            &sockets.bound,
+            store,
+            (metrics.clone(), events.clone()),
+        )?);
 
         let own_peer = me.peer.to_string();
         let others = config.seeds.iter().filter(|seed| **seed != own_peer).cloned();
@@ -165,6 +174,11 @@ impl Node {
         tasks.spawn(endless("the cluster's secrets are not followed", rotation.run()));
         tasks.spawn(pass_on(news, router.cluster.clone(), router.peers.clone()));
         tasks.spawn(router.sessions.replicator.clone().send_copies());
+        tasks.spawn(endless("records are not saved", router.sessions.saver.clone().run()));
+        tasks.spawn(endless(
+            "saved state is not maintained",
+            Maintenance::run(router.sessions.backends.states().clone()),
+        ));
         tasks.spawn(end_idle_sessions(router.sessions.clone()));
         let runner =
             start_membership(&me, &router, &gossip, seeds, sockets.bound, sockets.control, &mut tasks);
@@ -283,15 +297,30 @@ fn router(
     routes: &Arc<ServedRoutes>,
     me: &Member,
     bound: &Arc<Bound>,
+    store: Store,
     (metrics, events): (Arc<Metrics>, Arc<Events>),
-) -> Router {
+) -> anyhow::Result<Router> {
     let seal = SealKeys::new(&config.secrets, config.cluster.as_str());
     let cluster = Arc::new(Cluster::new(me, seal).isolated(config.isolated));
     let peers = Peers::new(bound.clone());
-    let backends = Backends::new(&metrics, &config.state_folders);
+    let network = Arc::new(StateNetwork { cluster: cluster.clone(), peers: peers.clone() });
+    let states = States::new(store, config.state_folders.len_max, network, &metrics).context("state_dir")?;
+    let backends = Backends::new(&metrics, states);
     backends.configure(routes);
     let sessions = Sessions::new(&cluster, &peers, &metrics, backends, &config.new_sessions);
-    Router::new(cluster, Arc::new(sessions), peers, metrics, events)
+    Ok(Router::new(cluster, Arc::new(sessions), peers, metrics, events))
+}
+
+fn open_store(config: &Config) -> anyhow::Result<Store> {
+    if let Some(warning) = config.check_state_dir().map_err(anyhow::Error::msg)? {
+        tracing::warn!("{warning}");
+    }
+    let store = Store::open(&config.state_folders.parent, config.cluster.as_str(), &config.name)
+        .context("state_dir")?;
+    if !store.is_volatile && config.routes.iter().any(|route| route.keeps_state()) {
+        store.dir()?;
+    }
+    Ok(store)
 }
 
 /// Joins the cluster, and takes part in its agreement on who is a member and who may own sessions.

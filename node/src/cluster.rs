@@ -12,7 +12,7 @@ use proto::core::{
     placement,
     protocol::{VERDICTS_MAX, VERDICTS_MAX_0_1},
     records::Holding,
-    ring::Ring,
+    ring::{Position, Ring},
     routing::{self, Affinity, Decision, Hop, OnLoss, Situation},
     seeds::SILENCE_COUNTS_AFTER,
     succession::Succession,
@@ -79,6 +79,8 @@ pub(crate) struct Cluster {
     knows_all: AtomicBool,
     /// The last incarnations of nodes that operators have declared gone for good at this node.
     forgotten: watch::Sender<Vec<NodeRef>>,
+    /// The same at any node.
+    all_forgotten: Mutex<Vec<NodeRef>>,
     /// Numbers of requests begin at a random one, so that those of two nodes don't collide.
     uids: AtomicU64,
 }
@@ -146,6 +148,7 @@ impl Cluster {
             began: Instant::now(),
             knows_all: AtomicBool::new(false),
             forgotten: watch::Sender::default(),
+            all_forgotten: Mutex::default(),
             uids: AtomicU64::new(0),
         }
         .numbered()
@@ -383,12 +386,39 @@ impl Cluster {
 
     /// Takes in nodes that operators have declared gone for good, at any node.
     pub(crate) fn forget(&self, last: &[NodeRef]) -> Vec<Effect> {
+        *self.all_forgotten.locked() = last.to_vec();
         self.change(|lease, now| {
             let news = last.iter().filter(|last| lease.forget(**last, now)).count();
             if news > 0 {
                 lease.tick(now);
             }
         })
+    }
+
+    /// Whether an operator has given the node up, and it has not started since.
+    pub(crate) fn is_forgotten(&self, tag: Tag) -> bool {
+        let latest = self.lease.locked().latest(tag);
+        // To forget an incarnation is to assume the next one, which may get a verdict too.
+        let covers = |last: &NodeRef| {
+            last.tag == tag && latest.is_none_or(|latest| latest.inc <= last.inc.reborn().reborn())
+        };
+        self.all_forgotten.locked().iter().any(covers)
+    }
+
+    /// Takes in an incarnation that ended before the whole cluster restarted, and whose name has not come back.
+    pub(crate) fn recall_end(&self, node: NodeRef) {
+        let world = self.world();
+        if self.settled() && world.view.by_tag(node.tag).is_none() && !world.succession.is_over(node) {
+            self.lease.locked().forget(node, clock::now());
+        }
+    }
+
+    /// The node for a new session of the caller at `position`, where the caller's other sessions probably are.
+    pub(crate) fn place_at(&self, position: Position, tried: &[NodeRef]) -> Option<NodeRef> {
+        let world = self.world();
+        let is_usable =
+            |node: &NodeRef| !tried.contains(node) && (*node != self.me() || self.phase() == Phase::Active);
+        world.ring.successors(position).find(is_usable)
     }
 
     /// The nodes declared gone for good at this node, for gossip.

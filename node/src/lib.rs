@@ -30,6 +30,8 @@ mod routed_request;
 mod router;
 mod sessions;
 mod shared;
+mod state;
+mod state_network;
 mod sys;
 mod telemetry;
 mod tls;

@@ -37,7 +37,7 @@ pub(super) fn metrics(router: &Router, asked: &Headers) -> Response {
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
     metrics.children.set(i64::try_from(router.sessions.backends.children()).unwrap_or(i64::MAX));
-    metrics.state_len.set(i64::try_from(router.sessions.backends.state_len()).unwrap_or(i64::MAX));
+    crate::state::maintenance::measure(router.sessions.backends.states());
     count_members(&router.cluster.world(), metrics);
     let (now, serves_until) = router.cluster.lease();
     metrics.set_lease(now, serves_until);

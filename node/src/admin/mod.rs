@@ -14,6 +14,7 @@ mod respond;
 pub(crate) mod retired;
 mod routes;
 pub(crate) mod sessions;
+mod state;
 mod traffic;
 pub(crate) mod upstreams;
 
@@ -99,6 +100,11 @@ impl Admin {
                 retired::restore(router, &self.retired, retired::asked_to_restore(query))
             }
             Resource::Retired => retired::retire(router, &self.retired, request.body).await,
+            Resource::States => {
+                let short_id = |nonce| router.cluster.seal().short_id(nonce);
+                json_answer(StatusCode::OK, &state::list(router.sessions.backends.states(), short_id).await)
+            }
+            Resource::State => state::answer(&router.sessions.backends, method, rest, request.body).await,
             Resource::Drain => drain::drain(&self.ask_to_drain, request.body).await,
         }
     }

@@ -26,11 +26,14 @@ pub(super) enum Resource {
     Upstreams,
     /// The upstreams that operators have taken out of service.
     Retired,
+    States,
+    /// One saved state; its name follows the path.
+    State,
     Metrics,
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 16] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -44,6 +47,8 @@ impl Resource {
         Self::Forget,
         Self::Upstreams,
         Self::Retired,
+        Self::States,
+        Self::State,
         Self::Metrics,
     ];
 
@@ -63,6 +68,8 @@ impl Resource {
             Self::Forget => "/v1/forget",
             Self::Upstreams => "/v1/upstreams",
             Self::Retired => "/v1/retired",
+            Self::States => "/v1/state",
+            Self::State => "/v1/state/",
             Self::Metrics => "/metrics",
         }
     }
@@ -78,8 +85,10 @@ impl Resource {
             | Self::Traffic
             | Self::Events
             | Self::Upstreams
+            | Self::States
             | Self::Metrics => &[Method::GET],
             Self::Session => &[Method::GET, Method::DELETE],
+            Self::State => &[Method::GET, Method::PUT, Method::DELETE],
             Self::Drain | Self::Forget => &[Method::POST],
             Self::Retired => &[Method::POST, Method::DELETE],
         }
@@ -117,7 +126,7 @@ impl Resource {
     pub(super) fn of(path: &str) -> Option<(Self, &str)> {
         Self::ALL.into_iter().find_map(|resource| {
             let rest = path.strip_prefix(resource.path())?;
-            let is_it = if resource == Self::Session { !rest.is_empty() } else { rest.is_empty() };
+            let is_it = if resource.path().ends_with('/') { !rest.is_empty() } else { rest.is_empty() };
             is_it.then_some((resource, rest))
         })
     }
@@ -125,7 +134,7 @@ impl Resource {
     /// The text of a 404 for an unknown path.
     pub(super) fn known() -> String {
         let paths = Self::ALL.iter().flat_map(|resource| {
-            let id = if *resource == Self::Session { "ID" } else { "" };
+            let id = if resource.path().ends_with('/') { "ID" } else { "" };
             resource.methods().iter().map(move |method| match *method {
                 Method::GET => format!("{}{id}", resource.path()),
                 _ => format!("{}{id} ({method})", resource.path()),

@@ -18,12 +18,13 @@ use crate::http::headers::{Changed, Headers, SESSION_ID};
 use crate::http::response::Response;
 use crate::routed_request::{Payload, RoutedRequest};
 use crate::telemetry::request_context::with_current;
-use crate::upstream::{Folder, Replica, request::UpstreamRequest};
+use crate::upstream::{Replica, request::UpstreamRequest};
 use crate::{clock, mcp};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, Refusal};
+use proto::{id::Principal, wire::StateRef};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     runtime::Handle,
@@ -55,22 +56,33 @@ pub(crate) struct Handshake {
     target: String,
     pub(crate) headers: Headers,
     body: Bytes,
-    /// Where earlier children of the session have left its state.
-    pub(crate) folder: Option<Arc<Folder>>,
+    caller: Principal,
+    /// What earlier servers of the session have left.
+    pub(crate) state: Option<StateRef>,
 }
 
 impl Handshake {
-    pub(crate) fn new(route: &Arc<Route>, target: &str, mut headers: Headers, body: Bytes) -> Self {
+    pub(crate) fn new(
+        route: &Arc<Route>,
+        target: &str,
+        mut headers: Headers,
+        body: Bytes,
+        caller: Principal,
+    ) -> Self {
         headers.remove(SESSION_ID); // there is none yet
         headers.remove(header::ACCEPT_ENCODING); // the response is read here, so it must not be compressed
-        Self { route: route.clone(), target: target.to_owned(), headers, body, folder: None }
+        Self { route: route.clone(), target: target.to_owned(), headers, body, caller, state: None }
     }
 
     pub(crate) fn of(request: &RoutedRequest) -> Result<Self, Refusal> {
         match &request.body {
-            Payload::Buffered(body) => {
-                Ok(Self::new(&request.route, &request.target, request.headers.clone(), body.clone()))
-            }
+            Payload::Buffered(body) => Ok(Self::new(
+                &request.route,
+                &request.target,
+                request.headers.clone(),
+                body.clone(),
+                request.caller.principal(),
+            )),
             Payload::Streaming(_) => Err(Refusal::not_run(Reason::UpstreamInvalid)), // never on an MCP route
         }
     }
@@ -230,15 +242,15 @@ impl Backends {
             Refusal::Undelivered { reason, .. } => Refusal::not_run(reason),
             Refusal::Gone(why) => Refusal::Gone(why),
         };
-        let Handshake { route, target, headers, body, folder } = &*handshake;
+        let Handshake { route, target, headers, body, caller, state } = &*handshake;
         let request = UpstreamRequest {
             route,
             method: Method::POST,
             target,
             headers: Changed::of(headers),
             body: &Payload::Buffered(body.clone()),
-            caller: None,
-            folder: folder.as_ref(),
+            caller: Some(*caller),
+            state: state.as_ref(),
         };
         let response = self.ask_upstream(&at.0, request).await.map_err(harmless)?;
         let status = response.status();

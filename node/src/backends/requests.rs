@@ -121,7 +121,7 @@ impl Backends {
         let mut headers = Changed::of(headers);
         place.show(&mut headers);
         let body = &Payload::Buffered(body);
-        let request = UpstreamRequest { route, method, target, headers, body, caller: None, folder: None };
+        let request = UpstreamRequest { route, method, target, headers, body, caller: None, state: None };
         self.ask_upstream(place.at.replica(), request).await
     }
 
@@ -139,7 +139,7 @@ impl Backends {
             headers,
             body: &request.body,
             caller: request.comes_as(),
-            folder: None,
+            state: None,
         };
         self.ask_upstream(replica, request).await
     }

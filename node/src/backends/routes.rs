@@ -2,10 +2,11 @@
 
 use super::choice::Backend;
 use super::upstream_session::{UpstreamSession, place_of};
-use crate::config::{Route, ServedRoutes, StateFolders};
+use crate::config::{Route, ServedRoutes};
 use crate::http::cookies::Cookies;
+use crate::state::States;
 use crate::telemetry::Metrics;
-use crate::upstream::{Folders, Replica, Upstreams};
+use crate::upstream::{Hubs, Replica, Upstreams};
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
 use proto::id::{RouteId, UpstreamPlace};
@@ -33,10 +34,10 @@ struct Routes {
 }
 
 impl Backends {
-    pub(crate) fn new(metrics: &Arc<Metrics>, folders: &StateFolders) -> Arc<Self> {
+    pub(crate) fn new(metrics: &Arc<Metrics>, states: Arc<States>) -> Arc<Self> {
         Arc::new(Self {
             metrics: metrics.clone(),
-            upstreams: Upstreams::new(folders),
+            upstreams: Upstreams::new(states),
             ending: Semaphore::new(ENDING_MAX),
             routes: ArcSwap::default(),
         })
@@ -53,8 +54,7 @@ impl Backends {
             }
         }
         self.routes.store(Arc::new(Routes { served: served.clone(), backends }));
-        let listed = served.iter().enumerate().filter(|(at, _)| !served.is_former(*at));
-        self.upstreams.keep_spares(listed.map(|(_, route)| route));
+        self.upstreams.configure(served);
     }
 
     pub(crate) fn served(&self) -> Arc<ServedRoutes> {
@@ -70,9 +70,12 @@ impl Backends {
         self.routes.load().backends.values().cloned().collect()
     }
 
-    /// Where stdio servers keep their state.
-    pub(crate) fn folders(&self) -> &Folders {
-        self.upstreams.folders()
+    pub(crate) fn states(&self) -> &Arc<States> {
+        self.upstreams.states()
+    }
+
+    pub(crate) fn hubs(&self) -> &Arc<Hubs> {
+        &self.upstreams.hubs
     }
 
     /// The route of a session: it may have left the configuration.
@@ -87,11 +90,6 @@ impl Backends {
 
     pub(crate) fn children(&self) -> usize {
         self.upstreams.children()
-    }
-
-    /// The size of the folders in which servers over stdio keep their state.
-    pub(crate) fn state_len(&self) -> u64 {
-        self.upstreams.state_len()
     }
 
     /// Ends the upstreams that only this process reaches: children and HTTP+SSE connections.

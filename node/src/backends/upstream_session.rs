@@ -5,11 +5,12 @@ use super::choice::AtReplica;
 use crate::http::cookies::Cookies;
 use crate::http::headers::{Changed, Headers, SESSION_ID};
 use crate::shared::MutexExt;
-use crate::upstream::{Folder, Held, NOWHERE, Replica};
+use crate::upstream::{Held, NOWHERE, Replica};
 use hyper::header::{HeaderValue, SET_COOKIE};
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::Record;
-use std::sync::{Arc, Mutex, OnceLock, atomic::Ordering};
+use proto::wire::StateRef;
+use std::sync::{Arc, Mutex, OnceLock};
 
 #[derive(Debug)]
 pub(crate) struct UpstreamSession {
@@ -37,19 +38,18 @@ impl UpstreamSession {
         }
     }
 
-    /// Where its server keeps its state.
-    pub(crate) fn folder(&self) -> Option<&Arc<Folder>> {
-        self.held.as_ref()?.folder.as_ref()
+    /// The durable state of its server.
+    pub(crate) fn state(&self) -> Option<&StateRef> {
+        self.held.as_ref()?.state.as_ref()
     }
 
-    /// Whether its server gives out its state when asked.
-    pub(crate) fn offers_state(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| held.offers_state)
-    }
-
-    /// Numbers the requests that Ringway itself has for its server.
-    pub(crate) fn next_request(&self) -> u32 {
-        self.held.as_ref().map_or(0, |held| held.asked.fetch_add(1, Ordering::Relaxed))
+    /// Names its state in a session's record.
+    pub(crate) fn put_state_into(&self, record: &mut Record) {
+        let Some(state) = self.state().cloned() else { return };
+        record.set_state(&match record.state().filter(|known| known.id == state.id) {
+            Some(known) => StateRef { content: state.content, holder: state.holder, ..known },
+            None => StateRef { legacy: record.legacy_digest(), ..state },
+        });
     }
 
     pub(crate) fn cookies(&self) -> Cookies {
@@ -82,6 +82,7 @@ impl UpstreamSession {
         let lives = UpstreamBirth { url: self.at.replica().upstream.name(), session };
         self.place().put_into(&mut record.fields, &lives);
         record.lives = Some(lives);
+        self.put_state_into(record);
     }
 
     /// Follows the cookies in a response; returns whether there is something new for the record.

@@ -4,9 +4,10 @@ use super::args::AdminArgs;
 use super::runtime::{Failure, runtime};
 use super::table::word;
 use crate::config::{Variables, shown};
+use crate::http::body::{BodyStream, full};
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::{
     Method, Request, Response, StatusCode, Uri,
     body::Incoming,
@@ -20,6 +21,7 @@ use tokio::net::TcpStream;
 
 /// An admin endpoint waits up to 3 s for other nodes.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 const DEFAULT_URL: &str = "http://127.0.0.1:9400";
 const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
 
@@ -72,7 +74,7 @@ impl Admin {
         body: String,
     ) -> anyhow::Result<(StatusCode, Bytes)> {
         let asking = async {
-            let answer = self.send(method, path, body, &[]).await?;
+            let answer = self.send(method, path, full(body), &[]).await?;
             Ok((answer.status(), answer.into_body().collect().await?.to_bytes()))
         };
         let asked = tokio::time::timeout(TIMEOUT, asking).await;
@@ -85,8 +87,27 @@ impl Admin {
         path: &str,
         headers: &[(header::HeaderName, HeaderValue)],
     ) -> anyhow::Result<Incoming> {
-        let asked = tokio::time::timeout(TIMEOUT, self.send(Method::GET, path, String::new(), headers)).await;
+        let asked = tokio::time::timeout(TIMEOUT, self.send(Method::GET, path, full(""), headers)).await;
         let answer = asked.with_context(|| format!("{} did not answer within {TIMEOUT:?}", self.url()))??;
+        self.body_of(answer).await
+    }
+
+    /// Sends a request whose body or response may be large.
+    pub(super) async fn transfer(
+        &self,
+        method: Method,
+        path: &str,
+        body: BodyStream,
+    ) -> anyhow::Result<Incoming> {
+        let answer = tokio::time::timeout(TRANSFER_TIMEOUT, self.send(method, path, body, &[])).await;
+        self.body_of(
+            answer
+                .with_context(|| format!("{} did not answer within {TRANSFER_TIMEOUT:?}", self.url()))??,
+        )
+        .await
+    }
+
+    async fn body_of(&self, answer: Response<Incoming>) -> anyhow::Result<Incoming> {
         let status = answer.status();
         if !status.is_success() {
             let body = answer.into_body().collect().await?.to_bytes();
@@ -117,7 +138,7 @@ impl Admin {
         &self,
         method: Method,
         path: &str,
-        body: String,
+        body: BodyStream,
         headers: &[(header::HeaderName, HeaderValue)],
     ) -> anyhow::Result<Response<Incoming>> {
         let admin = self.url();
@@ -132,7 +153,7 @@ impl Admin {
         tokio::spawn(connection);
         let host = authority.as_str().rsplit('@').next().unwrap_or_default();
         let request = Request::builder().method(method).uri(path).header(header::HOST, host);
-        let mut request = request.body(Full::new(Bytes::from(body)))?;
+        let mut request = request.body(body)?;
         request.headers_mut().extend(headers.iter().cloned());
         if let Some(bearer) = &self.bearer {
             request.headers_mut().insert(header::AUTHORIZATION, bearer.clone());

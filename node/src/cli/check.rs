@@ -3,6 +3,7 @@
 use super::runtime::Failure;
 use crate::config::{self, Flags, Variables};
 use crate::shared::{visible, without_mark};
+use crate::state::Store;
 use proto::id::ClusterSecret;
 use std::path::Path;
 
@@ -19,6 +20,14 @@ pub(super) fn run(file: &Path) -> Result<(), Failure> {
             Err(Failure::Usage(format!("{shown}: the file is empty")))
         }
         Ok(config) => {
+            let state_dir = &config.state_folders.parent;
+            let has_state = config.routes.iter().any(|route| route.keeps_state());
+            let state_warning =
+                config.check_state_dir().map_err(|problem| Failure::Usage(format!("{shown}: {problem}")))?;
+            if has_state && state_warning.is_none() {
+                Store::check(state_dir)
+                    .map_err(|error| Failure::Usage(format!("{shown}: state_dir: {error}")))?;
+            }
             println!("{shown}: valid, {} routes", config.routes.len());
             // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
             let secrets: Vec<_> = config.secrets.iter().map(ClusterSecret::fingerprint).collect();
@@ -28,7 +37,13 @@ pub(super) fn run(file: &Path) -> Result<(), Failure> {
             }
             let secret = config.secret_file.as_deref().and_then(config::exposure);
             secret.iter().chain(&config.exposures()).for_each(|exposure| say(exposure));
-            config.rule_warnings().for_each(|warning| say(&format!("warning: {warning}")));
+            if has_state {
+                say(&format!("state is kept in {}", state_dir.display()));
+            }
+            config
+                .rule_warnings()
+                .chain(state_warning)
+                .for_each(|warning| say(&format!("warning: {warning}")));
             for route in config.routes {
                 let upstreams: Vec<_> = route.upstreams.iter().map(ToString::to_string).collect();
                 say(&format!("{} -> {}", route.path, upstreams.join(", ")));

@@ -63,7 +63,13 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     };
     let mut ending: JoinSet<()> = parts.into_iter().map(|part| part.process.end(END_TIME)).collect();
     while ending.join_next().await.is_some() {}
+    let _ = std::fs::remove_dir_all(state_dir(&cluster));
     failed
+}
+
+/// Saved state ends with the demo.
+fn state_dir(cluster: &str) -> std::path::PathBuf {
+    std::env::temp_dir().join(format!("ringway-{cluster}"))
 }
 
 /// A process of the demo, and how it is started.
@@ -103,7 +109,16 @@ impl Part {
                 flags
             }
         };
-        Ok(Self { kind, process: Process::start(&flags).await?, since: Instant::now(), ended_soon: 0 })
+        let state_dir = match &kind {
+            Kind::Node { cluster, .. } => Some(state_dir(cluster)),
+            Kind::Server => None,
+        };
+        Ok(Self {
+            kind,
+            process: Process::start(&flags, state_dir).await?,
+            since: Instant::now(),
+            ended_soon: 0,
+        })
     }
 
     /// Where it listens.

@@ -17,6 +17,7 @@ mod process;
 mod retire;
 mod runtime;
 mod sessions;
+mod state;
 mod table;
 mod upstreams;
 
@@ -109,6 +110,8 @@ enum Command {
     Upstreams(UpstreamsArgs),
     /// Take a server out of service at all nodes: it gets no new sessions, and those that it has move to others
     Retire(RetireArgs),
+    /// List, export, import or delete the saved state of stdio servers
+    State(state::StateArgs),
     /// Own the child processes of the node that has started this process, and end them with it
     #[command(hide = true)]
     Guardian,
@@ -159,6 +162,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Forget { name, yes, admin } => forget::run(&admin, &name, yes),
         Command::Upstreams(args) => upstreams::run(&args),
         Command::Retire(args) => retire::run(&args),
+        Command::State(args) => state::run(args),
         Command::Guardian => upstream::run_guardian().map_err(|error| Failure::Running(error.into())),
         Command::Drain { deadline, admin } => drain::run(&admin, deadline),
     };

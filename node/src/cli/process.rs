@@ -7,7 +7,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use std::{io, process::Stdio, time::Duration};
+use std::{io, path::PathBuf, process::Stdio, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, ChildStdin, Command},
@@ -26,13 +26,14 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts this same program with other arguments and waits for the line `ringway ... ready ...`.
-    pub(super) async fn start(args: &[String]) -> anyhow::Result<Self> {
+    pub(super) async fn start(args: &[String], state_dir: Option<PathBuf>) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("can't find this program's path")?;
         let mut command = Command::new(program);
         // Each has settings of its own.
         std::env::vars_os()
             .filter(|(name, _)| is_setting(name) && name != sys::VARIABLE)
             .for_each(|(name, _)| _ = command.env_remove(name));
+        command.envs(state_dir.map(|dir| ("RINGWAY_STATE_DIR", dir)));
         let (flags, server) = args.split_at(args.iter().position(|arg| arg == "--").unwrap_or(args.len()));
         command.args(flags).arg("--exit-with-stdin").args(server);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);

@@ -49,7 +49,7 @@ pub(crate) use route::{Endpoint, Route, route_at};
 pub(crate) use secrets::{exposure, parse as parse_secrets};
 pub(crate) use served::ServedRoutes;
 pub(crate) use server_settings::{HeaderText, HttpVersion, ServerSettings};
-pub(crate) use state::{StatePolicy, StateScope, check_dir, temporary_dir};
+pub(crate) use state::{MAKES_ROOM_AFTER, StatePolicy, StateScope, check_dir, temporary_dir};
 pub(crate) use template::FOLDER_PLACE;
 pub(crate) use token::{AdminToken, admin_token};
 pub(crate) use tool_rules::ToolRule;
@@ -160,4 +160,24 @@ pub(crate) struct Flags {
     pub(crate) otlp: Option<String>,
     /// They win over the file, and flags over them.
     pub(crate) variables: Variables,
+}
+
+impl Config {
+    /// Checks that `state_dir` is usable if a route needs it. Returns a warning if state will not last.
+    pub(crate) fn check_state_dir(&self) -> Result<Option<String>, String> {
+        let dir = &self.state_folders.parent;
+        let has_folders = self
+            .routes
+            .iter()
+            .filter_map(|route| route.command())
+            .any(|command| command.state.scope.is_some());
+        match check_dir(dir) {
+            _ if !self.routes.iter().any(|route| route.keeps_state()) => Ok(None),
+            Err(problem) if has_folders => Err(problem),
+            Err(problem) => Ok(Some(format!("{problem}; saved state is kept in memory only"))),
+            Ok(()) => Ok((*dir == temporary_dir()).then(|| {
+                format!("state is kept in {}, which may not survive a reboot: set state_dir", dir.display())
+            })),
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! A route of the configuration.
 
+use super::ChildCommand;
 use super::{Auth, Key, Protocol, ToolRule, Upstream};
-use super::{ChildCommand, StateScope};
 use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::{sync::Arc, time::Duration};
@@ -104,8 +104,12 @@ impl Route {
         })
     }
 
+    pub(crate) fn keeps_state(&self) -> bool {
+        self.command().is_some_and(|command| command.content().is_some())
+    }
+
     pub(crate) fn has_caller_state(&self) -> bool {
-        self.command().is_some_and(|command| command.state.scope == Some(StateScope::Caller))
+        self.command().is_some_and(|command| command.state.is_per_caller())
     }
 
     /// After how long an idle session's server is ended until the next request.

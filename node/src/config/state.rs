@@ -1,7 +1,9 @@
 //! Where and how the state of stdio servers is kept.
 
+use super::ChildCommand;
 use super::time::time;
 use super::written::{At, Mistakes, Table};
+use proto::wire::Content;
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -10,6 +12,9 @@ use std::{
 /// A browser's profile has some tens of MiB.
 const LEN_MAX_DEFAULT: u64 = 256 * 1024 * 1024;
 const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// At `max_sessions`, a server with nothing to lose is stopped for a newcomer once it has been idle for this long.
+pub(crate) const MAKES_ROOM_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) const KEYS: [&str; 5] =
     ["state", "max_state_bytes", "max_state_lag", "state_retention", "serial_calls"];
@@ -48,7 +53,9 @@ impl Default for StatePolicy {
 }
 
 impl StatePolicy {
-pub(crate) fn is_per_caller(self) -> bool { self.scope == Some(StateScope::Caller) }
+    pub(crate) fn is_per_caller(self) -> bool {
+        self.scope == Some(StateScope::Caller)
+    }
 
     /// The place is that of the first setting, if there is one.
     pub(super) fn read(table: &mut Table<'_>, m: &mut Mistakes) -> At<Self> {
@@ -123,4 +130,11 @@ pub(crate) fn check_dir(dir: &Path) -> Result<(), String> {
         Ok(()) => return Ok(()),
     };
     Err(format!("state_dir {}: {problem}", dir.display()))
+}
+
+impl ChildCommand {
+    /// What the route says to save. A server may still offer its state by the capability.
+    pub(crate) fn content(&self) -> Option<Content> {
+        self.state.scope.map(|_| Content::Folder).or(self.saved_by.as_ref().map(|_| Content::Text))
+    }
 }

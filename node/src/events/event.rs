@@ -73,6 +73,8 @@ pub(crate) enum Event {
     DrainEnded {
         took: Duration,
         lost: usize,
+        /// States whose last version is only on this node's disk.
+        kept: usize,
     },
     SessionEnded {
         session: String,
@@ -189,7 +191,9 @@ impl Event {
                 json!({ "deadline_s": deadline.as_secs_f64(), "sessions": sessions })
             }
             Self::DrainProgress { sessions, busy } => json!({ "sessions": sessions, "busy": busy }),
-            Self::DrainEnded { took, lost } => json!({ "seconds": took.as_secs_f64(), "lost": lost }),
+            Self::DrainEnded { took, lost, kept } => {
+                json!({ "seconds": took.as_secs_f64(), "lost": lost, "kept": kept })
+            }
             Self::SessionEnded { session, route } => {
                 json!({ "session": session, "route": route, "by": "operator" })
             }

@@ -31,7 +31,14 @@ pub(super) fn line(event: &Event) {
         }
         Event::DrainBegan { deadline, sessions } => info!(kind, ?deadline, sessions, "draining"),
         Event::DrainProgress { sessions, busy } => info!(kind, sessions, busy, "draining"),
-        Event::DrainEnded { took, lost } => info!(kind, ?took, lost, "drained"),
+        Event::DrainEnded { took, lost, kept: 0 } => info!(kind, ?took, lost, "drained"),
+        Event::DrainEnded { took, lost, kept } => warn!(
+            kind,
+            ?took,
+            lost,
+            kept,
+            "drained; keep state_dir: no remaining node has confirmed some states"
+        ),
         Event::SessionEnded { session, route } => info!(kind, session, route, "an operator ended a session"),
         Event::UpstreamChanged { route, upstream, address, state, error } => {
             let (address, error) = (shown(address), error.as_deref());

@@ -4,7 +4,7 @@ use proto::wire::{
     Answer, AskHistory, CallTaken, CodecError, Count, Counted, End, EndAnswer, Explain, Explained,
     FRAME_HEAD_LEN, FetchFolder, FolderFetched, Forward, FrameHead, Give, Hello, HelloAck, History, Keep,
     Kept, Kind, List, ListUpstreams, Listed, Message, News, NotHere, Note, Recall, Recalled, Refusal,
-    TakeCall, Taken, UpstreamsListed, WireVersion, codec,
+    StateStream, TakeCall, Taken, UpstreamsListed, WireVersion, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -85,6 +85,7 @@ fn reads_alike(kind: Kind, payload: &[u8]) {
         Kind::ListUpstreams => check!(ListUpstreams, payload),
         Kind::UpstreamsListed => check!(UpstreamsListed, payload),
         Kind::FetchFolder => check!(FetchFolder, payload),
+        Kind::StateStream => check!(StateStream, payload),
         Kind::FolderFetched => check!(FolderFetched, payload),
     }
 }

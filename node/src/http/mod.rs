@@ -2,6 +2,7 @@
 
 pub(crate) mod body;
 pub(crate) mod cookies;
+pub(crate) mod file_body;
 pub(crate) mod forwarded;
 pub(crate) mod headers;
 pub(crate) mod join;

@@ -10,6 +10,7 @@ use crate::events::{Event, Events};
 use crate::gossip::Gossip;
 use crate::membership::effects::EffectRunner;
 use crate::sessions::table::Left;
+use crate::state::maintenance;
 use crate::telemetry::Metrics;
 use proto::core::view::Phase;
 use std::{
@@ -95,6 +96,9 @@ impl Drain {
         self.drain_signal.cut_off();
         let _ = tokio::time::timeout(schedule.step, self.clients.close()).await;
 
+        let states = runner.sessions.backends.states();
+        let _ = tokio::time::timeout(schedule.step, maintenance::drain(states)).await;
+        let kept = maintenance::unconfirmed(states);
         let me = cluster.me();
         runner.carry_out(cluster.resign());
         let mut worlds = cluster.worlds();
@@ -105,7 +109,7 @@ impl Drain {
             tokio::time::sleep(schedule.step / 2).await;
         }
         let lost = left.borrow().map_or(0, |left| left.all);
-        self.events.tell(Event::DrainEnded { took: began.elapsed(), lost });
+        self.events.tell(Event::DrainEnded { took: began.elapsed(), lost, kept });
         cluster.enter(Phase::Dead); // so that the regular announcements say so too
         self.gossip.announce_phase(Phase::Dead).await;
         if !is_alone {
@@ -137,6 +141,7 @@ impl Drain {
         left.mark_unchanged();
         let _ = left.changed().await;
         let _ = left.wait_for(is_done).await;
+        self.runner.sessions.saver.drain().await;
     }
 
     fn is_alone(&self) -> bool {

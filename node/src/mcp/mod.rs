@@ -31,7 +31,8 @@ pub(crate) use limits::{EVENT_LEN_MAX, is_deeper_than};
 pub(crate) use object::value_at;
 pub(crate) use peek::{Calls, Message, Method, NotRpc, peek};
 pub(crate) use rpc::{
-    About, Id, Rpc, SESSION_STATE, creates_task, messages, negotiated, offers_state, one_line, readable,
+    About, Id, Rpc, SESSION_STATE, creates_task, is_endless, messages, negotiated, offers_state, one_line,
+    readable, result_body,
 };
 pub(crate) use sse::{Boundary, IdPrefix, event, events, is_event_stream};
 pub(crate) use summary::{Format, Outcome, Summarizer, Summary, begins_like_tool_list, summarize};

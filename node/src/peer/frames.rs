@@ -249,7 +249,7 @@ impl Reader {
         ReaderBody(self).into_body_stream()
     }
 
-    async fn take(&mut self, len: usize) -> Result<Bytes, FrameError> {
+    pub(super) async fn take(&mut self, len: usize) -> Result<Bytes, FrameError> {
         if self.ahead.len() < len {
             let mut gathered = BytesMut::from(std::mem::take(&mut self.ahead));
             while gathered.len() < len {

@@ -14,6 +14,7 @@ mod accept;
 mod accept_tcp;
 mod ask_once;
 
+mod conversation;
 mod datagrams;
 mod endpoint;
 mod forward;
@@ -34,6 +35,7 @@ mod upkeep;
 
 pub(crate) use accept::{Acceptor, Handler};
 pub(crate) use accept_tcp::accept_tcp;
+pub(crate) use conversation::carry;
 pub(crate) use datagrams::ControlInbox;
 pub(crate) use endpoint::{Bound, Greeting};
 pub(crate) use forward::{Delivered, Outgoing};

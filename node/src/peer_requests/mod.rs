@@ -3,24 +3,21 @@
 mod calls;
 mod forwarded;
 
-use crate::peer::{Frame, FrameError, Handler, Reader, Writer};
+use crate::http::file_body::file_body;
+use crate::peer::{Frame, FrameError, Handler, Reader, Writer, carry};
 use crate::router::{NoAnswer, Router};
-use crate::upstream::KeptCopy;
+use crate::state::Link;
 use crate::{clock, cluster_queries, newer_version, telemetry};
-use bytes::BytesMut;
 use calls::Calls;
 use proto::id::Tag;
 use proto::wire::{
-    AskHistory, CallTaken, CodecError, Count, End, EndAnswer, Explain, FetchFolder, FolderFetched, Give,
-    Keep, Kept, Kind, List, ListUpstreams, Message, News, Recall, Recalled, StreamCode, TakeCall, Taken,
+    AskHistory, CallTaken, CodecError, Count, End, EndAnswer, Explain, FetchFolder, FolderCopy,
+    FolderFetched, Give, Keep, Kept, Kind, List, ListUpstreams, Message, News, Recall, Recalled, StateStream,
+    StreamCode, TakeCall, Taken,
 };
 use serde::Serialize;
 use std::sync::Arc;
-use tokio::io::AsyncReadExt;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-
-/// In which a copy of a folder is read and sent.
-const PIECE_LEN: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct PeerRequests {
@@ -93,7 +90,7 @@ impl PeerRequests {
                 Err(error) => return Err((error, writer)),
             },
             Kind::FetchFolder => match frame.read::<FetchFolder>() {
-                Ok(asked) => send_folder(writer, sessions.saver.folder_copy(asked)).await,
+                Ok(asked) => send_folder(writer, sessions.saver.legacy.archive(asked).await).await,
                 Err(error) => return Err((error, writer)),
             },
             Kind::Hello
@@ -115,9 +112,23 @@ impl PeerRequests {
             | Kind::CallTaken
             | Kind::History
             | Kind::FolderFetched
+            | Kind::StateStream
             | Kind::News => return Err((FrameError::Codec(CodecError::Unexpected(frame.kind)), writer)),
         }
         Ok(())
+    }
+
+    /// In tasks that a drain does not wait for: other nodes use this one's store until it has left.
+    fn converse(&self, stream: StateStream, reader: Reader, writer: Writer) {
+        let backends = &self.router.sessions.backends;
+        let (ours, theirs) = Link::pair();
+        match stream {
+            StateStream::Store => tokio::spawn(backends.states().holder().clone().serve(ours)),
+            StateStream::Server(route) => {
+                tokio::spawn(backends.hubs().clone().serve(backends.path(route).unwrap_or_default(), ours))
+            }
+        };
+        tokio::spawn(carry(reader, writer, theirs.to, theirs.from));
     }
 
     fn unread(&self, error: &FrameError, what: &str) {
@@ -149,6 +160,9 @@ impl Handler for PeerRequests {
             // Boxed, since a task is moved as a whole when it begins and when it ends.
             return Box::pin(self.forwarded(&frame, reader, writer)).await;
         }
+        if let Ok(stream) = frame.read::<StateStream>() {
+            return self.converse(stream, reader, writer);
+        }
         if let Err((error, writer)) = Box::pin(self.question(&frame, writer)).await {
             self.unread(&error, "unreadable question from another node");
             writer.give_up(StreamCode::Malformed);
@@ -163,20 +177,13 @@ async fn write_no_answer(writer: Writer, no_answer: &NoAnswer) {
     }
 }
 
-/// Answers with a copy of a session's folder. If that breaks off, the asking node notices.
-async fn send_folder(mut writer: Writer, copy: Option<Arc<KeptCopy>>) {
-    let Some(copy) = copy else { return answer_once(writer, &FolderFetched { copy: None }).await };
-    let Ok(mut file) = copy.open().await else { return };
-    if writer.message(&FolderFetched { copy: Some(copy.about) }).await.is_err() {
-        return;
-    }
-    loop {
-        let mut piece = BytesMut::with_capacity(PIECE_LEN);
-        match file.read_buf(&mut piece).await {
-            Ok(0) => return writer.finish(),
-            Ok(_) if writer.chunk(piece.freeze()).await.is_ok() => {}
-            Ok(_) | Err(_) => return,
-        }
+/// Answers with the archive of a session's folder. If that breaks off, the asking node notices.
+async fn send_folder(mut writer: Writer, archive: Option<(FolderCopy, Arc<std::fs::File>)>) {
+    let Some((about, file)) = archive else {
+        return answer_once(writer, &FolderFetched { copy: None }).await;
+    };
+    if writer.message(&FolderFetched { copy: Some(about) }).await.is_ok() {
+        writer.body(file_body(file), None).await;
     }
 }
 

@@ -18,7 +18,10 @@ pub(super) fn key(route: &Route, target: &str, headers: &Headers, caller: Caller
 /// The caller that the key identifies. A ring position does not identify one: another key with the same
 /// position is easy to find.
 pub(super) fn who(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Option<Principal> {
-    key_text(route, target, headers, caller).map(|key| digest(&key))
+    match (&route.key, caller) {
+        (Some(Key::Principal), Caller::Known(principal)) => Some(principal),
+        _ => key_text(route, target, headers, caller).map(|key| digest(&key)),
+    }
 }
 
 fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Option<Vec<u8>> {

@@ -120,6 +120,13 @@ impl Router {
 
     fn decide(&self, request: &RoutedRequest, hop: Hop, round: &Round) -> Decision {
         let (affinity, holding) = match &request.affinity {
+            Affinity::Open if request.route.has_caller_state() => {
+                let position = Position::of_key(&request.caller.principal().0);
+                (
+                    routing::Affinity::Open { chosen: self.cluster.place_at(position, &round.tried) },
+                    Holding::Unknown,
+                )
+            }
             Affinity::Open => {
                 (routing::Affinity::Open { chosen: self.cluster.place(&round.tried) }, Holding::Unknown)
             }

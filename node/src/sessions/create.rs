@@ -28,7 +28,7 @@ use hyper::header::HeaderValue;
 use proto::core::records::Holding;
 use proto::core::routing::OnLoss;
 use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, UpstreamPlace};
-use proto::wire::{INITIALIZE_LEN_MAX, Reason, Record, Refusal, WireVersion};
+use proto::wire::{INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal, WireVersion};
 use std::{sync::Arc, time::Instant};
 
 /// The owner renews a record at its backups four times in this time.
@@ -88,7 +88,7 @@ impl Creator {
         candidates: Candidates,
     ) -> Result<Response, Refusal> {
         let began = Instant::now();
-        let admitted = self.admission.let_in(request).await?;
+        let admitted = self.let_in(request).await?;
         let opened = self.initialize(request, candidates).await?;
         let response = self.create_from_response(request, opened, admitted).await?;
         if response.headers().contains_key(SESSION_ID) {
@@ -96,6 +96,28 @@ impl Creator {
             self.note_opened(&request.route);
         }
         Ok(response)
+    }
+
+    /// At a limit, an idle server with nothing to lose makes room.
+    async fn let_in(&self, request: &RoutedRequest) -> Result<Admitted, Refusal> {
+        loop {
+            let admitted = self.admission.let_in(request).await;
+            let route = match admitted {
+                Err(Refusal::Undelivered { reason: Reason::Limited(Limit::RouteSessions), .. })
+                    if request.route.command().is_some() =>
+                {
+                    Some(request.route.id)
+                }
+                Err(Refusal::Undelivered { reason: Reason::Limited(Limit::NodeSessions), .. })
+                    if self.backends.children() > 0 =>
+                {
+                    None
+                }
+                _ => return admitted,
+            };
+            let Some(asleep) = self.table.make_room(route) else { return admitted };
+            self.backends.end_soon(asleep.ending());
+        }
     }
 
     /// Sends a client's `initialize` to the route's replicas until one answers.
@@ -109,7 +131,7 @@ impl Creator {
         &self,
         request: &RoutedRequest,
     ) -> Result<(AtReplica, Option<OfClient>), Refusal> {
-        let Admitted { opening: _opening, of_client } = self.admission.let_in(request).await?;
+        let Admitted { opening: _opening, of_client } = self.let_in(request).await?;
         let replica = self.backends.of(&request.route).least_loaded();
         Ok((AtReplica::new(replica.ok_or(Refusal::not_run(Reason::Overloaded))?), of_client))
     }
@@ -132,12 +154,14 @@ impl Creator {
         let cookies = cookies_in(&at.0, response.headers());
         let place = self.backends.place_at(at.0.clone(), session, cookies);
         drop(at);
-        let renewed = self.table.renew(live, place, None, |record| {
-            record.initialize = if body.len() <= INITIALIZE_LEN_MAX { body.into() } else { [].into() };
-        });
-        let renewed = renewed.ok_or(Refusal::not_run(Reason::Moved))?;
+        let initialize: Arc<[u8]> = if body.len() <= INITIALIZE_LEN_MAX { body.into() } else { [].into() };
+        let record = self.table.record(live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
+        self.saver
+            .bind(&Record { initialize: initialize.clone(), ..(*record).clone() }, place.state())
+            .await?;
+        let renewed = self.table.renew(live, place, None, |record| record.initialize = initialize);
+        renewed.ok_or(Refusal::not_run(Reason::Moved))?;
         claim.take();
-        self.saver.save_after_calls(&renewed);
         self.backends.end_soon(live.ending());
         self.replicator.copied(live.nonce).await;
         Ok((response, true))
@@ -172,6 +196,7 @@ impl Creator {
             if let Some(lives) = &record.lives {
                 at_upstream.put_into(&mut record.fields, lives);
             }
+            place.put_state_into(&mut record);
             drop((opening, at));
             let route = self.backends.route(request.route.id); // its settings may have changed since the request came
             Some(self.table.insert(record, route.unwrap_or_else(|| request.route.clone()), place))
@@ -179,8 +204,11 @@ impl Creator {
         let upstream = Some((lives, &at_upstream));
         let NewSession { sealed, in_use, .. } =
             self.create_session(request, upstream, of_client, begin).await?;
+        if let Some(state) = in_use.live.place.as_ref().and_then(|place| place.state()) {
+            let record = self.table.record(in_use.live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
+            self.saver.bind(&record, Some(state)).await.inspect_err(|_| self.table.discard(record.nonce))?;
+        }
         claim.take();
-        self.saver.save_after_calls(&in_use.live);
         response.headers_mut().insert(SESSION_ID, sealed);
         let response = event_ids::marked(&in_use.live, Some(Stream::Call(request.uid)), response);
         Ok(response.map(|body| holding(body, in_use)))

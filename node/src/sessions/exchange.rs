@@ -7,6 +7,7 @@ use super::recovery::observe::{Sent, observe};
 use super::recovery::{Recovery, can_leave};
 use super::replication::Replicator;
 use super::responses::{body, in_living_session, is_call, with_notice, with_own_id};
+use super::saving::StateSaver;
 use super::sole_reader;
 use super::stream_readers::Reading;
 use super::table::Table;
@@ -39,6 +40,7 @@ pub(super) struct Exchange {
     replicator: Arc<Replicator>,
     recovery: Arc<Recovery>,
     recorder: Arc<Recorder>,
+    saver: Arc<StateSaver>,
 }
 
 enum Attempt {
@@ -48,11 +50,17 @@ enum Attempt {
 }
 
 impl Exchange {
-    pub(super) fn new(base: &Base, replicator: &Arc<Replicator>, recovery: &Arc<Recovery>) -> Arc<Self> {
+    pub(super) fn new(
+        base: &Base,
+        replicator: &Arc<Replicator>,
+        recovery: &Arc<Recovery>,
+        saver: &Arc<StateSaver>,
+    ) -> Arc<Self> {
         let Base { cluster, metrics, table, backends } = base.clone();
         Arc::new(Self {
             recorder: Recorder::new(&metrics, &table),
             recovery: recovery.clone(),
+            saver: saver.clone(),
             replicator: replicator.clone(),
             backends,
             table,
@@ -68,8 +76,10 @@ impl Exchange {
         let mut call = Call::new(Rules::ALL);
         let mut is_inherited = false;
         loop {
-            let mut in_use = self.table.take_up(id.nonce, request.method == Method::GET).ok_or(MOVED)?;
-            in_use.is_change = request.kind == RequestKind::NotRepeatable;
+            let in_use = self.table.take_up(id.nonce, request.method == Method::GET).ok_or(MOVED)?;
+            if request.is_call() {
+                in_use.live.note_change();
+            }
             if request.sent.may_have_run() && !self.may_run_again(request, id.nonce) {
                 return Err(Refusal::perhaps_run(Reason::OwnerLost));
             }
@@ -137,7 +147,7 @@ impl Exchange {
         request: &RoutedRequest,
         id: &SessionId,
         call: &mut Call,
-        mut in_use: InUse,
+        in_use: InUse,
     ) -> Result<Attempt, Refusal> {
         let live = &in_use.live;
         let place = match self.way(request, live, call) {
@@ -173,7 +183,6 @@ impl Exchange {
                 match next {
                     Next::PassOn => sent?,
                     Next::Repair => {
-                        in_use.is_change = false;
                         return Ok(Attempt::NeedsRepair(seen, Some(sent)));
                     }
                 }
@@ -252,5 +261,6 @@ impl Exchange {
         self.backends
             .end_soon(ended.filter(|ended| !Arc::ptr_eq(ended, live)).and_then(|other| other.ending()));
         self.replicator.end_copied(live.nonce, GoneWhy::Deleted).await;
+        self.saver.finish_ended().await;
     }
 }

@@ -9,6 +9,7 @@ use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::mcp;
 use crate::shared::acts;
+use crate::state::States;
 use proto::core::ring::Position;
 use proto::id::{Birth, Nonce, SessionId};
 use proto::wire::{
@@ -110,13 +111,20 @@ impl Directory {
             streams: served.streams,
             client: client(&said["params"]["clientInfo"]),
             protocol: protocol.map(|revision| Arc::from(revision.name())),
-            server: ServerSeen { is_asleep: served.is_asleep, saved: saved(record) },
+            server: ServerSeen { is_asleep: served.is_asleep, saved: saved(self.backends.states(), record) },
         }
     }
 }
 
 /// The length of the saved state of a session's server, and when it last changed.
-fn saved(record: &Record) -> Option<(u64, u32)> {
+fn saved(states: &States, record: &Record) -> Option<(u64, u32)> {
+    if let Some(state) = record.state().filter(|_| !record.has_legacy_state()) {
+        return states
+            .holder()
+            .head(state.id)
+            .filter(|head| head.changes > 0)
+            .map(|head| (head.len, head.saved_s as u32));
+    }
     let text = record.saved_text().map(|saved| (saved.text.len() as u64, saved.at_s));
     let folder = record.folder_copy().map(|copy| (copy.len, copy.at_s));
     text.into_iter().chain(folder).reduce(|one, other| (one.0 + other.0, one.1.max(other.1)))

@@ -5,7 +5,7 @@
 //! | [`table`] | holds sessions and records |
 //! | [`admission`] | limits new sessions |
 //! | [`replication`] | copies records to other nodes |
-//! | [`saving`] | saves the state of stdio servers |
+//! | [`saving`] | ties sessions to their durable state |
 //! | [`create`] | opens sessions |
 //! | [`takeover`] | takes over and gives away sessions |
 //! | [`recovery`] | repairs a session whose upstream fails |
@@ -91,13 +91,13 @@ impl Sessions {
         let replicator = Replicator::new(cluster, peers, &table);
         let base =
             Base { cluster: cluster.clone(), metrics: metrics.clone(), table, backends: backends.clone() };
-        let saver = StateSaver::new(&base, peers, &replicator);
+        let saver = StateSaver::new(&base, peers);
         let creator = Creator::new(&base, &admission, &replicator, &saver);
         let takeover = Takeover::new(&base, &replicator, &saver);
         let recovery = Recovery::new(&base, &saver);
-        let exchange = Exchange::new(&base, &replicator, &recovery);
+        let exchange = Exchange::new(&base, &replicator, &recovery, &saver);
         let legacy_sse = LegacySse::new(&base, &proxy, &replicator, &creator, &exchange);
-        let sweeper = Sweeper::new(&base, &saver);
+        let sweeper = Sweeper::new(&base);
         let directory = Directory::new(&base, &replicator, &takeover);
         Self {
             backends,

@@ -1,16 +1,14 @@
 //! Tracks a session whose upstream session may have to be replaced, and when to give that up.
 
-use super::saving::progress::Saving;
 use crate::http::response::Response;
 use crate::shared::MutexExt;
 use crate::telemetry::Gauge;
-use crate::upstream::Folder;
 use bytes::Bytes;
 use proto::core::link::{Link, Outcome};
 use proto::wire::Refusal;
 use std::{
     sync::{
-        Arc, Mutex, OnceLock,
+        Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -66,10 +64,8 @@ pub(super) struct Renewal {
     /// Its upstream has answered at this node.
     pub(super) confirmed: AtomicBool,
     asleep: OnceLock<Asleep>,
-    /// Where the children of its server have its state; every next one gets the same.
-    pub(super) folder: OnceLock<Arc<Folder>>,
-    /// Where a server's state is saved: what of it is.
-    pub(super) saving: OnceLock<Saving>,
+    /// Its server has had a call that may have changed something.
+    pub(super) is_changed: AtomicBool,
     /// The session is about to be given away: new calls wait for its next owner.
     pub(super) leaves: AtomicBool,
     /// It has no server, and all that the last one has kept is saved.
@@ -99,17 +95,12 @@ impl Renewal {
 
     /// For the session that replaces this one now.
     pub(super) fn next(&self, news: Option<Bytes>) -> Self {
-        Self {
-            folder: self.folder.clone(),
-            confirmed: AtomicBool::new(true),
-            ..Self::after(self.short_lived_now(), news)
-        }
+        Self { confirmed: AtomicBool::new(true), ..Self::after(self.short_lived_now(), news) }
     }
 
     /// For the same upstream session at another address, or at none.
     pub(super) fn moved(&self) -> Self {
         Self {
-            folder: self.folder.clone(),
             confirmed: AtomicBool::new(self.confirmed.load(Ordering::Relaxed)),
             notice: Mutex::new(self.take_notice()),
             is_untold: AtomicBool::new(self.has_notice()),
@@ -130,8 +121,7 @@ impl Renewal {
             repairs: tokio::sync::Mutex::default(),
             confirmed: AtomicBool::new(false),
             asleep: OnceLock::new(),
-            folder: OnceLock::new(),
-            saving: OnceLock::new(),
+            is_changed: AtomicBool::new(false),
             leaves: AtomicBool::new(false),
             is_settled: AtomicBool::new(false),
             notice: Mutex::default(),

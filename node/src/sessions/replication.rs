@@ -21,9 +21,6 @@ const UNDER_WAY_MAX: usize = 32;
 /// A client is told of its new session once a backup has the record, or after this long: a session that would
 /// be lost if its owner died right now is better than none.
 const COPY_TIME_MAX: Duration = Duration::from_millis(200);
-/// How often, and how many times, it is looked whether this node has heirs.
-const HEIRS_LOOK_EVERY: Duration = Duration::from_millis(50);
-const HEIRS_LOOKS_MAX: usize = 100;
 /// How long a new owner waits for the others' answers.
 const RECALL_TIME_MAX: Duration = Duration::from_millis(400);
 
@@ -91,25 +88,6 @@ impl Replicator {
             tracing::debug!("no backup has confirmed the new session's record yet");
         }
         asked.detach_all(); // the other backup's copy is still being sent
-    }
-
-    /// Waits until the backups have the session's latest record, or do not answer. No client waits for this.
-    pub(super) async fn copied_to_all(&self, nonce: Nonce) {
-        let has_heirs = || {
-            let is_alone = self.cluster.world().view.active().nth(1).is_none();
-            is_alone || self.table.records(|records, _| !records.heirs().nodes().is_empty())
-        };
-        // In a cluster that has just formed they have yet to be agreed on.
-        for _ in 0..HEIRS_LOOKS_MAX {
-            if has_heirs() {
-                break;
-            }
-            tokio::time::sleep(HEIRS_LOOK_EVERY).await;
-        }
-        if let Some(record) = self.table.record(nonce).filter(|record| record.keep_s > 0) {
-            let mut asked = self.tell_backups(nonce, &Item::Live(record));
-            while asked.join_next().await.is_some() {}
-        }
     }
 
     /// Waits until the backups know that a session has ended, or are unlikely to.

@@ -7,10 +7,12 @@ use crate::http::headers::SESSION_ID;
 use crate::http::response::Response;
 use crate::mcp::{self, Calls};
 use crate::routed_request::{Payload, RoutedRequest};
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode, header};
 use proto::core::link::Observation;
 use proto::wire::{Reason, Refusal};
+use serde_json::json;
 use std::sync::atomic::Ordering;
 
 /// A larger JSON response is not buffered for the notice; the next response gets it.
@@ -48,6 +50,18 @@ pub(super) async fn in_living_session(
     }
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED; // the server has no such stream
     Ok(response)
+}
+
+/// A log message for the client, as an event.
+pub(super) fn loss_notice(what: &str) -> Bytes {
+    let data =
+        format!("The server of this session has begun anew, {what}. Look at what is there before you go on.");
+    let params = json!({ "level": "warning", "logger": "ringway", "data": data });
+    mcp::event(
+        json!({ "jsonrpc": "2.0", "method": "notifications/message", "params": params })
+            .to_string()
+            .as_bytes(),
+    )
 }
 
 /// Tells the client of lost state: by a log message before a streamed response, or in the `_meta` of a JSON result.

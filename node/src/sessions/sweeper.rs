@@ -2,7 +2,6 @@
 
 use super::base::Base;
 use super::recovery::can_leave;
-use super::saving::StateSaver;
 use super::table::BREATH;
 use super::table::Table;
 use super::table::live::Live;
@@ -21,13 +20,12 @@ pub(crate) struct Sweeper {
     metrics: Arc<Metrics>,
     table: Arc<Table>,
     backends: Arc<Backends>,
-    saver: Arc<StateSaver>,
 }
 
 impl Sweeper {
-    pub(super) fn new(base: &Base, saver: &Arc<StateSaver>) -> Arc<Self> {
+    pub(super) fn new(base: &Base) -> Arc<Self> {
         let Base { cluster, metrics, table, backends } = base.clone();
-        Arc::new(Self { cluster, metrics, table, backends, saver: saver.clone() })
+        Arc::new(Self { cluster, metrics, table, backends })
     }
 
     /// Ends the sessions that have idled for longer than their route allows: here at once, upstream in the
@@ -35,7 +33,6 @@ impl Sweeper {
     pub(crate) async fn expire_idle(&self) {
         self.leave_retired().await;
         self.put_to_sleep().await;
-        self.saver.drop_copies();
         let mut last = None;
         // Without a lease this node does not know whether another one owns and serves them.
         while self.cluster.is_leased() {
@@ -81,11 +78,15 @@ impl Sweeper {
         }
         let mut after = None;
         loop {
-            let (asleep, next) = self.table.put_to_sleep(after, |live| live.route().sleep_after());
+            let (asleep, next) = self.table.put_to_sleep(after, |live| {
+                let state = live.place.as_ref().and_then(|place| place.state());
+                live.route().sleep_after().filter(|_| {
+                    state.is_none_or(|state| !self.backends.states().holder().is_unsaved(state.id))
+                })
+            });
             if !asleep.is_empty() {
                 tracing::debug!(target: SESSION, sessions = asleep.len(), "the servers of idle sessions are ended");
             }
-            self.saver.finish_copies(&asleep);
             self.backends.end_soon(asleep.iter().filter_map(|live| live.ending()));
             if next.is_none() {
                 return;

@@ -7,6 +7,7 @@ pub(crate) mod live;
 mod live_sessions;
 mod reroute;
 mod sleep;
+mod state;
 mod takeover;
 
 use super::table::live::{IDLE_AFTER, InUse, Live};
@@ -26,7 +27,7 @@ use proto::core::{
     records::{Holding, Parcel, RecordStore},
 };
 use proto::id::{NodeRef, Nonce};
-use proto::wire::{Came, GoneWhy, Item, Ms, Record};
+use proto::wire::{Came, GoneWhy, Item, Ms, Record, StateRef};
 use std::{
     collections::HashMap,
     sync::{
@@ -85,6 +86,8 @@ struct Entries {
     taken_over: HashMap<NodeRef, usize>,
     /// When the sessions with calls in progress were last counted, and their number.
     busy: (u64, usize),
+    /// The states of sessions that have ended here, until they are taken.
+    ended_states: Vec<(StateRef, GoneWhy)>,
 }
 
 impl Table {
@@ -92,7 +95,8 @@ impl Table {
     pub(super) fn new(me: NodeRef, count: &Arc<AtomicU32>, metrics: &Arc<Metrics>) -> Self {
         let records = RecordStore::new(me, Rules::ALL);
         let (live, taken_over) = (LiveSessions::counted_in(count.clone()), HashMap::new());
-        let entries = Mutex::new(Entries { records, live, taken_over, busy: (0, 0) });
+        let entries =
+            Mutex::new(Entries { records, live, taken_over, busy: (0, 0), ended_states: Vec::new() });
         Self {
             entries,
             changed: Notify::new(),
@@ -163,9 +167,6 @@ impl Table {
         place: Option<UpstreamSession>,
         renewal: Option<Box<Renewal>>,
     ) -> Arc<Live> {
-        if let (Some(folder), Some(renewal)) = (place.as_ref().and_then(UpstreamSession::folder), &renewal) {
-            renewal.folder.get_or_init(|| folder.clone());
-        }
         Live::new(of, self.now_ms(), route, place, renewal)
     }
 
@@ -411,6 +412,7 @@ impl Entries {
     }
 
     fn end(&mut self, nonce: Nonce, why: GoneWhy) -> Option<Arc<Live>> {
+        self.ended_states.extend(self.records.record(nonce).and_then(|record| Some((record.state()?, why))));
         self.records.end(nonce, why, clock::now());
         self.forget(nonce)
     }

@@ -13,7 +13,12 @@ use crate::cluster::Cluster;
 use crate::config::Route;
 use crate::routed_request::RoutedRequest;
 use crate::telemetry::Metrics;
-use proto::core::{records::Holding, recovery::Found, ring::Position, succession::Succession};
+use proto::core::{
+    records::Holding,
+    recovery::{Found, Recovery},
+    ring::Position,
+    succession::Succession,
+};
 use proto::id::{NodeRef, Nonce, SessionId};
 use proto::wire::{EndOutcome, Give, GoneWhy, Item, Keep, Reason, Record, Refusal};
 use std::sync::Arc;
@@ -55,7 +60,7 @@ impl Takeover {
         if self.cluster.is_isolated() {
             return self.serve_by_id(&request.route, id);
         }
-        let heard = self.replicator.recall(id.nonce).await;
+        let heard = self.recall(&request.route, id.nonce).await?;
         let owner = self.cluster.world().succession.owner(id.birth.home, Position::of_session(id.nonce));
         if owner.node != self.cluster.me() {
             return Ok(()); // it has another owner by now
@@ -75,6 +80,17 @@ impl Takeover {
         let place = self.backends.place(&request.route, &record);
         self.table.insert_if_unknown(owner.node, record, request.route.clone(), place);
         Ok(())
+    }
+
+    /// What the nodes know of a session: from memory, or else from their disks.
+    async fn recall(&self, route: &Route, nonce: Nonce) -> Result<Recovery, Refusal> {
+        let mut heard = self.replicator.recall(nonce).await;
+        if route.command().is_some() && heard.clone().conclude(1, false) == Found::Unsure {
+            heard.hear(
+                self.saver.find(nonce, route.keeps_state()).await?.map(|record| Item::Live(record.into())),
+            );
+        }
+        Ok(heard)
     }
 
     /// Serves a session of which nothing but its id is known here, and which other nodes may serve, too.
@@ -104,7 +120,7 @@ impl Takeover {
 
     /// Recovers a session so that it can be ended, or says why there is nothing to end.
     pub(super) async fn find_to_end(&self, route: &Arc<Route>, id: SessionId) -> Option<EndOutcome> {
-        let heard = self.replicator.recall(id.nonce).await;
+        let Ok(heard) = self.recall(route, id.nonce).await else { return Some(EndOutcome::Unsettled) };
         let owner = self.cluster.world().succession.owner(id.birth.home, Position::of_session(id.nonce));
         if owner.node != self.cluster.me() || !self.cluster.is_leased() {
             return Some(EndOutcome::Unsettled);
@@ -168,14 +184,14 @@ impl Takeover {
         let ended: Vec<_> = items.iter().filter_map(|item| self.table.keep(from, to, item)).collect();
         for item in items {
             if let Item::Live(record) = item {
-                self.saver.fetch_soon(from, record);
+                drop(self.saver.legacy.prefetch(record));
             }
         }
         self.backends.end_soon(ended.iter().filter_map(|live| live.ending()));
     }
 
     pub(crate) async fn take(&self, give: &Give) -> bool {
-        if !self.saver.has_fetched(give).await {
+        if !self.saver.legacy.prefetch(&give.record).await {
             return false; // the giver asks again
         }
         let has_route = self.backends.route(give.record.birth.route).is_some();

@@ -86,7 +86,11 @@ impl Checkout {
             volume,
             route: label.route,
             is_incomplete,
-            snapshot: Snapshot::of_files(manifest.files, len.saturating_sub(text_len(manifest.text.as_deref()))).into(),
+            snapshot: Snapshot::of_files(
+                manifest.files,
+                len.saturating_sub(text_len(manifest.text.as_deref())),
+            )
+            .into(),
             text: manifest.text,
             first_len: len,
             _turn: turn,
@@ -117,6 +121,10 @@ impl Checkout {
         self.states.stopping.is_cancelled()
     }
 
+    pub(crate) fn is_node_leaving(&self) -> bool {
+        !self.states.network().me().is_active
+    }
+
     /// Shows operators since when changes are unsaved.
     pub(crate) fn show_unsaved(&self, since: Option<Instant>) {
         *self.volume.ownership.unsaved_since.locked() = since;
@@ -126,7 +134,9 @@ impl Checkout {
     pub(crate) async fn may_have_changed(&self) -> bool {
         let Some(folder) = self.folder.clone() else { return false };
         let snapshot = self.snapshot.clone();
-        blocking(move || Ok(snapshot.is_racy() || !folder.is_in_place() || !snapshot.matches(&folder.dir))).await.unwrap_or(true)
+        blocking(move || Ok(snapshot.is_racy() || !folder.is_in_place() || !snapshot.matches(&folder.dir)))
+            .await
+            .unwrap_or(true)
     }
 
     pub(crate) async fn begin_save(&mut self) -> Save<'_> {
@@ -145,9 +155,14 @@ impl Checkout {
         draft.replenish(Duration::ZERO).await
     }
 
-    /// Keeps a folder whose last changes can't be saved.
-    pub(crate) fn keep_folder(&self) {
-        if let Some(Ok(kept)) = self.folder.as_ref().map(|folder| folder.keep()) {
+    /// Keeps the folder if this node's copy lacks its last changes.
+    pub(crate) async fn keep_unsaved(&self) {
+        let copy = self.volume.draft().await.copy.clone();
+        if !copy.status().is_unconfirmed
+            && self.may_have_changed().await
+            && let Some(Ok(kept)) = self.folder.as_ref().map(|folder| folder.keep())
+        {
+            self.states.kept_folders.fetch_add(1, Relaxed);
             tracing::error!(state = %self.volume.id, folder = %kept.display(), "kept a folder with unsaved changes");
         }
     }
@@ -167,6 +182,7 @@ impl Checkout {
 
 impl Drop for Checkout {
     fn drop(&mut self) {
+        self.show_unsaved(None);
         self.volume.ownership.folder_len.store(0, Relaxed);
     }
 }
@@ -213,7 +229,8 @@ impl Save<'_> {
     }
 
     pub(crate) fn has_changed(&self, text: Option<&Arc<str>>) -> bool {
-        self.snapshot.files != self.checkout.snapshot.files || text.is_some_and(|text| self.checkout.text.as_ref() != Some(text))
+        self.snapshot.files != self.checkout.snapshot.files
+            || text.is_some_and(|text| self.checkout.text.as_ref() != Some(text))
     }
 
     /// Returns when the scanned files and `text` are durable. `is_incomplete` warns the next owner.
@@ -232,7 +249,11 @@ impl Save<'_> {
             self.draft.head.len_max = len_max;
         }
         self.draft.head.is_incomplete = is_incomplete;
-        let manifest = Manifest { files: self.snapshot.files.clone(), text: text.clone(), ..self.draft.manifest().await? };
+        let manifest = Manifest {
+            files: self.snapshot.files.clone(),
+            text: text.clone(),
+            ..self.draft.manifest().await?
+        };
         let saved = self.draft.save(manifest).await;
         let checkout = self.checkout;
         if saved.is_ok() {
@@ -241,7 +262,8 @@ impl Save<'_> {
             checkout.text = text;
         } else {
             // The pack may have dropped chunks, so all files are read again.
-            checkout.snapshot = Snapshot::of_files(checkout.snapshot.files.clone(), checkout.snapshot.len).into();
+            checkout.snapshot =
+                Snapshot::of_files(checkout.snapshot.files.clone(), checkout.snapshot.len).into();
         }
         saved
     }
@@ -251,7 +273,11 @@ fn text_len(text: Option<&str>) -> u64 {
     text.map_or(0, |text| text.len() as u64)
 }
 
-async fn restore_folder(states: &States, draft: &Draft, manifest: &Manifest) -> Result<Option<Arc<WorkingFolder>>> {
+async fn restore_folder(
+    states: &States,
+    draft: &Draft,
+    manifest: &Manifest,
+) -> Result<Option<Arc<WorkingFolder>>> {
     if draft.head.label.content != Content::Folder {
         return Ok(None);
     }

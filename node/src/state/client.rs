@@ -82,8 +82,16 @@ impl Client {
     }
 
     /// Stores a version of `copy` at another node. `new` are chunks that the node probably lacks.
-    pub(super) async fn put(&self, peer: &Peer, copy: &Arc<LocalCopy>, head: Head, is_holder: bool, new: Vec<Bytes>) -> Result<()> {
-        let mut link = self.begin(peer, &Request::Put { id: copy.id, head, is_holder, chunks: new.len() }).await?;
+    pub(super) async fn put(
+        &self,
+        peer: &Peer,
+        copy: &Arc<LocalCopy>,
+        head: Head,
+        is_holder: bool,
+        new: Vec<Bytes>,
+    ) -> Result<()> {
+        let mut link =
+            self.begin(peer, &Request::Put { id: copy.id, head, is_holder, chunks: new.len() }).await?;
         transfer::send_all(&link, new).await;
         transfer::supply(&mut link, copy).await
     }
@@ -95,7 +103,9 @@ impl Client {
         }
         let survey = self.survey(copy.id).await?;
         let mut sources = self.members();
-        sources.retain(|peer| survey.reports.iter().any(|report| report.node == peer.name && report.stored.has_data));
+        sources.retain(|peer| {
+            survey.reports.iter().any(|report| report.node == peer.name && report.stored.has_data)
+        });
         let mut failure = StateError::Damaged;
         for peer in sources {
             let fetching = async {

@@ -32,10 +32,10 @@ pub(super) struct Status {
     pub(super) current_in: Option<NodeRef>,
     /// The owner went on without this node after that version.
     pub(super) released: Version,
-/// This node has written the version, and no backup has stored it.
-pub(super) is_unconfirmed: bool,
-/// When the version was stored, if by this process.
-pub(super) stored_at: Option<Instant>,
+    /// This node has written the version, and no backup has stored it.
+    pub(super) is_unconfirmed: bool,
+    /// When the version was stored, if by this process.
+    pub(super) stored_at: Option<Instant>,
 }
 
 impl LocalCopy {
@@ -44,7 +44,9 @@ impl LocalCopy {
     }
 
     pub(super) fn load(id: StateId, store: &Arc<Store>, path: &Path) -> Self {
-        let pack = Pack::load(path).inspect_err(|error| tracing::error!(file = %path.display(), %error, "can't read a saved state")).ok();
+        let pack = Pack::load(path)
+            .inspect_err(|error| tracing::error!(file = %path.display(), %error, "can't read a saved state"))
+            .ok();
         let stored = pack.as_ref().map(|pack| pack.stored().clone()).unwrap_or_default();
         let status = Status { stored, is_damaged: pack.is_none(), ..Status::default() };
         Self { id, store: store.clone(), pack: Mutex::new(pack), status: Mutex::new(status) }
@@ -59,13 +61,21 @@ impl LocalCopy {
         self.status.locked().clone()
     }
 
-pub(super) fn term(&self) -> u64 { self.status.locked().stored.term() }
+    pub(super) fn term(&self) -> u64 {
+        self.status.locked().stored.term()
+    }
 
-pub(super) fn is_current_in(&self, me: NodeRef) -> bool { self.status.locked().current_in == Some(me) }
+    pub(super) fn is_current_in(&self, me: NodeRef) -> bool {
+        self.status.locked().current_in == Some(me)
+    }
 
-pub(super) fn session(&self) -> Option<(Nonce, NodeRef)> { self.status.locked().stored.head.as_ref()?.label.session }
+    pub(super) fn session(&self) -> Option<(Nonce, NodeRef)> {
+        self.status.locked().stored.head.as_ref()?.label.session
+    }
 
-pub(super) fn mark_unconfirmed(&self) { self.status.locked().is_unconfirmed = true; }
+    pub(super) fn mark_unconfirmed(&self) {
+        self.status.locked().is_unconfirmed = true;
+    }
 
     /// Creates the file if there is none.
     pub(super) fn with_pack<T>(&self, work: impl FnOnce(&mut Pack) -> Result<T>) -> Result<T> {
@@ -116,7 +126,12 @@ pub(super) fn mark_unconfirmed(&self) { self.status.locked().is_unconfirmed = tr
     }
 
     /// Stores a version durably. `holder` is this node, if the owner will wait for it from now on.
-    pub(super) fn commit(&self, head: Head, content: Option<&Complete>, holder: Option<NodeRef>) -> Result<()> {
+    pub(super) fn commit(
+        &self,
+        head: Head,
+        content: Option<&Complete>,
+        holder: Option<NodeRef>,
+    ) -> Result<()> {
         self.with_pack(|pack| {
             let before = self.status().stored;
             let version = head.version;
@@ -136,7 +151,14 @@ pub(super) fn mark_unconfirmed(&self) { self.status.locked().is_unconfirmed = tr
                 None => pack.clear(stored.clone())?,
             }
             let mut status = self.status.locked();
-            *status = Status { stored, is_damaged: false, is_unconfirmed: false, stored_at: Some(Instant::now()), current_in: holder.filter(|_| version > status.released), ..*status };
+            *status = Status {
+                stored,
+                is_damaged: false,
+                is_unconfirmed: false,
+                stored_at: Some(Instant::now()),
+                current_in: holder.filter(|_| version > status.released),
+                ..*status
+            };
             drop(status);
             if let Some(Err(error)) = content.map(|content| pack.compact(&content.chunks)) {
                 tracing::debug!(state = %self.id, %error, "can't compact a saved state");
@@ -172,7 +194,9 @@ pub(super) fn mark_unconfirmed(&self) { self.status.locked().is_unconfirmed = tr
     pub(super) fn remove(&self, seen: &Stored) -> Result<()> {
         let mut pack = self.pack.locked();
         if self.status().stored == *seen {
-            if pack.is_some() && let Some(path) = self.store.pack_path(self.id)? {
+            if pack.is_some()
+                && let Some(path) = self.store.pack_path(self.id)?
+            {
                 std::fs::remove_file(path)?;
             }
             *pack = None;

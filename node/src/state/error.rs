@@ -28,10 +28,10 @@ pub(crate) enum StateError {
 pub(crate) type Result<T> = std::result::Result<T, StateError>;
 
 impl StateError {
-/// Whether opening the state may succeed in a moment.
-pub(crate) fn is_transient(&self) -> bool {
-matches!(self, Self::Elsewhere(_) | Self::Waiting(_) | Self::Alone | Self::NoLease | Self::Fenced)
-}
+    /// Whether opening the state may succeed in a moment.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Elsewhere(_) | Self::Waiting(_) | Self::Alone | Self::NoLease | Self::Fenced)
+    }
 
     pub(crate) fn is_disk_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
@@ -76,6 +76,8 @@ impl From<nix::Error> for StateError {
 }
 
 /// Runs disk work off the runtime's threads.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -15,7 +15,10 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     io,
     ops::Bound,
-    sync::{Arc, Mutex, Weak, atomic::{AtomicBool, AtomicU64, Ordering::Relaxed}},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -42,8 +45,8 @@ pub(crate) struct Holder {
     /// The states of this node's sessions.
     wanted: Mutex<HashSet<StateId>>,
     awaited: Mutex<Vec<(NodeName, NodeRef)>>,
-/// This node has started with saved state, or has met another node.
-pub(super) knows_cluster: AtomicBool,
+    /// This node has started with saved state, or has met another node.
+    pub(super) knows_cluster: AtomicBool,
 }
 
 impl Holder {
@@ -63,7 +66,7 @@ impl Holder {
             tracing::info!(states = copies.len(), dir = %store.dir()?.display(), "found saved state");
         }
         Ok(Self {
-knows_cluster: AtomicBool::new(!copies.is_empty()),
+            knows_cluster: AtomicBool::new(!copies.is_empty()),
             awaited: Mutex::new(store.former_roster.members.clone()),
             store,
             network,
@@ -85,7 +88,10 @@ knows_cluster: AtomicBool::new(!copies.is_empty()),
     /// Drops the entry of a state of which nothing is stored and that nobody uses.
     pub(super) fn drop_entry(&self, id: StateId) {
         let mut copies = self.copies.locked();
-        if copies.get(&id).is_some_and(|copy| Arc::strong_count(copy) == 1 && copy.status().stored == Default::default()) {
+        if copies
+            .get(&id)
+            .is_some_and(|copy| Arc::strong_count(copy) == 1 && copy.status().stored == Default::default())
+        {
             copies.remove(&id);
         }
     }
@@ -106,14 +112,20 @@ knows_cluster: AtomicBool::new(!copies.is_empty()),
         self.owned.locked().get(&id)?.upgrade()
     }
 
+    pub(crate) fn is_unsaved(&self, id: StateId) -> bool {
+        self.ownership(id).is_some_and(|ownership| ownership.unsaved_since.locked().is_some())
+    }
+
     pub(super) fn ownerships(&self) -> Vec<Arc<Ownership>> {
         let mut owned = self.owned.locked();
         owned.retain(|_, ownership| ownership.strong_count() > 0);
         owned.values().filter_map(Weak::upgrade).collect()
     }
 
-/// The size of all working folders.
-pub(super) fn folders_len(&self) -> u64 { self.ownerships().iter().map(|ownership| ownership.folder_len.load(Relaxed)).sum() }
+    /// The size of all working folders.
+    pub(super) fn folders_len(&self) -> u64 {
+        self.ownerships().iter().map(|ownership| ownership.folder_len.load(Relaxed)).sum()
+    }
 
     /// Exempts these states from retention.
     pub(crate) fn set_wanted(&self, wanted: HashSet<StateId>) {
@@ -125,7 +137,9 @@ pub(super) fn folders_len(&self) -> u64 { self.ownerships().iter().map(|ownershi
         let network = &self.network;
         let mut awaited = self.awaited.locked();
         awaited.retain(|(name, node)| {
-            !network.is_over(*node) && !network.is_forgotten(name) && network.others().iter().all(|peer| peer.name != *name)
+            !network.is_over(*node)
+                && !network.is_forgotten(name)
+                && network.others().iter().all(|peer| peer.name != *name)
         });
         awaited.clone()
     }
@@ -175,7 +189,8 @@ pub(super) fn folders_len(&self) -> u64 { self.ownerships().iter().map(|ownershi
     }
 
     async fn answer(&self, link: &mut Link) -> Result<Reply> {
-        let reports = |ids: Vec<StateId>| Ok(Reply::Reports(ids.into_iter().map(|id| (id, self.report(id))).collect()));
+        let reports =
+            |ids: Vec<StateId>| Ok(Reply::Reports(ids.into_iter().map(|id| (id, self.report(id))).collect()));
         match link.receive_json().await? {
             Request::Look(id) => return reports(vec![id]),
             Request::Find(nonce) => return reports(self.find(nonce)),
@@ -192,7 +207,9 @@ pub(super) fn folders_len(&self) -> u64 { self.ownerships().iter().map(|ownershi
                 blocking(move || copy.accept_claim(claim, seen)).await?;
                 return reports(vec![id]);
             }
-            Request::Put { id, head, is_holder, chunks } => self.put(link, id, head, is_holder, chunks).await?,
+            Request::Put { id, head, is_holder, chunks } => {
+                self.put(link, id, head, is_holder, chunks).await?
+            }
             Request::Fetch(id) => transfer::supply(link, &self.copy(id)).await?,
             Request::Release { id, last } => self.copy(id).release(last),
             Request::Announce { id, head } => {
@@ -202,16 +219,30 @@ pub(super) fn folders_len(&self) -> u64 { self.ownerships().iter().map(|ownershi
                     blocking(move || copy.point_to(head, &seen)).await?;
                 }
             }
-            Request::Evict(id) => self.ownership(id).iter().for_each(|ownership| ownership.evictions.send_replace(())),
+            Request::Evict(id) => {
+                self.ownership(id).iter().for_each(|ownership| ownership.evictions.send_replace(()))
+            }
         }
         Ok(Reply::Done)
     }
 
     fn find(&self, nonce: Nonce) -> Vec<StateId> {
-        self.copies.locked().values().filter(|copy| copy.session().is_some_and(|(own, _)| own == nonce)).map(|copy| copy.id).collect()
+        self.copies
+            .locked()
+            .values()
+            .filter(|copy| copy.session().is_some_and(|(own, _)| own == nonce))
+            .map(|copy| copy.id)
+            .collect()
     }
 
-    async fn put(&self, link: &mut Link, id: StateId, head: Head, is_holder: bool, chunks: usize) -> Result<()> {
+    async fn put(
+        &self,
+        link: &mut Link,
+        id: StateId,
+        head: Head,
+        is_holder: bool,
+        chunks: usize,
+    ) -> Result<()> {
         if self.store.is_volatile && head.label.content == Content::Folder {
             return Err(io::Error::other("state_dir can't be written to").into());
         }

@@ -49,8 +49,8 @@ struct Seen {
 pub(crate) struct Maintenance {
     states: Arc<States>,
     members: Vec<Peer>,
-/// When each member's incarnation was first seen.
-joined: HashMap<NodeRef, Instant>,
+    /// When each member's incarnation was first seen.
+    joined: HashMap<NodeRef, Instant>,
     seen: HashMap<StateId, Seen>,
 }
 
@@ -61,8 +61,13 @@ impl Maintenance {
         loop {
             let members = this.states.client.members();
             if members != this.members {
-this.joined = members.iter().map(|peer| (peer.node, this.joined.get(&peer.node).copied().unwrap_or_else(Instant::now))).collect();
-this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
+                this.joined = members
+                    .iter()
+                    .map(|peer| {
+                        (peer.node, this.joined.get(&peer.node).copied().unwrap_or_else(Instant::now))
+                    })
+                    .collect();
+                this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
                 this.members = members;
                 this.seen.values_mut().for_each(|seen| seen.due = None);
                 next = Instant::now();
@@ -86,7 +91,8 @@ this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
             tokio::task::coop::consume_budget().await;
             let stored = copy.status().stored;
             let version = (stored.term(), stored.head.as_ref().map(|head| head.version));
-            let mut seen = before.remove(&copy.id).unwrap_or(Seen { version, since: Instant::now(), due: None });
+            let mut seen =
+                before.remove(&copy.id).unwrap_or(Seen { version, since: Instant::now(), due: None });
             if std::mem::replace(&mut seen.version, version) != version {
                 seen.since = Instant::now();
             }
@@ -98,7 +104,8 @@ this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
             match stored.head.filter(|head| !is_in_use && self.needs_care(&copy, head, stored.has_data)) {
                 None => seen.due = None,
                 Some(head) => {
-                    let (at, pause) = seen.due.get_or_insert((Instant::now() + TICK * self.rank(&head), TICK * 4));
+                    let (at, pause) =
+                        seen.due.get_or_insert((Instant::now() + TICK * self.rank(&head), TICK * 4));
                     if *at <= Instant::now() && states.network().is_leased() {
                         *at = Instant::now() + *pause;
                         *pause = RETRY_MAX.min(*pause * 2);
@@ -120,7 +127,10 @@ this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
 
     /// Holders take turns, so that they do not all claim a state at once.
     fn rank(&self, head: &Head) -> u32 {
-        let living = head.holders.iter().filter(|name| self.members.iter().any(|peer| peer.name == **name && peer.is_active));
+        let living = head
+            .holders
+            .iter()
+            .filter(|name| self.members.iter().any(|peer| peer.name == **name && peer.is_active));
         living.take_while(|name| **name != self.members[0].name).count() as u32
     }
 
@@ -130,14 +140,17 @@ this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
         }
         let active = self.members.iter().filter(|peer| peer.is_active).count();
         let staying = staying(head, &self.members);
-let status = copy.status();
-// A restarted holder may have come back with an empty disk.
-let has_restarted = |peer: &Peer| head.holders.contains(&peer.name) && self.joined.get(&peer.node).copied() > status.stored_at;
+        let status = copy.status();
+        // A restarted holder may have come back with an empty disk.
+        let has_restarted = |peer: &Peer| {
+            head.holders.contains(&peer.name) && self.joined.get(&peer.node).copied() > status.stored_at
+        };
         if !self.members[0].is_active {
- return active > 0 && head.version > status.released && (staying == 0 || status.is_unconfirmed);
-}
+            return active > 0 && head.version > status.released && (staying == 0 || status.is_unconfirmed);
+        }
         !copy.is_current_in(self.members[0].node)
-|| status.is_unconfirmed || staying < head.holders.len().max(active.min(BACKUPS + 1))
+            || status.is_unconfirmed
+            || staying < head.holders.len().max(active.min(BACKUPS + 1))
             || is_expired(&self.states, head)
             || self.members.iter().any(has_restarted)
     }
@@ -150,7 +163,8 @@ fn staying(head: &Head, members: &[Peer]) -> usize {
 
 /// Whether a tombstone or a pointer has been kept for long enough.
 fn is_outdated(head: &Head) -> bool {
-    let keep_s = if head.root.is_none() && !head.has_strays { TOMBSTONE_WITHOUT_STRAYS_S } else { TOMBSTONE_S };
+    let keep_s =
+        if head.root.is_none() && !head.has_strays { TOMBSTONE_WITHOUT_STRAYS_S } else { TOMBSTONE_S };
     unix_time().as_secs() > head.saved_s + keep_s
 }
 
@@ -159,7 +173,9 @@ fn is_expired(states: &States, head: &Head) -> bool {
     let retention_s = match policy {
         _ if head.label.content == Content::RecordOnly => Some(TOMBSTONE_S),
         // A route that has lost its `state` by mistake must not shorten the retention.
-        Some(policy) if policy.scope.is_some() && (head.label.session.is_some() || policy.is_per_caller()) => {
+        Some(policy)
+            if policy.scope.is_some() && (head.label.session.is_some() || policy.is_per_caller()) =>
+        {
             policy.retention.map(|time| time.as_secs())
         }
         _ => head.retention_s,
@@ -180,7 +196,8 @@ async fn try_tend(states: &States, copy: Arc<LocalCopy>) -> Result<()> {
     let newest = survey.newest().ok_or(StateError::NotFound)?.clone();
     if !own.has_data {
         // A caller's state is found only by its pointers.
-        let is_needed = survey.newest_with_data().is_some() || (newest.root.is_some() && newest.label.session.is_none());
+        let is_needed =
+            survey.newest_with_data().is_some() || (newest.root.is_some() && newest.label.session.is_none());
         return if is_needed { Ok(()) } else { blocking(move || copy.remove(&own)).await };
     }
     if is_surplus(states, &own, &newest, &survey) {
@@ -205,8 +222,10 @@ async fn try_tend(states: &States, copy: Arc<LocalCopy>) -> Result<()> {
 /// Whether the state is deleted, or three other nodes have a newer version.
 fn is_surplus(states: &States, own: &Stored, newest: &Head, survey: &Survey) -> bool {
     let version = |stored: &Stored| stored.head.as_ref().map(|head| head.version);
-    let newer = survey.reports.iter().filter(|report| report.is_current && version(&report.stored) > version(own));
-    newest.root.is_none() || (newer.count() > BACKUPS && !newest.holders.contains(&states.network().me().name))
+    let newer =
+        survey.reports.iter().filter(|report| report.is_current && version(&report.stored) > version(own));
+    newest.root.is_none()
+        || (newer.count() > BACKUPS && !newest.holders.contains(&states.network().me().name))
 }
 
 fn clean_up(states: &States, idle: Vec<Arc<LocalCopy>>) -> Result<()> {
@@ -237,8 +256,17 @@ async fn remember_cluster(states: &States) -> Result<()> {
     ended_before.iter().for_each(|node| network.recall_end(*node));
     let mut members = states.holder().awaited();
     members.extend(network.others().into_iter().map(|peer| (peer.name, peer.node)));
-    let homes: BTreeSet<_> = states.holder().copies().iter().filter_map(|copy| copy.session()).map(|(_, home)| home).chain([me.node]).collect();
-    let ended = homes.into_iter().filter(|home| home.tag == me.node.tag || ended_before.contains(home) || network.is_over(*home));
+    let homes: BTreeSet<_> = states
+        .holder()
+        .copies()
+        .iter()
+        .filter_map(|copy| copy.session())
+        .map(|(_, home)| home)
+        .chain([me.node])
+        .collect();
+    let ended = homes
+        .into_iter()
+        .filter(|home| home.tag == me.node.tag || ended_before.contains(home) || network.is_over(*home));
     let roster = Roster { members, ended: ended.collect() };
     blocking(move || Ok(store.remember(roster)?)).await
 }
@@ -264,11 +292,17 @@ pub(crate) fn unconfirmed(states: &States) -> usize {
     let others = states.network().others();
     let is_unconfirmed = |copy: &&Arc<LocalCopy>| {
         let status = copy.status();
-        let is_unsaved = states.holder().ownership(copy.id).is_some_and(|owner| owner.unsaved_since.locked().is_some());
-        let head = status.stored.head.filter(|head| status.stored.has_data && head.label.content != Content::RecordOnly);
-        head.is_some_and(|head| head.version > status.released && (is_unsaved || status.is_unconfirmed || staying(&head, &others) == 0))
+        let is_unsaved = states.holder().is_unsaved(copy.id);
+        let head = status
+            .stored
+            .head
+            .filter(|head| status.stored.has_data && head.label.content != Content::RecordOnly);
+        head.is_some_and(|head| {
+            head.version > status.released
+                && (is_unsaved || status.is_unconfirmed || staying(&head, &others) == 0)
+        })
     };
-    states.holder().copies().iter().filter(is_unconfirmed).count()
+    states.holder().copies().iter().filter(is_unconfirmed).count() + states.kept_folders.load(Relaxed)
 }
 
 /// Stops all servers, and waits until remaining nodes have every state, or until that makes no progress.

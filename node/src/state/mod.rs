@@ -29,7 +29,7 @@ mod volume;
 
 pub(crate) use checkout::{Checkout, Pause};
 pub(crate) use disk::store::Store;
-pub(crate) use error::{Result, StateError, blocking};
+pub(crate) use error::{Result, StateError};
 pub(crate) use network::{Link, Network, Peer};
 pub(crate) use states::{Expect, States, caller_state, new_state, retry_pause};
 pub(crate) use volume::Volume;

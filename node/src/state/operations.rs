@@ -23,7 +23,9 @@ const EXPORT_ATTEMPTS: usize = 10;
 pub(crate) async fn list(states: &States) -> (BTreeMap<StateId, Survey>, Vec<NodeName>) {
     let mut all = BTreeMap::<_, Survey>::new();
     let mut silent = Vec::new();
-    for (peer, mut page) in states.client.ask_all(states.client.members(), &Request::List { after: None }).await {
+    for (peer, mut page) in
+        states.client.ask_all(states.client.members(), &Request::List { after: None }).await
+    {
         loop {
             let Ok(reports) = page else { break silent.push(peer.name) };
             let after = reports.get(PAGE - 1).map(|(id, _)| *id);
@@ -40,7 +42,8 @@ pub(crate) async fn list(states: &States) -> (BTreeMap<StateId, Survey>, Vec<Nod
 /// The newest reachable version as a tar archive. The state's server goes on meanwhile.
 pub(crate) async fn export(states: &States, id: StateId, has_details: bool) -> Result<File> {
     let store = states.store().clone();
-    let (copy, file) = blocking(move || Ok((Arc::new(LocalCopy::scratch(id, &store)?), store.scratch_file()?))).await?;
+    let (copy, file) =
+        blocking(move || Ok((Arc::new(LocalCopy::scratch(id, &store)?), store.scratch_file()?))).await?;
     for _ in 0..EXPORT_ATTEMPTS {
         let survey = states.client.survey(id).await?;
         let head = survey.newest().ok_or(StateError::NotFound)?;
@@ -50,7 +53,9 @@ pub(crate) async fn export(states: &States, id: StateId, has_details: bool) -> R
         };
         let details = has_details.then(|| Details { label: Some(head.label.clone()), text: manifest.text });
         return blocking(move || {
-            copy.with_pack(|pack| archive::write(&manifest.files, details.as_ref(), &file, &mut |hash| pack.read(hash)))?;
+            copy.with_pack(|pack| {
+                archive::write(&manifest.files, details.as_ref(), &file, &mut |hash| pack.read(hash))
+            })?;
             Ok(file)
         })
         .await;
@@ -62,7 +67,8 @@ pub(crate) async fn export(states: &States, id: StateId, has_details: bool) -> R
 pub(crate) fn export_file(path: &Path, to: &File) -> Result<()> {
     let mut pack = Pack::read_only(path)?;
     let head = pack.stored().head.clone().filter(|_| pack.stored().has_data).ok_or(StateError::NotFound)?;
-    let Lookup::Complete(complete) = chunks::look_up(&mut pack, head.root.ok_or(StateError::NotFound)?)? else {
+    let Lookup::Complete(complete) = chunks::look_up(&mut pack, head.root.ok_or(StateError::NotFound)?)?
+    else {
         return Err(StateError::Damaged);
     };
     let details = Details { label: Some(head.label), text: complete.manifest.text };
@@ -87,11 +93,17 @@ impl Unpacked {
     }
 
     /// Replaces the files and the text of a state.
-    pub(crate) async fn save_as(self, draft: &mut Draft, len_max: u64, record: Option<Arc<[u8]>>) -> Result<()> {
+    pub(crate) async fn save_as(
+        self,
+        draft: &mut Draft,
+        len_max: u64,
+        record: Option<Arc<[u8]>>,
+    ) -> Result<()> {
         let Self { folder, details: Details { text, .. } } = self;
         let copy = draft.copy.clone();
         let snapshot = blocking(move || match folder {
-            Some(folder) => Snapshot::default().rescan(&folder.dir, len_max, &|chunk| copy.with_pack(|pack| pack.add(chunk))),
+            Some(folder) => Snapshot::default()
+                .rescan(&folder.dir, len_max, &|chunk| copy.with_pack(|pack| pack.add(chunk))),
             None => Ok(Snapshot::default()),
         })
         .await?;
@@ -106,7 +118,8 @@ pub(crate) async fn import(states: &States, id: StateId, label: Option<Label>, f
     let unpacked = Unpacked::new(states, file.into()).await?;
     let known = states.client.survey(id).await?.newest().map(|head| head.label.clone());
     let is_its_own = |label: &Label| {
-        label.session.is_some() || label.caller.is_some_and(|caller| super::states::caller_state(&label.route, caller) == id)
+        label.session.is_some()
+            || label.caller.is_some_and(|caller| super::states::caller_state(&label.route, caller) == id)
     };
     let label = known.or(label).or(unpacked.details.label.clone().filter(is_its_own));
     let label = label.filter(|label| label.content != Content::RecordOnly).ok_or(StateError::NotFound)?;

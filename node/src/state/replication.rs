@@ -53,14 +53,21 @@ pub(super) struct Replication {
 }
 
 impl Replication {
-    pub(super) fn new(client: &Client, copy: &Arc<LocalCopy>, claimed_as: NodeRef, backups: Vec<Peer>, told: Vec<NodeName>) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        copy: &Arc<LocalCopy>,
+        claimed_as: NodeRef,
+        backups: Vec<Peer>,
+        told: Vec<NodeName>,
+    ) -> Self {
         Self {
             client: client.clone(),
             copy: copy.clone(),
             claimed_as,
             backups,
             told,
-            written_to: Vec::new(), filling: Vec::new(),
+            written_to: Vec::new(),
+            filling: Vec::new(),
             fills: JoinSet::new(),
             failed: HashMap::new(),
             last_failure: String::new(),
@@ -101,7 +108,7 @@ impl Replication {
         if matches!(saved, Err(StateError::NoLease | StateError::Unconfirmed(_))) {
             head.version.seq += 1;
             self.store(head, payload, None).await?; // unacknowledged, but not lost with this process
-self.copy.mark_unconfirmed();
+            self.copy.mark_unconfirmed();
         }
         saved
     }
@@ -137,7 +144,9 @@ self.copy.mark_unconfirmed();
         let mut others = self.client.network().others();
         self.failed.retain(|node, _| others.iter().any(|peer| peer.node == *node));
         let before = std::mem::take(&mut self.backups);
-        self.backups.extend(before.iter().filter_map(|backup| others.iter().find(|peer| peer.node == backup.node).cloned()));
+        self.backups.extend(
+            before.iter().filter_map(|backup| others.iter().find(|peer| peer.node == backup.node).cloned()),
+        );
         let staying: Vec<_> = self.working().filter(|peer| peer.is_active).take(BACKUPS).cloned().collect();
         let lacking = BACKUPS.saturating_sub(staying.len() + self.filling.len());
         let has_backup = self.working().next().is_some();
@@ -147,7 +156,8 @@ self.copy.mark_unconfirmed();
             self.backups = self.working().cloned().collect();
         }
         others.retain(|peer| {
-            let is_paused = has_backup && self.failed.get(&peer.node).is_some_and(|at| at.elapsed() < FAILURE_PAUSE);
+            let is_paused =
+                has_backup && self.failed.get(&peer.node).is_some_and(|at| at.elapsed() < FAILURE_PAUSE);
             peer.is_active && !is_paused && !self.backups.contains(peer) && !self.filling.contains(&peer.node)
         });
         // Former holders need the fewest chunks. Rendezvous hashing spreads the rest.
@@ -160,7 +170,8 @@ self.copy.mark_unconfirmed();
             self.filling.push(peer.node);
             self.fills.spawn(self.put(peer, head, false, Vec::new()));
         }
-        self.written_to != self.backups.iter().map(|peer| peer.node).collect::<Vec<_>>() || !self.copy.is_current_in(self.claimed_as)
+        self.written_to != self.backups.iter().map(|peer| peer.node).collect::<Vec<_>>()
+            || !self.copy.is_current_in(self.claimed_as)
     }
 
     /// Waits until a new backup is filled, and then up to `grace` for the others.
@@ -193,25 +204,33 @@ self.copy.mark_unconfirmed();
         }
     }
 
-pub(super) fn is_filling(&self, peer: &Peer) -> bool { self.filling.contains(&peer.node) }
+    pub(super) fn is_filling(&self, peer: &Peer) -> bool {
+        self.filling.contains(&peer.node)
+    }
 
     fn working(&self) -> impl Iterator<Item = &Peer> {
         self.backups.iter().filter(|peer| !self.failed.contains_key(&peer.node))
     }
 
     fn holders(&self) -> Vec<NodeName> {
-        [self.client.network().me().name].into_iter().chain(self.backups.iter().map(|peer| peer.name.clone())).collect()
+        [self.client.network().me().name]
+            .into_iter()
+            .chain(self.backups.iter().map(|peer| peer.name.clone()))
+            .collect()
     }
 
     /// Sends one version to all holders; returns whether all have stored it.
     async fn write(&mut self, head: &mut Head, payload: &Payload) -> Result<bool> {
         head.holders = self.holders();
-self.written_to = self.backups.iter().map(|peer| peer.node).collect();
+        self.written_to = self.backups.iter().map(|peer| peer.node).collect();
         self.release_former_holders(head).await;
         head.version.seq += 1;
         let began = Instant::now();
         let mut pending = self.backups.clone();
-        let mut puts: JoinSet<_> = pending.iter().map(|peer| self.put(peer.clone(), head, true, payload.new_chunks.clone())).collect();
+        let mut puts: JoinSet<_> = pending
+            .iter()
+            .map(|peer| self.put(peer.clone(), head, true, payload.new_chunks.clone()))
+            .collect();
         self.store(head, payload, Some(self.claimed_as)).await?;
         let mut limit = Duration::MAX;
         while let Ok(Some(Ok((peer, result)))) = timeout(limit, puts.join_next()).await {
@@ -237,7 +256,13 @@ self.written_to = self.backups.iter().map(|peer| peer.node).collect();
         blocking(move || copy.commit(head, complete.as_deref(), holder)).await
     }
 
-    fn put(&self, peer: Peer, head: &Head, is_holder: bool, new: Vec<Bytes>) -> impl Future<Output = (Peer, Result<()>)> + use<> {
+    fn put(
+        &self,
+        peer: Peer,
+        head: &Head,
+        is_holder: bool,
+        new: Vec<Bytes>,
+    ) -> impl Future<Output = (Peer, Result<()>)> + use<> {
         let client = self.client.clone();
         let copy = self.copy.clone();
         let head = head.clone();

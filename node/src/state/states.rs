@@ -8,7 +8,7 @@ use super::network::Network;
 use super::replication::Replication;
 use super::transfer::Request;
 use super::volume::{Draft, Volume, unix_time};
-use crate::config::{ServedRoutes, StatePolicy};
+use crate::config::StatePolicy;
 use crate::shared::{MutexExt, random};
 use crate::telemetry::Metrics;
 use proto::core::state::{Claim, Start, Survey};
@@ -17,7 +17,10 @@ use proto::wire::{Head, Label, StateId, Version};
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, Mutex, Weak, atomic::Ordering::Relaxed},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -59,16 +62,24 @@ pub(crate) struct States {
     pub(super) len_max: u64,
     /// Cancelled when the node stops: servers end, and none starts.
     pub(super) stopping: CancellationToken,
+    /// Folders with unsaved changes that a drain has left on the disk.
+    pub(super) kept_folders: AtomicUsize,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, Slot>>,
 }
 
 impl States {
-    pub(crate) fn new(store: Store, len_max: u64, network: Arc<dyn Network>, metrics: &Arc<Metrics>) -> io::Result<Arc<Self>> {
+    pub(crate) fn new(
+        store: Store,
+        len_max: u64,
+        network: Arc<dyn Network>,
+        metrics: &Arc<Metrics>,
+    ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             client: Client(Arc::new(Holder::load(store, network, metrics)?)),
             len_max,
             stopping: CancellationToken::new(),
+            kept_folders: AtomicUsize::new(0),
             policies: Mutex::default(),
             slots: Mutex::default(),
         }))
@@ -84,12 +95,6 @@ impl States {
 
     pub(crate) fn network(&self) -> &dyn Network {
         self.client.network()
-    }
-
-    pub(crate) fn configure(&self, routes: &ServedRoutes) {
-        for route in routes.iter() {
-            route.command().iter().for_each(|command| self.set_policy(&route.path, command.state));
-        }
     }
 
     pub(crate) fn set_policy(&self, route: &str, policy: StatePolicy) {
@@ -128,8 +133,20 @@ impl States {
         Ok(volume)
     }
 
+    /// Resolves when this node does not own the state.
+    pub(crate) async fn closed(&self, id: StateId) {
+        let Some(mut evictions) =
+            self.holder().ownership(id).map(|ownership| ownership.evictions.subscribe())
+        else {
+            return;
+        };
+        while evictions.changed().await.is_ok() {}
+    }
+
     pub(super) fn drop_unused_slots(&self) {
-        let is_used = |slot: &Slot| Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|volume| volume.strong_count() > 0);
+        let is_used = |slot: &Slot| {
+            Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|volume| volume.strong_count() > 0)
+        };
         self.slots.locked().retain(|_, slot| is_used(slot));
     }
 
@@ -144,7 +161,8 @@ impl States {
         if !is_new {
             let mut peers = self.client.members();
             peers.retain(|peer| !survey.silent.contains(&peer.name));
-            let claim = Request::Claim { id, claim: Claim { term, by: me.name.clone() }, seen: survey.term() };
+            let claim =
+                Request::Claim { id, claim: Claim { term, by: me.name.clone() }, seen: survey.term() };
             let Survey { reports, silent } = self.client.gather(peers, &claim).await?;
             survey.reports = reports;
             survey.silent.extend(silent);
@@ -153,10 +171,14 @@ impl States {
         let copy = self.holder().copy(id);
         self.holder().prepare(&copy, &head).await?;
 
-        let current: Vec<_> = survey.reports.iter().filter(|report| report.is_current).map(|report| &report.node).collect();
+        let current: Vec<_> =
+            survey.reports.iter().filter(|report| report.is_current).map(|report| &report.node).collect();
         let has_content = |name: &NodeName| {
-            let stored = survey.reports.iter().find(|report| report.node == *name).map(|report| &report.stored);
-            stored.is_some_and(|stored| stored.has_data && stored.head.as_ref().is_some_and(|own| own.root == head.root))
+            let stored =
+                survey.reports.iter().find(|report| report.node == *name).map(|report| &report.stored);
+            stored.is_some_and(|stored| {
+                stored.has_data && stored.head.as_ref().is_some_and(|own| own.root == head.root)
+            })
         };
         let mut backups = self.network().others();
         backups.retain(|peer| current.contains(&&peer.name) || has_content(&peer.name));
@@ -182,7 +204,9 @@ impl States {
 
     /// A replaced node that starts before the others can't know which states exist.
     fn is_blank_and_alone(&self) -> bool {
-        self.network().others().is_empty() && self.network().misses_seeds() && !self.holder().knows_cluster.load(Relaxed)
+        self.network().others().is_empty()
+            && self.network().misses_seeds()
+            && !self.holder().knows_cluster.load(Relaxed)
     }
 
     /// The head from which this node continues in `term`.
@@ -217,7 +241,10 @@ impl States {
             label: label.clone(),
             saved_s: now_s,
             used_s: now_s,
-            retention_s: self.policy(&label.route).and_then(|policy| policy.retention).map(|time| time.as_secs()),
+            retention_s: self
+                .policy(&label.route)
+                .and_then(|policy| policy.retention)
+                .map(|time| time.as_secs()),
             has_strays: label.caller.is_some() && label.session.is_none(), // it is announced to all nodes
             ..Head::default()
         }

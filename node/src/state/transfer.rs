@@ -23,16 +23,33 @@ pub(super) enum Request {
     /// Like `Look`, for the states of a session.
     Find(Nonce),
     /// Like `Look`, for a page of all states.
-    List { after: Option<StateId> },
-    Claim { id: StateId, claim: Claim, seen: u64 },
+    List {
+        after: Option<StateId>,
+    },
+    Claim {
+        id: StateId,
+        claim: Claim,
+        seen: u64,
+    },
     /// Stores a version. `chunks` frames follow unasked.
-    Put { id: StateId, head: Head, is_holder: bool, chunks: usize },
+    Put {
+        id: StateId,
+        head: Head,
+        is_holder: bool,
+        chunks: usize,
+    },
     /// The asking node continues with [`Reply::Need`].
     Fetch(StateId),
     /// The receiver is no holder after this version.
-    Release { id: StateId, last: Version },
+    Release {
+        id: StateId,
+        last: Version,
+    },
     /// Tells a node without a copy that the state exists.
-    Announce { id: StateId, head: Head },
+    Announce {
+        id: StateId,
+        head: Head,
+    },
     /// Stops the state's server, for an operator.
     Evict(StateId),
 }
@@ -100,7 +117,8 @@ pub(super) async fn receive(link: &mut Link, copy: &Arc<LocalCopy>, mut count: u
         is_whole &= !batch.iter().any(Bytes::is_empty);
         batch.retain(|chunk| !chunk.is_empty());
         let copy = copy.clone();
-        blocking(move || copy.with_pack(|pack| batch.iter().try_for_each(|chunk| pack.add(chunk).map(drop)))).await?;
+        blocking(move || copy.with_pack(|pack| batch.iter().try_for_each(|chunk| pack.add(chunk).map(drop))))
+            .await?;
     }
     if is_whole { Ok(()) } else { Err(StateError::Damaged) }
 }

@@ -32,7 +32,12 @@ pub(crate) struct Volume {
 
 impl Volume {
     pub(super) fn new(ownership: Arc<Ownership>, draft: Draft) -> Arc<Self> {
-        Arc::new(Self { id: draft.copy.id, ownership, turn: Arc::default(), draft: Arc::new(Mutex::new(draft)) })
+        Arc::new(Self {
+            id: draft.copy.id,
+            ownership,
+            turn: Arc::default(),
+            draft: Arc::new(Mutex::new(draft)),
+        })
     }
 
     pub(crate) async fn draft(&self) -> MutexGuard<'_, Draft> {
@@ -91,14 +96,19 @@ impl Draft {
         Ok(self.content.as_ref().map(|content| content.manifest.clone()).unwrap_or_default())
     }
 
-/// Forgets the loaded content after a failure in which the pack may have dropped fetched chunks.
-pub(super) fn unload(&mut self) { self.content = None; }
+    /// Forgets the loaded content after a failure in which the pack may have dropped fetched chunks.
+    pub(super) fn unload(&mut self) {
+        self.content = None;
+    }
 
     /// Replaces damaged chunks by those of other nodes.
     pub(super) async fn heal(&mut self) -> Result<()> {
         if let Some(content) = self.content.take() {
             let copy = self.copy.clone();
-            blocking(move || content.chunks.iter().try_for_each(|hash| transfer::read(&copy, &[*hash]).map(drop))).await?;
+            blocking(move || {
+                content.chunks.iter().try_for_each(|hash| transfer::read(&copy, &[*hash]).map(drop))
+            })
+            .await?;
         }
         self.manifest().await.map(drop)
     }
@@ -118,7 +128,8 @@ pub(super) fn unload(&mut self) { self.content = None; }
         let payload = blocking(move || {
             let complete = copy.with_pack(|pack| chunks::write_manifest(pack, manifest))?;
             let is_new = |hash: &_| former.as_ref().is_none_or(|former| !former.chunks.contains(hash));
-            let new: Vec<_> = complete.chunks.iter().copied().filter(is_new).take(UNASKED_CHUNKS_MAX).collect();
+            let new: Vec<_> =
+                complete.chunks.iter().copied().filter(is_new).take(UNASKED_CHUNKS_MAX).collect();
             Ok(Payload { new_chunks: transfer::read(&copy, &new)?, complete: Some(complete.into()) })
         })
         .await?;
@@ -134,7 +145,8 @@ pub(super) fn unload(&mut self) { self.content = None; }
     }
 
     pub(crate) async fn delete(&mut self) -> Result<()> {
-        self.head = Head { len: 0, saved_s: unix_time().as_secs(), is_incomplete: false, ..self.head.clone() };
+        self.head =
+            Head { len: 0, saved_s: unix_time().as_secs(), is_incomplete: false, ..self.head.clone() };
         self.commit(Payload::default()).await
     }
 
@@ -166,7 +178,9 @@ pub(super) fn unload(&mut self) { self.content = None; }
     }
 
     fn is_saved(&self) -> bool {
-        self.saved.as_ref().is_some_and(|saved| Head { version: saved.version, ..self.head.clone() } == *saved)
+        self.saved
+            .as_ref()
+            .is_some_and(|saved| Head { version: saved.version, ..self.head.clone() } == *saved)
     }
 
     async fn commit(&mut self, payload: Payload) -> Result<()> {

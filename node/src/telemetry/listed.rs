@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     Listed { name, of: Type::Histogram, labels, help }
 }
 
-pub(super) const LISTED: [Listed; 51] = [
+pub(super) const LISTED: [Listed; 53] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -121,6 +121,16 @@ pub(super) const LISTED: [Listed; 51] = [
         "Sessions without a child process until their next request (sleep_after)",
     ),
     gauge("ringway_state_bytes", "", "Size of the folders in which stdio servers keep their state"),
+    gauge(
+        "ringway_state_unsaved_seconds",
+        "",
+        "Age of the oldest change of a state that this node has not saved",
+    ),
+    gauge(
+        "ringway_state_copies_min",
+        "",
+        "Fewest confirmed copies of a state that this node holds; 0 without states",
+    ),
     counter(
         "ringway_state_losses_total",
         "route, evidence = disowned, unreachable, left_dns, not_configured, retired, exited, slept",

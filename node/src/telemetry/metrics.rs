@@ -56,6 +56,8 @@ pub(crate) struct Metrics {
     pub(crate) children: Gauge,
     pub(crate) asleep: Gauge,
     pub(crate) state_len: Gauge,
+    pub(crate) state_unsaved: Gauge,
+    pub(crate) state_copies_min: Gauge,
     pub(crate) saved_states: Family<OutcomeLabels, Counter>,
     pub(crate) state_losses: Family<LossLabels, Counter>,
     pub(crate) reattached: Family<OutcomeLabels, Counter>,
@@ -111,6 +113,8 @@ impl Metrics {
             children: Gauge::default(),
             asleep: Gauge::default(),
             state_len: Gauge::default(),
+            state_unsaved: Gauge::default(),
+            state_copies_min: Gauge::default(),
             saved_states: Family::default(),
             state_losses: Family::default(),
             reattached: Family::default(),
@@ -156,6 +160,8 @@ impl Metrics {
         self.add("ringway_children", self.children.clone());
         self.add("ringway_sessions_asleep", self.asleep.clone());
         self.add("ringway_state_bytes", self.state_len.clone());
+        self.add("ringway_state_unsaved_seconds", self.state_unsaved.clone());
+        self.add("ringway_state_copies_min", self.state_copies_min.clone());
         self.add("ringway_saved_states_total", self.saved_states.clone());
         self.add("ringway_state_losses_total", self.state_losses.clone());
         self.add("ringway_reattached_total", self.reattached.clone());

@@ -49,7 +49,7 @@ pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe
             () = told.closed() => {}
         }
     });
-    Ok(Pipe { to, from, sees_clients: true, folder: None })
+    Ok(Pipe { sees_clients: true, ..Pipe::new(to, from) })
 }
 
 /// What the server is to see of a client's request, with every request that follows from it.

@@ -4,6 +4,7 @@
 //! server with its connections, load and health, and [`replicas`] are those of a route; [`names`] finds those behind a name.
 
 mod bridge;
+mod durable;
 mod health_check;
 mod http;
 pub(crate) mod http_sse;
@@ -13,6 +14,7 @@ mod reach;
 mod replica;
 mod replicas;
 pub(crate) mod request;
+mod spares;
 pub(crate) mod stdio;
 mod unlisted;
 
@@ -22,21 +24,23 @@ pub(crate) use reach::LastError;
 pub(crate) use replica::{NOWHERE, Replica};
 pub(crate) use replicas::Replicas;
 use request::UpstreamRequest;
-pub(crate) use stdio::{Copied, Folder, Folders, KeptCopy, guardian::run as run_guardian, lines};
+pub(crate) use stdio::{guardian::run as run_guardian, lines};
 
-use crate::config::{ChildCommand, Route, StateFolders, Upstream};
+use crate::config::{ChildCommand, ServedRoutes, Upstream};
 use crate::http::headers::Headers;
 use crate::http::response::Response;
 use crate::mcp;
+use crate::state::{States, new_state};
 use bridge::{Bridges, Callers, Start};
+pub(crate) use durable::Hubs;
+use durable::{Launch, Launcher, relay};
 use hyper::header::HeaderValue;
-use pipe::{Pipe, Unopened};
-use proto::wire::{Reason, Refusal};
-use std::{
-    sync::{Arc, atomic::AtomicU32},
-    time::Duration,
-};
-use stdio::{Children, Spares};
+use pipe::{Pipe, PipeState, Unopened};
+use proto::id::Principal;
+use proto::wire::{Content, Reason, Refusal, StateId, StateRef};
+use spares::Spares;
+use std::{sync::Arc, time::Duration};
+use stdio::Children;
 
 /// The time limit for a server's first answer, if it is reached by HTTP.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
@@ -46,7 +50,8 @@ const START_TIME_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Upstreams {
     bridges: Arc<Bridges>,
     callers: Callers,
-    children: Arc<Children>,
+    launcher: Arc<Launcher>,
+    pub(crate) hubs: Arc<Hubs>,
     spares: Arc<Spares>,
 }
 
@@ -55,12 +60,7 @@ pub(crate) struct Upstreams {
 pub(crate) struct Held {
     bridges: Arc<Bridges>,
     session: HeaderValue,
-    /// Where its server keeps its state.
-    pub(crate) folder: Option<Arc<Folder>>,
-    /// The server gives out its state when asked.
-    pub(crate) offers_state: bool,
-    /// How many requests of Ringway's own it has got in the session.
-    pub(crate) asked: AtomicU32,
+    pub(crate) state: Option<StateRef>,
 }
 
 impl Drop for Held {
@@ -70,11 +70,13 @@ impl Drop for Held {
 }
 
 impl Upstreams {
-    pub(crate) fn new(folders: &StateFolders) -> Self {
+    pub(crate) fn new(states: Arc<States>) -> Self {
+        let launcher = Arc::new(Launcher { children: Children::new(), states });
         Self {
             bridges: Arc::default(),
             callers: Callers::default(),
-            children: Arc::new(Children::new(folders)),
+            hubs: Hubs::new(&launcher),
+            launcher,
             spares: Arc::default(),
         }
     }
@@ -82,14 +84,10 @@ impl Upstreams {
     /// Keeps a bridged session alive while held. `None` for HTTP upstreams, which keep their own.
     pub(crate) fn hold(&self, upstream: &Upstream, session: &HeaderValue) -> Option<Held> {
         upstream.is_bridged().then(|| {
-            let (folder, offers_state) = self.bridges.state(session.to_str().unwrap_or_default());
-            Held {
-                bridges: self.bridges.clone(),
-                session: session.clone(),
-                folder,
-                offers_state,
-                asked: AtomicU32::new(0),
-            }
+            let state = self.bridges.state(session.to_str().unwrap_or_default());
+            let state =
+                state.map(|(id, content)| StateRef::new(id, content, self.states().network().me().name));
+            Held { bridges: self.bridges.clone(), session: session.clone(), state }
         })
     }
 
@@ -129,12 +127,30 @@ impl Upstreams {
         command: &Arc<ChildCommand>,
         request: UpstreamRequest<'_, Headers>,
     ) -> Result<Response, Refusal> {
-        let (children, spares, folder) =
-            (self.children.clone(), self.spares.clone(), request.folder.cloned());
-        // What one session has in its folder is not for another, which may get a server that nobody waits for.
-        let goes_on = folder.is_none();
+        let launch = Launch {
+            route: request.route.path.clone(),
+            command: command.clone(),
+            env: command.caller_env(&request.headers),
+        };
+        let is_shared = match request.state {
+            Some(state) => state.content == Content::RecordOnly,
+            None => {
+                command.state.is_per_caller()
+                    || (command.content().is_some() && mcp::is_modern(&request.headers))
+            }
+        };
+        let source = match (request.caller, request.state) {
+            (Some(caller), _) if is_shared => {
+                Source::Caller(self.hubs.clone(), caller, request.state.map(|state| state.id))
+            }
+            (_, Some(state)) => Source::Session(state.clone()),
+            (_, None) if launch.env.is_empty() => Source::Spare(self.spares.clone()),
+            (_, None) => Source::New,
+        };
+        // A start that nobody waits for may go to another client, so it must have nothing of this one.
+        let goes_on = matches!(source, Source::Spare(_));
         let is_ready = || goes_on && self.spares.has(&request.route.path, command);
-        let open = start(children, spares, request.route.path.clone(), command.clone(), folder);
+        let open = start(self.launcher.clone(), launch, source);
         match mcp::is_modern(&request.headers) {
             true if request.caller.is_some() => self.callers.exchange(open, request).await,
             // Without an affinity key callers can't be told apart, and this revision needs a child for each.
@@ -148,31 +164,25 @@ impl Upstreams {
         }
     }
 
-    /// Has children ready for new sessions of these routes, where they want some.
-    pub(crate) fn keep_spares<'a>(&self, routes: impl Iterator<Item = &'a Arc<Route>>) {
-        let commands = routes.flat_map(|route| {
-            let command = route.upstreams.iter().filter_map(|upstream| match upstream {
-                Upstream::Stdio(command) => Some(command.clone()),
-                Upstream::Http(_) | Upstream::HttpSse(_) => None,
-            });
-            command.map(|command| (route.path.clone(), command))
-        });
-        self.spares.keep(&self.children, commands);
+    /// Applies the settings of stdio routes, and starts their spare children.
+    pub(crate) fn configure(&self, served: &ServedRoutes) {
+        let mut listed = Vec::new();
+        for (at, route) in served.iter().enumerate() {
+            let Some(command) = route.command() else { continue };
+            self.states().set_policy(&route.path, command.state);
+            self.hubs.configure(&route.path, command);
+            listed.extend((!served.is_former(at)).then(|| (route.path.clone(), command.clone())));
+        }
+        self.spares.keep(&self.launcher, listed.into_iter());
     }
 
     /// The number of child processes, including those that are ending.
     pub(crate) fn children(&self) -> usize {
-        self.children.count()
+        self.launcher.children.count()
     }
 
-    /// Where they keep their state.
-    pub(crate) fn folders(&self) -> &Folders {
-        &self.children.folders
-    }
-
-    /// The size of the folders in which they keep their state.
-    pub(crate) fn state_len(&self) -> u64 {
-        self.children.state_len()
+    pub(crate) fn states(&self) -> &Arc<States> {
+        &self.launcher.states
     }
 
     /// Ends all bridged servers; returns when no child is left.
@@ -180,24 +190,34 @@ impl Upstreams {
         self.callers.end_all();
         self.bridges.end_starts();
         self.spares.end_all();
-        self.children.ended().await;
+        self.launcher.children.ended().await;
     }
 }
 
-async fn start(
-    children: Arc<Children>,
-    spares: Arc<Spares>,
-    route: String,
-    command: Arc<ChildCommand>,
-    folder: Option<Arc<Folder>>,
-) -> Result<Pipe, Refusal> {
-    if folder.is_none()
-        && let Some(spare) = spares.take(&route, &command)
+/// Where a session's server comes from.
+enum Source {
+    Spare(Arc<Spares>),
+    New,
+    Session(StateRef),
+    Caller(Arc<Hubs>, Principal, Option<StateId>),
+}
+
+async fn start(launcher: Arc<Launcher>, launch: Launch, source: Source) -> Result<Pipe, Refusal> {
+    if let Source::Spare(spares) = &source
+        && let Some(spare) = spares.take(&launch.route, &launch.command)
     {
         return Ok(spare);
     }
-    children.start_next(&route, &command, folder).await.map_err(|error| {
-        tracing::warn!(route, %error, "the MCP server could not be started");
+    let started = match source {
+        Source::Caller(hubs, caller, record) => {
+            let state = PipeState::Kept(record.unwrap_or_else(new_state), Content::RecordOnly);
+            return Ok(Pipe { state, ..relay(hubs, launch, caller) });
+        }
+        Source::Session(state) => Box::pin(launcher.resume(&launch, &state)).await,
+        Source::Spare(_) | Source::New => Box::pin(launcher.start_new(&launch)).await,
+    };
+    started.map_err(|error| {
+        tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
         Refusal::not_run(Reason::UpstreamUnreachable)
     })
 }

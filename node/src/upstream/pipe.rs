@@ -1,10 +1,9 @@
 //! A conversation with one MCP server in single JSON-RPC messages, whatever carries them.
 
-use super::Folder;
 use crate::http::headers::Headers;
 use crate::http::response::Response;
 use bytes::Bytes;
-use proto::wire::Refusal;
+use proto::wire::{Content, Refusal, StateId};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,8 +15,27 @@ pub(super) struct Pipe {
     pub(super) from: mpsc::Receiver<Bytes>,
     /// Whether the server wants to see who sends a message: see [`Told::by`].
     pub(super) sees_clients: bool,
-    /// Where the server keeps its session's state.
-    pub(super) folder: Option<Arc<Folder>>,
+    pub(super) state: PipeState,
+}
+
+impl Pipe {
+    pub(super) fn new(to: mpsc::Sender<Told>, from: mpsc::Receiver<Bytes>) -> Self {
+        Self { to, from, sees_clients: false, state: PipeState::None }
+    }
+}
+
+/// Whether the server's state is saved.
+pub(super) enum PipeState {
+    None,
+    Kept(StateId, Content),
+    /// If the server's answer to `initialize` offers its state, this makes the pipe to use from then on.
+    IfOffered(Box<dyn FnOnce(Pipe) -> Pipe + Send + Sync>),
+}
+
+impl std::fmt::Debug for PipeState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::mem::discriminant(self).fmt(f)
+    }
 }
 
 /// A message to the server.

@@ -3,10 +3,9 @@
 use crate::config::Route;
 use crate::http::headers::{Changed, Headers};
 use crate::routed_request::Payload;
-use crate::upstream::Folder;
 use hyper::{Method, header};
 use proto::id::Principal;
-use std::sync::Arc;
+use proto::wire::StateRef;
 
 /// Headers that belong to one connection and are never passed on (RFC 9110, 7.6.1).
 const HOP_BY_HOP: [header::HeaderName; 9] = [
@@ -54,13 +53,13 @@ pub(crate) struct UpstreamRequest<'a, H = Changed<'a>> {
     pub(crate) body: &'a Payload,
     /// The caller, if each caller has a server of its own.
     pub(crate) caller: Option<Principal>,
-    /// That of its session, where a server is to be started for a session that has one.
-    pub(crate) folder: Option<&'a Arc<Folder>>,
+    /// The state from which a new server of the session continues.
+    pub(crate) state: Option<&'a StateRef>,
 }
 
 impl<'a> UpstreamRequest<'a> {
     pub(super) fn whole(self) -> UpstreamRequest<'a, Headers> {
-        let UpstreamRequest { route, method, target, headers, body, caller, folder } = self;
-        UpstreamRequest { route, method, target, headers: headers.whole(), body, caller, folder }
+        let UpstreamRequest { route, method, target, headers, body, caller, state } = self;
+        UpstreamRequest { route, method, target, headers: headers.whole(), body, caller, state }
     }
 }

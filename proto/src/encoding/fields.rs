@@ -28,8 +28,8 @@ pub enum Field {
     FolderCopy = 7,
     /// In `Listed`: what is [known](crate::wire::ServerSeen) of its sessions' servers.
     Servers = 8,
-/// In a record: the [durable state](crate::wire::StateRef) of the session.
-State = 9,
+    /// In a record: the [durable state](crate::wire::StateRef) of the session.
+    State = 9,
     #[cfg(feature = "made-up-next")]
     MadeUp = 60_000,
 }

@@ -223,6 +223,11 @@ impl SealKeys {
         }
     }
 
+    /// Names a session for operators. Only the last character may differ from its [`shortened`] id.
+    pub fn short_id(&self, nonce: Nonce) -> String {
+        format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&[&[self.keys[0].0][..], &nonce.0].concat()))
+    }
+
     /// Seals an id; returns the text for the client.
     pub fn seal(&self, nonce: Nonce, birth: &Birth) -> Result<String, SealError> {
         if let Some(upstream) = &birth.upstream {

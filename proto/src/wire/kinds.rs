@@ -39,7 +39,7 @@ pub enum Kind {
     History = 31,
     FetchFolder = 32,
     FolderFetched = 33,
-StateStream = 34,
+    StateStream = 34,
 }
 
 impl Kind {
@@ -75,7 +75,7 @@ impl Kind {
         Self::History,
         Self::FetchFolder,
         Self::FolderFetched,
-Self::StateStream,
+        Self::StateStream,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -42,7 +42,6 @@ pub use listing::{
     LISTED_LEN_MAX, List, Listed, NEWS_LEN_MAX, News, Seen, ServerSeen, SessionState, Whose,
 };
 pub use manifest::{Extent, FileEntry, FileKind, Manifest};
-pub use state::{ChunkHash, Content, Head, Label, StateId, StateRef, StateStream, Version};
 pub use phase::Phase;
 pub use record::{
     Give, INITIALIZE_LEN_MAX, Item, Keep, Kept, ON_RECORD_LEN_MAX, RECORDS_AT_ONCE, RECORDS_LEN_MAX, Recall,
@@ -50,5 +49,6 @@ pub use record::{
 };
 pub use refusal::{GoneWhy, Limit, Reason, Refusal};
 pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
+pub use state::{ChunkHash, Content, Head, Label, StateId, StateRef, StateStream, Version};
 pub use upstreams::{ErrorSeen, ListUpstreams, ReplicaKey, ReplicaSeen, ReplicaState, UpstreamsListed};
 pub use version::WireVersion;

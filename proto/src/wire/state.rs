@@ -1,10 +1,10 @@
 //! Durable state of stdio servers: its names, and the head that describes one version (docs/state.md).
 
-use super::{Field, Kind, Message, Record};
+use super::{Field, Item, Kind, Message, Recalled, Record, WireVersion, codec};
 use crate::id::{Fingerprint, NodeName, NodeRef, Nonce, Principal, RouteId};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use serde::{Deserialize, Serialize};
-use std::{fmt, str::FromStr};
+use std::{fmt, str::FromStr, sync::Arc};
 
 /// Random for a session's state, and derived from route and caller for a caller's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -106,7 +106,38 @@ pub struct StateRef {
     pub mirrored: u64,
 }
 
+impl StateRef {
+    pub fn new(id: StateId, content: Content, holder: NodeName) -> Self {
+        Self { id, content, holder, settings: 0, legacy: 0, mirrored: 0 }
+    }
+}
+
 impl Record {
+    /// The label of this session's state.
+    pub fn label(&self, route: String, content: Content) -> Label {
+        let caller = Some(self.birth.principal).filter(|principal| *principal != Principal::ANYONE);
+        Label { route, caller, session: Some((self.nonce, self.birth.home)), content }
+    }
+
+    /// The form in which a record is stored with its `state`: without what changes from owner to owner.
+    pub fn to_stored(&self, state: &StateRef) -> Option<Arc<[u8]>> {
+        let mut record =
+            Self { epoch: 1, rev: 0, lives: None, renewals: 0, fields: Default::default(), ..self.clone() };
+        record.set_state(&StateRef::new(state.id, state.content, state.holder.clone()));
+        codec::frame(&Recalled { item: Some(Item::Live(record.into())) }, WireVersion::DURABLE_STATE)
+            .ok()
+            .map(Arc::from)
+    }
+
+    pub fn from_stored(frame: &[u8]) -> Option<Self> {
+        let Item::Live(record) = codec::read::<Recalled>(frame).ok()?.item? else { return None };
+        Some(Arc::unwrap_or_clone(record))
+    }
+
+    pub fn has_state(&self) -> bool {
+        !self.fields.is_empty() && (self.state().is_some() || self.has_legacy_state())
+    }
+
     pub fn state(&self) -> Option<StateRef> {
         self.fields.get(Field::State)
     }
@@ -115,9 +146,13 @@ impl Record {
         self.fields.set(Field::State, state);
     }
 
-    /// Changes with what the client has set.
+    /// Changes with what the client has set since `initialize`; 0 if it has set nothing.
     pub fn settings_digest(&self) -> u64 {
-        digest(&(&self.initialize, &self.log_level, &self.subscriptions))
+        if self.log_level.is_none() && self.subscriptions.is_empty() {
+            0
+        } else {
+            digest(&(&self.log_level, &self.subscriptions))
+        }
     }
 
     /// Changes with the state that nodes of 0.2.0 keep in a record; 0 if there is none.

@@ -15,8 +15,8 @@ impl WireVersion {
     pub const FIELDS: Self = Self(2);
     /// Since Ringway 0.3.0: task ids and request states may carry cookies.
     pub const WRAPPED_COOKIES: Self = Self(3);
-/// Since Ringway 0.3.0: nodes store durable state for each other.
-pub const DURABLE_STATE: Self = Self(3);
+    /// Since Ringway 0.3.0: nodes store durable state for each other.
+    pub const DURABLE_STATE: Self = Self(3);
     /// The highest version that this program reads.
     #[cfg(not(feature = "made-up-next"))]
     pub const NEWEST: Self = Self::WRAPPED_COOKIES;

@@ -10,11 +10,11 @@ use crate::backends::upstream_session::{UpstreamSession, cookies_in};
 use crate::config::{Route, Upstream};
 use crate::http::headers::{self, Headers, PROTOCOL_VERSION, SESSION_ID};
 use crate::mcp;
-use crate::upstream::{Folder, Replica};
+use crate::upstream::Replica;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::core::link::Observation;
-use proto::wire::{Reason, Record, Refusal};
+use proto::wire::{Reason, Record, Refusal, StateRef};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
@@ -42,7 +42,7 @@ pub(super) struct Spare {
     pub(super) place: UpstreamSession,
     pub(super) claim: Claim,
     /// The client's headers for requests in this session.
-    pub(super) headers: Headers,
+    headers: Headers,
     /// Notifications for the client: what it should request again.
     pub(super) news: Option<Bytes>,
 }
@@ -52,15 +52,15 @@ impl<'a> Replay<'a> {
         Prober { backends, route, target, .. }: &'a Prober,
         record: &Record,
         mut headers: Headers,
-        folder: Option<Arc<Folder>>,
+        state: Option<StateRef>,
     ) -> Self {
         let negotiated = headers.remove(PROTOCOL_VERSION);
         let body = match &*record.initialize {
             [] => own_initialize(negotiated.as_ref()),
             recorded => Bytes::copy_from_slice(recorded),
         };
-        let mut handshake = Handshake::new(route, target, headers, body);
-        handshake.folder = folder;
+        let mut handshake = Handshake::new(route, target, headers, body, record.birth.principal);
+        handshake.state = state;
         Self { backends, handshake: Arc::new(handshake), negotiated }
     }
 

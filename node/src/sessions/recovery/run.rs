@@ -2,7 +2,7 @@
 
 use super::Recovery;
 use super::observe::Sent;
-use super::replay::{self, INCOMPATIBLE, Replay, Spare, Unopened, failed};
+use super::replay::{self, Replay, Spare, Unopened, failed};
 use super::search::Prober;
 use crate::backends::Ending;
 use crate::backends::upstream_session::UpstreamSession;
@@ -10,7 +10,7 @@ use crate::config::Route;
 use crate::http::headers::{JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use crate::routed_request::RoutedRequest;
 use crate::sessions::renewal::Repaired;
-use crate::sessions::saving::{Restored, notice};
+use crate::sessions::responses::loss_notice;
 use crate::sessions::table::live::Live;
 use crate::shared::MutexExt;
 use crate::telemetry::LossLabels;
@@ -37,7 +37,7 @@ pub(super) struct Run {
     former: Option<UpstreamSession>,
     /// The other way that has answered.
     found: Option<UpstreamSession>,
-    spare: Option<(Spare, Restored)>,
+    spare: Option<Spare>,
 }
 
 impl Run {
@@ -175,26 +175,28 @@ impl Run {
         }
     }
 
-    async fn open_spare(&self, at_own_address: bool) -> Result<(Spare, Restored), Unopened> {
+    async fn open_spare(&self, at_own_address: bool) -> Result<Spare, Unopened> {
         // The old session's cookie would lead a balancer to the server that has failed.
         let cookies = self.own().map(UpstreamSession::cookies).unwrap_or_default();
         let mut headers = self.prober.headers.clone();
         if let Some(others) = headers.remove(header::COOKIE).and_then(|own| cookies.others(&own)) {
             headers.insert(header::COOKIE, others);
         }
-        let (folder, restored) = match self.live.renewal().folder.get().cloned() {
-            Some(folder) => (Some(folder), Restored::AsItWas),
-            None => self.recovery.saver.restore_folder(&self.record).await,
-        };
-        if folder.as_ref().is_some_and(|folder| folder.is_too_long()) {
-            return Err(INCOMPATIBLE);
+        let Recovery { saver, backends, table, cluster, .. } = &*self.recovery;
+        let mut state = None;
+        if self.route().command().is_some() {
+            state = saver.state_of(&self.live).await.map_err(failed)?;
+            if self.live.place.is_none()
+                && backends.of(self.route()).replicas.sessions() >= self.route().sessions_max
+            {
+                backends.end_soon(table.make_room(Some(self.route().id)).and_then(|asleep| asleep.ending()));
+            }
         }
-        let replay = Replay::new(&self.prober, &self.record, headers, folder);
-        let spare = match self.replica().filter(|_| at_own_address) {
-            Some(replica) => replay.open_at(replica).await?,
-            None => replay.open_anywhere(self.recovery.cluster.rank()).await?,
-        };
-        Ok((spare, restored))
+        let replay = Replay::new(&self.prober, &self.record, headers, state);
+        match self.replica().filter(|_| at_own_address) {
+            Some(replica) => replay.open_at(replica).await,
+            None => replay.open_anywhere(cluster.rank()).await,
+        }
     }
 
     fn keep(&mut self, outcome: Outcome) -> Outcome {
@@ -216,15 +218,12 @@ impl Run {
     }
 
     async fn reinitialize(&mut self, evidence: Evidence) -> Result<(), Refusal> {
-        let (spare, restored) = self.spare.take().ok_or(MOVED)?;
+        let spare = self.spare.take().ok_or(MOVED)?;
         let Self { recovery, live, record, .. } = &*self;
         spare.complete(&self.prober, record).await?;
-        let Spare { place, claim, headers, news } = spare;
-        let loaded = recovery.saver.load_server_state(self.route(), &place, &headers, record).await;
-        // As the last server left it, or as it was after the last call.
-        let is_whole = record.lives.is_none() || (live.renewal().saving.get().is_some() && live.is_saved());
-        let is_lost = !is_whole && live.renewal().folder.get().is_none();
-        let notice = notice(record, restored, loaded, is_whole, is_lost);
+        let Spare { place, claim, news, .. } = spare;
+        recovery.saver.bind(record, place.state()).await?;
+        let notice = self.loss().map(loss_notice);
 
         let news = news.filter(|_| evidence != Evidence::Slept); // nothing has changed
         let renewed = recovery.table.renew(live, place, news, |_| {}).ok_or(MOVED)?;
@@ -235,7 +234,6 @@ impl Run {
         }
         let untold = || live.renewal().take_notice().filter(|_| live.renewal().has_notice());
         renewed.renewal().notify(notice.or_else(untold));
-        recovery.saver.save_after_calls(&renewed);
         recovery.metrics.count_takeover("reinitialize", "served");
         if let Some(old) = self.own().filter(|old| !old.at.replica().upstream.is_bridged()) {
             live.readers().end();
@@ -246,6 +244,15 @@ impl Run {
             }
         }
         Ok(())
+    }
+
+    /// What a new server lacks. The loss of durable state is not told here: it fails the next tool call.
+    fn loss(&self) -> Option<&'static str> {
+        if !self.record.has_state() {
+            return self.record.lives.as_ref().map(|_| "and what it remembered of this session is lost");
+        }
+        let has_save_tool = self.route().command().is_some_and(|command| command.saved_by.is_some());
+        has_save_tool.then_some("with only what its save tool has given out")
     }
 
     fn end(&self, evidence: Evidence) -> Refusal {
@@ -268,7 +275,7 @@ impl Run {
 
     /// Whether the new session has the old one's id, as after the restart of a server that numbers its sessions.
     fn is_id_reused(&self) -> bool {
-        self.spare.as_ref().zip(self.own()).is_some_and(|((spare, _), own)| {
+        self.spare.as_ref().zip(self.own()).is_some_and(|(spare, own)| {
             spare.place.session == own.session && Arc::ptr_eq(spare.place.at.replica(), own.at.replica())
         })
     }

@@ -1,53 +1,220 @@
-//! The state of [`StateSaver`].
+//! Stores a session's record with its state, so that the session outlives all nodes' memory.
 
-use super::fetches::Fetches;
+use super::legacy::Legacy;
 use crate::backends::Backends;
-use crate::cluster::Cluster;
 use crate::peer::Peers;
 use crate::sessions::base::Base;
-use crate::sessions::replication::Replicator;
-use crate::sessions::table::Table;
-use crate::telemetry::Metrics;
-use crate::telemetry::OutcomeLabels;
-use std::sync::Arc;
-use tokio::sync::Semaphore;
+use crate::sessions::table::{Table, live::Live};
+use crate::state::{Expect, Result, StateError, States, Volume, maintenance};
+use proto::id::Nonce;
+use proto::wire::{Content, GoneWhy, Manifest, Reason, Record, Refusal, StateRef};
+use std::{
+    collections::HashSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
-/// How many servers are ended at once before their sessions are given away.
-const LEAVING_MAX: usize = 32;
+const SYNC_EVERY: Duration = Duration::from_secs(1);
+const CONCURRENT_MAX: usize = 32;
+/// How long the end of a session waits for its state; that work continues in the background.
+const END_WAIT: Duration = Duration::from_secs(2);
+const END_ATTEMPTS: usize = 10;
+/// A server has 5 s to exit.
+const LEAVE_WAIT: Duration = Duration::from_secs(8);
 
-/// Saves and restores the state of stdio servers.
 #[derive(Debug)]
 pub(crate) struct StateSaver {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) table: Arc<Table>,
-    pub(super) backends: Arc<Backends>,
-    pub(super) replicator: Arc<Replicator>,
-    pub(super) leaving: Semaphore,
-    pub(super) fetches: Fetches,
+    table: Arc<Table>,
+    backends: Arc<Backends>,
+    states: Arc<States>,
+    pub(crate) legacy: Arc<Legacy>,
+    permits: Semaphore,
 }
 
 impl StateSaver {
-    pub(in crate::sessions) fn new(
-        base: &Base,
-        peers: &Arc<Peers>,
-        replicator: &Arc<Replicator>,
-    ) -> Arc<Self> {
-        let Base { cluster, metrics, table, backends } = base.clone();
+    pub(in crate::sessions) fn new(base: &Base, peers: &Arc<Peers>) -> Arc<Self> {
         Arc::new(Self {
-            cluster,
-            peers: peers.clone(),
-            metrics,
-            table,
-            backends,
-            replicator: replicator.clone(),
-            leaving: Semaphore::new(LEAVING_MAX),
-            fetches: Fetches::default(),
+            table: base.table.clone(),
+            backends: base.backends.clone(),
+            states: base.backends.states().clone(),
+            legacy: Legacy::new(base, peers),
+            permits: Semaphore::new(CONCURRENT_MAX),
         })
     }
 
-    pub(super) fn count_state(&self, outcome: &'static str) {
-        self.metrics.saved_states.get_or_create(&OutcomeLabels { outcome }).inc();
+    /// Makes the state of a session's new server the session's own. Until then the state is not saved.
+    pub(in crate::sessions) async fn bind(
+        &self,
+        record: &Record,
+        state: Option<&StateRef>,
+    ) -> std::result::Result<(), Refusal> {
+        let Some(state) = state else { return Ok(()) };
+        Box::pin(self.store_record(record, state, true)).await.map_err(|error| unavailable(&error))
     }
+
+    async fn store_record(&self, record: &Record, state: &StateRef, is_new: bool) -> Result<()> {
+        let label = record.label(self.backends.path(record.birth.route).unwrap_or_default(), state.content);
+        let volume =
+            self.states.open(state.id, if is_new { Expect::New(&label) } else { Expect::Existing }).await?;
+        let mut draft = volume.draft().await;
+        draft.head.label = label;
+        draft.touch();
+        let manifest = Manifest { record: record.to_stored(state), ..draft.manifest().await? };
+        draft.save(manifest).await
+    }
+
+    /// The state from which the next server of a session continues.
+    pub(in crate::sessions) async fn state_of(
+        &self,
+        live: &Live,
+    ) -> std::result::Result<Option<StateRef>, Refusal> {
+        let record = self.legacy.import(live.nonce).await.map_err(|error| unavailable(&error))?;
+        match record.state() {
+            // The former owner may have died before its backups learnt of the state.
+            None if live.is_unproven() && live.route().keeps_state() => {
+                Ok(self.find(live.nonce, true).await?.and_then(|stored| stored.state()))
+            }
+            state => Ok(state),
+        }
+    }
+
+    /// The record of a session that no node has in memory. If its state `is_expected`, absent nodes are waited for.
+    pub(in crate::sessions) async fn find(
+        &self,
+        nonce: Nonce,
+        is_expected: bool,
+    ) -> std::result::Result<Option<Record>, Refusal> {
+        let finding = async {
+            let found = self.states.find(nonce).await;
+            let id = if is_expected { found? } else { found.unwrap_or_default() };
+            let volume = self.states.open(id.ok_or(StateError::NotFound)?, Expect::Existing).await?;
+            volume.draft().await.manifest().await
+        };
+        match Box::pin(finding).await {
+            Ok(manifest) => Ok(manifest.record.as_deref().and_then(Record::from_stored)),
+            Err(StateError::NotFound) => Ok(None),
+            Err(error) => Err(unavailable(&error)),
+        }
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            sleep(SYNC_EVERY).await;
+            self.sync().await;
+        }
+    }
+
+    /// Brings the stored records up to date.
+    async fn sync(self: &Arc<Self>) {
+        self.finish_ended().await;
+        if !self.backends.served().iter().any(|route| route.command().is_some()) {
+            return;
+        }
+        self.legacy.drop_unneeded();
+        let records = self.table.records_with_state().await;
+        self.states
+            .holder()
+            .set_wanted(records.iter().filter_map(|record| Some(record.state()?.id)).collect::<HashSet<_>>());
+        let is_due = |record: &Arc<Record>| {
+            self.legacy.is_due(record)
+                || record.state().is_some_and(|state| state.settings != record.settings_digest())
+        };
+        let mut syncing: JoinSet<_> =
+            records.into_iter().filter(is_due).map(|record| self.clone().sync_one(record.nonce)).collect();
+        while syncing.join_next().await.is_some() {}
+    }
+
+    async fn sync_one(self: Arc<Self>, nonce: Nonce) -> Result<()> {
+        let _permit = self.permits.acquire().await;
+        let record = self.legacy.import(nonce).await?;
+        let settings = record.settings_digest();
+        if let Some(state) = record.state().filter(|state| state.settings != settings) {
+            match self.store_record(&record, &state, false).await {
+                Ok(()) | Err(StateError::NotFound) => {}
+                Err(error) => return Err(error),
+            }
+            self.table.change(nonce, |record| {
+                record.state().into_iter().for_each(|state| record.set_state(&StateRef { settings, ..state }))
+            });
+        }
+        self.legacy.mirror(nonce).await
+    }
+
+    /// Deletes the state of sessions that their clients have ended, and starts the retention of the others.
+    pub(in crate::sessions) async fn finish_ended(self: &Arc<Self>) {
+        let mut ending: JoinSet<_> = self
+            .table
+            .take_ended_states()
+            .into_iter()
+            .map(|(state, why)| self.clone().finish(state, why))
+            .collect();
+        let _ = timeout(END_WAIT, async { while ending.join_next().await.is_some() {} }).await;
+        ending.detach_all();
+    }
+
+    async fn finish(self: Arc<Self>, state: StateRef, why: GoneWhy) {
+        let _permit = self.permits.acquire().await;
+        for _ in 0..END_ATTEMPTS {
+            let finishing = async { end(&*self.states.open(state.id, Expect::Existing).await?, why).await };
+            match finishing.await {
+                Ok(()) | Err(StateError::NotFound) => return,
+                Err(error) => {
+                    tracing::info!(state = %state.id, %error, "can't note the end of a session in its state")
+                }
+            }
+            sleep(SYNC_EVERY).await;
+        }
+    }
+
+    /// Stops the servers of a draining node's idle sessions, so that the sessions can be given away.
+    pub(in crate::sessions) fn end_leaving(self: &Arc<Self>) {
+        for live in self.table.begin_to_leave() {
+            tokio::spawn(self.clone().leave(live));
+        }
+    }
+
+    async fn leave(self: Arc<Self>, live: Arc<Live>) {
+        let Some(alone) = self.table.leave_server(&live) else {
+            return live.renewal().leaves.store(false, Ordering::Relaxed); // a call was quicker
+        };
+        if let Some(ending) = live.ending() {
+            self.backends.end(ending).await;
+        }
+        if let Some(state) = self.table.record(live.nonce).and_then(|record| record.state()) {
+            let _ = timeout(LEAVE_WAIT, self.states.closed(state.id)).await;
+        }
+        let _ = self.sync_one(live.nonce).await;
+        alone.renewal().is_settled.store(true, Ordering::Relaxed);
+    }
+
+    /// The last step of a drain.
+    pub(crate) async fn drain(self: &Arc<Self>) {
+        self.sync().await;
+        maintenance::drain(&self.states).await;
+    }
+}
+
+async fn end(volume: &Volume, why: GoneWhy) -> Result<()> {
+    if why == GoneWhy::Deleted {
+        return volume.draft().await.delete().await;
+    }
+    let _turn = volume.turn().await;
+    let mut draft = volume.draft().await;
+    if draft.head.changes == 0 || draft.head.label.content == Content::RecordOnly {
+        return draft.delete().await;
+    }
+    draft.touch();
+    let manifest = Manifest { record: None, ..draft.manifest().await? };
+    draft.save(manifest).await
+}
+
+fn unavailable(error: &StateError) -> Refusal {
+    tracing::warn!(%error, "the state of a session is unavailable");
+    Refusal::not_run(Reason::UpstreamUnreachable)
 }

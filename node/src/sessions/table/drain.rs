@@ -1,6 +1,7 @@
 //! Gives a draining node's sessions away, each as soon as it has no call in progress.
 
 use super::live::Live;
+use super::state::is_settled;
 use super::{Entries, Table};
 use crate::clock;
 use crate::sessions::table::Left;
@@ -42,12 +43,12 @@ impl Table {
         let Entries { records, live, .. } = &mut *entries;
         let mut room = GIVES_MAX.saturating_sub(records.untaken());
         let mut given = Vec::new();
-        let is_ready = |live: &&Arc<Live>| live.calls.load(Ordering::Acquire) == 0 && live.is_settled();
+        let is_ready = |live: &&Arc<Live>| live.calls.load(Ordering::Acquire) == 0;
         for live in live.iter().filter(is_ready) {
             if room == 0 {
                 break;
             }
-            if records.give(live.nonce, succession, clock::now()).is_some() {
+            if is_settled(records, live) && records.give(live.nonce, succession, clock::now()).is_some() {
                 room -= 1;
                 given.push(live.nonce);
             }

@@ -9,13 +9,13 @@ use crate::mcp;
 use crate::sessions::admission::OfClient;
 use crate::sessions::http_sse::outbox::Outbox;
 use crate::sessions::renewal::Renewal;
-use crate::sessions::saving::progress::Saving;
 use crate::sessions::stream_readers::Readers;
 use crate::shared::MutexExt;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use proto::core::link::Link;
+use proto::core::routing::OnLoss;
 use proto::id::Nonce;
 use proto::wire::{Came, Ms};
 use std::{
@@ -131,18 +131,21 @@ impl Live {
         })
     }
 
-    /// Whether another node can go on with all that its servers have kept.
-    pub(in crate::sessions) fn is_settled(&self) -> bool {
-        self.renewal.get().is_none_or(|renewal| {
-            let keeps_nothing = renewal.saving.get().is_none() && renewal.folder.get().is_none();
-            keeps_nothing || renewal.is_settled.load(Ordering::Relaxed)
-        })
+    /// Notes a call that may change what a stdio server has in memory.
+    pub(in crate::sessions) fn note_change(&self) {
+        if let Some(renewal) = self.renewal.get() {
+            renewal.is_changed.store(true, Ordering::Relaxed);
+        }
     }
 
-    /// Whether its server could end now without a loss, as far as it gives out its state.
-    pub(in crate::sessions) fn is_saved(&self) -> bool {
-        let saving = self.renewal.get().and_then(|renewal| renewal.saving.get());
-        saving.is_none_or(Saving::is_saved)
+    /// Whether it has a stdio server that can be stopped without a loss.
+    pub(in crate::sessions) fn has_nothing_to_lose(&self) -> bool {
+        let route = self.route.load();
+        let (Some(command), Some(place)) = (route.command(), &self.place) else { return false };
+        // Save tools may know only a part of the state.
+        let is_saved = place.state().is_some() && command.saved_by.is_none();
+        let is_unchanged = !self.renewal().is_changed.load(Ordering::Relaxed);
+        route.on_loss == OnLoss::Reinitialize && (is_saved || is_unchanged || command.sleep_after.is_some())
     }
 
     /// It had another owner before, and its upstream has not answered here yet.
@@ -223,8 +226,6 @@ impl Live {
 pub(in crate::sessions) struct InUse {
     pub(in crate::sessions) live: Arc<Live>,
     is_stream: bool,
-    /// It may change what the server keeps.
-    pub(in crate::sessions) is_change: bool,
     started: Ms,
 }
 
@@ -232,7 +233,7 @@ impl InUse {
     pub(in crate::sessions) fn new(live: Arc<Live>, is_stream: bool, started: Ms) -> Self {
         let count = if is_stream { &live.streams } else { &live.calls };
         count.fetch_add(1, Ordering::Relaxed);
-        Self { live, is_stream, is_change: false, started }
+        Self { live, is_stream, started }
     }
 }
 
@@ -243,10 +244,5 @@ impl Drop for InUse {
         let count = if self.is_stream { &self.live.streams } else { &self.live.calls };
         // Release: a reader that sees zero users also sees the new `last_used_ms`.
         count.fetch_sub(1, Ordering::Release);
-        if !self.is_stream
-            && let Some(saving) = self.live.renewal.get().and_then(|renewal| renewal.saving.get())
-        {
-            saving.call_ended(self.is_change);
-        }
     }
 }

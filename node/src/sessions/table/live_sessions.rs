@@ -37,6 +37,8 @@ type Due = (u32, Nonce);
 pub(super) struct LiveSessions {
     all: HashMap<Nonce, Arc<Live>, BuildHasherDefault<NonceHasher>>,
     order: BTreeSet<Due>,
+    /// Those of stdio servers.
+    of_commands: BTreeSet<Nonce>,
     idle: usize,
     /// Their number, for readers without the table's lock.
     count: Arc<AtomicU32>,
@@ -56,6 +58,10 @@ impl LiveSessions {
         self.all.values()
     }
 
+    pub(super) fn of_commands(&self) -> impl Iterator<Item = &Arc<Live>> {
+        self.of_commands.iter().filter_map(|nonce| self.all.get(nonce))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
@@ -69,6 +75,7 @@ impl LiveSessions {
     pub(super) fn insert(&mut self, live: Arc<Live>) -> Option<Arc<Live>> {
         let former = self.remove(live.nonce);
         self.look_at(&live, first_look(&live, live.last_used_ms.load(Ordering::Relaxed)));
+        self.of_commands.extend(live.route.load().command().map(|_| live.nonce));
         self.all.insert(live.nonce, live);
         self.count.fetch_add(1, Ordering::Relaxed);
         former
@@ -76,6 +83,7 @@ impl LiveSessions {
 
     pub(super) fn remove(&mut self, nonce: Nonce) -> Option<Arc<Live>> {
         let live = self.all.remove(&nonce)?;
+        self.of_commands.remove(&nonce);
         self.count.fetch_sub(1, Ordering::Relaxed);
         self.order.remove(&place(&live));
         self.rest(&live, false);

@@ -1,9 +1,11 @@
 //! Disconnects sessions from their servers, which are ended then: idle ones, and those that are to be given away.
 
 use super::live::Live;
+use super::state::is_settled;
 use super::{Entries, LOOKS_AT_ONCE, Table};
+use crate::config::MAKES_ROOM_AFTER;
 use crate::shared::MutexExt;
-use proto::id::Nonce;
+use proto::id::{Nonce, RouteId};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -27,12 +29,27 @@ impl Table {
             let is_idle = live.place.is_some() && live.calls.load(Ordering::Acquire) == 0;
             let can_begin_anew =
                 || entries.records.record(live.nonce).is_some_and(|of| !of.initialize.is_empty());
-            if is_due && is_idle && live.is_saved() && can_begin_anew() {
+            if is_due && is_idle && can_begin_anew() {
                 self.disconnect(&mut entries, &live);
                 asleep.push(live);
             }
         }
         (asleep, after)
+    }
+
+    /// Disconnects the longest-idle session that has no stream and nothing to lose.
+    pub(in crate::sessions) fn make_room(&self, route: Option<RouteId>) -> Option<Arc<Live>> {
+        let mut entries = self.entries.locked();
+        let may_sleep = |live: &&Arc<Live>| {
+            self.is_idle(live, MAKES_ROOM_AFTER)
+                && live.has_nothing_to_lose()
+                && entries.records.record(live.nonce).is_some_and(|record| {
+                    !record.initialize.is_empty() && route.is_none_or(|route| route == record.birth.route)
+                })
+        };
+        let idlest =
+            entries.live.of_commands().filter(may_sleep).max_by_key(|live| self.idle_for(live))?.clone();
+        self.disconnect(&mut entries, &idlest).map(|_| idlest)
     }
 
     fn disconnect(&self, entries: &mut Entries, live: &Arc<Live>) -> Option<Arc<Live>> {
@@ -51,10 +68,10 @@ impl Table {
         let entries = self.entries.locked();
         let is_to = |live: &&Arc<Live>| {
             live.calls.load(Ordering::Acquire) == 0
-                && !live.is_settled()
+                && !is_settled(&entries.records, live)
                 && !live.renewal().leaves.swap(true, Ordering::Relaxed)
         };
-        entries.live.iter().filter(is_to).cloned().collect()
+        entries.live.of_commands().filter(is_to).cloned().collect()
     }
 
     /// Disconnects one of them from its server, unless it has a call in progress. It goes on without one.

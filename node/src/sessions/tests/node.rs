@@ -60,7 +60,7 @@ impl Node {
         let cluster =
             Arc::new(Cluster::new(&me, SealKeys::new(&secrets, "ringway")).isolated(true).leased_for_ever());
         let metrics = Arc::new(Metrics::new());
-        let backends = Backends::new(&metrics, &StateFolders::default());
+        let backends = Backends::new(&metrics, crate::state::tests::unused());
         let sessions = Sessions::new(
             &cluster,
             &Peers::new(Arc::new(bound)),

@@ -15,7 +15,9 @@ impl Backing {
                 let mut bytes = vec![0; len];
                 file.read_exact_at(&mut bytes, at).map(|()| bytes)
             }
-            Self::Memory(all) => Ok(all.get(at as usize..at as usize + len).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec()),
+            Self::Memory(all) => {
+                Ok(all.get(at as usize..at as usize + len).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
+            }
         }
     }
 

@@ -243,8 +243,15 @@ impl Pack {
             return Ok(());
         };
         let temporary = path.with_extension("new");
-        let file = File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        let new = self.copy_to(Backing::File(file), chunks).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        let new =
+            self.copy_to(Backing::File(file), chunks).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
         fs::rename(&temporary, &path)?;
         self.adopt(new);
         Ok(sync_parent(&path)?)

@@ -41,7 +41,7 @@ pub(in crate::state) struct Roster {
 pub(crate) struct Store {
     root: PathBuf,
     /// `state_dir` can't be written to, so texts are kept in memory and folders are refused.
-    pub(in crate::state) is_volatile: bool,
+    pub(crate) is_volatile: bool,
     pub(in crate::state) former_names: Vec<NodeName>,
     /// As the previous process left it.
     pub(in crate::state) former_roster: Roster,
@@ -67,7 +67,8 @@ impl Store {
         if stores.len() > 1 {
             stores.retain(|(_, identity)| identity.name == *name);
         }
-        let found = stores.into_iter().find_map(|(path, identity)| Some(((lock(&path).ok()?, path), identity)));
+        let found =
+            stores.into_iter().find_map(|(path, identity)| Some(((lock(&path).ok()?, path), identity)));
         let (dir, identity) = found.unzip();
         let mut identity = identity.unwrap_or_else(|| Identity {
             format: FORMAT,
@@ -120,13 +121,17 @@ impl Store {
         Ok(())
     }
 
-pub(in crate::state) fn exists(&self) -> bool { self.dir.get().is_some() }
+    pub(in crate::state) fn exists(&self) -> bool {
+        self.dir.get().is_some()
+    }
 
     /// The store's directory; creates it if need be.
     pub(crate) fn dir(&self) -> io::Result<&Path> {
         let identity = self.identity.locked();
         if self.dir.get().is_none() {
-            let named = |error: io::Error| io::Error::new(error.kind(), format!("state_dir {}: {error}", self.root.display()));
+            let named = |error: io::Error| {
+                io::Error::new(error.kind(), format!("state_dir {}: {error}", self.root.display()))
+            };
             let _ = self.dir.set(self.create(&identity).map_err(named)?);
         }
         Ok(&self.dir.get().expect("set above").0)
@@ -196,7 +201,9 @@ fn list_stores(root: &Path) -> io::Result<Vec<(PathBuf, Identity)>> {
         entries => entries?,
     };
     // The fallback's name can be guessed, so another user may have created it.
-    if root == crate::config::temporary_dir() && root.symlink_metadata()?.uid() != nix::unistd::geteuid().as_raw() {
+    if root == crate::config::temporary_dir()
+        && root.symlink_metadata()?.uid() != nix::unistd::geteuid().as_raw()
+    {
         return Err(io::Error::other(format!("{} belongs to another user: set state_dir", root.display())));
     }
     let mut stores = Vec::new();
@@ -224,7 +231,10 @@ fn has_states(dir: &Path) -> bool {
 fn read_identity(file: &Path) -> io::Result<Identity> {
     let json: serde_json::Value = serde_json::from_slice(&fs::read(file)?)?;
     if json["format"] != FORMAT {
-        return Err(io::Error::other(format!("it has format {}, and this version of Ringway reads {FORMAT}", json["format"])));
+        return Err(io::Error::other(format!(
+            "it has format {}, and this version of Ringway reads {FORMAT}",
+            json["format"]
+        )));
     }
     Ok(serde_json::from_value(json)?)
 }

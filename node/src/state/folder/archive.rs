@@ -25,7 +25,12 @@ pub(crate) struct Details {
     pub(crate) text: Option<Arc<str>>,
 }
 
-pub(in crate::state) fn write(files: &[FileEntry], details: Option<&Details>, to: &File, source: Source<'_>) -> Result<()> {
+pub(in crate::state) fn write(
+    files: &[FileEntry],
+    details: Option<&Details>,
+    to: &File,
+    source: Source<'_>,
+) -> Result<()> {
     let mut archive = tar::Builder::new(BufWriter::new(to));
     let header = |kind, mode, modified: i64, len| {
         let mut header = Header::new_gnu();
@@ -41,18 +46,32 @@ pub(in crate::state) fn write(files: &[FileEntry], details: Option<&Details>, to
         let path = OsStr::from_bytes(&entry.path);
         let header = |kind, len| header(kind, entry.mode, entry.modified.0, len);
         match &entry.kind {
-            FileKind::Directory => archive.append_data(&mut header(EntryType::Directory, 0), path, io::empty()),
-            FileKind::Symlink(to) => archive.append_link(&mut header(EntryType::Symlink, 0), path, OsStr::from_bytes(to)),
-            FileKind::HardLink(to) => archive.append_link(&mut header(EntryType::Link, 0), path, OsStr::from_bytes(to)),
+            FileKind::Directory => {
+                archive.append_data(&mut header(EntryType::Directory, 0), path, io::empty())
+            }
+            FileKind::Symlink(to) => {
+                archive.append_link(&mut header(EntryType::Symlink, 0), path, OsStr::from_bytes(to))
+            }
+            FileKind::HardLink(to) => {
+                archive.append_link(&mut header(EntryType::Link, 0), path, OsStr::from_bytes(to))
+            }
             FileKind::File(extents) => {
                 let mut header = header(EntryType::Regular, extents.iter().map(|extent| extent.len).sum());
-                archive.append_data(&mut header, path, FileReader { extents, current: Box::new(io::empty()), source })
+                archive.append_data(
+                    &mut header,
+                    path,
+                    FileReader { extents, current: Box::new(io::empty()), source },
+                )
             }
         }?;
     }
     if let Some(details) = details {
         let json = serde_json::to_vec(details).map_err(io::Error::from)?;
-        archive.append_data(&mut header(EntryType::Regular, 0o600, 1, json.len() as u64), DETAILS, &json[..])?;
+        archive.append_data(
+            &mut header(EntryType::Regular, 0o600, 1, json.len() as u64),
+            DETAILS,
+            &json[..],
+        )?;
     }
     Ok(archive.into_inner()?.flush()?)
 }
@@ -63,7 +82,10 @@ pub(in crate::state) fn unpack(mut file: &File, dir: &Path) -> io::Result<Detail
     let mut end = [1; END_LEN];
     let _ = file.read_exact_at(&mut end, file.metadata()?.len().saturating_sub(END_LEN as u64));
     if end != [0; END_LEN] {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is not a complete, uncompressed tar archive"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file is not a complete, uncompressed tar archive",
+        ));
     }
     file.rewind()?;
     let mut archive = tar::Archive::new(BufReader::new(file));

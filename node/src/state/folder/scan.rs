@@ -107,7 +107,8 @@ impl Snapshot {
     pub(in crate::state) fn has_shrunk(&self, before: &Self) -> bool {
         before.files.iter().any(|entry| {
             let FileKind::File(extents) = &entry.kind else { return false };
-            self.known.get(&entry.path).map_or(0, |now| now.stamp.len) < extents.iter().map(|extent| extent.len).sum()
+            self.known.get(&entry.path).map_or(0, |now| now.stamp.len)
+                < extents.iter().map(|extent| extent.len).sum()
         })
     }
 }
@@ -126,7 +127,15 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     fn new(before: &'a Snapshot, len_max: u64, sink: Option<Sink<'a>>) -> Self {
-        Self { before, len_max, sink, files: Vec::new(), len: 0, known: HashMap::new(), linked: HashMap::new() }
+        Self {
+            before,
+            len_max,
+            sink,
+            files: Vec::new(),
+            len: 0,
+            known: HashMap::new(),
+            linked: HashMap::new(),
+        }
     }
 
     fn directory(&mut self, parent: &File, name: &CStr, path: &[u8], depth: usize) -> Result<()> {
@@ -136,12 +145,14 @@ impl<'a> Walk<'a> {
         names.retain(|name| !matches!(name.to_bytes(), b"." | b".."));
         names.sort_unstable();
         for name in names {
-            let path = if path.is_empty() { name.to_bytes().to_vec() } else { [path, name.to_bytes()].join(&b'/') };
+            let path =
+                if path.is_empty() { name.to_bytes().to_vec() } else { [path, name.to_bytes()].join(&b'/') };
             if depth > DEPTH_MAX || path.len() > PATH_LEN_MAX {
                 return Err(io::Error::other("a path in the folder is too long").into());
             }
             match self.entry(&dir.file, &name, path, depth) {
-                Err(StateError::Io(error)) if error.kind() == io::ErrorKind::NotFound && self.sink.is_some() => {} // `matches` decides
+                Err(StateError::Io(error))
+                    if error.kind() == io::ErrorKind::NotFound && self.sink.is_some() => {} // `matches` decides
                 visited => visited?,
             }
         }

@@ -55,7 +55,8 @@ impl WorkingFolder {
     #[allow(clippy::useless_conversion, reason = "block counts have 32 bits on macOS")]
     pub(in crate::state) fn is_disk_full(&self) -> bool {
         nix::sys::statvfs::fstatvfs(&*self.dir).is_ok_and(|disk| {
-            disk.blocks() > 0 && u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()) < FREE_MIN
+            disk.blocks() > 0
+                && u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()) < FREE_MIN
         })
     }
 
@@ -83,7 +84,9 @@ impl Drop for WorkingFolder {
 pub(in crate::state) fn vacate(store: &Store, id: StateId) -> io::Result<()> {
     let path = store.folders().join(id.to_string());
     let began = Instant::now();
-    while lock(&path).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) && began.elapsed() < FORMER_USER_WAIT {
+    while lock(&path).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        && began.elapsed() < FORMER_USER_WAIT
+    {
         std::thread::sleep(Duration::from_millis(20));
     }
     discard(store, &path)

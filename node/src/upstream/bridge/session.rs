@@ -7,17 +7,14 @@ use crate::http::headers::Headers;
 use crate::http::response::Response;
 use crate::mcp::{self, About, Calls, Rpc};
 use crate::shared::MutexExt;
-use crate::upstream::Folder;
-use crate::upstream::pipe::{Client, Pipe, Told};
+use crate::upstream::pipe::{Client, Pipe, PipeState, Told};
 use bytes::Bytes;
+use proto::wire::{Content, StateId};
 use serde_json::value::RawValue;
 use std::{
     collections::BTreeMap,
     future::pending,
-    sync::{
-        Arc, Mutex, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, OnceLock},
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -40,11 +37,9 @@ pub(super) struct Session {
     state: Mutex<State>,
     /// The MCP revision that the server has named in its answer to `initialize`.
     version: OnceLock<Box<str>>,
-    /// The server gives out its state when asked.
-    offers_state: AtomicBool,
     sees_clients: bool,
-    /// Where its server keeps its state.
-    pub(super) folder: Option<Arc<Folder>>,
+    /// The durable state of its server.
+    pub(super) kept: OnceLock<(StateId, Content)>,
     ended: CancellationToken,
     /// The server may be read again, or the next deadline has moved forward.
     changed: Notify,
@@ -94,14 +89,14 @@ struct Beginning<'a> {
 }
 
 impl Session {
-    fn new(tag: u32, to: mpsc::Sender<Told>, sees_clients: bool, folder: Option<Arc<Folder>>) -> Self {
+    fn new(tag: u32, to: mpsc::Sender<Told>, sees_clients: bool) -> Self {
         let streams = Streams::new(tag, Instant::now().into_std());
         Self {
             state: Mutex::new(State { to: Some(to), streams, wakers: BTreeMap::new() }),
             version: OnceLock::new(),
-            offers_state: AtomicBool::new(false),
+
             sees_clients,
-            folder,
+            kept: OnceLock::new(),
             ended: CancellationToken::new(),
             changed: Notify::new(),
         }
@@ -110,20 +105,15 @@ impl Session {
     /// Begins the conversation; it ends with the server, or with the session. `tag` distinguishes the ids of
     /// its events from those of other sessions.
     pub(super) fn begin(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
-        let session = Arc::new(Self::new(tag, pipe.to, pipe.sees_clients, pipe.folder));
-        (session.clone(), session.pass_on(pipe.from))
+        let session = Arc::new(Self::new(tag, pipe.to, pipe.sees_clients));
+        (session.clone(), session.pass_on(pipe.from, pipe.state))
     }
 
     pub(super) fn version(&self) -> Option<&str> {
         self.version.get().map(|version| &**version)
     }
 
-    pub(super) fn offers_state(&self) -> bool {
-        self.offers_state.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn negotiated(&self, version: String, offers_state: bool) {
-        self.offers_state.store(offers_state, Ordering::Relaxed);
+    pub(super) fn negotiated(&self, version: String) {
         self.state.locked().streams.negotiated(&version);
         self.version.get_or_init(|| version.into());
     }
@@ -239,7 +229,7 @@ impl Session {
     }
 
     /// Passes the server's messages on until it or the session ends.
-    async fn pass_on(self: Arc<Self>, mut from: mpsc::Receiver<Bytes>) {
+    async fn pass_on(self: Arc<Self>, mut from: mpsc::Receiver<Bytes>, mut kept: PipeState) {
         loop {
             let (is_full, due) = self.change(|state, now| {
                 state.streams.pass_time(now.into_std());
@@ -253,7 +243,12 @@ impl Session {
             };
             tokio::select! {
                 message = from.recv(), if !is_full => match message {
-                    Some(message) => self.hear(&message),
+                    Some(message) => {
+                        if !matches!(kept, PipeState::None) && mcp::negotiated(&message).is_some() {
+                            from = self.keep(std::mem::replace(&mut kept, PipeState::None), &message, from);
+                        }
+                        self.hear(&message);
+                    }
                     None => break,
                 },
                 () = due => {}
@@ -262,6 +257,23 @@ impl Session {
             }
         }
         self.end();
+    }
+
+    /// Notes the state of a server that has answered `initialize`. Returns its output from now on.
+    fn keep(&self, kept: PipeState, response: &[u8], from: mpsc::Receiver<Bytes>) -> mpsc::Receiver<Bytes> {
+        match kept {
+            PipeState::IfOffered(add_gate) if mcp::offers_state(response) => {
+                let mut state = self.state.locked();
+                let Some(to) = state.to.take() else { return from };
+                let gated = add_gate(Pipe::new(to, from));
+                state.to = Some(gated.to);
+                drop(state);
+                return self.keep(gated.state, response, gated.from);
+            }
+            PipeState::Kept(id, content) => _ = self.kept.set((id, content)),
+            PipeState::IfOffered(_) | PipeState::None => {}
+        }
+        from
     }
 
     fn hear(&self, message: &Bytes) {

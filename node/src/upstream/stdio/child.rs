@@ -1,6 +1,5 @@
 //! Passes one child's messages in and out, and sees to its end.
 
-use super::folder::Folder;
 use super::guarded::{Guarded, Reports};
 use super::lines::{Lines, TooLong, message};
 use super::log::{Name, Noise, log_stderr};
@@ -43,7 +42,6 @@ pub(super) async fn serve(
     child: Guarded,
     messages: mpsc::Receiver<Told>,
     said: mpsc::Sender<Bytes>,
-    folder: Option<&Folder>,
 ) {
     let Guarded { pid, stdin, stdout, stderr, hold, reports } = child;
     let ends = Ends::default();
@@ -51,7 +49,6 @@ pub(super) async fn serve(
         tokio::select! {
             () = feed(stdin, messages, &ends) => {}
             () = ends.over.cancelled() => {}
-            () = too_long(folder) => {}
         }
         hold.release().await;
     };
@@ -69,13 +66,6 @@ pub(super) async fn serve(
                 talk.await;
             }
         }
-    }
-}
-
-async fn too_long(folder: Option<&Folder>) {
-    match folder {
-        Some(folder) => folder.too_long().await,
-        None => std::future::pending().await,
     }
 }
 

@@ -94,11 +94,15 @@ impl Survey {
     }
 
     fn heads(&self, counts: fn(&Stored) -> bool) -> impl Iterator<Item = &Head> {
-        self.reports.iter().filter(move |report| counts(&report.stored)).flat_map(|report| &report.stored.head)
+        self.reports
+            .iter()
+            .filter(move |report| counts(&report.stored))
+            .flat_map(|report| &report.stored.head)
     }
 
     fn report_of(&self, name: &NodeName) -> Option<&Report> {
-        let reports = self.reports.iter().filter(|report| report.node == *name || report.former_names.contains(name));
+        let reports =
+            self.reports.iter().filter(|report| report.node == *name || report.former_names.contains(name));
         reports.max_by_key(|report| report.stored.term())
     }
 
@@ -130,10 +134,13 @@ impl Survey {
         if head.is_none() && !is_deleted && self.reports.iter().any(|report| report.is_damaged) {
             return Start::Damaged;
         }
-        let has_lost_its_copy = |name| self.report_of(name).is_some_and(|report| report.stored.head.is_none());
+        let has_lost_its_copy =
+            |name| self.report_of(name).is_some_and(|report| report.stored.head.is_none());
         let may_have_lost = match newest {
             Some(_) if is_certain => false,
-            Some(newest) => head != Some(newest) || !absent.is_empty() || newest.holders.iter().any(has_lost_its_copy),
+            Some(newest) => {
+                head != Some(newest) || !absent.is_empty() || newest.holders.iter().any(has_lost_its_copy)
+            }
             None => expected.is_some(),
         };
         Start::From { head, may_have_lost }

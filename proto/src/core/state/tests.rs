@@ -21,7 +21,12 @@ fn empty(node: &str) -> Report {
 }
 
 fn copy(node: &str, seq: u64, holders: &str) -> Report {
-    let head = Head { version: Version { term: 1, seq }, holders: names(holders), root: Some([0; 32]), ..Head::default() };
+    let head = Head {
+        version: Version { term: 1, seq },
+        holders: names(holders),
+        root: Some([0; 32]),
+        ..Head::default()
+    };
     Report { stored: Stored { claim: None, head: Some(head), has_data: true }, ..empty(node) }
 }
 

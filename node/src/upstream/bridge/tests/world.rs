@@ -35,7 +35,7 @@ pub(super) struct Server {
 pub(super) fn pipe(capacity: usize) -> (Pipe, Server) {
     let (to, reads) = mpsc::channel(capacity);
     let (writes, from) = mpsc::channel(capacity);
-    (Pipe { to, from, sees_clients: false, folder: None }, Server { reads, writes })
+    (Pipe::new(to, from), Server { reads, writes })
 }
 
 impl Server {
@@ -162,7 +162,7 @@ impl Client {
             headers: self.headers.clone(),
             body: &Payload::Buffered(body),
             caller: None,
-            folder: None,
+            state: None,
         };
         let exchanged = self.bridges.exchange(start, request);
         tokio::time::timeout(TIME_MAX, exchanged).await.expect("an answer in time")

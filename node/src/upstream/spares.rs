@@ -1,7 +1,7 @@
 //! Children that are started before a session needs them, so that a client does not wait for a slow program. Each serves one
 //! session, and another one takes its place.
 
-use super::Children;
+use super::durable::{Launch, Launcher};
 use crate::config::ChildCommand;
 use crate::shared::{Backoff, MutexExt};
 use crate::upstream::pipe::Pipe;
@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The spare children of all commands that have some.
 #[derive(Debug, Default)]
-pub(in crate::upstream) struct Spares(Mutex<Vec<Arc<OfCommand>>>);
+pub(super) struct Spares(Mutex<Vec<Arc<OfCommand>>>);
 
 #[derive(Debug)]
 struct OfCommand {
@@ -33,19 +33,21 @@ struct OfCommand {
 
 impl Spares {
     /// Keeps spare children of these commands from now on, each with the path of its route, and of no others.
-    pub(in crate::upstream) fn keep(
+    pub(super) fn keep(
         &self,
-        children: &Arc<Children>,
+        launcher: &Arc<Launcher>,
         wanted: impl Iterator<Item = (String, Arc<ChildCommand>)>,
     ) {
         let mut all = self.0.locked();
         let mut before = std::mem::take(&mut *all);
-        for (route, command) in wanted.filter(|(_, command)| command.spare > 0) {
+        for (route, command) in
+            wanted.filter(|(_, command)| command.spare > 0 && !command.state.is_per_caller())
+        {
             let known = before.iter().position(|of| of.route == route && of.command == command);
             let of = known.map(|at| before.swap_remove(at)).unwrap_or_else(|| {
                 let (ready, taken, unwanted) = (Mutex::default(), Notify::new(), CancellationToken::new());
                 let of = Arc::new(OfCommand { route, command, ready, taken, unwanted });
-                tokio::spawn(of.clone().replace(children.clone()));
+                tokio::spawn(of.clone().replace(launcher.clone()));
                 of
             });
             all.push(of);
@@ -54,7 +56,7 @@ impl Spares {
     }
 
     /// One that nobody has spoken to.
-    pub(in crate::upstream) fn take(&self, route: &str, command: &Arc<ChildCommand>) -> Option<Pipe> {
+    pub(super) fn take(&self, route: &str, command: &Arc<ChildCommand>) -> Option<Pipe> {
         let all = self.0.locked();
         let of = all.iter().find(|of| of.route == route && of.command == *command)?;
         let taken = of.ready.locked().extract_if(.., |_| true).find(|pipe| !pipe.from.is_closed());
@@ -63,13 +65,13 @@ impl Spares {
     }
 
     /// Whether there is one now.
-    pub(in crate::upstream) fn has(&self, route: &str, command: &Arc<ChildCommand>) -> bool {
+    pub(super) fn has(&self, route: &str, command: &Arc<ChildCommand>) -> bool {
         let all = self.0.locked();
         let of = all.iter().find(|of| of.route == route && of.command == *command);
         of.is_some_and(|of| of.ready.locked().iter().any(|pipe| !pipe.from.is_closed()))
     }
 
-    pub(in crate::upstream) fn end_all(&self) {
+    pub(super) fn end_all(&self) {
         self.0.locked().drain(..).for_each(|of| of.end());
     }
 }
@@ -81,7 +83,7 @@ impl OfCommand {
     }
 
     /// Starts children in place of those that are gone.
-    async fn replace(self: Arc<Self>, children: Arc<Children>) {
+    async fn replace(self: Arc<Self>, launcher: Arc<Launcher>) {
         let keeping = async {
             let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
             loop {
@@ -100,7 +102,12 @@ impl OfCommand {
                     }
                     continue;
                 }
-                match children.start_next(&self.route, &self.command, None).await {
+                let launch = Launch {
+                    route: self.route.clone(),
+                    command: self.command.clone(),
+                    env: Default::default(),
+                };
+                match launcher.start_new(&launch).await {
                     Ok(pipe) => self.ready.locked().push(pipe),
                     Err(error) => {
                         tracing::warn!(route = self.route, %error, "a spare MCP server could not be started");

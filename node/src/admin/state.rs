@@ -1,0 +1,129 @@
+//! `/v1/state`: lists, exports, imports and deletes the saved state of stdio servers.
+
+use super::respond::{error, json_answer, text};
+use crate::auth::caller::principal_named;
+use crate::backends::Backends;
+use crate::cluster::seconds_since_epoch;
+use crate::http::file_body::file_body;
+use crate::http::request::IncomingBody;
+use crate::http::response::Response;
+use crate::state::{Result, StateError, States, caller_state, operations};
+use http_body_util::BodyExt;
+use hyper::{Method, StatusCode};
+use proto::core::state::{Start, Survey};
+use proto::id::Nonce;
+use proto::wire::{Content, Head, Label, StateId};
+use serde_json::{Value, json};
+use std::io;
+use tokio::io::AsyncWriteExt;
+
+pub(super) async fn list(states: &States, short_id: impl Fn(Nonce) -> String) -> Value {
+    let (all, unreachable) = operations::list(states).await;
+    let rows: Vec<_> = all.iter().filter_map(|(id, survey)| row(states, *id, survey, &short_id)).collect();
+    json!({ "states": rows, "unreachable": unreachable })
+}
+
+fn row(states: &States, id: StateId, survey: &Survey, short_id: impl Fn(Nonce) -> String) -> Option<Value> {
+    let owner = survey.owner();
+    let problem = match survey.decide(None, |name| states.network().is_forgotten(name)) {
+        Start::WaitFor(nodes) if owner.is_none() => Some(StateError::Waiting(nodes).to_string()),
+        Start::Damaged => {
+            return Some(
+                json!({ "id": id.to_string(), "copies": [], "problem": StateError::Damaged.to_string() }),
+            );
+        }
+        Start::WaitFor(_) | Start::From { .. } => None,
+    };
+    let head =
+        survey.newest().filter(|head| head.root.is_some() && head.label.content != Content::RecordOnly)?;
+    let is_same = |own: &Head| own.root == head.root;
+    let confirmed = survey.reports.iter().filter(|report| {
+        report.stored.has_data && (report.is_current || report.stored.head.as_ref().is_some_and(is_same))
+    });
+    let mut copies: Vec<_> = confirmed.map(|report| &report.node).collect();
+    copies.sort();
+    Some(json!({
+        "id": id.to_string(),
+        "route": head.label.route,
+        "caller": head.label.caller.map(|caller| caller.to_string()),
+        "session": head.label.session.map(|(nonce, _)| short_id(nonce)),
+        "bytes": head.len,
+        "saved_s_ago": u64::from(seconds_since_epoch()).saturating_sub(head.saved_s),
+        "unsaved_s": owner.map_or(0, |owner| owner.unsaved_ms / 1_000),
+        "owner": owner.map(|owner| &owner.node),
+        "copies": copies,
+        "problem": problem,
+    }))
+}
+
+/// `name` is percent-encoded.
+pub(super) async fn answer(backends: &Backends, method: &Method, name: &str, body: IncomingBody) -> Response {
+    let query = format!("name={}", name.replace('+', "%2B").replace('&', "%26"));
+    let name: String = form_urlencoded::parse(query.as_bytes()).map(|(_, name)| name).collect();
+    Box::pin(act(backends, method, name.trim(), body)).await.unwrap_or_else(|failure| {
+        let status = match &failure {
+            StateError::NotFound => StatusCode::NOT_FOUND,
+            StateError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            StateError::Io(error) if error.kind() == io::ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
+            StateError::Elsewhere(_)
+            | StateError::Waiting(_)
+            | StateError::Alone
+            | StateError::NoLease
+            | StateError::Fenced
+            | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
+            StateError::Damaged | StateError::FolderGone | StateError::Io(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
+        };
+        error(status, &failure.to_string())
+    })
+}
+
+async fn act(backends: &Backends, method: &Method, name: &str, mut body: IncomingBody) -> Result<Response> {
+    let states = backends.states();
+    let (id, label) = resolve(backends, name).await?;
+    let done = match *method {
+        Method::DELETE => operations::delete(states, id).await.map(|()| "deleted")?,
+        Method::PUT => {
+            let mut file = tokio::fs::File::from_std(states.store().scratch_file()?);
+            while let Some(frame) = body.frame().await {
+                let frame = frame.map_err(|_| io::Error::other("the upload broke off"))?;
+                file.write_all(&frame.into_data().unwrap_or_default()).await?;
+            }
+            file.flush().await?;
+            operations::import(states, id, label, file.into_std().await).await.map(|()| "imported")?
+        }
+        _ => {
+            let file = operations::export(states, id, true).await?;
+            return Ok(text(StatusCode::OK, "application/x-tar", "").map(|_| file_body(file.into())));
+        }
+    };
+    tracing::info!(state = %id, "an operator has {done} a state");
+    Ok(json_answer(StatusCode::OK, &json!({ "id": id.to_string(), done: true })))
+}
+
+/// Reads a state's id, a session's id, or `ROUTE:CALLER`.
+async fn resolve(backends: &Backends, name: &str) -> Result<(StateId, Option<Label>)> {
+    let invalid = |why: &str| StateError::from(io::Error::new(io::ErrorKind::InvalidData, why));
+    if let Ok(id) = name.parse() {
+        return Ok((id, None));
+    }
+    if let Some(nonce) = Nonce::of_text(name) {
+        return Ok((backends.states().find(nonce).await?.ok_or(StateError::NotFound)?, None));
+    }
+    let served = backends.served();
+    let mut routes = served.iter().filter(|route| route.keeps_state());
+    let found = routes.find_map(|route| {
+        Some((route, route.auth.as_ref()?, name.strip_prefix(&route.path)?.strip_prefix(':')?))
+    });
+    let (route, auth, caller) = found.ok_or_else(|| {
+        invalid("expected a state's id, a session's id, or ROUTE:CALLER of a route with state and auth")
+    })?;
+    let Some(caller) = principal_named(auth, caller) else {
+        return Err(invalid(
+            "the route takes API keys and tokens: write ROUTE:key:NAME or ROUTE:token:SUBJECT",
+        ));
+    };
+    let label = Label { route: route.path.clone(), caller: Some(caller), ..Label::default() };
+    Ok((caller_state(&route.path, caller), Some(label)))
+}

@@ -1,0 +1,184 @@
+//! `ringway state`: lists, exports, imports and deletes the saved state of stdio servers.
+
+use super::admin::Admin;
+use super::args::AdminArgs;
+use super::ask::print_json;
+use super::confirm::confirm;
+use super::runtime::{Failure, runtime};
+use super::sessions::size;
+use super::table::{self, long, word};
+use crate::http::{body::full, file_body::file_body};
+use crate::state::operations;
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use http_body_util::BodyExt;
+use hyper::Method;
+use serde_json::{Value, json};
+use std::{
+    fs::{self, File},
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct StateArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the states of the cluster (the default)
+    List(AdminArgs),
+    /// Write a state to a tar archive; STATE may also be a file from a state_dir
+    Export {
+        #[command(flatten)]
+        target: Target,
+        /// The archive to write
+        file: PathBuf,
+    },
+    /// Replace or create a state from a tar archive
+    Import {
+        #[command(flatten)]
+        target: Target,
+        /// An export, or any tar archive of the folder's files
+        file: PathBuf,
+        /// Don't ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Delete a state on all nodes
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        /// Don't ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// An id from the list, a session id, or ROUTE:CALLER such as /memory:ann
+    state: String,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+impl Target {
+    fn path(&self) -> String {
+        let encoded: String = form_urlencoded::byte_serialize(self.state.as_bytes()).collect();
+        format!("/v1/state/{}", encoded.replace('+', "%20"))
+    }
+}
+
+pub(super) fn run(args: StateArgs) -> Result<(), Failure> {
+    match args.action.unwrap_or(Action::List(args.admin)) {
+        Action::List(admin) => list(&admin),
+        Action::Export { target, file } => export(&target, &file),
+        Action::Import { target, file, yes } => {
+            let archive = File::open(&file).ok().filter(|_| file.is_file());
+            let archive = archive.ok_or_else(|| {
+                Failure::Usage(format!("ringway: {} is not a readable file", file.display()))
+            })?;
+            replace(&target, Some(archive), yes)
+        }
+        Action::Delete { target, yes } => replace(&target, None, yes),
+    }
+}
+
+fn list(args: &AdminArgs) -> Result<(), Failure> {
+    let answer = Admin::new(args)?.get("/v1/state")?;
+    if args.json {
+        return print_json(&answer);
+    }
+    let names = |list: &Value| list.as_array().into_iter().flatten().map(word).collect::<Vec<_>>().join(",");
+    let states = answer["states"].as_array().into_iter().flatten();
+    let mut rows = vec![
+        ["ID", "ROUTE", "OF", "SIZE", "SAVED", "UNSAVED", "OWNER", "COPIES"].map(str::to_owned).to_vec(),
+    ];
+    rows.extend(states.clone().map(|state| {
+        vec![
+            word(&state["id"]),
+            word(&state["route"]),
+            if state["session"].is_null() {
+                format!("caller {:.8}", word(&state["caller"]))
+            } else {
+                word(&state["session"])
+            },
+            size(state["bytes"].as_u64().unwrap_or_default()),
+            long(&state["saved_s_ago"]),
+            long(&state["unsaved_s"]),
+            word(&state["owner"]),
+            names(&state["copies"]),
+        ]
+    }));
+    table::print(&rows);
+    for state in states.filter(|state| !state["problem"].is_null()) {
+        table::line(&format!("{}: {}", word(&state["id"]), word(&state["problem"])));
+    }
+    let unreachable = names(&answer["unreachable"]);
+    if !unreachable.is_empty() {
+        table::line(&format!("no answer from {unreachable}"));
+    }
+    Ok(())
+}
+
+/// A failed export leaves an earlier file of that name untouched.
+fn export(target: &Target, path: &Path) -> Result<(), Failure> {
+    if path.as_os_str() == "-" || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(Failure::Usage(format!("ringway: {} is not a regular file", path.display())));
+    }
+    let admin = Admin::new(&target.admin)?;
+    let partial = path.with_extension(format!("{}.partial", std::process::id()));
+    let writing = async {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&partial);
+        let mut file = file.with_context(|| format!("can't write {}", path.display()))?;
+        if Path::new(&target.state).is_file() {
+            operations::export_file(target.state.as_ref(), &file).context(target.state.clone())?;
+        } else {
+            let mut body = admin.transfer(Method::GET, &target.path(), full("")).await?;
+            while let Some(frame) = body.frame().await {
+                file.write_all(&frame?.into_data().unwrap_or_default())?;
+            }
+        }
+        file.sync_all()?;
+        fs::rename(&partial, path)?;
+        anyhow::Ok(file.metadata()?.len())
+    };
+    let len = runtime()?.block_on(writing).inspect_err(|_| drop(fs::remove_file(&partial)))?;
+    if target.admin.json {
+        return print_json(&json!({ "exported": true, "bytes": len }));
+    }
+    table::line(&format!("wrote {} to {}", size(len), path.display()));
+    Ok(())
+}
+
+/// Deletes the state if there is no archive.
+fn replace(target: &Target, archive: Option<File>, yes: bool) -> Result<(), Failure> {
+    let admin = Admin::new(&target.admin)?;
+    let (method, command, done) = match archive {
+        Some(_) => (Method::PUT, "state import", "imported"),
+        None => (Method::DELETE, "state delete", "deleted"),
+    };
+    if !yes {
+        confirm(
+            command,
+            &format!("This stops the server of {} and discards its present state. Continue?", target.state),
+        )?;
+    }
+    let answer: Value = runtime()?.block_on(async {
+        let body = archive.map_or_else(|| full(""), |file| file_body(file.into()));
+        let answer = admin.transfer(method, &target.path(), body).await?.collect().await?;
+        anyhow::Ok(serde_json::from_slice(&answer.to_bytes())?)
+    })?;
+    if target.admin.json {
+        return print_json(&answer);
+    }
+    table::line(&format!("{done} {}", word(&answer["id"])));
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Gives [durable state](crate::state) the cluster's members, its leases and its connections.
+
+use crate::cluster::Cluster;
+use crate::peer::Peers;
+use crate::state::{Link, Network, Peer};
+use proto::core::{seeds::AtSeed, view::Phase};
+use proto::id::{NodeName, NodeRef, Tag};
+use proto::wire::{StateStream, WireVersion};
+use std::sync::Arc;
+
+#[derive(Debug)]
+pub(crate) struct StateNetwork {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) peers: Arc<Peers>,
+}
+
+impl Network for StateNetwork {
+    fn me(&self) -> Peer {
+        Peer {
+            name: self.cluster.name().clone(),
+            node: self.cluster.me(),
+            is_active: self.cluster.phase() == Phase::Active,
+        }
+    }
+
+    fn others(&self) -> Vec<Peer> {
+        let world = self.cluster.world();
+        let others = world.view.members().iter().filter(|member| {
+            member.name != *self.cluster.name()
+                && member.phase != Phase::Dead
+                && member.wire >= WireVersion::DURABLE_STATE
+        });
+        others
+            .map(|member| Peer {
+                name: member.name.clone(),
+                node: member.node,
+                is_active: member.phase == Phase::Active,
+            })
+            .collect()
+    }
+
+    fn is_leased(&self) -> bool {
+        self.cluster.is_leased()
+    }
+
+    fn misses_seeds(&self) -> bool {
+        self.cluster.world().view.members().len() == 1
+            && self.cluster.join_status().borrow().seeds.iter().any(|seed| seed.at != AtSeed::Member)
+    }
+
+    fn is_forgotten(&self, name: &NodeName) -> bool {
+        self.cluster.is_forgotten(Tag::of(self.peers.cluster_name().as_str(), name))
+    }
+
+    fn is_over(&self, node: NodeRef) -> bool {
+        self.cluster.world().succession.is_over(node)
+    }
+
+    fn recall_end(&self, node: NodeRef) {
+        self.cluster.recall_end(node);
+    }
+
+    fn connect(&self, to: NodeRef, stream: StateStream) -> Link {
+        let (ours, theirs) = Link::pair();
+        self.cluster.want(to); // a silent node is declared dead, which ends the wait for it
+        if let Some(at) = self.cluster.world().view.get(to).map(|member| member.peer) {
+            let peers = self.peers.clone();
+            tokio::spawn(async move { peers.converse(to, at, stream, theirs.to, theirs.from).await });
+        }
+        ours
+    }
+}
