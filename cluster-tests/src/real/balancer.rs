@@ -302,7 +302,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_target_that_is_gone_is_a_bad_gateway_until_the_targets_change() {
-        let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let gone = SocketAddr::from(([127, 0, 0, 1], crate::real::upstream::free_port().unwrap()));
         let balancer = Balancer::start(vec![gone]).await.unwrap();
         assert_eq!(http::get(&balancer.url("/")).await.unwrap().status, 502);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

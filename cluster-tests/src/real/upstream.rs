@@ -176,10 +176,13 @@ async fn at_a_free_port(
     Err(last.context("no attempt made")?)
 }
 
-/// A port that nobody listens on at this moment, on all addresses as some servers insist on those.
+/// A port that refuses connections, or for a program that must be told one. It is left in `TIME_WAIT`, so for a minute
+/// the system does not give it to another test that binds port 0.
 pub fn free_port() -> anyhow::Result<u16> {
-    let probe = TcpListener::bind(("0.0.0.0", 0)).context("finding a free port")?;
-    Ok(probe.local_addr()?.port())
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let _client = std::net::TcpStream::connect(listener.local_addr()?)?;
+    drop(listener.accept()?);
+    Ok(listener.local_addr()?.port())
 }
 
 /// The command that runs the reference server over stdio, for routes with a child process per session.

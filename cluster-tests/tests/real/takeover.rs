@@ -123,7 +123,7 @@ async fn a_node_that_comes_back_alone_goes_on_where_nobody_is_at_its_seeds() {
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);
     cluster.kill("a").await.unwrap();
     // The port of a seed that is not there: bound for a moment, so that it refuses connections.
-    let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let seed = format!("127.0.0.1:{}", cluster_tests::real::upstream::free_port().unwrap());
     cluster.add("a", &["--seed", &seed]).await.unwrap();
     let url = cluster.url("a");
     let counting = async || session.count(&url, 2).await;

@@ -49,10 +49,9 @@ pub(crate) async fn cluster_over(version: &str, nodes: usize, urls: &[String]) -
     Plan::nodes(nodes).routes(&[Route::upstreams(urls).text("http_version", version)]).start().await
 }
 
-/// An address that refuses connections: bound for a moment, so that nothing else has it.
+/// An address that refuses connections.
 pub(crate) async fn refusing() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+    format!("http://127.0.0.1:{}", cluster_tests::real::upstream::free_port().unwrap())
 }
 
 /// A server of HTTP/1.1 and HTTP/2 that answers as `answer` says; it ends with the test's runtime. Gives its URL.
