@@ -98,6 +98,7 @@ impl Sockets {
         let limits = Limits { connections_per_client_max: None, ..limits };
         let operators = front::bind(config.admin, limits, None).await;
         let operators = operators.with_context(|| format!("admin {}", config.admin))?;
+        config.private.set_admin_port(operators.addr.port());
         let bound = Bound::bind(peer, &config.secrets, &config.cluster, &config.name);
         let (bound, control) = bound.with_context(|| format!("peer {peer} (UDP and TCP)"))?;
         let peer = bound.local_addr()?;

@@ -37,6 +37,10 @@ pub(super) fn resident(pid: libc::pid_t) -> anyhow::Result<u64> {
 /// How many files (sockets, pipes) a process has open.
 pub(super) fn open_files(pid: libc::pid_t) -> anyhow::Result<usize> {
     let folder = format!("/proc/{pid}/fd");
+    // Only root can list those of a node with children. Since Linux 6.2 the directory's size is their number.
+    if let Ok(count @ 1..) = std::fs::metadata(&folder).map(|metadata| metadata.len()) {
+        return Ok(count.try_into()?);
+    }
     Ok(std::fs::read_dir(&folder).with_context(|| format!("reading {folder}"))?.count())
 }
 

@@ -16,13 +16,11 @@ const CONTAINER: [&str; 5] = ["unshare", "--pid", "--fork", "--mount-proc", "--k
 #[tokio::test]
 #[ignore = "needs root"]
 async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes_as_root() {
-    let mark = marked::new("container");
-    let variable = format!("{}={mark}", marked::VARIABLE);
-    let under = CONTAINER.into_iter().chain(["env", &variable]).map(str::to_owned).collect();
+    let under = CONTAINER.map(str::to_owned).into();
     let plan = Plan::nodes(1).command(upstream::fixture_stdio().await.unwrap()).under("a", under);
     let mut cluster = plan.start().await.unwrap();
     let (url, outside) = (cluster.url("a"), cluster.node("a").process.pid());
-    let first = only(&mark, |process| process.parent == outside);
+    let first = only(outside, |process| process.parent == outside);
 
     // `docker exec` that leaves something behind.
     let orphan = marked::new("orphan");
@@ -37,11 +35,11 @@ async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes_as_root() 
     // A guardian that was killed leaves its wardens, and they end with their sessions.
     let session = Session::open(&url).await.unwrap();
     assert_eq!(session.count(&url, 1).await.unwrap(), 1);
-    let guardian = only(&mark, |process| name(process.pid) == "guardian");
-    let warden = only(&mark, |process| name(process.pid) == "warden");
+    let guardian = only(outside, |process| name(process.pid) == "guardian");
+    let warden = only(outside, |process| name(process.pid) == "warden");
     system::signal(guardian, libc::SIGKILL).unwrap();
     wait_for("the warden has a new parent", SOON, async || {
-        let found = marked::all(&mark).into_iter().find(|process| process.pid == warden);
+        let found = system::below(outside).into_iter().find(|process| process.pid == warden);
         anyhow::ensure!(found.as_ref().is_some_and(|warden| warden.parent == first), "{found:?}");
         Ok(())
     })
@@ -49,7 +47,7 @@ async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes_as_root() 
     assert_eq!(session.count(&url, 2).await.unwrap(), 2);
     assert!(session.delete(&url).await.unwrap().status < 300);
     wait_for("the warden has ended", SOON, async || {
-        anyhow::ensure!(!marked::all(&mark).iter().any(|process| process.pid == warden));
+        anyhow::ensure!(!system::below(outside).iter().any(|process| process.pid == warden));
         Ok(())
     })
     .await;
@@ -64,9 +62,9 @@ async fn whatever_loses_its_parent_is_reaped_and_the_end_is_the_nodes_as_root() 
     );
 }
 
-/// The one process of that mark that is so.
-fn only(mark: &str, is: impl Fn(&Found) -> bool) -> libc::pid_t {
-    let all = marked::all(mark);
+/// The only matching process below `ancestor`.
+fn only(ancestor: libc::pid_t, is: impl Fn(&Found) -> bool) -> libc::pid_t {
+    let all = system::below(ancestor);
     let found: Vec<_> = all.iter().filter(|process| is(process)).collect();
     assert_eq!(found.len(), 1, "{}", marked::table(&all));
     found[0].pid

@@ -8,7 +8,7 @@ use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::wait::wait_for;
-use cluster_tests::real::{binaries, http, marked, metrics, places, system, upstream};
+use cluster_tests::real::{binaries, http, metrics, places, system, upstream};
 use tokio::process::Command;
 
 use super::prepare::{Parts, counting_cluster};
@@ -48,8 +48,6 @@ async fn the_demo_counts_on_when_its_processes_are_killed_and_starts_them_again(
     let program = binaries::ringway().await.unwrap();
     let mut command = Command::new(&program);
     command.args(["demo", "--any-ports", "--"]).arg(&program).arg("mcp-demo");
-    let mark = marked::new("demo");
-    command.env(marked::VARIABLE, &mark);
     let dir = places::scratch("demo").unwrap();
     let (mut demo, _) = Process::spawn("demo", command, &dir, Ready::Stdout("Ctrl-C"), SOON).await.unwrap();
     let said = demo.stdout();
@@ -84,10 +82,10 @@ async fn the_demo_counts_on_when_its_processes_are_killed_and_starts_them_again(
             Ok(())
         })
         .await;
-        let is_node = |process: &marked::Found| {
+        let is_node = |process: &system::Found| {
             process.parent == demo.pid() && process.command.contains(&format!("--name {name} "))
         };
-        system::kill(marked::all(&mark).into_iter().find(is_node).unwrap().pid);
+        system::kill(system::below(demo.pid()).into_iter().find(is_node).unwrap().pid);
     }
     wait_for("all are ready", SOON, all_ready).await;
     assert!(demo.stdout().iter().any(|line| line.contains("node a has ended")));

@@ -55,6 +55,7 @@ mod remote_servers;
 mod replicas;
 mod rolling;
 mod rotation;
+mod sandbox;
 mod saved_state;
 mod sdk_clients;
 mod server_itself;

@@ -20,13 +20,11 @@ struct Household {
     cluster: Cluster,
     /// Of the children.
     mark: String,
-    /// Of the node, and of what it starts to look after them.
-    node_mark: String,
 }
 
 impl Household {
     async fn start(more: impl Fn(Route) -> Route) -> Household {
-        let (mark, node_mark) = (marked::new("orphan"), marked::new("node"));
+        let mark = marked::new("orphan");
         let fixture = upstream::fixture_stdio().await.unwrap();
         // The portable system layer can't find processes that leave their group.
         let detach = if system::is_portable() { "" } else { "setsid" };
@@ -38,9 +36,7 @@ impl Household {
         let nasty = ["sh", "-c", &script].map(str::to_owned);
         let routes = [Route::command(&fixture), Route::command(&nasty).at("/nasty")]
             .map(|route| more(route.env(&[(marked::VARIABLE, &mark)])));
-        let variable = format!("{}={node_mark}", marked::VARIABLE);
-        let plan = Plan::nodes(1).routes(&routes).under("a", vec!["env".to_owned(), variable]);
-        Household { cluster: plan.start().await.unwrap(), mark, node_mark }
+        Household { cluster: Plan::nodes(1).routes(&routes).start().await.unwrap(), mark }
     }
 
     /// Opens and uses so many sessions of each kind.
@@ -62,15 +58,24 @@ impl Household {
         sessions
     }
 
+    /// The guardian and the wardens.
+    fn helpers(&self) -> Vec<Found> {
+        let mut found = system::below(self.cluster.node("a").process.pid());
+        found.retain(|process| process.command.starts_with("ringway guardian"));
+        assert!(found.len() > 1, "{}", marked::table(&found));
+        found
+    }
+
     fn alive(&self) -> Vec<Found> {
         marked::all(&self.mark)
     }
 
     /// Waits until nothing is left of a node that has ended, neither children nor whoever looked after them.
-    async fn all_gone_with_the_node(&self, after: &str) {
+    async fn all_gone_with_the_node(&self, helpers: &[Found], after: &str) {
         self.all_gone(after).await;
         wait_for(&format!("nobody looks after children after {after}"), GONE, async || {
-            let left = marked::all(&self.node_mark);
+            let mut left = system::living();
+            left.retain(|now| helpers.iter().any(|it| (it.pid, it.group) == (now.pid, now.group)));
             anyhow::ensure!(left.is_empty(), "left are\n{}", marked::table(&left));
             Ok(())
         })
@@ -96,8 +101,9 @@ async fn a_killed_node_leaves_none_of_its_fifty_children_behind() {
     let mut household = Household::start(|route| route).await;
     household.open(40, 10).await;
     println!("before:\n{}", marked::table(&household.alive()));
+    let helpers = household.helpers();
     household.cluster.kill("a").await.unwrap();
-    household.all_gone_with_the_node("kill -9 of the node").await;
+    household.all_gone_with_the_node(&helpers, "kill -9 of the node").await;
     println!("after:\n{}", marked::table(&household.alive()));
 }
 
@@ -105,8 +111,9 @@ async fn a_killed_node_leaves_none_of_its_fifty_children_behind() {
 async fn a_node_that_leaves_leaves_no_children_behind() {
     let mut household = Household::start(|route| route).await;
     household.open(5, 3).await;
+    let helpers = household.helpers();
     assert!(household.cluster.drain("a", Duration::from_secs(5)).await.unwrap().success());
-    household.all_gone_with_the_node("a drain").await;
+    household.all_gone_with_the_node(&helpers, "a drain").await;
 }
 
 #[tokio::test]

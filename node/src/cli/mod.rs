@@ -122,10 +122,16 @@ enum Command {
     },
 }
 
+#[expect(unsafe_code, reason = "changes the environment")]
 pub(crate) fn main() -> ExitCode {
     if let Err(error) = sys::from_env() {
         telemetry::say(&format!("ringway: {error}"));
         return ExitCode::from(2);
+    }
+    // The demo server is a child, and has no secrets of a node.
+    if std::env::args_os().nth(1).is_none_or(|command| command != "mcp-demo") {
+        // SAFETY: no thread has been started, and no variable changed.
+        unsafe { sys::current().hide_environment() };
     }
     match sys::current().run_init() {
         Ok(Some(code)) => return code,

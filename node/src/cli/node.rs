@@ -51,6 +51,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<Watched>, Flags), Failure
         log_format: args.log_format,
         otlp: args.otlp,
         variables,
+        ..Flags::default()
     };
     let (path, text) = (file.as_ref().and_then(|file| file.paths().next()), contents.map(|all| all.concat()));
     let config = config::load_file(path.zip(text.as_deref()), flags.clone());

@@ -1,7 +1,7 @@
 //! What a route says of its command, besides the words: where the server's state is kept, and when its processes run.
 
 use super::ChildCommand;
-use super::state::{self, StatePolicy};
+use super::state::{self, StatePolicy, StateScope};
 use super::template::FOLDER_PLACE;
 use super::time::time;
 use super::upstream::{SavedBy, ToolCall};
@@ -16,6 +16,8 @@ pub(super) struct CommandSettings {
     state: At<StatePolicy>,
     save: Option<At<ToolCall>>,
     load: Option<At<ToolCall>>,
+    cwd: Option<At<String>>,
+    sandbox: Option<At<bool>>,
     spare: Option<At<usize>>,
     sleep_after: Option<At<Duration>>,
 }
@@ -26,6 +28,8 @@ impl CommandSettings {
             state: StatePolicy::read(table, m),
             save: tool_call(table, "save_state", m),
             load: tool_call(table, "load_state", m),
+            cwd: table.string("cwd", m),
+            sandbox: table.boolean("sandbox", m),
             spare: table.integer("spare", m),
             sleep_after: time("sleep_after", table.string("sleep_after", m), m),
         }
@@ -37,17 +41,20 @@ impl CommandSettings {
             self.state.place.map(Some),
             self.save.map(|at| at.place),
             self.load.map(|at| at.place),
+            self.cwd.map(|at| at.place),
+            self.sandbox.map(|at| at.place),
             self.spare.map(|at| at.place),
             self.sleep_after.map(|at| at.place),
         ];
         if let Some(place) = places.into_iter().flatten().next() {
-            let keys = state::KEYS.join(", ") + ", save_state, load_state, spare and sleep_after";
+            let keys =
+                state::KEYS.join(", ") + ", cwd, sandbox, save_state, load_state, spare and sleep_after";
             m.add(place, format!("{keys} are for a command"));
         }
     }
 
     pub(super) fn apply(self, command: ChildCommand, m: &mut Mistakes) -> ChildCommand {
-        let Self { state, save, load, spare, sleep_after } = self;
+        let Self { state, save, load, cwd, sandbox, spare, sleep_after } = self;
         let keeps_state = state.value.scope.is_some();
         for at in [&save, &load].into_iter().flatten().filter(|_| !keeps_state) {
             if mentions(&at.value, FOLDER_PLACE) {
@@ -62,7 +69,18 @@ impl CommandSettings {
                 None
             }
         };
+        let by_default = At { value: state.value.scope == Some(StateScope::Caller), place: state.place };
+        let sandbox = sandbox.unwrap_or(by_default);
+        if sandbox.value
+            && let Err(why) = crate::sys::current().check_sandbox()
+        {
+            let remedy =
+                "set sandbox = false to let the server see the node's files and other servers' state";
+            m.add(sandbox.place, format!("this system can't provide a sandbox: {why}; {remedy}"));
+        }
         ChildCommand {
+            cwd: cwd.map(|at| at.value),
+            is_sandboxed: sandbox.value,
             state: state.value,
             saved_by,
             spare: spare.map_or(0, |at| at.value),

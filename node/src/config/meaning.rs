@@ -7,8 +7,8 @@ use super::routes::Short;
 use super::variables::{ADMIN_TOKEN, SECRET, TLS_CERT, TLS_KEY};
 use super::written::{At, Mistake, Mistakes, Place, Table};
 use super::{
-    AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, isolated, limits,
-    parse_secrets, routes, token,
+    AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, confidential, isolated,
+    limits, parse_secrets, routes, token,
 };
 use crate::shared::text;
 use crate::telemetry::log_filter;
@@ -95,6 +95,7 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
     let peers_behind_proxy = table.boolean("peers_behind_proxy", m).is_some_and(|at| at.value);
     let isolated = table.boolean("isolated", m).filter(|at| at.value);
     let mut routes = routes::read(table.tables("route", "a route", m), short, (auth, beside), m);
+    routes::share(&mut routes, &flags.private, &state_folders.parent, m);
     let buffered_len_max = limits::buffered_len_max(&mut table, &routes, m);
     let known: Vec<_> = NODE_KEYS.into_iter().chain(LIMIT_KEYS).collect();
     table.finish(&known, m);
@@ -130,6 +131,7 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
             file_has_settings,
             new_sessions,
             state_folders,
+            private: flags.private,
             allowed_hosts,
             allowed_origins,
             trusted_proxies,
@@ -140,7 +142,8 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
             audit,
             otlp,
             otlp_sample,
-        }),
+        })
+        .inspect(|loaded| confidential::register(loaded, config)),
         _ => {
             mistakes.0.sort_by_key(|mistake| (mistake.place.is_none(), mistake.place));
             Err(mistakes)

@@ -8,6 +8,7 @@ mod auth;
 mod cluster_name;
 mod collector;
 mod command;
+mod confidential;
 mod fixed;
 mod isolated;
 mod keys;
@@ -101,6 +102,7 @@ pub(crate) struct Config {
     pub(crate) buffered_len_max: usize,
     pub(crate) new_sessions: NewSessions,
     pub(crate) state_folders: StateFolders,
+    pub(crate) private: Private,
     /// Proxies whose headers about the caller are trusted.
     pub(crate) trusted_proxies: Vec<IpNet>,
     /// Nodes reach each other through something that refuses connections also while the node behind it lives.
@@ -160,4 +162,6 @@ pub(crate) struct Flags {
     pub(crate) otlp: Option<String>,
     /// They win over the file, and flags over them.
     pub(crate) variables: Variables,
+    /// Shared by all configurations that are loaded with these flags.
+    pub(crate) private: Private,
 }

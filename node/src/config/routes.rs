@@ -5,8 +5,8 @@ use super::command::CommandSettings;
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::written::{At, Mistakes, Place, Table};
 use super::{
-    Auth, ChildCommand, HttpServer, Key, Protocol, ServerSettings, Upstream, UpstreamUrl, affinity, auth,
-    server_settings, tool_rules,
+    Auth, ChildCommand, HttpServer, Key, Private, Protocol, ServerSettings, Upstream, UpstreamUrl, affinity,
+    auth, check_dir, server_settings, tool_rules,
 };
 use crate::config::time::time;
 use hyper::Uri;
@@ -14,12 +14,14 @@ use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::{path::Path, sync::Arc, time::Duration};
 
-const ROUTE_KEYS: [&str; 31] = [
+const ROUTE_KEYS: [&str; 33] = [
     "path",
     "upstream",
     "transport",
     "command",
     "env",
+    "cwd",
+    "sandbox",
     "start_timeout",
     "state",
     "max_state_bytes",
@@ -88,9 +90,11 @@ pub(super) fn read(
         let (place, upstreams) = match short {
             Short::Upstreams(listed) => (
                 listed.first().and_then(|first| first.place),
-                upstreams(listed, Upstream::Http, &Arc::default(), m),
+                upstreams(listed, Upstream::Http, &Arc::default(), beside, m),
             ),
-            Short::Command(words) => (None, child(words).map(stdio).into_iter().collect()),
+            Short::Command(words) => {
+                (None, child(words).map(|child| stdio(child, None, m)).into_iter().collect())
+            }
         };
         let short = Route { auth: default, ..mcp_route("/mcp".into(), upstreams) };
         let before = routes.len();
@@ -102,6 +106,20 @@ pub(super) fn read(
         routes.push(short);
     }
     routes
+}
+
+/// Gives each command the node's list of what children must not see.
+pub(super) fn share(routes: &mut [Route], private: &Private, state_dir: &Path, m: &mut Mistakes) {
+    for upstream in routes.iter_mut().flat_map(|route| &mut route.upstreams) {
+        let Upstream::Stdio(command) = upstream else { continue };
+        Arc::make_mut(command).private = private.clone();
+        if command.is_sandboxed
+            && command.state.scope.is_none()
+            && let Err(what) = check_dir(state_dir)
+        {
+            m.add(None, format!("a sandbox keeps its temporary files in {what}"));
+        }
+    }
 }
 
 /// An MCP route has two paths more, for clients of HTTP+SSE.
@@ -235,12 +253,13 @@ fn served_by(
         let words = command.value.iter().map(|at| at.value.clone()).collect();
         let env = env.map(|at| at.value).unwrap_or_default();
         let start_timeout = start_timeout.map_or(START_TIMEOUT_DEFAULT, |at| at.value);
-        let child = child(words).map(|command| ChildCommand { env, start_timeout, ..command });
+        let base = beside.map(Into::into).unwrap_or_default();
+        let child = child(words).map(|command| ChildCommand { env, base, start_timeout, ..command });
         let child = child.map(|command| of_command.apply(command, m));
         if child.is_none() {
             m.add(command.place, "command: expected a program and its arguments, found an empty array");
         }
-        return child.map(stdio).into_iter().collect();
+        return child.map(|child| stdio(child, command.place, m)).into_iter().collect();
     }
     if let Some(command) = command {
         m.add(command.place, "the route names both a command and an upstream: write a route for each");
@@ -263,7 +282,7 @@ fn served_by(
             Upstream::Http
         }
     };
-    upstreams(urls.map(|at| at.value).unwrap_or_default(), kind, &Arc::new(settings), m)
+    upstreams(urls.map(|at| at.value).unwrap_or_default(), kind, &Arc::new(settings), beside, m)
 }
 
 fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
@@ -291,14 +310,21 @@ fn upstreams(
     listed: Vec<At<String>>,
     kind: fn(HttpServer) -> Upstream,
     settings: &Arc<ServerSettings>,
+    beside: Option<&Path>,
     m: &mut Mistakes,
 ) -> Vec<Upstream> {
-    let parse = |at: At<String>| UpstreamUrl::parse(&at.value).map_err(|error| m.add(at.place, error)).ok();
+    let parse = |at: At<String>| {
+        let base = at.place.and_then(Place::line).and(beside).unwrap_or(Path::new(""));
+        UpstreamUrl::expand(&at.value, base).map_err(|error| m.add(at.place, error)).ok()
+    };
     let server = |url| HttpServer { url, settings: settings.clone() };
     listed.into_iter().filter_map(parse).map(server).map(kind).collect()
 }
 
-fn stdio(command: ChildCommand) -> Upstream {
+fn stdio(command: ChildCommand, place: Option<Place>, m: &mut Mistakes) -> Upstream {
+    if let Err(what) = command.launch(None, &Default::default()) {
+        m.add(place, what);
+    }
     Upstream::Stdio(command.into())
 }
 

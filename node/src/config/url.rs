@@ -1,5 +1,6 @@
 //! Parses the URL of an upstream.
 
+use super::template::{Source, Template};
 use hyper::{Uri, header::HeaderValue};
 use std::{borrow::Cow, fmt, path::Path, sync::Arc};
 
@@ -18,6 +19,8 @@ pub(crate) struct UpstreamUrl {
     path: String,
     /// Sent before the client's own.
     query: Option<String>,
+    /// What the URL refers to in the configuration.
+    pub(super) sources: Box<[Source]>,
 }
 
 /// Where a server listens.
@@ -32,8 +35,19 @@ pub(crate) enum Server {
 }
 
 impl UpstreamUrl {
+    /// Parses a URL with references. It is shown as written, also in errors.
+    pub(super) fn expand(written: &str, base: &Path) -> Result<Self, String> {
+        let (template, shown) = (Template::parse(written, base), shown(written));
+        let text = template.expand(None).map_err(|why| format!("upstream {shown:?}: {why}"))?;
+        Ok(Self { sources: template.sources().cloned().collect(), ..Self::parse_as(&text, &shown)? })
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |what: &str| format!("upstream {:?} {what}", shown(text));
+        Self::parse_as(text, &shown(text))
+    }
+
+    fn parse_as(text: &str, shown: &str) -> Result<Self, String> {
+        let wrong = |what: &str| format!("upstream {shown:?} {what}");
         if text.len() > LEN_MAX {
             return Err(wrong("is longer than 512 bytes"));
         }
@@ -41,7 +55,7 @@ impl UpstreamUrl {
             return Err(wrong("has a fragment (#), which is never sent to servers"));
         }
         if let Some(rest) = text.strip_prefix("unix:") {
-            return Self::unix(text, rest).map_err(|what| wrong(&what));
+            return Self::unix(text, shown, rest).map_err(|what| wrong(&what));
         }
         let uri: Uri = text.parse().map_err(|error| wrong(&format!("is not a URL: {error}")))?;
         let is_tls = match uri.scheme_str() {
@@ -80,7 +94,8 @@ impl UpstreamUrl {
         let path = if has_path { uri.path() } else { "" };
         Ok(Self {
             text: text.into(),
-            shown: shown(text).into(),
+            shown: shown.into(),
+            sources: Box::default(),
             server: Server::Tcp { address: address.into(), is_tls },
             host,
             path: path.to_owned(),
@@ -89,7 +104,7 @@ impl UpstreamUrl {
     }
 
     /// `unix:/FILE` or `unix:/FILE:/PATH?QUERY`.
-    fn unix(text: &str, rest: &str) -> Result<Self, String> {
+    fn unix(text: &str, shown: &str, rest: &str) -> Result<Self, String> {
         let (file, target) =
             rest.split_once(":/").map_or((rest, None), |(file, target)| (file, Some(target)));
         if !file.starts_with('/') || file.len() < 2 {
@@ -99,7 +114,8 @@ impl UpstreamUrl {
             format!("/{}", target.unwrap_or_default()).parse().map_err(|_| "has an invalid path")?;
         Ok(Self {
             text: text.into(),
-            shown: shown(text).into(),
+            shown: shown.into(),
+            sources: Box::default(),
             server: Server::Unix(Path::new(file).into()),
             host: HeaderValue::from_static("localhost"),
             path: if target.is_some() { uri.path().to_owned() } else { String::new() },
@@ -107,7 +123,7 @@ impl UpstreamUrl {
         })
     }
 
-    /// As in the configuration: may hold a key in its query. `Display` leaves that out.
+    /// With references expanded: may hold a key, which `Display` leaves out.
     pub(crate) fn text(&self) -> &Arc<str> {
         &self.text
     }

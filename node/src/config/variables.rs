@@ -25,7 +25,10 @@ const OTHERS: [&str; 8] = ["config", "system", SECRET, TLS_CERT, TLS_KEY, ADMIN_
 pub(crate) fn is_confidential(name: &OsStr) -> bool {
     let key = name.as_encoded_bytes().strip_prefix(PREFIX.as_bytes());
     key.is_some_and(|key| {
-        [SECRET, ADMIN_TOKEN].iter().any(|secret| key.eq_ignore_ascii_case(secret.as_bytes()))
+        // Routes and URLs may contain tokens.
+        [SECRET, ADMIN_TOKEN, "route", "upstream", "otlp"]
+            .iter()
+            .any(|secret| key.eq_ignore_ascii_case(secret.as_bytes()))
     })
 }
 
@@ -111,7 +114,7 @@ mod tests {
 
     #[test]
     fn secrets_are_kept_from_children_however_they_are_spelled() {
-        let confidential = ["RINGWAY_SECRET", "RINGWAY_Secret", "RINGWAY_ADMIN_TOKEN"];
+        let confidential = ["RINGWAY_SECRET", "RINGWAY_Secret", "RINGWAY_ADMIN_TOKEN", "RINGWAY_ROUTE"];
         let others = ["RINGWAY_SECRET_FILE", "RINGWAY_SESSION", "SECRET"];
         assert!(confidential.iter().all(|name| is_confidential(name.as_ref())));
         assert!(!others.iter().any(|name| is_confidential(name.as_ref())));

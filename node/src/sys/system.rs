@@ -58,6 +58,34 @@ pub(crate) trait System: Debug + Sync {
         false
     }
 
+    /// Removes this process's environment from the process table. The variables keep their values.
+    ///
+    /// # Safety
+    ///
+    /// The process must have one thread, and must not have changed its environment.
+    #[expect(unsafe_code, reason = "changes the environment")]
+    unsafe fn hide_environment(&self) {}
+
+    /// Denies unprivileged processes the memory and descriptors of this process and its forks. Also ends core dumps.
+    fn forbid_inspection(&self) {}
+
+    /// Has this process and its future descendants killed first when memory runs out, the largest before the others. Must
+    /// come before [`forbid_inspection`](Self::forbid_inspection).
+    fn volunteer_for_oom_kill(&self) {}
+
+    /// Checks that [`confine`](Self::confine) can work; the error is for the user.
+    fn check_sandbox(&self) -> Result<(), String> {
+        Err(format!("the {} system layer has none", self.name()))
+    }
+
+    /// Does the slow part of [`confine`](Self::confine) once for all future forks of this process.
+    fn prepare_sandbox(&self, _admin_port: u16) {}
+
+    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`.
+    fn confine(&self, _command: &mut Command, _sandbox: &Sandbox, _own: &[PathBuf]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// In process 1 of a container, forks and reaps orphans until the fork exits, then returns its exit code. Returns
     /// `None` in the process that is to run the program. Must be called before any thread is started.
     fn run_init(&self) -> io::Result<Option<ExitCode>> {

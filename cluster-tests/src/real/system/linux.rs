@@ -15,9 +15,16 @@ const EXEC: Duration = Duration::from_secs(1);
 
 /// The living processes whose environment contains `variable`, written as `NAME=value`.
 pub(crate) fn processes_with(variable: &str) -> Vec<Found> {
+    pids().filter(|pid| carries(*pid, variable.as_bytes())).filter_map(look).collect()
+}
+
+pub(super) fn process_table() -> Vec<Found> {
+    pids().filter_map(look).collect()
+}
+
+fn pids() -> impl Iterator<Item = libc::pid_t> {
     let entries = std::fs::read_dir("/proc").expect("/proc is mounted");
-    let pids = entries.flatten().filter_map(|entry| entry.file_name().to_string_lossy().parse().ok());
-    pids.filter(|pid| carries(*pid, variable.as_bytes())).filter_map(look).collect()
+    entries.flatten().filter_map(|entry| entry.file_name().to_string_lossy().parse().ok())
 }
 
 fn carries(pid: libc::pid_t, variable: &[u8]) -> bool {

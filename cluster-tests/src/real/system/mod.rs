@@ -42,6 +42,23 @@ pub fn is_portable() -> bool {
     !cfg!(target_os = "linux") || std::env::var_os(VARIABLE).is_some_and(|value| value == "portable")
 }
 
+/// All processes except zombies.
+pub fn living() -> Vec<Found> {
+    process_table().into_iter().filter(|process| !matches!(process.state, 'Z' | 'X')).collect()
+}
+
+/// The living descendants of a process. Ringway's own processes hide their environment, so no mark finds them.
+pub fn below(ancestor: libc::pid_t) -> Vec<Found> {
+    let (mut others, mut found, mut parents) = (living(), Vec::new(), vec![ancestor]);
+    while let Some(parent) = parents.pop() {
+        for child in others.extract_if(.., |process| process.parent == parent) {
+            parents.push(child.pid);
+            found.push(child);
+        }
+    }
+    found
+}
+
 /// Sends a signal to a process that the test started, directly or through a node.
 pub fn signal(pid: libc::pid_t, signal: libc::c_int) -> nix::Result<()> {
     nix::sys::signal::kill(Pid::from_raw(pid), Signal::try_from(signal)?)

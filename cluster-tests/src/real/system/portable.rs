@@ -13,6 +13,10 @@ pub(crate) fn processes_with(variable: &str) -> Vec<Found> {
     table.lines().filter(|row| row.split(' ').any(|word| word == variable)).filter_map(parse).collect()
 }
 
+pub(super) fn process_table() -> Vec<Found> {
+    ps(&[WITH_ENVIRONMENT, "-o", "pid,ppid,pgid,state,command"]).lines().filter_map(parse).collect()
+}
+
 fn parse(row: &str) -> Option<Found> {
     let mut words = row.split_whitespace();
     Some(Found {

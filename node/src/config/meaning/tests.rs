@@ -5,6 +5,8 @@ use crate::config::{Key, OwnAddress, Protocol, Upstream, Variables};
 use proto::core::routing::OnLoss;
 use std::time::Duration;
 
+mod references;
+
 fn read(text: &str) -> Result<Config, Mistakes> {
     load(Some((Path::new("node.toml"), text)), Flags::default())
 }

@@ -35,6 +35,7 @@ pub(super) fn fork_program() -> io::Result<Option<ExitCode>> {
     if let Ok((signals, ForkResult::Parent { child })) = forked {
         // Another name, so that killing "ringway" by name reaches the program.
         let _ = prctl::set_name(c"init");
+        let _ = prctl::set_dumpable(false); // its memory holds the node's environment
         return Ok(Some(serve(child, &signals)));
     }
     mask.thread_set_mask()?;

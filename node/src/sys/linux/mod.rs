@@ -1,9 +1,11 @@
 //! The Linux implementation. Errors of optional settings are ignored, because some sandboxes lack them.
 
+mod environment;
 mod init;
 mod procfs;
+mod sandbox;
 
-use super::system::{Clock, ProcessUsage, System};
+use super::system::{Clock, ProcessUsage, Sandbox, System};
 use nix::{
     errno::Errno,
     sys::{
@@ -78,6 +80,32 @@ impl System for Linux {
 
     fn is_running(&self, pid: Pid) -> bool {
         procfs::is_running(pid)
+    }
+
+    #[expect(unsafe_code, reason = "changes the environment")]
+    unsafe fn hide_environment(&self) {
+        // SAFETY: the caller's guarantees are the same.
+        unsafe { environment::hide() };
+    }
+
+    fn forbid_inspection(&self) {
+        let _ = prctl::set_dumpable(false);
+    }
+
+    fn volunteer_for_oom_kill(&self) {
+        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    }
+
+    fn check_sandbox(&self) -> Result<(), String> {
+        sandbox::check()
+    }
+
+    fn prepare_sandbox(&self, admin_port: u16) {
+        sandbox::prepare(admin_port);
+    }
+
+    fn confine(&self, command: &mut Command, sandbox: &Sandbox, own: &[PathBuf]) -> io::Result<()> {
+        sandbox::confine(command, sandbox, own)
     }
 
     fn run_init(&self) -> io::Result<Option<ExitCode>> {

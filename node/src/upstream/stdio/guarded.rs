@@ -2,7 +2,7 @@
 
 use super::guardian::{END_SESSION, Order, Report, hand_over};
 use super::processes::Processes;
-use crate::config::ChildCommand;
+use crate::config::{ChildCommand, is_confidential};
 use crate::sys::{self, System};
 use nix::unistd::Pid;
 use std::{
@@ -55,6 +55,7 @@ pub(super) struct Guardian {
 
 impl Guardian {
     pub(super) fn start(system: &'static dyn System) -> io::Result<Self> {
+        system.forbid_inspection(); // not earlier, so that a node without children can be debugged
         let (ours, theirs) = Socket::pair()?;
         ours.set_nonblocking(true)?;
         let mut process = guardian_command(system)?
@@ -96,6 +97,7 @@ impl Guardian {
     }
 
     async fn request_child(&self, order: &[u8]) -> io::Result<Guarded> {
+        let denied_port = Order::read(order)?.launch.sandbox.map_or(0, |sandbox| sandbox.admin_port);
         let (control, wardens_control) = Socket::pair()?;
         let (stdin, childs_stdin) = io::pipe().map(|(reader, writer)| (writer, reader))?;
         let (stdout, childs_stdout) = io::pipe()?;
@@ -103,7 +105,7 @@ impl Guardian {
         {
             let what =
                 [wardens_control.as_fd(), childs_stdin.as_fd(), childs_stdout.as_fd(), childs_stderr.as_fd()];
-            let hand_over = || hand_over(self.socket.as_fd(), what);
+            let hand_over = || hand_over(self.socket.as_fd(), what, denied_port);
             let handed_over = self.socket.async_io(Interest::WRITABLE, hand_over).await;
             handed_over.map_err(|_| io::ErrorKind::ConnectionAborted)?;
         }
@@ -138,6 +140,9 @@ impl Guardian {
 fn guardian_command(system: &dyn System) -> io::Result<Command> {
     let mut command = Command::new(system.executable()?);
     command.arg0("ringway").args(ARGUMENTS).env(sys::VARIABLE, system.name());
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_confidential(name)) {
+        command.env_remove(name);
+    }
     Ok(command)
 }
 
@@ -243,10 +248,13 @@ impl Order {
         folder: Option<&str>,
         caller_env: &BTreeMap<String, String>,
     ) -> io::Result<Self> {
+        // The child may have another working directory.
+        let absolute = folder.map(std::path::absolute).transpose()?;
+        let folder = absolute.as_deref().and_then(|path| path.to_str()).or(folder);
         let mut launch = command.launch(folder, caller_env).map_err(io::Error::other)?;
         launch.env.extend(folder.map(|path| (FOLDER_MARK.to_owned(), path.to_owned())));
         launch.env.insert(SESSION_MARK.to_owned(), name.to_owned());
-        Ok(Self { launch, folder: folder.map(Into::into), open_files: sys::open_files::at_start() })
+        Ok(Self { launch, folder: absolute, open_files: sys::open_files::at_start() })
     }
 }
 

@@ -5,26 +5,19 @@
 
 use super::{
     deaths::Deaths,
+    directories::Directories,
+    spawn::spawn,
     wire::{Order, Report},
 };
-use crate::config::is_confidential;
 use crate::sys::{self, reap};
 use nix::{
-    fcntl::{Flock, FlockArg},
     poll::PollTimeout,
-    sys::{
-        resource::{Resource, getrlimit, setrlimit},
-        signal::{self, SigSet, Signal},
-    },
+    sys::signal::{self, Signal},
     unistd::Pid,
 };
 use std::{
     io::{self, Read},
-    os::{
-        fd::OwnedFd,
-        unix::{net::UnixStream, process::CommandExt},
-    },
-    process::Command,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     time::{Duration, Instant},
 };
 
@@ -48,43 +41,19 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
     let deaths = Deaths::listen()?; // the guardian's does not report this process's children
     sys::current().adopt_orphans()?;
     Report::Forked(Pid::this().as_raw()).send(&control);
-    let mut warden = Warden { lock: None, control, deaths, child: None, end: End::None };
-    let locked = order.folder.as_deref().map(lock).transpose().map(|lock| warden.lock = lock);
-    match locked.and_then(|()| start(&order, pipes)) {
+    let mut warden = Warden { held: Directories::default(), control, deaths, child: None, end: End::None };
+    match spawn(&order, pipes, &mut warden.held) {
         Ok(child) => {
             warden.child = Some(child);
             Report::Started(child.as_raw()).send(&warden.control);
             warden.watch()
         }
         Err(error) => {
+            drop(warden.held);
             Report::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)).send(&warden.control);
             Ok(())
         }
     }
-}
-
-fn lock(folder: &std::path::Path) -> io::Result<Flock<std::fs::File>> {
-    Flock::lock(std::fs::File::open(folder)?, FlockArg::LockShared).map_err(|(_, errno)| errno.into())
-}
-
-/// Starts the child in a process group of its own, with an empty signal mask.
-#[expect(unsafe_code, reason = "what a child does between fork and exec can't be checked by the compiler")]
-fn start(order: &Order, [stdin, stdout, stderr]: [OwnedFd; 3]) -> io::Result<Pid> {
-    if let Some(open_files) = order.open_files {
-        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-        setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
-    }
-    let mut command = Command::new(&order.launch.program);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| is_confidential(name) || name == sys::VARIABLE) {
-        command.env_remove(name);
-    }
-    command.args(&order.launch.arguments).envs(&order.launch.env).process_group(0);
-    command.stdin(stdin).stdout(stdout).stderr(stderr);
-    sys::current().kill_with_parent(&mut command);
-    // SAFETY: the closure makes one system call and does not allocate.
-    unsafe { command.pre_exec(|| Ok(SigSet::empty().thread_set_mask()?)) };
-    let child = command.spawn()?.id();
-    Ok(Pid::from_raw(child.cast_signed()))
 }
 
 /// How far the session has been ended.
@@ -100,7 +69,7 @@ enum End {
 
 struct Warden {
     /// Dropped before `control`, whose end tells the node that the folder is free.
-    lock: Option<Flock<std::fs::File>>,
+    held: Directories,
     /// The node sends one byte when the session ends; end of file means that the node has ended.
     control: UnixStream,
     deaths: Deaths,

@@ -1,7 +1,9 @@
 //! The protocol between a node, its guardian and the wardens.
 //!
-//! To the guardian: one byte for each new child, with four descriptors (`SCM_RIGHTS`): the *control* socket
-//! to its warden, and the child's ends of the three pipes. On the control socket the node sends one [`Order`]
+//! To the guardian: two bytes for each new child (the port that its sandbox denies, or 0), with four descriptors
+//! (`SCM_RIGHTS`): the *control* socket to its warden, and the child's ends of the three pipes.
+//!
+//! On the control socket the node sends one [`Order`]
 //! and later [`END_SESSION`]; end of file means that the node is gone. The warden answers with [`Report`]s, and
 //! closes the socket when no process of the session is left.
 
@@ -107,18 +109,23 @@ impl Report {
 
 /// Sends the guardian the descriptors for one child: the control socket, and the child's stdin, stdout and
 /// stderr.
-pub(in super::super) fn hand_over(guardian: BorrowedFd<'_>, what: [BorrowedFd<'_>; 4]) -> io::Result<()> {
+pub(in super::super) fn hand_over(
+    guardian: BorrowedFd<'_>,
+    what: [BorrowedFd<'_>; 4],
+    denied_port: u16,
+) -> io::Result<()> {
     let what = what.map(|one| one.as_raw_fd());
-    let (one_byte, rights) = ([IoSlice::new(&[0])], [ControlMessage::ScmRights(&what)]);
-    sendmsg::<()>(guardian.as_raw_fd(), &one_byte, &rights, MsgFlags::empty(), None)?;
+    let port = denied_port.to_be_bytes();
+    let (data, rights) = ([IoSlice::new(&port)], [ControlMessage::ScmRights(&what)]);
+    sendmsg::<()>(guardian.as_raw_fd(), &data, &rights, MsgFlags::empty(), None)?;
     Ok(())
 }
 
 /// Receives the descriptors for the next child; `None` if the node has ended.
-pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3])>> {
-    let (mut byte, mut room) = ([0], cmsg_space!([RawFd; 4]));
-    let mut one_byte = [IoSliceMut::new(&mut byte)];
-    let message = recvmsg::<()>(node.as_raw_fd(), &mut one_byte, Some(&mut room), MsgFlags::empty())?;
+pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3], u16)>> {
+    let (mut port, mut room) = ([0; 2], cmsg_space!([RawFd; 4]));
+    let mut data = [IoSliceMut::new(&mut port)];
+    let message = recvmsg::<()>(node.as_raw_fd(), &mut data, Some(&mut room), MsgFlags::empty())?;
     if message.bytes == 0 {
         return Ok(None);
     }
@@ -135,7 +142,7 @@ pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [Ow
     let received = <[OwnedFd; 4]>::try_from(received);
     let [control, pipes @ ..] =
         received.map_err(|_| io::Error::other("four descriptors belong to a child"))?;
-    Ok(Some((control.into(), pipes)))
+    Ok(Some((control.into(), pipes, u16::from_be_bytes(port))))
 }
 
 #[expect(unsafe_code, reason = "nix gives received descriptors as numbers")]
@@ -183,9 +190,10 @@ mod tests {
         let (mut stdin_end, stdin) = UnixStream::pair().expect("a socket pair");
         let (_stdout_end, stdout) = UnixStream::pair().expect("a socket pair");
         let what = [control.as_fd(), stdin.as_fd(), stdout.as_fd(), stdout.as_fd()];
-        hand_over(node.as_fd(), what).expect("sent");
+        hand_over(node.as_fd(), what, 9_400).expect("sent");
         drop(node);
-        let (mut control, [stdin, ..]) = take_over(&guardian).expect("received").expect("one child");
+        let (mut control, [stdin, ..], port) = take_over(&guardian).expect("received").expect("one child");
+        assert_eq!(port, 9_400);
         control.write_all(b"a").expect("written");
         stdin_end.write_all(b"b").expect("written");
         let (mut first, mut second) = ([0], [0]);

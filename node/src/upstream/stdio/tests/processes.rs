@@ -6,6 +6,7 @@ pub(super) struct Process {
     pub(super) pid: Pid,
     pub(super) parent: Pid,
     pub(super) group: Pid,
+    pub(super) is_stopped: bool,
 }
 
 /// All processes except zombies.
@@ -13,7 +14,8 @@ pub(super) fn running() -> Vec<Process> {
     let parse = |row: &str| {
         let fields: Vec<_> = row.split_whitespace().take(4).collect();
         let [pid, parent, group] = [0, 2, 3].map(|at| Pid::from_raw(fields[at].parse().expect("a number")));
-        (!fields[1].starts_with(['Z', 'X'])).then_some(Process { pid, parent, group })
+        let is_stopped = fields[1].starts_with('T');
+        (!fields[1].starts_with(['Z', 'X'])).then_some(Process { pid, parent, group, is_stopped })
     };
     table().lines().filter_map(parse).collect()
 }

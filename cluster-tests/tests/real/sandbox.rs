@@ -1,0 +1,129 @@
+//! What a stdio server can see of its node and of other servers.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::mcp::Session;
+use cluster_tests::real::wait::wait_until;
+use cluster_tests::real::{binaries, places, system};
+use serde_json::json;
+
+/// A server that runs the name of a tool as a shell command. Commands and their output have no double quotes.
+const SHELL: &str = r#"
+while read -r line; do
+  [[ $line =~ \"id\":([^,}]+) ]] || continue
+  id=${BASH_REMATCH[1]}
+  result='"protocolVersion":"2025-06-18","capabilities":{},"serverInfo":{"name":"shell","version":"1"}'
+  if [[ $line == *tools/call* && $line =~ \"name\":\"([^\"]*) ]]; then
+    text=$(eval "${BASH_REMATCH[1]}" </dev/null) || text=failed
+    result='"content":[{"type":"text","text":"'$text'"}]'
+  fi
+  echo '{"jsonrpc":"2.0","id":'"$id"',"result":{'"$result"'}}'
+done"#;
+
+struct Shell(Session, String);
+
+impl Shell {
+    async fn open(cluster: &Cluster, path: &str) -> Shell {
+        let url = cluster.node("a").url(path);
+        Shell(Session::open(&url).await.unwrap(), url)
+    }
+
+    async fn run(&self, command: &str) -> String {
+        self.0.call(&self.1, 2, command, json!({})).await.unwrap()
+    }
+
+    async fn can(&self, command: &str) -> bool {
+        self.run(&format!("({command}) >/dev/null")).await != "failed"
+    }
+}
+
+/// Serves the shell at `/plain` and, with `settings`, at `/mcp`. Also returns the node's home directory.
+async fn start(settings: &str) -> (Cluster, PathBuf) {
+    let dir = places::scratch("sandbox").unwrap();
+    fs::write(dir.join("token"), "first-token\n").unwrap();
+    let home = dir.display();
+    let shell = format!("command = ['bash', '-c', '''{SHELL}''']\nstate = true\ncwd = '{{state}}/work'");
+    let config = format!(
+        "state_dir = '{home}/.local/state/ringway'\n\
+         [[route]]\npath = '/plain'\n{shell}\nenv = {{ A = '${{env:TOKEN}}', B = '${{file:{home}/token}}' }}\n\
+         [[route]]\npath = '/mcp'\n{shell}\n{settings}"
+    );
+    let under = ["env", "TOKEN=made-up", "OTHER=kept", &format!("HOME={home}")].map(str::to_owned);
+    (Plan::nodes(1).config(config).under("a", under.into()).start().await.unwrap(), dir)
+}
+
+#[tokio::test]
+async fn child_gets_only_its_own_secrets() {
+    let (cluster, home) = start("").await;
+    assert_eq!(Shell::open(&cluster, "/plain").await.run("echo $A $B").await, "made-up first-token");
+    fs::write(home.join("token"), "next-token").unwrap();
+    assert_eq!(Shell::open(&cluster, "/plain").await.run("echo $B").await, "next-token");
+    let other = Shell::open(&cluster, "/mcp").await;
+    assert_eq!(other.run("echo $TOKEN $A $OTHER").await, "kept");
+    assert!(other.can("test . -ef $RINGWAY_STATE/work").await);
+    let node = &cluster.node("a").process;
+    assert!(!node.log().contains("made-up") && !node.log().contains("-token"));
+    if !system::is_portable() {
+        assert!(other.can("grep OTHER /proc/$$/environ").await);
+        for pid in [&node.pid().to_string(), "$PPID", "$(cut -d' ' -f4 /proc/$PPID/stat)"] {
+            assert!(!other.can(&format!("grep TOKEN /proc/{pid}/environ")).await, "{pid}");
+        }
+        assert_eq!(other.run("cat /proc/self/oom_score_adj").await, "1000");
+        assert!(cluster.metric("a", "process_open_fds", &[]).await.unwrap() > 0.0);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn sandbox_hides_folders_secrets_and_admin_port() {
+    let (cluster, home) = start("sandbox = true").await;
+    fs::hard_link(home.join("token"), home.join("link")).unwrap();
+    fs::write(home.join("ordinary"), "text").unwrap();
+    let (ann, bob) = (Shell::open(&cluster, "/mcp").await, Shell::open(&cluster, "/mcp").await);
+    let plain = Shell::open(&cluster, "/plain").await;
+    let (folder, temporary) = (ann.run("echo a >diary; pwd").await, ann.run("mktemp").await);
+    let (node, secret) = (cluster.node("a"), cluster.secret_flag()[1]);
+    assert!(!bob.can("cat ~/token").await);
+    fs::write(home.join("renewed"), "next-token").unwrap();
+    fs::rename(home.join("renewed"), home.join("token")).unwrap();
+    for denied in [
+        &format!("cat {folder}/diary"),
+        &format!("echo b >>{folder}/diary"),
+        &format!("ls {folder}"),
+        &format!("cat {temporary}"),
+        &format!("cat /proc/{}/environ", ann.run("echo $$").await),
+        &format!("cat {secret}"),
+        &format!("cat $(dirname {secret})/ringway.toml"),
+        &format!(": </dev/tcp/127.0.0.1/{}", node.admin.port()),
+        "ls $RINGWAY_STATE/..",
+        "cat ~/token",
+        "cat ~/link",
+    ] {
+        assert!(plain.can(denied).await && !bob.can(denied).await, "{denied}");
+    }
+    for allowed in [
+        "mkdir a b && echo a >a/file && ln a/file b && ls b && rm -r a",
+        "mv $(mktemp) .",
+        "echo a >~/.npm/a && echo a >~/.local/share/a",
+        "cat ~/ordinary",
+        &format!(": </dev/tcp/127.0.0.1/{}", node.listen.port()),
+    ] {
+        assert!(bob.can(allowed).await, "{allowed}");
+    }
+    ann.0.delete(&ann.1).await.unwrap();
+    let is_gone = async || !fs::exists(&temporary).unwrap();
+    wait_until("the temporary file is removed", Duration::from_secs(30), is_gone).await;
+}
+
+#[tokio::test]
+async fn missing_sandbox_is_refused() {
+    let file = places::scratch("no-sandbox").unwrap().join("node.toml");
+    fs::write(&file, "[[route]]\npath = '/mcp'\ncommand = 'cat'\nsandbox = true").unwrap();
+    let mut command = tokio::process::Command::new(binaries::ringway().await.unwrap());
+    let output = command.arg("check").arg(&file).env(system::VARIABLE, "portable").output().await.unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("sandbox = false"), "{output:?}");
+}

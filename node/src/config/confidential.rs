@@ -1,0 +1,81 @@
+//! Finds the variables and files of a configuration that children must not see.
+
+use super::template::Source;
+use super::{AdminToken, AuditTo, Auth, Config, Jwks, Upstream};
+use std::path::{Path, PathBuf};
+
+/// Variables that programs need, and that stay inherited even if a route refers to them.
+const ORDINARY: [&str; 13] = [
+    "HOME",
+    "HOSTNAME",
+    "LANG",
+    "LOGNAME",
+    "PATH",
+    "PWD",
+    "SHELL",
+    "TERM",
+    "TMPDIR",
+    "TZ",
+    "USER",
+    "LD_LIBRARY_PATH",
+    "PYTHONPATH",
+];
+const ORDINARY_PREFIXES: [&str; 3] = ["LC_", "XDG_", "SSL_CERT_"];
+
+/// Adds them to [`Config::private`]. `file` is the configuration's own.
+pub(super) fn register(config: &Config, file: Option<&Path>) {
+    let (mut variables, mut files) = (Vec::new(), Vec::from_iter(file.map(PathBuf::from)));
+    files.extend(config.secret_file.clone());
+    files.extend(config.tls.as_ref().map(|tls| tls.key.clone()));
+    if let Some(AdminToken::InFile(path)) = &config.admin_token {
+        files.push(path.clone());
+    }
+    if let Some(AuditTo::File { path, .. }) = &config.audit {
+        files.push(path.clone());
+    }
+    files.extend(config.routes.iter().filter_map(|route| route.auth.as_deref()).flat_map(auth_files));
+    for source in config.routes.iter().flat_map(|route| &route.upstreams).flat_map(sources) {
+        match source {
+            Source::Env(name) if !is_ordinary(&name) => variables.push(name),
+            Source::File(path) => files.push(path),
+            Source::Env(_) | Source::Header(_) => {}
+        }
+    }
+    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+    let files = files.iter().map(absolute).filter(|path| !is_stream(path)).collect();
+    config.private.add(variables, files, absolute(&config.state_folders.parent));
+}
+
+fn sources(upstream: &Upstream) -> Vec<Source> {
+    match upstream {
+        Upstream::Stdio(command) => command.sources(),
+        Upstream::Http(server) | Upstream::HttpSse(server) => {
+            let headers = server.settings.headers.iter().flat_map(|(_, text)| text.0.sources());
+            let key = server.settings.identity.as_ref().map(|files| Source::File(files.key.clone()));
+            headers.chain(&*server.url.sources).cloned().chain(key).collect()
+        }
+    }
+}
+
+fn auth_files(auth: &Auth) -> Vec<PathBuf> {
+    let (mut files, jwt) = match auth {
+        Auth::Header(_) => (Vec::new(), None),
+        Auth::Jwt(jwt) => (Vec::new(), Some(jwt)),
+        Auth::ApiKeys(file, jwt) => (vec![file.clone()], jwt.as_ref()),
+    };
+    files.extend(jwt.and_then(|jwt| jwt.client.as_ref()?.secret_file.clone()));
+    // The keys are public, but a child that could add one could sign in as any caller.
+    if let Some(Jwks::File(path)) = jwt.map(|jwt| &jwt.jwks) {
+        files.push(path.clone());
+    }
+    files
+}
+
+fn is_ordinary(name: &str) -> bool {
+    ORDINARY.contains(&name) || ORDINARY_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Such as `/dev/stdout` or `/dev/fd/63`, which mean something else in a child.
+fn is_stream(path: &Path) -> bool {
+    path.starts_with("/proc") || (path.starts_with("/dev") && !path.starts_with("/dev/shm"))
+}

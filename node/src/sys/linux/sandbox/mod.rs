@@ -1,0 +1,51 @@
+//! The sandbox of a child. It is made of Landlock and seccomp, which need no privileges and work in containers.
+
+mod files;
+mod network;
+
+pub(super) use network::prepare;
+
+use crate::sys::system::Sandbox;
+use nix::errno::Errno;
+use std::{io, os::unix::process::CommandExt, path::PathBuf, process::Command};
+
+/// What a child of root keeps: bits 0 to 7 (files and user ids) but `CAP_DAC_READ_SEARCH`, and `CAP_NET_BIND_SERVICE`.
+/// Others would let it inspect processes outside the sandbox or send raw packets.
+const KEPT_CAPABILITIES: u32 = 0b100_1111_1011;
+const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
+
+pub(super) fn check() -> Result<(), String> {
+    network::empty_ruleset().map_err(|_| "it needs Linux 6.7 or later with Landlock enabled")?;
+    network::filter().map(drop).map_err(|error| error.to_string())
+}
+
+#[expect(unsafe_code, reason = "the compiler can't check code that runs between fork and exec")]
+pub(super) fn confine(command: &mut Command, sandbox: &Sandbox, own: &[PathBuf]) -> io::Result<()> {
+    // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
+    let mut layers = vec![files::ruleset(sandbox, own)?, network::ruleset(sandbox.admin_port)?];
+    let filter = network::filter().map_err(io::Error::other)?;
+    let enter = move || {
+        for layer in layers.drain(..) {
+            layer.restrict_self().map_err(|_| Errno::last())?; // also sets no_new_privs
+        }
+        seccompiler::apply_filter(&filter).map_err(|_| Errno::last())?;
+        drop_capabilities()
+    };
+    // SAFETY: the closure only makes system calls and does not allocate.
+    unsafe { command.pre_exec(enter) };
+    Ok(())
+}
+
+/// With no_new_privs, exec does not restore them.
+#[expect(unsafe_code, reason = "capget(2) and capset(2) have no safe wrappers")]
+fn drop_capabilities() -> io::Result<()> {
+    let (mut header, mut sets) = ([CAPABILITY_VERSION_3, 0], [[0_u32; 3]; 2]);
+    // SAFETY: the arrays have the layout of version 3: a header, and the low and high halves of three sets.
+    Errno::result(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), sets.as_mut_ptr()) })?;
+    let kept = [sets[0].map(|set| set & KEPT_CAPABILITIES), [0; 3]];
+    if kept != sets {
+        // SAFETY: as above.
+        Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), kept.as_ptr()) })?;
+    }
+    Ok(())
+}
