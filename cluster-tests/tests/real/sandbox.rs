@@ -44,6 +44,7 @@ impl Shell {
 async fn start(settings: &str) -> (Cluster, PathBuf) {
     let dir = places::scratch("sandbox").unwrap();
     fs::write(dir.join("token"), "first-token\n").unwrap();
+    fs::create_dir_all(dir.join(".local/state/ringway")).unwrap();
     let home = dir.display();
     let shell = format!("command = ['bash', '-c', '''{SHELL}''']\nstate = true\ncwd = '{{state}}/work'");
     let config = format!(

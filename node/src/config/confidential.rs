@@ -1,8 +1,11 @@
 //! Finds the variables and files of a configuration that children must not see.
 
 use super::template::Source;
-use super::{AdminToken, AuditTo, Auth, Config, Jwks, Upstream};
-use std::path::{Path, PathBuf};
+use super::{Auth, Jwks, Private, Route, Upstream};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Variables that programs need, and that stay inherited even if a route refers to them.
 const ORDINARY: [&str; 13] = [
@@ -22,28 +25,20 @@ const ORDINARY: [&str; 13] = [
 ];
 const ORDINARY_PREFIXES: [&str; 3] = ["LC_", "XDG_", "SSL_CERT_"];
 
-/// Adds them to [`Config::private`]. `file` is the configuration's own.
-pub(super) fn register(config: &Config, file: Option<&Path>) {
-    let (mut variables, mut files) = (Vec::new(), Vec::from_iter(file.map(PathBuf::from)));
-    files.extend(config.secret_file.clone());
-    files.extend(config.tls.as_ref().map(|tls| tls.key.clone()));
-    if let Some(AdminToken::InFile(path)) = &config.admin_token {
-        files.push(path.clone());
-    }
-    if let Some(AuditTo::File { path, .. }) = &config.audit {
-        files.push(path.clone());
-    }
-    files.extend(config.routes.iter().filter_map(|route| route.auth.as_deref()).flat_map(auth_files));
-    for source in config.routes.iter().flat_map(|route| &route.upstreams).flat_map(sources) {
+/// Adds those of the `routes` to `private`, together with the node's own `files`.
+pub(super) fn register(private: &Private, routes: &[Arc<Route>], mut files: Vec<PathBuf>, state_dir: &Path) {
+    let mut variables = Vec::new();
+    files.extend(routes.iter().filter_map(|route| route.auth.as_deref()).flat_map(auth_files));
+    for source in routes.iter().flat_map(|route| &route.upstreams).flat_map(sources) {
         match source {
             Source::Env(name) if !is_ordinary(&name) => variables.push(name),
             Source::File(path) => files.push(path),
             Source::Env(_) | Source::Header(_) => {}
         }
     }
-    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-    let files = files.iter().map(absolute).filter(|path| !is_stream(path)).collect();
-    config.private.add(variables, files, absolute(&config.state_folders.parent));
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let files = files.iter().map(|path| absolute(path)).filter(|path| !is_stream(path)).collect();
+    private.add(variables, files, absolute(state_dir));
 }
 
 fn sources(upstream: &Upstream) -> Vec<Source> {

@@ -7,8 +7,8 @@ use super::routes::Short;
 use super::variables::{ADMIN_TOKEN, SECRET, TLS_CERT, TLS_KEY};
 use super::written::{At, Mistake, Mistakes, Place, Table};
 use super::{
-    AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, confidential, isolated,
-    limits, parse_secrets, routes, token,
+    AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, isolated, limits,
+    parse_secrets, routes, token,
 };
 use crate::shared::text;
 use crate::telemetry::log_filter;
@@ -143,7 +143,7 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
             otlp,
             otlp_sample,
         })
-        .inspect(|loaded| confidential::register(loaded, config)),
+        .inspect(|loaded| loaded.register_private(config)),
         _ => {
             mistakes.0.sort_by_key(|mistake| (mistake.place.is_none(), mistake.place));
             Err(mistakes)

@@ -62,7 +62,11 @@ pub(crate) use written::{Mistakes, Place};
 use crate::tls::server::TlsFiles;
 use ipnet::IpNet;
 use proto::id::{ClusterSecret, NodeName};
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The form of the log's lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -133,12 +137,26 @@ impl Config {
 
     /// The same warnings as of the cluster's secret, about the operators' token and the key for TLS.
     pub(crate) fn exposures(&self) -> Vec<String> {
+        self.credential_files().filter_map(|file| exposure(file)).collect()
+    }
+
+    /// Records what children must not see. `file` is the configuration's own.
+    fn register_private(&self, file: Option<&Path>) {
+        let mut files: Vec<_> = self.credential_files().chain(&self.secret_file).cloned().collect();
+        files.extend(file.map(PathBuf::from));
+        if let Some(AuditTo::File { path, .. }) = &self.audit {
+            files.push(path.clone());
+        }
+        confidential::register(&self.private, &self.routes, files, &self.state_folders.parent);
+    }
+
+    fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
         let token = match &self.admin_token {
             Some(AdminToken::InFile(file)) => Some(file),
             Some(AdminToken::Given(_)) | None => None,
         };
         let key = self.tls.as_ref().map(|tls| &tls.key);
-        token.into_iter().chain(key).filter_map(|file| exposure(file)).collect()
+        token.into_iter().chain(key)
     }
 }
 

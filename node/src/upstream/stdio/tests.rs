@@ -255,7 +255,7 @@ async fn spare_children_serve_one_session_each_and_are_replaced(children: Childr
 on_each_system!(a_child_has_the_limit_of_open_files_that_is_ordered);
 async fn a_child_has_the_limit_of_open_files_that_is_ordered(children: Children) {
     let guardian = children.guardian().expect("a guardian");
-    let mut order = Order::of(&sh("ulimit -Sn"), "limit", None).expect("no folder");
+    let mut order = Order::of(&sh("ulimit -Sn"), "limit", None, &Default::default()).expect("no folder");
     order.open_files = Some(123);
     let mut child = guardian.start_child(&order.to_bytes().expect("short")).await.expect("a shell");
     let mut said = String::new();
