@@ -8,6 +8,7 @@ mod auth;
 mod cluster_name;
 mod collector;
 mod command;
+mod confidential;
 mod fixed;
 mod isolated;
 mod keys;
@@ -61,7 +62,11 @@ pub(crate) use written::{Mistakes, Place};
 use crate::tls::server::TlsFiles;
 use ipnet::IpNet;
 use proto::id::{ClusterSecret, NodeName};
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The form of the log's lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -101,6 +106,7 @@ pub(crate) struct Config {
     pub(crate) buffered_len_max: usize,
     pub(crate) new_sessions: NewSessions,
     pub(crate) state_folders: StateFolders,
+    pub(crate) private: Private,
     /// Proxies whose headers about the caller are trusted.
     pub(crate) trusted_proxies: Vec<IpNet>,
     /// Nodes reach each other through something that refuses connections also while the node behind it lives.
@@ -131,12 +137,26 @@ impl Config {
 
     /// The same warnings as of the cluster's secret, about the operators' token and the key for TLS.
     pub(crate) fn exposures(&self) -> Vec<String> {
+        self.credential_files().filter_map(|file| exposure(file)).collect()
+    }
+
+    /// Records what children must not see. `file` is the configuration's own.
+    fn register_private(&self, file: Option<&Path>) {
+        let mut files: Vec<_> = self.credential_files().chain(&self.secret_file).cloned().collect();
+        files.extend(file.map(PathBuf::from));
+        if let Some(AuditTo::File { path, .. }) = &self.audit {
+            files.push(path.clone());
+        }
+        confidential::register(&self.private, &self.routes, files, &self.state_folders.parent);
+    }
+
+    fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
         let token = match &self.admin_token {
             Some(AdminToken::InFile(file)) => Some(file),
             Some(AdminToken::Given(_)) | None => None,
         };
         let key = self.tls.as_ref().map(|tls| &tls.key);
-        token.into_iter().chain(key).filter_map(|file| exposure(file)).collect()
+        token.into_iter().chain(key)
     }
 }
 
@@ -160,6 +180,8 @@ pub(crate) struct Flags {
     pub(crate) otlp: Option<String>,
     /// They win over the file, and flags over them.
     pub(crate) variables: Variables,
+    /// Shared by all configurations that are loaded with these flags.
+    pub(crate) private: Private,
 }
 
 impl Config {
