@@ -50,7 +50,7 @@ pub(crate) use route::{Endpoint, Route, route_at};
 pub(crate) use secrets::{exposure, parse as parse_secrets};
 pub(crate) use served::ServedRoutes;
 pub(crate) use server_settings::{HeaderText, HttpVersion, ServerSettings};
-pub(crate) use state::{MAKES_ROOM_AFTER, StatePolicy, StateScope, check_dir, temporary_dir};
+pub(crate) use state::{MAKES_ROOM_AFTER, StatePolicy, check_dir, temporary_dir};
 pub(crate) use template::FOLDER_PLACE;
 pub(crate) use token::{AdminToken, admin_token};
 pub(crate) use tool_rules::ToolRule;

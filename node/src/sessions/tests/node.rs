@@ -3,9 +3,7 @@
 use super::server::Gateway;
 use crate::backends::{Backends, opening::Candidates};
 use crate::cluster::Cluster;
-use crate::config::{
-    ClusterName, NewSessions, Protocol, Route, ServedRoutes, StateFolders, Upstream, UpstreamUrl,
-};
+use crate::config::{ClusterName, NewSessions, Protocol, Route, ServedRoutes, Upstream, UpstreamUrl};
 use crate::http::headers::{Headers, JSON_OR_EVENTS};
 use crate::peer::{Bound, Peers};
 use crate::routed_request::{Affinity, Payload, RoutedRequest, Sent, tests::route};

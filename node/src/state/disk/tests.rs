@@ -1,1 +1,100 @@
+use super::pack::{Pack, hash};
+use super::store::Store;
+use proptest::prelude::*;
+use proto::core::state::{Claim, Stored};
+use std::{fs, path::Path};
 
+fn commit(pack: &mut Pack, term: u64) {
+    pack.add(&[term as u8; 100]).expect("added");
+    let claim = Some(Claim { term, by: "a".parse().expect("a name") });
+    pack.commit(Stored { claim, ..Stored::default() }).expect("committed");
+}
+
+/// The file after the first commit and after the second.
+fn two_commits(path: &Path) -> [Vec<u8>; 2] {
+    let mut pack = Pack::create(Some(path.to_owned()), Stored::default()).expect("a file");
+    [1, 2].map(|term| {
+        commit(&mut pack, term);
+        fs::read(path).expect("a file")
+    })
+}
+
+#[test]
+fn a_crash_during_a_commit_leaves_one_of_the_two_versions() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("a.state");
+    let [old, new] = two_commits(&path);
+    let mut disk = old.clone();
+    // The bytes in the order in which they are written.
+    for (step, at) in (old.len()..new.len()).chain(0..8_192).enumerate() {
+        disk.resize(disk.len().max(at + 1), 0);
+        if std::mem::replace(&mut disk[at], new[at]) == new[at] || step % 5 != 0 {
+            continue;
+        }
+        fs::write(&path, &disk).expect("written");
+        let mut pack = Pack::load(&path).expect("an intact header");
+        let term = pack.stored().term();
+        assert!(term == 2 || !(4_096..8_192).contains(&at), "the commit was synced");
+        assert!(pack.read(&hash(&[term as u8; 100])).is_ok());
+        commit(&mut pack, 3);
+        assert!(Pack::load(&path).expect("a file").read(&hash(&[3; 100])).is_ok());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_damaged_file_never_yields_other_data(edits in prop::collection::vec((8_100usize..8_464, any::<u8>()), 1..4), cut in 0usize..300) {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("a.state");
+        let [_, mut bytes] = two_commits(&path);
+        edits.into_iter().for_each(|(at, byte)| bytes[at] = byte);
+        fs::write(&path, &bytes[..bytes.len() - cut])?;
+        let mut pack = Pack::load(&path)?;
+        for chunk in [[1; 100], [2; 100]] {
+            prop_assert!(pack.read(&hash(&chunk)).ok().is_none_or(|read| read == chunk));
+            pack.add(&chunk)?;
+            prop_assert_eq!(pack.read(&hash(&chunk))?, chunk);
+        }
+    }
+}
+
+#[test]
+fn format_1_opens() {
+    let json = r#"{"stored":{"claim":{"term":5,"by":"a"},"head":{"version":{"term":5,"seq":2},"label":{"route":"/r",
+        "caller":null,"session":[[1,1,1,1,1,1,1,1,1,1,1,1],{"tag":2,"inc":3}],"content":"Folder"},"holders":["a"],"root":null,
+        "len":0,"len_max":0,"changes":1,"saved_s":1,"used_s":1,"retention_s":null,
+        "gap":[{"term":0,"seq":0},{"term":5,"seq":0}],"is_incomplete":false,"has_strays":false},"has_data":true},"end":8229}"#;
+    let json = format!("{json:4048}").into_bytes();
+    let header = [&b"ringway state 1\n"[..], &hash(&json), &json].concat();
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("a.state");
+    fs::write(&path, [&header[..], &header, &[1, 0, 0, 0], &hash(b"x"), b"x"].concat()).expect("written");
+    let mut pack = Pack::load(&path).expect("format 1");
+    assert_eq!((pack.stored().term(), pack.read(&hash(b"x")).ok()), (5, Some(b"x".to_vec())));
+
+    let identity = r#"{"format":1,"cluster":"c","name":"a","former_names":[],"secret":null,
+        "roster":{"members":[["b",{"tag":2,"inc":3}]],"ended":[]}}"#;
+    fs::create_dir(dir.path().join("store-1")).expect("a directory");
+    for (format, is_read) in [(r#""format":1"#, true), (r#""format":2"#, false)] {
+        fs::write(dir.path().join("store-1/node.json"), identity.replace(r#""format":1"#, format))
+            .expect("written");
+        assert_eq!(Store::check(dir.path()).is_ok(), is_read);
+    }
+}
+
+#[test]
+fn nodes_find_their_stores_in_a_shared_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = |name: &str| {
+        let store = Store::open(dir.path(), "cluster", &name.parse().expect("a name")).expect("a store");
+        (store.dir().expect("created").to_owned(), store)
+    };
+    let first = open("old").0;
+    let (renamed, store) = open("a");
+    assert_eq!((&renamed, store.former_names[0].as_str()), (&first, "old"));
+    let second = open("b").0;
+    drop(store);
+    assert_eq!([open("b").0, open("a").0, open("c").0], [second, first, dir.path().join("store-3")]);
+}

@@ -1,6 +1,7 @@
 //! Real children under a real guardian, with each implementation of [`System`].
 
 use super::*;
+use crate::upstream::{durable::Launcher, spares::Spares};
 use bytes::Bytes;
 use nix::{
     sys::signal::{self, Signal},
@@ -56,7 +57,7 @@ fn sh(script: &str) -> ChildCommand {
 
 fn children_on(system: &'static dyn System) -> Children {
     sys::open_files::raise();
-    Children { system, ..Children::new(&StateFolders::default()) }
+    Children { system, ..Children::new() }
 }
 
 /// Starts `script` as a child. Also returns its pid, which is the id of its process group.
@@ -200,28 +201,11 @@ async fn a_child_inherits_no_descriptors_or_signal_settings(children: Children) 
     }
 }
 
-on_each_system!(each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_its_end);
-async fn each_child_of_a_session_finds_what_the_last_one_has_left_and_waits_for_its_end(children: Children) {
-    let mut command = sh(
-        r#"cat "$HOME/said" 2>/dev/null; echo "\"$RINGWAY_STATE\"" > "$HOME/said"; read -r _; sleep 0.3; echo 7 >> {state}/said"#,
-    );
-    command.env.insert("HOME".to_owned(), "{state}".to_owned());
-    command.state.scope = Some(crate::config::StateScope::Session);
-    let first = children.start(ROUTE, &command, "one", None).await.expect("a shell");
-    let folder = first.folder.clone().expect("it has one");
-    drop(first);
-    let mut second = children.start(ROUTE, &command, "two", Some(folder.clone())).await.expect("a shell");
-    assert_eq!(next(&mut second).await, Some(format!("\"{}\"", folder.path().expect("text")).into()));
-    assert_eq!(next(&mut second).await, Some(Bytes::from_static(b"7")));
-    let other = children.start(ROUTE, &command, "three", None).await.expect("a shell");
-    assert_ne!(other.folder.as_ref().map(|other| other.path().expect("text")), folder.path().ok());
-    drop((second, other));
-    all_ended(&children).await;
-}
-
 on_each_system!(spare_children_serve_one_session_each_and_are_replaced);
 async fn spare_children_serve_one_session_each_and_are_replaced(children: Children) {
-    let (children, spares) = (Arc::new(children), Spares::default());
+    let launcher = Arc::new(Launcher { children, states: crate::state::tests::unused() });
+    let children = &launcher.children;
+    let spares = Spares::default();
     let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("echo $$; cat") });
     let has = async |count: usize| {
         let waiting = async {
@@ -232,7 +216,7 @@ async fn spare_children_serve_one_session_each_and_are_replaced(children: Childr
         tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("{count} children"));
     };
     let two = wanted(2);
-    spares.keep(&children, [(ROUTE.to_owned(), two.clone())].into_iter());
+    spares.keep(&launcher, [(ROUTE.to_owned(), two.clone())].into_iter());
     has(2).await;
     assert!(spares.take("/other", &two).is_none());
     let (mut one, mut other) =
@@ -244,12 +228,12 @@ async fn spare_children_serve_one_session_each_and_are_replaced(children: Childr
     drop(idle);
     has(4).await;
     let one_more = wanted(1);
-    spares.keep(&children, [(ROUTE.to_owned(), one_more.clone())].into_iter());
+    spares.keep(&launcher, [(ROUTE.to_owned(), one_more.clone())].into_iter());
     has(3).await;
     assert!(spares.take(ROUTE, &two).is_none());
     drop((one, other));
     spares.end_all();
-    all_ended(&children).await;
+    all_ended(children).await;
 }
 
 on_each_system!(a_child_has_the_limit_of_open_files_that_is_ordered);

@@ -1,0 +1,141 @@
+//! Nodes in one process, with real disks and a network of channels.
+
+use crate::shared::MutexExt;
+use crate::state::{Link, Network, Peer, States, Store};
+use crate::telemetry::Metrics;
+use proto::id::{Incarnation, NodeName, NodeRef, Tag};
+use proto::wire::StateStream;
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, Weak},
+    time::Duration,
+};
+
+#[derive(Debug, Default)]
+pub(crate) struct World {
+    up: BTreeMap<char, (Peer, Weak<States>)>,
+    starts: u64,
+    /// Members that answer nothing.
+    pub(crate) silent: String,
+    pub(crate) forgotten: String,
+    pub(crate) misses_seeds: bool,
+    /// Bytes sent to stores.
+    pub(crate) sent: usize,
+}
+
+#[derive(Debug)]
+struct Fake {
+    me: Peer,
+    world: Arc<Mutex<World>>,
+}
+
+impl Network for Fake {
+    fn me(&self) -> Peer {
+        self.me.clone()
+    }
+
+    fn others(&self) -> Vec<Peer> {
+        self.world
+            .locked()
+            .up
+            .values()
+            .map(|(peer, _)| peer.clone())
+            .filter(|peer| peer.name != self.me.name)
+            .collect()
+    }
+
+    fn is_leased(&self) -> bool {
+        true
+    }
+
+    fn misses_seeds(&self) -> bool {
+        self.world.locked().misses_seeds
+    }
+
+    fn is_forgotten(&self, name: &NodeName) -> bool {
+        self.world.locked().forgotten.contains(name.as_str())
+    }
+
+    fn is_over(&self, _: NodeRef) -> bool {
+        false
+    }
+
+    fn recall_end(&self, _: NodeRef) {}
+
+    fn connect(&self, to: NodeRef, _: StateStream) -> Link {
+        let (ours, Link { to: back, mut from }) = Link::pair();
+        let world = self.world.locked();
+        let target =
+            world.up.iter().find(|(name, (peer, _))| peer.node == to && !world.silent.contains(**name));
+        if let Some(states) = target.and_then(|(_, (_, states))| states.upgrade()) {
+            let (counted, theirs) = Link::pair();
+            tokio::spawn(states.holder().clone().serve(Link { to: back, ..theirs }));
+            let world = self.world.clone();
+            tokio::spawn(async move {
+                while let Some(frame) = from.recv().await {
+                    world.locked().sent += frame.len();
+                    let _ = counted.send(frame).await;
+                }
+            });
+        }
+        ours
+    }
+}
+
+pub(crate) struct Cluster {
+    world: Arc<Mutex<World>>,
+    nodes: BTreeMap<char, Arc<States>>,
+    dir: tempfile::TempDir,
+}
+
+impl Cluster {
+    /// Each letter is a node.
+    pub(crate) fn of(names: &str) -> Self {
+        let mut cluster = Self {
+            world: Arc::default(),
+            nodes: BTreeMap::new(),
+            dir: tempfile::tempdir().expect("a directory"),
+        };
+        cluster.start(names);
+        cluster
+    }
+
+    pub(crate) fn start(&mut self, names: &str) {
+        for letter in names.chars() {
+            let name: NodeName = letter.to_string().parse().expect("a name");
+            let store = Store::open(&self.disk(letter), "test", &name).expect("a store");
+            let mut world = self.world.locked();
+            world.starts += 1;
+            let me = Peer {
+                name,
+                node: NodeRef { tag: Tag(letter.into()), inc: Incarnation(world.starts) },
+                is_active: true,
+            };
+            let network = Arc::new(Fake { me: me.clone(), world: self.world.clone() });
+            let states =
+                States::new(store, u64::MAX, network, &Arc::new(Metrics::new())).expect("a readable store");
+            world.up.insert(letter, (me, Arc::downgrade(&states)));
+            self.nodes.insert(letter, states);
+        }
+    }
+
+    /// Returns when the nodes' background tasks have ended. Needs a paused clock.
+    pub(crate) async fn kill(&mut self, names: &str) {
+        self.world().up.retain(|name, _| !names.contains(*name));
+        self.nodes.retain(|name, _| !names.contains(*name));
+        tokio::time::sleep(Duration::from_secs(100)).await;
+    }
+
+    pub(crate) fn node(&self, name: char) -> &Arc<States> {
+        &self.nodes[&name]
+    }
+
+    pub(crate) fn world(&self) -> MutexGuard<'_, World> {
+        self.world.locked()
+    }
+
+    pub(crate) fn disk(&self, name: char) -> PathBuf {
+        self.dir.path().join(name.to_string())
+    }
+}
