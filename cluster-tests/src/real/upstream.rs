@@ -179,10 +179,11 @@ async fn at_a_free_port(
 /// A port that refuses connections, or for a program that must be told one. It is left in `TIME_WAIT`, so for a minute
 /// the system does not give it to another test that binds port 0.
 pub fn free_port() -> anyhow::Result<u16> {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let _client = std::net::TcpStream::connect(listener.local_addr()?)?;
+    let listener = TcpListener::bind(("0.0.0.0", 0)).context("finding a free port")?; // some servers insist on all addresses
+    let port = listener.local_addr()?.port();
+    let _client = std::net::TcpStream::connect(("127.0.0.1", port))?;
     drop(listener.accept()?);
-    Ok(listener.local_addr()?.port())
+    Ok(port)
 }
 
 /// The command that runs the reference server over stdio, for routes with a child process per session.

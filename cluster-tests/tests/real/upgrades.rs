@@ -106,7 +106,7 @@ async fn a_refused_upgrade_is_an_ordinary_answer() {
 
 #[tokio::test]
 async fn an_upgrade_that_nobody_can_grant_is_a_503() {
-    let nobody = format!("127.0.0.1:{}", cluster_tests::real::upstream::free_port().unwrap());
+    let nobody = SocketAddr::from(([127, 0, 0, 1], cluster_tests::real::upstream::free_port().unwrap()));
     let cluster = cluster(nobody).await;
     for hops in HOPS {
         let (entry, key) = entry_and_key(&cluster, hops).await;
