@@ -88,7 +88,7 @@ impl Cluster {
 
 #[test]
 fn a_callers_id_never_changes() {
-    assert_eq!(id().to_string(), "GOLDEN");
+    assert_eq!(id().to_string(), "1d7893346520b092f461915e444bfc6a");
 }
 
 #[tokio::test(start_paused = true)]
