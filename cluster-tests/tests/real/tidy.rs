@@ -21,7 +21,7 @@ const NAMED_BY: [(&str, &[&str]); 12] = [
     ("hickory_resolver", &["node/src/shared/names.rs", "node/src/upstream/names.rs"]),
     ("h2", &["node/src/upstream/http/http_2/"]),
     ("cookie", &["node/src/http/cookies.rs"]),
-    ("tar", &["node/src/upstream/stdio/folder/archive.rs"]),
+    ("tar", &["node/src/state/folder/archive.rs"]),
 ];
 /// They reach into every floor: benchmarks, fuzz targets, and the made-up next version that tests upgrade to.
 const BESIDE: [&str; 3] = ["node/src/benching.rs", "node/src/fuzzing/", "node/src/made_up_next.rs"];

@@ -62,7 +62,7 @@ function words(event) {
     case 'parked': return 'has lost its lease and serves no session: too few other nodes answer it';
     case 'drain_began': return `has begun to drain ${plural(event.sessions, 'session')}, within ${duration(event.deadline_s)}`;
     case 'drain_progress': return `is draining: ${plural(event.sessions, 'session')} left, ${event.busy} of them busy`;
-    case 'drain_ended': return `has drained in ${Number(event.seconds).toFixed(1)} s${event.lost > 0 ? `; ${plural(event.lost, 'session')} lost` : ''}`;
+    case 'drain_ended': return `has drained in ${Number(event.seconds).toFixed(1)} s${event.lost > 0 ? `; ${plural(event.lost, 'session')} lost` : ''}${event.kept > 0 ? `; ${plural(event.kept, 'state')} only on its disk` : ''}`;
     case 'session_ended': return `has ended session ${event.session} (${event.route}) for an operator`;
     case 'upstream_unreachable': return `can't reach ${server(event)}${event.error ? `: ${event.error}` : ''}`;
     case 'upstream_failing': return `finds that ${server(event)} fails${event.error ? `: ${event.error}` : ''}`;
