@@ -92,6 +92,36 @@ groups:
           summary: "Clients get 404 for their sessions: {{ $labels.why }}"
           description: "ringway locate ID explains a single session. This is expected after the whole cluster was restarted under other names."
 
+      - alert: RingwayStateUnsaved
+        # Raise the threshold if a route has a longer max_state_lag.
+        expr: ringway_state_unsaved_seconds > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has had unsaved changes of state for more than a minute"
+          description: "Tool calls fail, or with max_state_lag their changes are at risk. Check ringway state list, and the free space in state_dir on all nodes."
+
+      - alert: RingwayStateSingleCopy
+        # The gauge is 0 without states, and a lone node has no backups.
+        expr: >
+          ringway_state_copies_min == 1
+          and on (cluster, job, instance) ringway_members{phase="active"} > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} holds the only confirmed copy of a state"
+          description: "The state would be lost with this node's disk. Check ringway state list, and the free space in state_dir on the other nodes."
+
+      - alert: RingwayStateLost
+        # The series may first appear with the value 1, which increase() misses.
+        expr: >
+          increase(ringway_saved_states_total{outcome="lost"}[15m]) > 0
+          or (ringway_saved_states_total{outcome="lost"} > 0 unless ringway_saved_states_total offset 15m)
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} could not restore the latest state of a server"
+          description: "Acknowledged writes may be missing. Check the node's log; ringway state import restores a backup."
+
       - alert: RingwayTakeoversFail
         expr: sum by (cluster, job, how) (increase(ringway_takeovers_total{outcome!="served"}[10m])) > 0
         labels: { severity: warning }

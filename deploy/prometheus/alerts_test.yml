@@ -203,3 +203,49 @@ tests:
             exp_annotations:
               summary: "More than half of the calls of bad at /mcp fail"
               description: "The audit trail and the log name callers, servers and errors. other stands for tools that no server is known to have."
+
+  - name: One node cannot save and loses state twice, beside a node without states and a lone node
+    interval: 1m
+    input_series:
+      - { series: 'ringway_state_unsaved_seconds{job="ringway",instance="a",cluster="c"}', values: "0+60x60" }
+      - { series: 'ringway_state_unsaved_seconds{job="ringway",instance="lone",cluster="d"}', values: "2x60" }
+      - { series: 'ringway_state_copies_min{job="ringway",instance="a",cluster="c"}', values: "3 1x59" }
+      - { series: 'ringway_state_copies_min{job="ringway",instance="b",cluster="c"}', values: "0x60" }
+      - { series: 'ringway_state_copies_min{job="ringway",instance="lone",cluster="d"}', values: "1x60" }
+      - { series: 'ringway_members{job="ringway",instance="a",cluster="c",phase="active"}', values: "2x60" }
+      - { series: 'ringway_members{job="ringway",instance="b",cluster="c",phase="active"}', values: "2x60" }
+      - { series: 'ringway_members{job="ringway",instance="lone",cluster="d",phase="active"}', values: "1x60" }
+      - { series: 'ringway_saved_states_total{job="ringway",instance="a",cluster="c",outcome="lost"}', values: "_x5 1x35 2x20" }
+      - { series: 'ringway_saved_states_total{job="ringway",instance="lone",cluster="d",outcome="saved"}', values: "0+9x60" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: RingwayStateUnsaved, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: RingwayStateUnsaved
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "a has had unsaved changes of state for more than a minute"
+              description: "Tool calls fail, or with max_state_lag their changes are at risk. Check ringway state list, and the free space in state_dir on all nodes."
+      - { eval_time: 1m, alertname: RingwayStateSingleCopy, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: RingwayStateSingleCopy
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "a holds the only confirmed copy of a state"
+              description: "The state would be lost with this node's disk. Check ringway state list, and the free space in state_dir on the other nodes."
+      - { eval_time: 30m, alertname: RingwayStateLost, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: RingwayStateLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringway, instance: a, cluster: c, outcome: lost }
+            exp_annotations:
+              summary: "a could not restore the latest state of a server"
+              description: "Acknowledged writes may be missing. Check the node's log; ringway state import restores a backup."
+      - eval_time: 45m
+        alertname: RingwayStateLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ringway, instance: a, cluster: c, outcome: lost }
+            exp_annotations:
+              summary: "a could not restore the latest state of a server"
+              description: "Acknowledged writes may be missing. Check the node's log; ringway state import restores a backup."

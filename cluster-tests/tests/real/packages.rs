@@ -42,7 +42,9 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        let _ = std::process::Command::new("podman").args(["rm", "--force", "--time", "0", &self.0]).output();
+        let _ = std::process::Command::new("podman")
+            .args(["rm", "--force", "--volumes", "--time", "0", &self.0])
+            .output();
     }
 }
 
@@ -79,7 +81,7 @@ async fn the_archive_and_the_debian_package_are_whole() {
 
 #[tokio::test]
 #[ignore = "needs podman and what deploy/package makes"]
-async fn the_images_run_as_any_user_and_write_nothing() {
+async fn images_run_as_any_user_and_keep_state() {
     let (small, large) = (format!("ringway:{VERSION}"), format!("ringway-runtimes:{VERSION}"));
     let demo = ["ringway", "mcp-demo"];
     for (image, server) in [
@@ -100,6 +102,9 @@ async fn the_images_run_as_any_user_and_write_nothing() {
         assert_eq!(session.count(&url, 1).await.unwrap(), 1);
         said("podman", &["stop", "--time", "35", &container.0]).await;
         assert_eq!(said("podman", &["inspect", "--format", "{{.State.ExitCode}}", &container.0]).await, "0");
+        said("podman", &["start", &container.0]).await;
+        let url = container.url().await;
+        assert_eq!(wait_for("the session is back", SOON, async || session.count(&url, 2).await).await, 2);
     }
     let bytes = said("podman", &["image", "inspect", "--format", "{{.Size}}", &small]).await;
     assert!(bytes.parse::<u64>().unwrap() < 20_000_000, "{small} has {bytes} bytes");
@@ -112,13 +117,12 @@ struct Compose {
 }
 
 impl Compose {
-    async fn scale(&self, nodes: usize) {
-        let scale = format!("ringway={nodes}");
-        self.run(&["up", "--detach", "--no-recreate", "--scale", &scale]);
+    async fn start(&self, nodes: &[&str]) {
+        self.run(&[&["up", "--detach", "--no-recreate", "mcp"], nodes].concat());
         wait_for("as many nodes are active", SOON, async || {
-            let members = said("podman", &["exec", "packages_ringway_1", "ringway", "members"]).await;
+            let members = said("podman", &["exec", "packages_ringway-a_1", "ringway", "members"]).await;
             let active = members.lines().filter(|line| line.contains(" active ")).count();
-            anyhow::ensure!(active == nodes, "{members}");
+            anyhow::ensure!(active == nodes.len(), "{members}");
             Ok(())
         })
         .await;
@@ -135,8 +139,8 @@ impl Compose {
 
 impl Drop for Compose {
     fn drop(&mut self) {
-        // `down` of podman-compose leaves what `--scale` has added.
-        let remove = "podman ps --all --quiet --filter name=packages_ | xargs -r podman rm --force --time 0";
+        let remove = "podman ps --all --quiet --filter name=packages_ | xargs -r podman rm --force --volumes --time 0; \
+            podman volume rm packages_state-a packages_state-b packages_state-c";
         let _ = std::process::Command::new("sh").args(["-c", remove]).output();
     }
 }
@@ -155,7 +159,7 @@ async fn containers_by_compose_are_scaled_without_a_failed_call() {
     let program = python.with_file_name("podman-compose").to_str().unwrap().to_owned();
     let secret = binaries::run_ringway(&["secret"]).await.unwrap().stdout.trim().to_owned();
     let compose = Compose { program, secret };
-    compose.scale(3).await;
+    compose.start(&["ringway-a", "ringway-b"]).await;
 
     let (nodes, done) = (Arc::new(RwLock::new(urls().await)), Arc::new(AtomicBool::new(false)));
     let mut clients = JoinSet::new();
@@ -182,9 +186,9 @@ async fn containers_by_compose_are_scaled_without_a_failed_call() {
             count
         });
     }
-    compose.scale(5).await;
+    compose.start(&["ringway-a", "ringway-b", "ringway-c"]).await;
     *nodes.write().unwrap() = urls().await;
-    for gone in ["packages_ringway_5", "packages_ringway_4"] {
+    for gone in ["packages_ringway-b_1", "packages_ringway-c_1"] {
         let all = urls().await;
         let port = said("podman", &["port", gone, "8080/tcp"]).await;
         let port = port.rsplit_once(':').unwrap().1;

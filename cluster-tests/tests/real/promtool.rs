@@ -33,7 +33,7 @@ async fn rules_their_tests_and_the_example_are_what_promtool_accepts() {
     let _cpu = Cost::HalfCore.reserve().await;
     let dir = places::workspace().join("deploy/prometheus");
     for (arguments, said) in [
-        (["check", "rules", "alerts.yml"], "15 rules found"),
+        (["check", "rules", "alerts.yml"], "18 rules found"),
         (["check", "config", "prometheus.yml"], "is valid prometheus config"),
         (["test", "rules", "alerts_test.yml"], "SUCCESS"),
     ] {
@@ -91,7 +91,7 @@ async fn prometheus_scrapes_a_cluster_and_finds_all_that_the_dashboard_asks_for(
     }
     let rules = prometheus.ask("rules").await.unwrap();
     let rules = rules["groups"][0]["rules"].as_array().unwrap().clone();
-    assert!(rules.len() == 15 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
+    assert!(rules.len() == 18 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
 }
 
 #[tokio::test]
