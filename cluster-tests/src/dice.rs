@@ -1,5 +1,7 @@
 //! Pseudo-random numbers that are the same for the same seed. Called by `bench` and `chaos`.
 
+use std::time::Duration;
+
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 #[derive(Debug, Clone)]
 pub(crate) struct Dice(u64);
@@ -21,6 +23,16 @@ impl Dice {
     /// `count` is 0.
     pub(crate) fn below(&mut self, count: usize) -> usize {
         (self.roll() % (count.max(1) as u64)) as usize
+    }
+
+    pub(crate) fn duration(&mut self, max: Duration) -> Duration {
+        Duration::from_micros(self.below(max.as_micros() as usize) as u64)
+    }
+
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in 1..items.len() {
+            items.swap(last, self.below(last + 1));
+        }
     }
 
     pub(crate) fn bytes(&mut self) -> [u8; 12] {

@@ -49,6 +49,7 @@ mod scaling;
 mod sessions;
 pub mod soak;
 mod stage;
+mod state;
 pub mod steady;
 mod streams;
 mod takeover;
@@ -132,6 +133,11 @@ pub const CASES: &[Case] = &[
         name: growth::CASE,
         about: "a call in a cluster with ten times as many nodes, routes, sessions and streams as a usual one",
         measure: |bench, report| Box::pin(growth::measure(bench, report)),
+    },
+    Case {
+        name: state::CASE,
+        about: "durable state: latency added to writes and reads, bytes moved for one changed byte in 100 MB",
+        measure: |bench, report| Box::pin(state::measure(bench, report)),
     },
 ];
 

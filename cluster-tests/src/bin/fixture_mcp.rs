@@ -1,12 +1,14 @@
 //! `fixture-mcp`: the fixture MCP server. Without arguments it speaks stdio; with `--http ADDR` it listens, and
 //! says on stdout, in one line, where. With `--json` too, it answers with JSON instead of events where it can.
+//! With `--notes` it is a stdio server that stores numbers.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
+use cluster_tests::fixture::notes::{self, Storage};
 use cluster_tests::fixture::{HttpFixture, serve_stdio};
 
-const USAGE: &str = "usage: fixture-mcp [--http ADDR [--json]]";
+const USAGE: &str = "usage: fixture-mcp [--http ADDR [--json] | --notes (folder DIR | tools | capability)]";
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -18,6 +20,9 @@ async fn main() -> ExitCode {
             Ok(address) => serve_http(address, !flags.is_empty()).await,
             Err(error) => return misused(&format!("`{address}` is not an address: {error}")),
         },
+        ["--notes", "folder", folder] => notes::serve(Storage::Folder(folder.into())),
+        ["--notes", "tools"] => notes::serve(Storage::Tools),
+        ["--notes", "capability"] => notes::serve(Storage::Capability),
         _ => return misused("unknown arguments"),
     };
     match outcome {

@@ -1,5 +1,5 @@
 //! The network between the nodes: a network namespace for each node, so that nodes can be cut off from each
-//! other while clients, operators and MCP servers still reach them. Called by `field`; `own_network` creates
+//! other while clients, operators and MCP servers still reach them. Called by `field`; `namespace` creates
 //! the surrounding namespace.
 //!
 //! Each node has two interfaces: `clients` leads to clients and servers, `peers` to the other nodes, each

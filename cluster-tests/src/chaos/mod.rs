@@ -2,10 +2,11 @@
 //! `chaos`.
 //!
 //! `options` is the command line, and `schedule` draws the faults. `field` runs the cluster and applies
-//! faults to it, over `links` that can be cut, in an `own_network`. `load` and `streams` are the clients,
+//! faults to it, over `links` that can be cut, in a `namespace`. `load` and `streams` are the clients,
 //! which reach the nodes through `targets` and interpret `answers`. Their observations go into the `ledger`,
 //! which judges them, and into the `timeline`, which `svg` draws; `report` prints the result. `schedule`,
 //! `answers`, `ledger`, `timeline`, `quantiles` and `svg` are pure. `backend` applies upstream faults.
+//! `state` is a separate mode, which checks durable state.
 
 mod answers;
 mod backend;
@@ -13,12 +14,13 @@ mod field;
 mod ledger;
 mod links;
 mod load;
+mod namespace;
 pub mod options;
-mod own_network;
 mod quantiles;
 mod report;
 mod scene;
 pub mod schedule;
+pub mod state;
 mod streams;
 mod svg;
 mod targets;
@@ -38,7 +40,8 @@ use field::Field;
 use ledger::{Ledger, Wait};
 use links::Links;
 use load::Load;
-use options::Options;
+use namespace::{MOUNTS, NETWORK};
+use options::{Mode, Options};
 use report::{Report, progress};
 use scene::Scene;
 use schedule::{Fault, FaultKind, Schedule, UpstreamFault};
@@ -61,20 +64,29 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
     let runtime = Runtime::new()?;
     // Built first, while a package registry can still be reached.
     runtime.block_on(async {
-        if !own_network::is_here() {
+        if !NETWORK.is_entered() {
             progress("building ringway and fixture-mcp, where they are not yet");
         }
         binaries::ringway().await?;
         binaries::fixture_mcp().await
     })?;
-    let loopback = if own_network::is_here() {
+    if let Some(Mode::State(state)) = &options.mode {
+        if state.needs_mounts() && !MOUNTS.is_entered() {
+            let way = MOUNTS.way().map_err(anyhow::Error::msg);
+            return Err(
+                MOUNTS.enter(way.context("full-disk needs a mount namespace; leave it out of --faults")?)
+            );
+        }
+        return runtime.block_on(state::run(state, options.seed.unwrap_or_else(clock_seed))).map(|()| true);
+    }
+    let loopback = if NETWORK.is_entered() {
         None
     } else if options.loopback {
         Some("asked for with --loopback".to_owned())
     } else {
-        match own_network::way() {
+        match NETWORK.way() {
             // The program starts again from the beginning in its new network.
-            Ok(way) => return Err(own_network::enter(way)),
+            Ok(way) => return Err(NETWORK.enter(way)),
             Err(why) => Some(why),
         }
     };

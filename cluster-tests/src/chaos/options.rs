@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 
 use super::schedule::FaultKind;
+use super::state::StateOptions;
 
 /// Takes nodes from a real cluster under load, and says what its clients noticed.
 ///
@@ -21,8 +22,10 @@ use super::schedule::FaultKind;
 /// Naming an upstream fault puts a sticky-cookie balancer in front of the replicas. Calls may fail during such a
 /// fault, except config-reload. A session may lose its state only if its replica was killed.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "chaos")]
+#[command(name = "chaos", args_conflicts_with_subcommands = true)]
 pub struct Options {
+    #[command(subcommand)]
+    pub mode: Option<Mode>,
     /// Nodes of the cluster
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(2..=20))]
     pub nodes: u8,
@@ -69,13 +72,13 @@ pub struct Options {
     #[arg(long, value_enum, default_value_t = Upstreams::Http)]
     pub upstream: Upstreams,
     /// The node to test [default: built from this workspace]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     pub ringway: Option<PathBuf>,
     /// The MCP server behind it [default: built from this workspace]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", global = true)]
     pub fixture_mcp: Option<PathBuf>,
     /// Draws the faults; printed, so that a run can be repeated [default: from the clock]
-    #[arg(long)]
+    #[arg(long, global = true)]
     pub seed: Option<u64>,
     /// Run on loopback even where every node could have a network namespace of its own
     #[arg(long)]
@@ -86,6 +89,15 @@ pub struct Options {
     /// Where the numbers go, for scripts
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum Mode {
+    /// Checks that no fault loses an acknowledged write to a stdio server
+    ///
+    /// Exits with 1 at the first lost or repeated write, corrupt database, 404 or notice of loss, and if a state does
+    /// not come back or a writer makes no progress.
+    State(StateOptions),
 }
 
 /// What the cluster stands in front of.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::http::{self, Answer};
-use super::process::{Process, Ready};
+use super::process::{Process, Ready, STATE_HOME};
 use super::route::Route;
 use super::{binaries, metrics, places, wait};
 
@@ -44,6 +44,7 @@ pub struct Plan {
     under: BTreeMap<String, Vec<String>>,
     /// Instead of the workspace's own.
     program: Option<PathBuf>,
+    omits_secret: bool,
 }
 
 impl Plan {
@@ -92,6 +93,12 @@ impl Plan {
     /// With nodes of this program, such as one of `releases`, instead of the workspace's own.
     pub fn program(mut self, program: PathBuf) -> Plan {
         self.program = Some(program);
+        self
+    }
+
+    /// For a lone node that is given no cluster secret.
+    pub fn without_secret(mut self) -> Plan {
+        self.omits_secret = true;
         self
     }
 
@@ -161,6 +168,16 @@ impl Cluster {
     /// The cluster's secret, for nodes of other plans that shall join.
     pub fn secret_flag(&self) -> [&str; 2] {
         [SECRET_FLAG, self.secret.to_str().expect("a path of our own")]
+    }
+
+    /// The folder with the nodes' logs and configuration.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The parent of a node's default `state_dir`. Each name has its own, which lasts through restarts.
+    pub fn state_home(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.disk"))
     }
 
     /// From now on the node of that name is started by another command: see [`Plan::under`].
@@ -372,7 +389,7 @@ impl Cluster {
             None => binaries::ringway().await?.into(),
         });
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).args(["node", "--name", name]);
+        command.args(&words[1..]).args(["node", "--name", name]).env(STATE_HOME, self.state_home(name));
         // A flag given twice is a mistake, so an address that the test chooses comes instead of port 0.
         for flag in ["--listen", "--peer", "--admin"].iter().filter(|flag| !flags.contains(flag)) {
             command.args([flag, "127.0.0.1:0"]);
@@ -382,7 +399,7 @@ impl Cluster {
         }
         let mut arguments = self.plan.arguments.iter().map(String::as_str).chain(flags.iter().copied());
         let in_config = self.plan.config.as_ref().is_some_and(|toml| toml.contains("secret_file"));
-        if !in_config && !arguments.any(|flag| flag == SECRET_FLAG) {
+        if !self.plan.omits_secret && !in_config && !arguments.any(|flag| flag == SECRET_FLAG) {
             command.args(self.secret_flag());
         }
         if self.plan.config.is_some() {

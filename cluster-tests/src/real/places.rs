@@ -36,6 +36,13 @@ pub fn target() -> PathBuf {
 /// A new, empty folder below the target directory for the files of one test.
 /// It stays after the run, so that logs can be read; a run is told from the next by its process id.
 pub fn scratch(label: &str) -> anyhow::Result<PathBuf> {
+    let dir = unused(label)?;
+    std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
+    Ok(dir)
+}
+
+/// Like [`scratch`], but does not create the folder.
+pub(super) fn unused(label: &str) -> anyhow::Result<PathBuf> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     let run = format!("run-{}", std::process::id());
@@ -44,6 +51,5 @@ pub fn scratch(label: &str) -> anyhow::Result<PathBuf> {
     if dir.exists() {
         std::fs::remove_dir_all(&dir).with_context(|| format!("clearing {}", dir.display()))?;
     }
-    std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
     Ok(dir)
 }

@@ -13,7 +13,10 @@ use anyhow::{Context as _, bail};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::{system, wait};
+use super::{places, system, wait};
+
+/// The variable from which a node derives its default `state_dir`.
+pub(super) const STATE_HOME: &str = "XDG_STATE_HOME";
 
 /// Stopping takes a few time slices of the scheduler's.
 const FREEZE_DEADLINE: Duration = Duration::from_secs(30);
@@ -228,11 +231,16 @@ impl Drop for Process {
 }
 
 /// Keeps the settings of whoever runs the tests from the nodes, but for those that the test itself has set.
+/// Also keeps the nodes' state out of that user's home.
 pub fn without_settings(command: &mut Command) {
     let is_own = |name: &OsString| command.as_std().get_envs().any(|(own, _)| own == name);
     let inherited = std::env::vars_os().map(|(name, _)| name);
     let inherited = inherited.filter(|name| name.as_encoded_bytes().starts_with(b"RINGWAY_"));
     let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name) && name != system::VARIABLE).collect();
+    if !is_own(&STATE_HOME.into()) {
+        command.env(STATE_HOME, places::unused("state").expect("the target directory is writable"));
+    }
+    command.env_remove("STATE_DIRECTORY");
     for name in foreign {
         command.env_remove(name);
     }
@@ -269,7 +277,7 @@ mod tests {
     #![allow(clippy::unwrap_used)] // a test that can't prepare itself has failed
     use std::net::TcpListener;
 
-    use super::super::{marked, places};
+    use super::super::marked;
     use super::*;
 
     const SOON: Duration = Duration::from_secs(10);

@@ -44,11 +44,30 @@ async fn upstream_faults_lose_no_living_session() {
     run(&format!("kill,{faults}"), "10s").await;
 }
 
-/// Runs `chaos`, which must find nothing wrong, and returns its report.
+#[tokio::test]
+async fn faults_lose_no_acknowledged_write() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    let faults = "--count 4 --faults child-kill,kill,drain,kill-all";
+    run(&format!("state --seed 1 --servers file,tools,capability --no-sandbox {faults}"), &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root, Node.js and Python"]
+async fn real_servers_lose_no_write_as_root() {
+    let _cpu = Cost::Core.reserve().await;
+    let report = run("state --seed 1 --servers memory,sqlite --count 8", &[]).await;
+    assert!(report.contains("FullDisk"), "no disk was filled");
+}
+
 async fn chaos(arguments: &str) -> String {
+    let svg = places::scratch("chaos").unwrap().join("timeline.svg");
+    run(arguments, &["--loopback", "--svg", svg.to_str().unwrap()]).await
+}
+
+/// Runs `chaos`, which must find nothing wrong, and returns its report.
+async fn run(arguments: &str, more: &[&str]) -> String {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
-    chaos.args(arguments.split(' ')).arg("--loopback");
-    chaos.arg("--svg").arg(places::scratch("chaos").unwrap().join("timeline.svg"));
+    chaos.args(arguments.split(' ')).args(more);
     chaos.arg("--ringway").arg(binaries::ringway().await.unwrap());
     chaos.arg("--fixture-mcp").arg(binaries::fixture_mcp().await.unwrap());
     die_with_parent(&mut chaos);

@@ -1,168 +1,100 @@
-//! What servers over stdio keep goes on with their session at other nodes: files, and what a server gives out itself.
+//! State moves between nodes and versions with its session. `chaos` tests faults under load.
 
 use std::convert::Infallible;
-use std::path::Path;
 use std::sync::{
     Arc,
     atomic::{AtomicU32, Ordering},
 };
 use std::time::Duration;
 
+use cluster_tests::chaos::state::{Client, Scope, Server, Workload};
 use cluster_tests::real::binaries;
 use cluster_tests::real::chromium;
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::marked;
-use cluster_tests::real::mcp::{Session, call};
-use cluster_tests::real::places;
-use cluster_tests::real::prepared::npm;
 use cluster_tests::real::route::Route;
 use cluster_tests::real::wait::{wait_for, wait_until};
+use cluster_tests::real::{places, prepared};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Method, Request, Response, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use super::prepare::opened_at;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// A cluster whose servers' folders are below one of the test's, and the mark of its children.
-async fn cluster_of(nodes: usize, route: Route, env: &[(&str, &str)], dir: &Path) -> (Cluster, String) {
+/// Three nodes, and the mark of their children.
+async fn cluster_of(route: Route) -> (Cluster, String) {
     let mark = marked::new("saved");
-    let all: Vec<_> = env.iter().copied().chain([(marked::VARIABLE, mark.as_str())]).collect();
-    let config = format!("state_dir = {:?}\n{}", dir.to_str().unwrap(), route.env(&all));
-    (Plan::nodes(nodes).config(config).start().await.unwrap(), mark)
-}
-
-fn memory() -> Route {
-    let npm = npm("typescript").unwrap();
-    let script = npm.module("@modelcontextprotocol/server-memory/dist/index.js");
-    Route::command(&["node".to_owned(), script.to_str().unwrap().to_owned()]).toml("state", "true")
-}
-
-const GRAPH: [(&str, &str); 1] = [("MEMORY_FILE_PATH", "{state}/graph.jsonl")];
-
-/// Does something that changes a server's state, and waits until the other nodes have that.
-async fn saved<T>(cluster: &Cluster, change: impl Future<Output = T>) -> T {
-    let count = async || {
-        let labels = [("outcome", "saved")];
-        cluster.metric_of_all("ringway_saved_states_total", &labels).await.unwrap_or_default()
-    };
-    let before = count().await;
-    let changed = change.await;
-    wait_until("the change is saved", SOON, async || count().await > before).await;
-    changed
-}
-
-/// Waits until so many nodes have a copy of a session's folder with this text in it.
-async fn copied(dir: &Path, nodes: usize, text: &str) {
-    let is_in = |copy: &Vec<u8>| copy.windows(text.len()).any(|part| part == text.as_bytes());
-    let have = async || copies(dir).iter().filter(|copy| is_in(copy)).count() == nodes;
-    wait_until(&format!("{nodes} nodes have a copy with {text:?}"), SOON, have).await;
-}
-
-/// The copies of folders below that one, which has a folder of each node.
-fn copies(dir: &Path) -> Vec<Vec<u8>> {
-    let below = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().collect::<Vec<_>>();
-    let all = below(dir).into_iter().flat_map(|root| below(&root.path()));
-    let copies = all.filter(|entry| entry.file_name().to_str().unwrap().starts_with("copy-"));
-    copies.filter_map(|entry| std::fs::read(entry.path()).ok()).collect()
-}
-
-async fn remember(session: &Session, url: &str, id: u64, name: &str) {
-    let entities = json!({"entities": [{"name": name, "entityType": "person", "observations": []}]});
-    session.call(url, id, "create_entities", entities).await.unwrap();
+    (Plan::nodes(3).routes(&[route.env(&[(marked::VARIABLE, &mark)])]).start().await.unwrap(), mark)
 }
 
 #[tokio::test]
-#[ignore = "needs Node.js"]
-async fn a_servers_files_follow_its_session_when_its_node_is_killed_or_leaves() {
-    let _cpu = Cost::QuarterCore.reserve().await;
-    let route = memory();
-    let dir = places::scratch("state").unwrap();
-    let (mut cluster, _) = cluster_of(3, route, &GRAPH, &dir).await;
-    let session = opened_at(&cluster, "a", "/mcp").await;
-    remember(&session, &cluster.url("b"), 2, "Ann").await;
-    copied(&dir, 3, "Ann").await;
-    cluster.kill_noticed("a").await.unwrap();
-    let url = cluster.url("c");
-    let answer = session.post(&url, &call(3, "read_graph", json!({}))).await.unwrap();
-    let messages = answer.messages().unwrap();
-    let notice = &messages[0]["params"];
-    assert!(notice["data"].as_str().unwrap_or_default().contains("begun anew"), "{messages:?}");
-    assert!(answer.reply().unwrap().to_string().contains("Ann"), "{messages:?}");
-
-    remember(&session, &url, 4, "Bob").await;
-    copied(&dir, 2, "Bob").await;
-    let owner = cluster.owner("c", &session.id).await.unwrap();
-    let listed = cluster.admin_json(&owner, "/v1/sessions").await.unwrap();
-    assert!(listed["sessions"][0]["saved"]["bytes"].as_u64().unwrap() > 0, "{listed}");
-    assert!(cluster.drain(&owner, SOON).await.unwrap().success());
-    let url = cluster.urls().remove(0);
-    let answer = session.post(&url, &call(5, "read_graph", json!({}))).await.unwrap();
-    let text = answer.text();
-    assert!(text.contains("Ann") && text.contains("Bob") && !text.contains("begun anew"), "{text}");
-}
-
-#[tokio::test]
-#[ignore = "needs Node.js"]
-async fn a_rolling_restart_loses_no_file_and_no_call() {
+#[ignore = "needs other versions of Ringway"]
+async fn state_survives_upgrade_from_0_2_0_and_rollback() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let route = memory();
-    let dir = places::scratch("state").unwrap();
-    let (mut cluster, _) = cluster_of(3, route, &GRAPH, &dir).await;
-    let mut clients = JoinSet::new();
-    let (is_over, urls) = (Arc::new(AtomicU32::new(0)), cluster.urls());
-    for (client, url) in urls.iter().cloned().enumerate() {
-        // They use the two nodes that are not being restarted: what is tried here is the sessions' way, not the clients'.
-        let (is_over, session) = (is_over.clone(), Session::open(&url).await.unwrap());
-        let others = urls.clone();
-        clients.spawn(async move {
-            let mut calls = 0;
-            while is_over.load(Ordering::Relaxed) < 3 {
-                let restarting = is_over.load(Ordering::Relaxed) as usize;
-                let url = &others[(restarting + 1 + client % 2) % 3];
-                calls += 1;
-                remember(&session, url, calls, &format!("{client}-{calls}")).await;
-            }
-            (session, calls, client)
-        });
+    let servers = [Server::File, Server::Capability];
+    let mut routes = Vec::new();
+    for server in servers {
+        routes.push(server.route(Scope::Session, &[]).await.unwrap());
     }
-    for (at, name) in ["a", "b", "c"].into_iter().enumerate() {
-        assert!(cluster.drain(name, SOON).await.unwrap().success());
-        let listen = urls[at].trim_start_matches("http://").trim_end_matches("/mcp").to_owned();
-        cluster.add(name, &["--listen", &listen]).await.unwrap();
-        cluster.settled().await.unwrap();
-        is_over.fetch_add(1, Ordering::Relaxed);
+    let release = prepared::ringway("0.2.0").unwrap();
+    let mut plan = Plan::nodes(3).routes(&routes).program(release.clone());
+    for name in ["a", "b", "c"] {
+        let state_dir = format!("RINGWAY_STATE_DIR={}", places::scratch("state").unwrap().display());
+        plan = plan.under(name, vec!["env".to_owned(), state_dir]);
     }
-    while let Some(client) = clients.join_next().await {
-        let (session, calls, client) = client.unwrap();
-        let graph = session.call(&cluster.url("a"), calls + 1, "read_graph", json!({})).await.unwrap();
-        for call in 1..=calls {
-            let entity = format!("\"{client}-{call}\"");
-            let times = graph.matches(&entity).count() + graph.matches(&entity.replace('"', "\\\"")).count();
-            assert!(times > 0, "{entity} is missing: {graph}");
+    let mut cluster = plan.start().await.unwrap();
+    let mut busy = Workload::new(cluster.listens(), 1);
+    // The first group is read after the upgrade. The second stays idle until after the rollback.
+    let mut idle = Vec::new();
+    for server in servers.repeat(2) {
+        busy.add(server, None).await.unwrap();
+        for node in cluster.listens() {
+            let client = Client::new(server, None).open(node).await.unwrap();
+            client.write(node, idle.len() as u64).await.unwrap();
+            idle.push(client);
         }
     }
+    busy.verify().await.unwrap();
+    let upgrade = ("upgrade", binaries::ringway().await.unwrap(), idle.len() / 2);
+    for (step, program, read) in [upgrade, ("rollback", release, idle.len())] {
+        cluster.start_with(program);
+        for name in cluster.names() {
+            let mut node = cluster.take(&name);
+            busy.use_nodes(cluster.listens());
+            busy.burst(Duration::from_millis(50)).await;
+            assert!(node.process.terminate(SOON).await.unwrap().success());
+            cluster.join(&name).await.unwrap();
+            busy.use_nodes(cluster.listens());
+            busy.verify().await.unwrap_or_else(|error| panic!("{step} of {name}: {error:#}"));
+        }
+        for (number, client) in (0..).zip(&idle[..read]) {
+            let notes = client.read(cluster.listen("a")).await.map_err(|error| error.to_string());
+            assert_eq!(notes, Ok(vec![number]), "idle at {} after the {step}", client.path());
+        }
+    }
+    println!("{busy}");
 }
 
 #[tokio::test]
-async fn the_demo_server_counts_on_after_the_end_of_anything() {
+async fn demo_counter_survives_down_to_one_node() {
     let program = binaries::ringway().await.unwrap().to_str().unwrap().to_owned();
-    let dir = places::scratch("state").unwrap();
     let route = Route::command(&[program, "mcp-demo".to_owned()]);
-    let (mut cluster, mark) = cluster_of(3, route, &[], &dir).await;
+    let (mut cluster, mark) = cluster_of(route).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
     let count = async |cluster: &Cluster, id: u64| {
         let url = cluster.urls().pop().unwrap();
-        saved(cluster, session.call(&url, id, "count", json!({}))).await.unwrap()
+        session.call(&url, id, "count", json!({})).await.unwrap()
     };
     assert_eq!(count(&cluster, 1).await, "1");
     marked::kill_all(&mark);
+    let children = async || cluster.metric_of_all("ringway_children", &[]).await.unwrap();
+    wait_until("the owner has noticed the exit", SOON, async || children().await == 0.0).await;
     assert_eq!(count(&cluster, 2).await, "2", "after its process was killed");
     cluster.kill_noticed("a").await.unwrap();
     assert_eq!(count(&cluster, 3).await, "3", "after its node was killed");
@@ -206,7 +138,7 @@ async fn a_browser_stays_signed_in_and_orders_once() {
     command.pop(); // its folder for files
     command.extend(["{state}", "--caps", "storage"].map(str::to_owned));
     let orders = Arc::new(AtomicU32::new(0));
-    let (shop, dir) = (shop(orders.clone()).await, places::scratch("state").unwrap());
+    let shop = shop(orders.clone()).await;
     let by = |tool: &str| {
         format!("{{ tool = {tool:?}, arguments = {{ filename = \"{{state}}/signed-in.json\" }} }}")
     };
@@ -214,7 +146,7 @@ async fn a_browser_stays_signed_in_and_orders_once() {
         .toml("state", "true")
         .toml("save_state", &by("browser_storage_state"))
         .toml("load_state", &by("browser_set_storage_state"));
-    let (mut cluster, mark) = cluster_of(3, route, &[], &dir).await;
+    let (mut cluster, mark) = cluster_of(route).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
     let mut id = 0;
     let mut ask = async |url: &str, tool: &str, arguments: Value| {
@@ -226,7 +158,6 @@ async fn a_browser_stays_signed_in_and_orders_once() {
     let order = "() => { localStorage.setItem('cart', 'one tea'); return fetch('/order', { method: 'POST' }).then(() => 'ordered'); }";
     let ordered = ask(&url, "browser_evaluate", json!({"function": order})).await.unwrap();
     assert!(ordered.contains("ordered"), "{ordered}");
-    copied(&dir, 3, "one tea").await;
     for round in 0..3 {
         match round {
             0 => marked::kill_all(&mark),

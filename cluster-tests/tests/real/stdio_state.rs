@@ -1,75 +1,171 @@
-//! Servers over stdio that keep their state in files: a session's next child goes on with them.
+//! The lifetime of a stdio server's state: restarts, sleep, limits, callers and the operator's commands.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use cluster_tests::chaos::state::{Client, Scope, Server, Violation};
+use cluster_tests::real::binaries::run_ringway;
 use cluster_tests::real::cluster::{Cluster, Plan};
-use cluster_tests::real::cpu::Cost;
 use cluster_tests::real::http_sse::OldClient;
-use cluster_tests::real::marked;
 use cluster_tests::real::mcp::{Session, call, said};
-use cluster_tests::real::places;
-use cluster_tests::real::prepared::npm;
 use cluster_tests::real::route::Route;
-use cluster_tests::real::upstream;
 use cluster_tests::real::wait::{wait_for, wait_until};
-use serde_json::json;
+use cluster_tests::real::{marked, places, upstream};
+use serde_json::{Value, json};
 
+use super::api_keys::key;
 use super::prepare::opened_at;
 
 const SOON: Duration = Duration::from_secs(30);
 
-/// A node whose children keep their state, and where.
-async fn keeping(route: Route, env: &[(&str, &str)], more: &str) -> (Cluster, String, PathBuf) {
-    let (mark, dir) = (marked::new("state"), places::scratch("state").unwrap());
-    let all: Vec<_> = env.iter().copied().chain([(marked::VARIABLE, mark.as_str())]).collect();
-    let route = route.toml("state", "true").env(&all);
-    let config = format!("state_dir = {:?}\n{more}\n{route}", dir.to_str().unwrap());
-    (Plan::nodes(1).config(config).start().await.unwrap(), mark, dir)
+async fn session_route() -> Route {
+    Server::File.route(Scope::Session, &[]).await.unwrap()
 }
 
-/// The sessions' folders below one that belongs to the test.
-fn folders(dir: &Path) -> Vec<PathBuf> {
-    let below =
-        |folder: &Path| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
-    below(dir).iter().flat_map(|root| below(root)).filter(|path| path.is_dir()).collect()
+/// Opens a session and writes a number.
+async fn session_with(node: SocketAddr, number: u64) -> Client {
+    let client = Client::new(Server::File, None).open(node).await.unwrap();
+    client.write(node, number).await.unwrap();
+    client
+}
+
+/// Two nodes with caller state, and the sessionless clients of `alice` and `bob`.
+async fn callers() -> (Cluster, [Client; 2]) {
+    let keys = [key("alice").await, key("bob").await];
+    let file = places::scratch("keys").unwrap().join("api-keys");
+    fs::write(&file, format!("{}{}", keys[0].1, keys[1].1)).unwrap();
+    let route = Server::File.route(Scope::Caller, &[]).await.unwrap();
+    let route = route.table("auth", &[("api_keys", file.to_str().unwrap())]).toml("sandbox", "false");
+    let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
+    (cluster, keys.map(|(key, _)| Client::new(Server::File, Some(&key))))
+}
+
+/// Reads a state as soon as it is available. Panics at a 404 or a notice of loss.
+async fn recovered(client: &Client, node: SocketAddr) -> Vec<u64> {
+    let read =
+        async || client.read(node).await.inspect_err(|error| assert!(!error.is::<Violation>(), "{error}"));
+    wait_for("the state is available", SOON, read).await
+}
+
+/// Runs `ringway state`, and returns stdout, or stderr if it fails.
+async fn state(cluster: &Cluster, node: &str, arguments: &[&str]) -> Result<String, String> {
+    let admin = cluster.node(node).admin_url("");
+    let output = run_ringway(&[&["state"], arguments, &["--admin", &admin]].concat()).await.unwrap();
+    if output.code == Some(0) { Ok(output.stdout) } else { Err(output.stderr) }
+}
+
+async fn listed(cluster: &Cluster) -> Vec<Value> {
+    let list: Value = serde_json::from_str(&state(cluster, "a", &["list", "--json"]).await.unwrap()).unwrap();
+    list["states"].as_array().unwrap().clone()
 }
 
 #[tokio::test]
-#[ignore = "needs Node.js"]
-async fn what_a_server_keeps_in_its_folder_outlives_its_child_and_ends_with_its_session() {
-    let _cpu = Cost::QuarterCore.reserve().await;
-    let npm = npm("typescript").unwrap();
-    let script = npm.module("@modelcontextprotocol/server-memory/dist/index.js");
-    let command = ["node".to_owned(), script.to_str().unwrap().to_owned()];
-    let route = Route::command(&command).text("sleep_after", "2s");
-    let env = [("MEMORY_FILE_PATH", "{state}/graph.jsonl")];
-    let (mut cluster, mark, dir) = keeping(route, &env, "").await;
-    let url = cluster.url("a");
-    let sessions = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
-    for (session, name) in sessions.iter().zip(["Ann", "Bob"]) {
-        let entities = json!({"entities": [{"name": name, "entityType": "person", "observations": []}]});
-        session.call(&url, 2, "create_entities", entities).await.unwrap();
-    }
-    assert_eq!(folders(&dir).len(), 2);
-    for round in 0..2 {
-        if round == 0 {
-            marked::kill_all(&mark);
-        } // and then they sleep
-        wait_until("its owner knows", SOON, async || {
-            cluster.metric_of_all("ringway_children", &[]).await.is_ok_and(|children| children == 0.0)
-        })
-        .await;
-        for (session, [own, others]) in sessions.iter().zip([["Ann", "Bob"], ["Bob", "Ann"]]) {
-            let graph = session.call(&url, 3 + round, "read_graph", json!({})).await.unwrap();
-            assert!(graph.contains(own) && !graph.contains(others), "{graph}");
-        }
-    }
-    assert_eq!(sessions[0].delete(&url).await.unwrap().status, 200);
-    wait_until("one folder is left", SOON, async || folders(&dir).len() == 1).await;
+async fn lone_node_without_secret_survives_restarts() {
+    let mut cluster = Plan::nodes(1).without_secret().routes(&[session_route().await]).start().await.unwrap();
+    let client = session_with(cluster.listen("a"), 1).await;
+    cluster.kill("a").await.unwrap();
+    cluster.join("a").await.unwrap();
+    assert_eq!(recovered(&client, cluster.listen("a")).await, [1]);
+    client.write(cluster.listen("a"), 2).await.unwrap();
     assert!(cluster.terminate("a", SOON).await.unwrap().success());
-    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0, "a node leaves nothing");
+    cluster.join("a").await.unwrap();
+    assert_eq!(recovered(&client, cluster.listen("a")).await, [1, 2]);
+    assert!(cluster.state_home("a").join("ringway").is_dir());
+}
+
+#[tokio::test]
+async fn session_state_survives_sleep_until_delete() {
+    let route = session_route().await.text("sleep_after", "1s");
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let node = cluster.listen("a");
+    let (first, second) = (session_with(node, 1).await, session_with(node, 2).await);
+    let asleep = async || cluster.metric_of_all("ringway_sessions_asleep", &[]).await.unwrap();
+    wait_until("both sessions sleep", SOON, async || asleep().await == 2.0).await;
+    assert_eq!(first.read(node).await.unwrap(), [1]);
+    assert_eq!(listed(&cluster).await.len(), 2);
+    first.close(node).await.unwrap();
+    wait_until("one state is left", SOON, async || listed(&cluster).await.len() == 1).await;
+    assert_eq!(second.read(node).await.unwrap(), [2]);
+}
+
+#[tokio::test]
+async fn call_over_a_size_limit_is_undone() {
+    let (route, limit) = (session_route().await, "max_state_bytes = 1000000\n");
+    // The node's limit, then the route's.
+    for config in [format!("{limit}{route}"), format!("{route}{limit}")] {
+        let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+        let node = cluster.listen("a");
+        let client = session_with(node, 1).await;
+        let error = client.call(node, "fill", json!({"bytes": 2_000_000})).await.unwrap_err().to_string();
+        assert!(error.starts_with("tool error") && error.contains("max_state_bytes"), "{error}");
+        client.write(node, 2).await.unwrap();
+        assert_eq!(client.read(node).await.unwrap(), [1, 2]);
+    }
+}
+
+#[tokio::test]
+async fn state_is_exported_deleted_and_imported() {
+    let (cluster, [alice, bob]) = callers().await;
+    let node = cluster.listen("a");
+    alice.write(node, 1).await.unwrap();
+    bob.write(node, 7).await.unwrap();
+    let states = listed(&cluster).await;
+    let entry =
+        states.iter().find(|entry| entry["caller"] == "alice").unwrap_or_else(|| panic!("{states:?}"));
+    assert_eq!((states.len(), entry["copies"].as_array().unwrap().len()), (2, 2), "{states:?}");
+    assert!(state(&cluster, "b", &["list"]).await.unwrap().contains("alice"));
+
+    let (id, name) = (entry["id"].as_str().unwrap(), format!("{}:alice", alice.path()));
+    let file = cluster.dir().join("export").display().to_string();
+    // One of the nodes is not the owner.
+    for admin in ["a", "b"] {
+        state(&cluster, admin, &["export", id, &file]).await.unwrap();
+        state(&cluster, admin, &["delete", &name]).await.expect_err("not confirmed");
+        state(&cluster, admin, &["delete", &name, "--yes"]).await.unwrap();
+        assert_eq!(listed(&cluster).await.len(), 1);
+        alice.write(node, 2).await.unwrap();
+        assert_eq!(alice.read(node).await.unwrap(), [2]);
+        state(&cluster, admin, &["import", &name, &file, "--yes"]).await.unwrap();
+        assert_eq!(alice.read(node).await.unwrap(), [1]);
+
+        fs::write(&file, "not an export").unwrap();
+        state(&cluster, admin, &["import", &name, &file, "--yes"]).await.expect_err("an invalid file");
+        assert_eq!(alice.read(node).await.unwrap(), [1]);
+        fs::remove_file(&file).unwrap();
+    }
+    assert_eq!(bob.read(node).await.unwrap(), [7]);
+}
+
+#[tokio::test]
+async fn caller_state_outlives_session_and_secret() {
+    let (cluster, [alice, bob]) = callers().await;
+    let (a, b) = (cluster.listen("a"), cluster.listen("b"));
+    let session = alice.open(a).await.unwrap();
+    session.write(a, 1).await.unwrap();
+    session.close(a).await.unwrap();
+    assert_eq!(alice.open(b).await.unwrap().read(b).await.unwrap(), [1]);
+
+    let [_, file] = cluster.secret_flag();
+    let (old, new) = (fs::read_to_string(file).unwrap(), run_ringway(&["secret"]).await.unwrap().stdout);
+    for (number, secrets) in (2..).zip([format!("{old}{new}"), format!("{new}{old}"), new]) {
+        let before = [secrets_of(&cluster, "a").await, secrets_of(&cluster, "b").await];
+        fs::write(file, secrets).unwrap();
+        for (name, before) in ["a", "b"].into_iter().zip(before) {
+            wait_until("the secrets are reloaded", SOON, async || secrets_of(&cluster, name).await != before)
+                .await;
+        }
+        alice.write(a, number).await.unwrap();
+    }
+    assert_eq!(alice.open(b).await.unwrap().read(b).await.unwrap(), [1, 2, 3, 4]);
+    assert!(bob.open(a).await.unwrap().read(a).await.unwrap().is_empty());
+}
+
+/// The fingerprints and roles of a node's secrets.
+async fn secrets_of(cluster: &Cluster, name: &str) -> BTreeSet<String> {
+    let metrics = cluster.admin(name, "/metrics").await.unwrap().text();
+    metrics.lines().filter(|line| line.starts_with("ringway_secrets{")).map(str::to_owned).collect()
 }
 
 #[tokio::test]
@@ -118,23 +214,4 @@ async fn sessions_that_sleep_go_to_other_nodes_without_waking_and_old_clients_no
         }
     }
     assert_eq!(old.count(&base, 2).await.unwrap(), 1, "by another process");
-}
-
-#[tokio::test]
-async fn a_session_whose_folder_is_too_long_ends() {
-    let fixture = upstream::fixture_stdio().await.unwrap().remove(0);
-    let (cluster, _, dir) = keeping(Route::command(&[fixture]), &[], "max_state_bytes = 1000000").await;
-    let url = cluster.url("a");
-    let [long, short] = [Session::open(&url).await.unwrap(), Session::open(&url).await.unwrap()];
-    assert_eq!((long.count(&url, 1).await.unwrap(), short.count(&url, 1).await.unwrap()), (1, 1));
-    let first = folders(&dir).into_iter().min().unwrap();
-    fs::write(first.join("b"), vec![b'x'; 2_000_000]).unwrap();
-    wait_for("it ends", SOON, async || {
-        let answer = long.post(&url, &call(2, "count", json!({}))).await?;
-        anyhow::ensure!(answer.status == 404, "{}: {}", answer.status, answer.text());
-        Ok(())
-    })
-    .await;
-    assert_eq!(short.count(&url, 2).await.unwrap(), 2);
-    assert!(cluster.node("a").process.log().contains("max_state_bytes"));
 }

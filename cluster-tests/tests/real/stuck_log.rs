@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster_tests::real::binaries::{self, run_ringway};
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::mcp::Session;
-use cluster_tests::real::process::die_with_parent;
+use cluster_tests::real::process::{die_with_parent, without_settings};
 use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::{places, wait::wait_for};
 use tokio::process::Command;
@@ -87,6 +87,7 @@ async fn an_exit_with_an_error_says_why_and_waits_for_nobody() {
         let under = pipe.as_stderr();
         let mut command = Command::new(&under[0]);
         command.args(&under[1..]).arg(binaries::ringway().await.unwrap()).args(arguments);
+        without_settings(&mut command);
         die_with_parent(&mut command);
         let status = tokio::time::timeout(SOON, command.status()).await.expect("it waits for a reader");
         assert_eq!(status.unwrap().code(), Some(code), "{arguments:?}");

@@ -1,0 +1,203 @@
+//! Overlapping writers for each state, and the check of their writes.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+
+use super::client::Client;
+use super::ledger::{Ledger, Violation};
+use super::servers::Server;
+use crate::dice::Dice;
+
+/// Writers per state.
+const WRITERS: usize = 3;
+/// Outside of bursts, all writers of a state start a call together at this interval.
+const PERIOD: Duration = Duration::from_millis(300);
+/// A state that is unavailable for this long has not come back. Longer than the timeout of one call.
+const RECOVERY: Duration = Duration::from_secs(45);
+
+/// Writes until it is dropped.
+#[derive(Debug)]
+pub struct Workload {
+    states: Vec<Arc<State>>,
+    traffic: watch::Sender<Traffic>,
+    writers: JoinSet<()>,
+    dice: Dice,
+}
+
+#[derive(Debug)]
+struct Traffic {
+    nodes: Vec<SocketAddr>,
+    burst_end: Instant,
+}
+
+impl Traffic {
+    fn pick(&self, dice: &mut Dice) -> Option<SocketAddr> {
+        self.nodes.get(dice.below(self.nodes.len())).copied()
+    }
+}
+
+impl Workload {
+    pub fn new(nodes: Vec<SocketAddr>, seed: u64) -> Workload {
+        let traffic = watch::Sender::new(Traffic { nodes, burst_end: Instant::now() });
+        Workload { states: Vec::new(), traffic, writers: JoinSet::new(), dice: Dice::new(seed) }
+    }
+
+    /// Starts writing to a caller's state, or without an API key to that of a new session.
+    pub async fn add(&mut self, server: Server, api_key: Option<&str>) -> anyhow::Result<()> {
+        let sessionless = Client::new(server, api_key);
+        let first = sessionless.open(self.node()?).await?;
+        let clients = match api_key {
+            Some(_) => [first, sessionless.open(self.node()?).await?, sessionless],
+            None => [first.clone(), first.clone(), first],
+        };
+        let start = Instant::now() + self.dice.duration(PERIOD);
+        let state = Arc::new(State { clients, start, history: Mutex::default() });
+        for writer in 0..WRITERS {
+            let dice = Dice::new(self.dice.roll());
+            self.writers.spawn(state.clone().keep_writing(writer, self.traffic.subscribe(), dice));
+        }
+        self.states.push(state);
+        Ok(())
+    }
+
+    /// Sends further calls to these nodes.
+    pub fn use_nodes(&self, nodes: Vec<SocketAddr>) {
+        self.traffic.send_modify(|traffic| traffic.nodes = nodes);
+    }
+
+    /// Has all writers call without a pause. When this returns, their last calls are in flight.
+    pub async fn burst(&self, length: Duration) {
+        self.traffic.send_modify(|traffic| traffic.burst_end = Instant::now() + length);
+        sleep(length).await;
+    }
+
+    /// Reads every state back, and waits until every writer has had a new write acknowledged.
+    pub async fn verify(&mut self) -> anyhow::Result<()> {
+        let mut checks = JoinSet::new();
+        for state in self.states.clone() {
+            let (node, reader) = (self.node()?, self.dice.below(WRITERS));
+            checks.spawn(async move {
+                let error = state.verify(node, reader).await.err()?;
+                Some(format!("{}: {error:#}", state.clients[reader].path()))
+            });
+        }
+        let problems: Vec<_> = checks.join_all().await.into_iter().flatten().collect();
+        ensure!(problems.is_empty(), "{}", problems.join("\n"));
+        Ok(())
+    }
+
+    fn node(&mut self) -> anyhow::Result<SocketAddr> {
+        self.traffic.borrow().pick(&mut self.dice).context("no node is running")
+    }
+}
+
+impl Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut errors = BTreeMap::<String, usize>::new();
+        for state in &self.states {
+            let history = state.history();
+            let (path, acknowledged) = (state.clients[0].path(), history.ledger.acknowledged());
+            writeln!(f, "{path:<20} {acknowledged:>7} writes acknowledged, {} failed", history.errors.len())?;
+            history.errors.iter().for_each(|error| *errors.entry(error.clone()).or_default() += 1);
+        }
+        errors.iter().try_for_each(|(error, count)| writeln!(f, "{count:>7} x {error}"))
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    clients: [Client; WRITERS],
+    /// When the writers make their first calls.
+    start: Instant,
+    history: Mutex<History>,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    ledger: Ledger,
+    has_progressed: [bool; WRITERS],
+    errors: Vec<String>,
+    /// The first violation that a writer has seen.
+    violation: Option<Violation>,
+}
+
+impl State {
+    async fn keep_writing(
+        self: Arc<Self>,
+        writer: usize,
+        mut traffic: watch::Receiver<Traffic>,
+        mut dice: Dice,
+    ) {
+        let mut ticks = interval_at(self.start, PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                Ok(()) = traffic.changed() => {}
+            }
+            loop {
+                let Some(node) = traffic.borrow().pick(&mut dice) else { break };
+                self.write(writer, node).await;
+                if Instant::now() >= traffic.borrow().burst_end {
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn write(&self, writer: usize, node: SocketAddr) {
+        let number = self.history().ledger.next_number();
+        let outcome = self.clients[writer].write(node, number).await;
+        let mut history = self.history();
+        match outcome.map_err(anyhow::Error::downcast) {
+            Ok(()) => {
+                history.ledger.acknowledge(number);
+                history.has_progressed[writer] = true;
+            }
+            Err(Ok(violation)) => _ = history.violation.get_or_insert(violation),
+            Err(Err(error)) => history.errors.push(error.root_cause().to_string()),
+        }
+    }
+
+    async fn verify(&self, node: SocketAddr, reader: usize) -> anyhow::Result<()> {
+        self.history().has_progressed = [false; WRITERS];
+        let deadline = Instant::now() + RECOVERY;
+        loop {
+            let acknowledged = self.history().ledger.acknowledged();
+            match self.clients[reader].read(node).await {
+                Ok(read) => break self.history().ledger.check(acknowledged, &read)?,
+                Err(error) if error.is::<Violation>() => return Err(error),
+                Err(error) if Instant::now() > deadline => {
+                    return Err(error.context("the state has not come back"));
+                }
+                Err(_) => sleep(PERIOD).await,
+            }
+        }
+        while !self.has_progressed()? {
+            ensure!(
+                Instant::now() < deadline,
+                "a writer makes no progress: {:?}",
+                self.history().errors.last()
+            );
+            sleep(PERIOD / 10).await;
+        }
+        Ok(())
+    }
+
+    fn has_progressed(&self) -> Result<bool, Violation> {
+        let history = self.history();
+        history.violation.clone().map_or(Ok(history.has_progressed == [true; WRITERS]), Err)
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().expect("no writer panics")
+    }
+}
