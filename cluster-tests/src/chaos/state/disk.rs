@@ -27,6 +27,10 @@ impl Disk {
         Ok(Disk(dir))
     }
 
+    pub(super) fn is_used(&self) -> bool {
+        fs::read_dir(&self.0).is_ok_and(|mut entries| entries.next().is_some())
+    }
+
     /// Takes all space except `spare` bytes.
     pub(super) fn fill(&self, spare: u64) -> anyhow::Result<()> {
         let (mut file, block) = (File::create(self.0.join(FILLER))?, vec![0; 1 << 20]);

@@ -82,6 +82,7 @@ impl Injector {
                 None => self.restart(vec![victim.to_owned()], SIGTERM, dice).await?,
             },
             Fault::FullDisk => {
+                ensure!(self.disks.values().any(Disk::is_used), "the nodes keep their state on another disk");
                 // With a few free pages, writes fail halfway.
                 self.disks[victim].fill(4096 * dice.below(4) as u64)?;
                 self.workload.burst(BURST_MAX).await;
