@@ -8,11 +8,14 @@ mod auth;
 mod cluster_name;
 mod collector;
 mod command;
+mod confidential;
 mod fixed;
 mod isolated;
 mod keys;
+mod launch;
 mod limits;
 mod meaning;
+mod private;
 mod route;
 mod routes;
 mod rule_conflicts;
@@ -20,6 +23,7 @@ mod secrets;
 mod served;
 mod server_settings;
 mod state;
+mod template;
 mod time;
 mod token;
 mod tool_rules;
@@ -36,15 +40,18 @@ pub(crate) use audit::AuditTo;
 pub(crate) use auth::{Auth, Jwks, Jwt, RegisteredClient};
 pub(crate) use cluster_name::ClusterName;
 pub(crate) use collector::Collector;
-pub(crate) use command::{FOLDER_PLACE, SAVED_PLACE};
+pub(crate) use command::SAVED_PLACE;
 pub(crate) use fixed::Fixed;
+pub(crate) use launch::Launch;
 pub(crate) use limits::{Limits, NewSessions, StateFolders};
 pub(crate) use meaning::{load, load_file};
+pub(crate) use private::Private;
 pub(crate) use route::{Endpoint, Route, route_at};
 pub(crate) use secrets::{exposure, parse as parse_secrets};
 pub(crate) use served::ServedRoutes;
 pub(crate) use server_settings::{HeaderText, HttpVersion, ServerSettings};
-pub(crate) use state::{StatePolicy, StateScope, check_dir, temporary_dir};
+pub(crate) use state::{MAKES_ROOM_AFTER, StatePolicy, check_dir, temporary_dir};
+pub(crate) use template::FOLDER_PLACE;
 pub(crate) use token::{AdminToken, admin_token};
 pub(crate) use tool_rules::ToolRule;
 pub(crate) use upstream::{ChildCommand, HttpServer, SavedBy, ToolCall, Upstream};
@@ -55,7 +62,11 @@ pub(crate) use written::{Mistakes, Place};
 use crate::tls::server::TlsFiles;
 use ipnet::IpNet;
 use proto::id::{ClusterSecret, NodeName};
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The form of the log's lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -95,6 +106,7 @@ pub(crate) struct Config {
     pub(crate) buffered_len_max: usize,
     pub(crate) new_sessions: NewSessions,
     pub(crate) state_folders: StateFolders,
+    pub(crate) private: Private,
     /// Proxies whose headers about the caller are trusted.
     pub(crate) trusted_proxies: Vec<IpNet>,
     /// Nodes reach each other through something that refuses connections also while the node behind it lives.
@@ -125,12 +137,26 @@ impl Config {
 
     /// The same warnings as of the cluster's secret, about the operators' token and the key for TLS.
     pub(crate) fn exposures(&self) -> Vec<String> {
+        self.credential_files().filter_map(|file| exposure(file)).collect()
+    }
+
+    /// Records what children must not see. `file` is the configuration's own.
+    fn register_private(&self, file: Option<&Path>) {
+        let mut files: Vec<_> = self.credential_files().chain(&self.secret_file).cloned().collect();
+        files.extend(file.map(PathBuf::from));
+        if let Some(AuditTo::File { path, .. }) = &self.audit {
+            files.push(path.clone());
+        }
+        confidential::register(&self.private, &self.routes, files, &self.state_folders.parent);
+    }
+
+    fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
         let token = match &self.admin_token {
             Some(AdminToken::InFile(file)) => Some(file),
             Some(AdminToken::Given(_)) | None => None,
         };
         let key = self.tls.as_ref().map(|tls| &tls.key);
-        token.into_iter().chain(key).filter_map(|file| exposure(file)).collect()
+        token.into_iter().chain(key)
     }
 }
 
@@ -154,4 +180,26 @@ pub(crate) struct Flags {
     pub(crate) otlp: Option<String>,
     /// They win over the file, and flags over them.
     pub(crate) variables: Variables,
+    /// Shared by all configurations that are loaded with these flags.
+    pub(crate) private: Private,
+}
+
+impl Config {
+    /// Checks that `state_dir` is usable if a route needs it. Returns a warning if state will not last.
+    pub(crate) fn check_state_dir(&self) -> Result<Option<String>, String> {
+        let dir = &self.state_folders.parent;
+        let has_folders = self
+            .routes
+            .iter()
+            .filter_map(|route| route.command())
+            .any(|command| command.state.scope.is_some());
+        match check_dir(dir) {
+            _ if !self.routes.iter().any(|route| route.keeps_state()) => Ok(None),
+            Err(problem) if has_folders => Err(problem),
+            Err(problem) => Ok(Some(format!("{problem}; saved state is kept in memory only"))),
+            Ok(()) => Ok((*dir == temporary_dir()).then(|| {
+                format!("state is kept in {}, which may not survive a reboot: set state_dir", dir.display())
+            })),
+        }
+    }
 }

@@ -1,7 +1,9 @@
 //! The interface to the operating system.
 
 use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     ffi::CStr,
     fmt::Debug,
     io,
@@ -46,6 +48,44 @@ pub(crate) trait System: Debug + Sync {
     /// Has the kernel kill the command's process when the thread that spawns it exits.
     fn kill_with_parent(&self, _command: &mut Command) {}
 
+    /// The processes below `ancestor`, parents first.
+    fn descendants(&self, _ancestor: Pid) -> Vec<Pid> {
+        Vec::new()
+    }
+
+    /// Whether a process is known to have a thread that is neither stopped nor dead.
+    fn is_running(&self, _pid: Pid) -> bool {
+        false
+    }
+
+    /// Removes this process's environment from the process table. The variables keep their values.
+    ///
+    /// # Safety
+    ///
+    /// The process must have one thread, and must not have changed its environment.
+    #[expect(unsafe_code, reason = "changes the environment")]
+    unsafe fn hide_environment(&self) {}
+
+    /// Denies unprivileged processes the memory and descriptors of this process and its forks. Also ends core dumps.
+    fn forbid_inspection(&self) {}
+
+    /// Has this process and its future descendants killed first when memory runs out, the largest before the others. Must
+    /// come before [`forbid_inspection`](Self::forbid_inspection).
+    fn volunteer_for_oom_kill(&self) {}
+
+    /// Checks that [`confine`](Self::confine) can work; the error is for the user.
+    fn check_sandbox(&self) -> Result<(), String> {
+        Err(format!("the {} system layer has none", self.name()))
+    }
+
+    /// Does the slow part of [`confine`](Self::confine) once for all future forks of this process.
+    fn prepare_sandbox(&self, _admin_port: u16) {}
+
+    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`.
+    fn confine(&self, _command: &mut Command, _sandbox: &Sandbox, _own: &[PathBuf]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// In process 1 of a container, forks and reaps orphans until the fork exits, then returns its exit code. Returns
     /// `None` in the process that is to run the program. Must be called before any thread is started.
     fn run_init(&self) -> io::Result<Option<ExitCode>> {
@@ -73,6 +113,14 @@ pub(crate) trait System: Debug + Sync {
     fn process_usage(&self) -> Option<ProcessUsage> {
         None
     }
+}
+
+/// What a sandbox hides.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Sandbox {
+    pub(crate) state_dir: PathBuf,
+    pub(crate) files: BTreeSet<PathBuf>,
+    pub(crate) admin_port: u16,
 }
 
 #[derive(Clone, Copy, Debug)]

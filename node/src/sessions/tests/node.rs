@@ -3,9 +3,7 @@
 use super::server::Gateway;
 use crate::backends::{Backends, opening::Candidates};
 use crate::cluster::Cluster;
-use crate::config::{
-    ClusterName, NewSessions, Protocol, Route, ServedRoutes, StateFolders, Upstream, UpstreamUrl,
-};
+use crate::config::{ClusterName, NewSessions, Protocol, Route, ServedRoutes, Upstream, UpstreamUrl};
 use crate::http::headers::{Headers, JSON_OR_EVENTS};
 use crate::peer::{Bound, Peers};
 use crate::routed_request::{Affinity, Payload, RoutedRequest, Sent, tests::route};
@@ -60,7 +58,7 @@ impl Node {
         let cluster =
             Arc::new(Cluster::new(&me, SealKeys::new(&secrets, "ringway")).isolated(true).leased_for_ever());
         let metrics = Arc::new(Metrics::new());
-        let backends = Backends::new(&metrics, &StateFolders::default());
+        let backends = Backends::new(&metrics, crate::state::tests::unused());
         let sessions = Sessions::new(
             &cluster,
             &Peers::new(Arc::new(bound)),

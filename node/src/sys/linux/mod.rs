@@ -1,9 +1,11 @@
 //! The Linux implementation. Errors of optional settings are ignored, because some sandboxes lack them.
 
+mod environment;
 mod init;
 mod procfs;
+mod sandbox;
 
-use super::system::{Clock, ProcessUsage, System};
+use super::system::{Clock, ProcessUsage, Sandbox, System};
 use nix::{
     errno::Errno,
     sys::{
@@ -55,7 +57,7 @@ impl System for Linux {
 
     fn kill_adopted(&self, is_own: &dyn Fn(Pid) -> bool) {
         // A child keeps its pid until it is reaped, so no other process can be hit.
-        for pid in procfs::children().filter(|pid| !is_own(*pid)) {
+        for pid in procfs::scan_children(Pid::this()).filter(|pid| !is_own(*pid)) {
             let _ = kill(pid, Signal::SIGKILL); // fails for a process of another user
         }
     }
@@ -70,6 +72,40 @@ impl System for Linux {
         };
         // SAFETY: the closure makes two system calls and does not allocate.
         unsafe { command.pre_exec(prepare) };
+    }
+
+    fn descendants(&self, ancestor: Pid) -> Vec<Pid> {
+        procfs::descendants(ancestor)
+    }
+
+    fn is_running(&self, pid: Pid) -> bool {
+        procfs::is_running(pid)
+    }
+
+    #[expect(unsafe_code, reason = "changes the environment")]
+    unsafe fn hide_environment(&self) {
+        // SAFETY: the caller's guarantees are the same.
+        unsafe { environment::hide() };
+    }
+
+    fn forbid_inspection(&self) {
+        let _ = prctl::set_dumpable(false);
+    }
+
+    fn volunteer_for_oom_kill(&self) {
+        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    }
+
+    fn check_sandbox(&self) -> Result<(), String> {
+        sandbox::check()
+    }
+
+    fn prepare_sandbox(&self, admin_port: u16) {
+        sandbox::prepare(admin_port);
+    }
+
+    fn confine(&self, command: &mut Command, sandbox: &Sandbox, own: &[PathBuf]) -> io::Result<()> {
+        sandbox::confine(command, sandbox, own)
     }
 
     fn run_init(&self) -> io::Result<Option<ExitCode>> {

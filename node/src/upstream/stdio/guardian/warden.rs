@@ -5,25 +5,19 @@
 
 use super::{
     deaths::Deaths,
+    directories::Directories,
+    spawn::spawn,
     wire::{Order, Report},
 };
-use crate::config::is_confidential;
 use crate::sys::{self, reap};
 use nix::{
     poll::PollTimeout,
-    sys::{
-        resource::{Resource, getrlimit, setrlimit},
-        signal::{self, SigSet, Signal},
-    },
+    sys::signal::{self, Signal},
     unistd::Pid,
 };
 use std::{
     io::{self, Read},
-    os::{
-        fd::OwnedFd,
-        unix::{net::UnixStream, process::CommandExt},
-    },
-    process::Command,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     time::{Duration, Instant},
 };
 
@@ -46,38 +40,20 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
     let order = Order::read(&control)?;
     let deaths = Deaths::listen()?; // the guardian's does not report this process's children
     sys::current().adopt_orphans()?;
-    let mut warden = Warden { control, deaths, child: None, end: End::None };
-    match start(&order, pipes) {
+    Report::Forked(Pid::this().as_raw()).send(&control);
+    let mut warden = Warden { held: Directories::default(), control, deaths, child: None, end: End::None };
+    match spawn(&order, pipes, &mut warden.held) {
         Ok(child) => {
             warden.child = Some(child);
             Report::Started(child.as_raw()).send(&warden.control);
             warden.watch()
         }
         Err(error) => {
+            drop(warden.held);
             Report::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)).send(&warden.control);
             Ok(())
         }
     }
-}
-
-/// Starts the child in a process group of its own, with an empty signal mask.
-#[expect(unsafe_code, reason = "what a child does between fork and exec can't be checked by the compiler")]
-fn start(order: &Order, [stdin, stdout, stderr]: [OwnedFd; 3]) -> io::Result<Pid> {
-    if let Some(open_files) = order.open_files {
-        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-        setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
-    }
-    let mut command = Command::new(&order.program);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| is_confidential(name) || name == sys::VARIABLE) {
-        command.env_remove(name);
-    }
-    command.args(&order.arguments).envs(&order.env).process_group(0);
-    command.stdin(stdin).stdout(stdout).stderr(stderr);
-    sys::current().kill_with_parent(&mut command);
-    // SAFETY: the closure makes one system call and does not allocate.
-    unsafe { command.pre_exec(|| Ok(SigSet::empty().thread_set_mask()?)) };
-    let child = command.spawn()?.id();
-    Ok(Pid::from_raw(child.cast_signed()))
 }
 
 /// How far the session has been ended.
@@ -92,6 +68,8 @@ enum End {
 }
 
 struct Warden {
+    /// Dropped before `control`, whose end tells the node that the folder is free.
+    held: Directories,
     /// The node sends one byte when the session ends; end of file means that the node has ended.
     control: UnixStream,
     deaths: Deaths,

@@ -1,10 +1,13 @@
 //! The protocol between a node, its guardian and the wardens.
 //!
-//! To the guardian: one byte for each new child, with four descriptors (`SCM_RIGHTS`): the *control* socket
-//! to its warden, and the child's ends of the three pipes. On the control socket the node sends one [`Order`]
+//! To the guardian: two bytes for each new child (the port that its sandbox denies, or 0), with four descriptors
+//! (`SCM_RIGHTS`): the *control* socket to its warden, and the child's ends of the three pipes.
+//!
+//! On the control socket the node sends one [`Order`]
 //! and later [`END_SESSION`]; end of file means that the node is gone. The warden answers with [`Report`]s, and
 //! closes the socket when no process of the session is left.
 
+use crate::config::Launch;
 use nix::{
     cmsg_space,
     fcntl::{FcntlArg, FdFlag, fcntl},
@@ -12,12 +15,12 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
     io::{self, IoSlice, IoSliceMut, Read, Write},
     os::{
         fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
         unix::{net::UnixStream, process::ExitStatusExt},
     },
+    path::PathBuf,
     process::ExitStatus,
 };
 
@@ -31,10 +34,9 @@ pub(in super::super) const END_SESSION: u8 = 0;
 /// The child to start.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Order {
-    pub(in super::super) program: String,
-    pub(in super::super) arguments: Vec<String>,
-    /// Added to the node's own environment.
-    pub(in super::super) env: BTreeMap<String, String>,
+    pub(in super::super) launch: Launch,
+    /// The state folder. The warden holds a shared lock on it until no process is left.
+    pub(in super::super) folder: Option<PathBuf>,
     /// The soft limit of open files.
     pub(in super::super) open_files: Option<u64>,
 }
@@ -65,6 +67,8 @@ impl Order {
 /// A warden's reports.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Report {
+    /// The warden's own pid, which is its first report.
+    Forked(i32),
     /// The child's pid.
     Started(i32),
     /// The child could not be started: the system's error number.
@@ -86,6 +90,7 @@ impl Report {
             Self::Started(pid) => (0, pid.to_be_bytes()),
             Self::Failed(errno) => (1, errno.to_be_bytes()),
             Self::Ended(status) => (2, status.into_raw().to_be_bytes()),
+            Self::Forked(pid) => (3, pid.to_be_bytes()),
         };
         [tag, a, b, c, d]
     }
@@ -96,6 +101,7 @@ impl Report {
             0 => Some(Self::Started(number)),
             1 => Some(Self::Failed(number)),
             2 => Some(Self::Ended(ExitStatus::from_raw(number))),
+            3 => Some(Self::Forked(number)),
             _ => None,
         }
     }
@@ -103,18 +109,23 @@ impl Report {
 
 /// Sends the guardian the descriptors for one child: the control socket, and the child's stdin, stdout and
 /// stderr.
-pub(in super::super) fn hand_over(guardian: BorrowedFd<'_>, what: [BorrowedFd<'_>; 4]) -> io::Result<()> {
+pub(in super::super) fn hand_over(
+    guardian: BorrowedFd<'_>,
+    what: [BorrowedFd<'_>; 4],
+    denied_port: u16,
+) -> io::Result<()> {
     let what = what.map(|one| one.as_raw_fd());
-    let (one_byte, rights) = ([IoSlice::new(&[0])], [ControlMessage::ScmRights(&what)]);
-    sendmsg::<()>(guardian.as_raw_fd(), &one_byte, &rights, MsgFlags::empty(), None)?;
+    let port = denied_port.to_be_bytes();
+    let (data, rights) = ([IoSlice::new(&port)], [ControlMessage::ScmRights(&what)]);
+    sendmsg::<()>(guardian.as_raw_fd(), &data, &rights, MsgFlags::empty(), None)?;
     Ok(())
 }
 
 /// Receives the descriptors for the next child; `None` if the node has ended.
-pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3])>> {
-    let (mut byte, mut room) = ([0], cmsg_space!([RawFd; 4]));
-    let mut one_byte = [IoSliceMut::new(&mut byte)];
-    let message = recvmsg::<()>(node.as_raw_fd(), &mut one_byte, Some(&mut room), MsgFlags::empty())?;
+pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [OwnedFd; 3], u16)>> {
+    let (mut port, mut room) = ([0; 2], cmsg_space!([RawFd; 4]));
+    let mut data = [IoSliceMut::new(&mut port)];
+    let message = recvmsg::<()>(node.as_raw_fd(), &mut data, Some(&mut room), MsgFlags::empty())?;
     if message.bytes == 0 {
         return Ok(None);
     }
@@ -131,7 +142,7 @@ pub(super) fn take_over(node: &UnixStream) -> io::Result<Option<(UnixStream, [Ow
     let received = <[OwnedFd; 4]>::try_from(received);
     let [control, pipes @ ..] =
         received.map_err(|_| io::Error::other("four descriptors belong to a child"))?;
-    Ok(Some((control.into(), pipes)))
+    Ok(Some((control.into(), pipes, u16::from_be_bytes(port))))
 }
 
 #[expect(unsafe_code, reason = "nix gives received descriptors as numbers")]
@@ -147,25 +158,27 @@ mod tests {
 
     #[test]
     fn orders_and_reports_arrive_as_they_were_sent() {
-        let order = Order {
+        let launch = Launch {
             program: "server".to_owned(),
             arguments: vec!["--stdio".to_owned(), "\"\n".to_owned()],
             env: [("KEY".to_owned(), "ä=b".to_owned())].into(),
-            open_files: Some(1_024),
+            ..Launch::default()
         };
+        let order = Order { launch, folder: Some("/state".into()), open_files: Some(1_024) };
         let sent = order.to_bytes().expect("a short order");
         assert_eq!(Order::read(&sent[..]).expect("the same"), order);
         assert!(Order::read(&sent[..sent.len() - 1]).is_err(), "a part of an order is none");
         for report in [Report::Started(77), Report::Failed(2), Report::Ended(ExitStatus::from_raw(9))] {
             assert_eq!(Report::from_bytes(report.to_bytes()), Some(report));
         }
-        assert_eq!(Report::from_bytes([3, 0, 0, 0, 0]), None);
+        assert_eq!(Report::from_bytes([255, 0, 0, 0, 0]), None);
     }
 
     #[test]
     fn an_order_that_no_system_would_take_is_refused() {
         let arguments = vec!["\0".repeat(ORDER_LEN_MAX as usize / 6)];
-        let order = Order { program: "a".to_owned(), arguments, env: BTreeMap::new(), open_files: None };
+        let order =
+            Order { launch: Launch { arguments, ..Launch::default() }, folder: None, open_files: None };
         let refused = order.to_bytes().expect_err("too long");
         assert_eq!(refused.kind(), io::ErrorKind::ArgumentListTooLong);
     }
@@ -177,9 +190,10 @@ mod tests {
         let (mut stdin_end, stdin) = UnixStream::pair().expect("a socket pair");
         let (_stdout_end, stdout) = UnixStream::pair().expect("a socket pair");
         let what = [control.as_fd(), stdin.as_fd(), stdout.as_fd(), stdout.as_fd()];
-        hand_over(node.as_fd(), what).expect("sent");
+        hand_over(node.as_fd(), what, 9_400).expect("sent");
         drop(node);
-        let (mut control, [stdin, ..]) = take_over(&guardian).expect("received").expect("one child");
+        let (mut control, [stdin, ..], port) = take_over(&guardian).expect("received").expect("one child");
+        assert_eq!(port, 9_400);
         control.write_all(b"a").expect("written");
         stdin_end.write_all(b"b").expect("written");
         let (mut first, mut second) = ([0], [0]);
