@@ -110,14 +110,12 @@ async fn state_is_exported_deleted_and_imported() {
     let (cluster, [alice, bob]) = callers().await;
     let node = cluster.listen("a");
     alice.write(node, 1).await.unwrap();
-    bob.write(node, 7).await.unwrap();
-    let states = listed(&cluster).await;
-    let entry =
-        states.iter().find(|entry| entry["caller"] == "alice").unwrap_or_else(|| panic!("{states:?}"));
-    assert_eq!((states.len(), entry["copies"].as_array().unwrap().len()), (2, 2), "{states:?}");
-    assert!(state(&cluster, "b", &["list"]).await.unwrap().contains("alice"));
-
+    let entry = listed(&cluster).await.remove(0);
+    assert_eq!((&entry["route"], &entry["copies"]), (&json!(alice.path()), &json!(["a", "b"])));
     let (id, name) = (entry["id"].as_str().unwrap(), format!("{}:alice", alice.path()));
+    assert!(state(&cluster, "b", &["list"]).await.unwrap().contains(id));
+    bob.write(node, 7).await.unwrap();
+
     let file = cluster.dir().join("export").display().to_string();
     // One of the nodes is not the owner.
     for admin in ["a", "b"] {
