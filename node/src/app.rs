@@ -316,9 +316,16 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
     if let Some(warning) = config.check_state_dir().map_err(anyhow::Error::msg)? {
         tracing::warn!("{warning}");
     }
-    let store = Store::open(&config.state_folders.parent, config.cluster.as_str(), &config.name)
-        .context("state_dir")?;
-    if !store.is_volatile && config.routes.iter().any(|route| route.keeps_state()) {
+    let root = &config.state_folders.parent;
+    let is_needed = config.routes.iter().any(|route| route.keeps_state());
+    let store = match Store::open(root, config.cluster.as_str(), &config.name) {
+        Err(error) if !is_needed => {
+            tracing::warn!(%error, "can't use state_dir");
+            Store::volatile(root, config.cluster.as_str(), &config.name)
+        }
+        opened => opened.context("state_dir")?,
+    };
+    if is_needed && !store.is_volatile {
         store.dir()?;
     }
     Ok(store)

@@ -2,7 +2,8 @@
 
 use crate::cluster::Cluster;
 use crate::router::Router;
-use proto::core::protocol::POINTS_PER_NODE;
+use crate::state::maintenance::unconfirmed;
+use proto::core::{protocol::POINTS_PER_NODE, view::Phase};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
@@ -25,6 +26,8 @@ pub(super) fn members(router: &Router) -> Value {
             // How this node reaches it.
             "transport": (!is_self).then(|| router.peers.transport(member.peer)),
             "self": is_self,
+            // Of a draining node: the states that no remaining node has confirmed.
+            "kept": (is_self && member.phase == Phase::Draining).then(|| unconfirmed(router.sessions.backends.states())),
         })
     });
     json!({

@@ -109,7 +109,9 @@ async fn resolve(backends: &Backends, name: &str) -> Result<(StateId, Option<Lab
         return Ok((id, None));
     }
     if let Some(nonce) = Nonce::of_text(name) {
-        return Ok((backends.states().find(nonce).await?.ok_or(StateError::NotFound)?, None));
+        let (own, label) = backends.states().find(nonce).await?.ok_or(StateError::NotFound)?;
+        let caller = label.caller.filter(|_| label.content == Content::RecordOnly);
+        return Ok((caller.map_or(own, |caller| caller_state(&label.route, caller)), None));
     }
     let served = backends.served();
     let mut routes = served.iter().filter(|route| route.keeps_state());

@@ -44,6 +44,7 @@ async fn drain(admin: &Admin, deadline_s: u64, shown: Shown) -> anyhow::Result<(
     admin.fetch(Method::POST, "/v1/drain", json!({ "deadline_s": deadline_s }).to_string()).await?;
     let began = Instant::now();
     let mut last = None;
+    let mut kept = 0;
     // A node that stops answering has left. An active node with another incarnation has been started in its
     // place.
     while let Ok(found) = look(admin).await {
@@ -52,6 +53,7 @@ async fn drain(admin: &Admin, deadline_s: u64, shown: Shown) -> anyhow::Result<(
         if now["incarnation"] != *incarnation && matches!(phase(&now), "joining" | "active") {
             break;
         }
+        kept = now["kept"].as_u64().unwrap_or(kept);
         if sessions.is_some() && (sessions != last || shown == Shown::InPlace) {
             let elapsed = began.elapsed().as_secs_f64();
             say(shown, &json!({ "name": name, "phase": "draining", "sessions": sessions }), elapsed);
@@ -63,7 +65,10 @@ async fn drain(admin: &Admin, deadline_s: u64, shown: Shown) -> anyhow::Result<(
         tokio::time::sleep(LOOK_EVERY).await;
     }
     let seconds = began.elapsed().as_secs_f64();
-    say(shown, &json!({ "name": name, "phase": "left", "seconds": seconds }), seconds);
+    say(shown, &json!({ "name": name, "phase": "left", "seconds": seconds, "kept": kept }), seconds);
+    if kept > 0 && shown != Shown::Json {
+        table::line(&format!("keep its state_dir: no remaining node has confirmed {kept} of its states"));
+    }
     Ok(())
 }
 

@@ -251,18 +251,19 @@ impl States {
     }
 
     /// The newest state of a session whose record no node has in memory.
-    pub(crate) async fn find(&self, nonce: Nonce) -> Result<Option<StateId>> {
+    pub(crate) async fn find(&self, nonce: Nonce) -> Result<Option<(StateId, Label)>> {
         let mut absent: Vec<_> = self.holder().awaited().into_iter().map(|(name, _)| name).collect();
         let mut found = Vec::new();
         for (peer, answer) in self.client.ask_all(self.client.members(), &Request::Find(nonce)).await {
             match answer {
-                Ok(reports) => found.extend(reports),
+                Ok(reports) => found
+                    .extend(reports.into_iter().filter_map(|(id, report)| Some((id, report.stored.head?)))),
                 Err(_) => absent.push(peer.name),
             }
         }
         // An import from 0.2.0 gives the session a new state; the gap ends where a state's history begins.
-        match found.iter().max_by_key(|(_, report)| report.stored.head.as_ref().map(|head| head.gap.1)) {
-            Some((id, _)) => Ok(Some(*id)),
+        match found.into_iter().max_by_key(|(_, head)| head.gap.1) {
+            Some((id, head)) => Ok(Some((id, head.label))),
             None if self.is_blank_and_alone() => Err(StateError::Alone),
             None if absent.is_empty() => Ok(None),
             None => Err(StateError::Waiting(absent)),

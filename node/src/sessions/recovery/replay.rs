@@ -112,7 +112,13 @@ impl<'a> Replay<'a> {
         // Held from here on, so that a handshake that fails or is cancelled leaves no child behind.
         let place = session.map(|session| self.backends.place_at(at.0.clone(), session, cookies));
         drop(at);
-        let result = read_result(response).await.ok_or(failed(Refusal::not_run(Reason::UpstreamInvalid)))?;
+        let Some(result) = read_result(response).await else {
+            tracing::warn!(
+                route = self.handshake.route.path,
+                "a server has refused initialize; the session stays"
+            );
+            return Err(failed(Refusal::not_run(Reason::UpstreamInvalid)));
+        };
         let version = result["protocolVersion"].as_str().unwrap_or_default();
         let is_same_version = self.negotiated.as_ref().is_none_or(|negotiated| negotiated == version);
         let place = place.filter(|_| is_same_version).ok_or(INCOMPATIBLE)?;

@@ -222,15 +222,19 @@ impl Run {
         let Self { recovery, live, record, .. } = &*self;
         spare.complete(&self.prober, record).await?;
         let Spare { place, claim, news, .. } = spare;
-        recovery.saver.bind(record, place.state()).await?;
+        if let Some(state) = place.state() {
+            recovery.saver.bind_again(record, state).await?;
+        }
         let notice = self.loss().map(loss_notice);
 
         let news = news.filter(|_| evidence != Evidence::Slept); // nothing has changed
         let renewed = recovery.table.renew(live, place, news, |_| {}).ok_or(MOVED)?;
         claim.take();
         match notice {
-            Some(_) => self.report_loss(evidence, "session reinitialized at an upstream"),
-            None => tracing::info!(route = self.route().path, "session reinitialized at an upstream"),
+            Some(_) if !record.has_state() => {
+                self.report_loss(evidence, "session reinitialized at an upstream")
+            }
+            _ => tracing::info!(route = self.route().path, "session reinitialized at an upstream"),
         }
         let untold = || live.renewal().take_notice().filter(|_| live.renewal().has_notice());
         renewed.renewal().notify(notice.or_else(untold));

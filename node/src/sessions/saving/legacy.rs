@@ -11,7 +11,7 @@ use crate::sessions::table::Table;
 use crate::shared::MutexExt;
 use crate::state::operations::{self, Unpacked};
 use crate::state::{Expect, Result, StateError, States, new_state};
-use proto::core::view::Phase;
+use proto::core::{ring::Position, view::Phase};
 use proto::id::Nonce;
 use proto::wire::{
     Content, FetchFolder, FolderCopy, Item, Record, SAVED_TEXT_LEN_MAX, SavedText, StateRef, WireVersion,
@@ -92,6 +92,14 @@ impl Legacy {
     /// Whether [`Self::import`] or [`Self::mirror`] has something to do.
     pub(super) fn is_due(&self, record: &Record) -> bool {
         record.has_legacy_state() || self.unmirrored(record).is_some()
+    }
+
+    /// Whether the session's next owner would start its server empty.
+    pub(super) fn has_heir_without_state(&self, nonce: Nonce) -> bool {
+        let heir = self.table.records(|records, _| records.heirs().owner(Position::of_session(nonce)));
+        heir.is_some_and(|heir| {
+            self.cluster.world().view.get(heir).is_some_and(|member| !member.wire.has_fields())
+        })
     }
 
     fn unmirrored(&self, record: &Record) -> Option<StateRef> {

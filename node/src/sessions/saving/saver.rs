@@ -7,7 +7,7 @@ use crate::sessions::base::Base;
 use crate::sessions::table::{Table, live::Live};
 use crate::state::{Expect, Result, StateError, States, Volume, maintenance};
 use proto::id::Nonce;
-use proto::wire::{Content, GoneWhy, Manifest, Reason, Record, Refusal, StateRef};
+use proto::wire::{Content, GoneWhy, Label, Manifest, Reason, Record, Refusal, StateRef};
 use std::{
     collections::HashSet,
     sync::{Arc, atomic::Ordering},
@@ -47,20 +47,37 @@ impl StateSaver {
         })
     }
 
-    /// Makes the state of a session's new server the session's own. Until then the state is not saved.
+    /// Makes a new state the session's own. Until then the state is not saved.
     pub(in crate::sessions) async fn bind(
         &self,
         record: &Record,
         state: Option<&StateRef>,
     ) -> std::result::Result<(), Refusal> {
         let Some(state) = state else { return Ok(()) };
-        Box::pin(self.store_record(record, state, true)).await.map_err(|error| unavailable(&error))
+        Box::pin(self.store_record(record, state, |label| Expect::New(label)))
+            .await
+            .map_err(|error| unavailable(&error))
     }
 
-    async fn store_record(&self, record: &Record, state: &StateRef, is_new: bool) -> Result<()> {
+    /// The same for a session's later server, whose state other nodes may hold.
+    pub(in crate::sessions) async fn bind_again(
+        &self,
+        record: &Record,
+        state: &StateRef,
+    ) -> std::result::Result<(), Refusal> {
+        Box::pin(self.store_record(record, state, |label| Expect::Any(label)))
+            .await
+            .map_err(|error| unavailable(&error))
+    }
+
+    async fn store_record(
+        &self,
+        record: &Record,
+        state: &StateRef,
+        expect: fn(&Label) -> Expect<'_>,
+    ) -> Result<()> {
         let label = record.label(self.backends.path(record.birth.route).unwrap_or_default(), state.content);
-        let volume =
-            self.states.open(state.id, if is_new { Expect::New(&label) } else { Expect::Existing }).await?;
+        let volume = self.states.open(state.id, expect(&label)).await?;
         let mut draft = volume.draft().await;
         draft.head.label = label;
         draft.touch();
@@ -92,7 +109,7 @@ impl StateSaver {
         let finding = async {
             let found = self.states.find(nonce).await;
             let id = if is_expected { found? } else { found.unwrap_or_default() };
-            let volume = self.states.open(id.ok_or(StateError::NotFound)?, Expect::Existing).await?;
+            let volume = self.states.open(id.ok_or(StateError::NotFound)?.0, Expect::Existing).await?;
             volume.draft().await.manifest().await
         };
         match Box::pin(finding).await {
@@ -135,7 +152,7 @@ impl StateSaver {
         let record = self.legacy.import(nonce).await?;
         let settings = record.settings_digest();
         if let Some(state) = record.state().filter(|state| state.settings != settings) {
-            match self.store_record(&record, &state, false).await {
+            match self.store_record(&record, &state, |_| Expect::Existing).await {
                 Ok(()) | Err(StateError::NotFound) => {}
                 Err(error) => return Err(error),
             }
@@ -189,6 +206,14 @@ impl StateSaver {
         if let Some(state) = self.table.record(live.nonce).and_then(|record| record.state()) {
             let _ = timeout(LEAVE_WAIT, self.states.closed(state.id)).await;
         }
+        if self.legacy.has_heir_without_state(live.nonce) {
+            tracing::warn!(
+                route = live.route().path,
+                "a session ends, because its heir is of 0.1.0 and can't take its state; the state is kept"
+            );
+            self.table.end(live.nonce, GoneWhy::LostOwner);
+            return;
+        }
         let _ = self.sync_one(live.nonce).await;
         alone.renewal().is_settled.store(true, Ordering::Relaxed);
     }
@@ -196,6 +221,7 @@ impl StateSaver {
     /// The last step of a drain.
     pub(crate) async fn drain(self: &Arc<Self>) {
         self.sync().await;
+        self.backends.hubs().drained().await;
         maintenance::drain(&self.states).await;
     }
 }

@@ -3,7 +3,7 @@
 use super::pack::sync_parent;
 use crate::shared::{MutexExt, random};
 use nix::fcntl::{Flock, FlockArg};
-use proto::id::{ClusterSecret, NodeName, NodeRef};
+use proto::id::{ClusterSecret, NodeName, NodeRef, Tag};
 use proto::wire::StateId;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -12,9 +12,12 @@ use std::{
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{Mutex, OnceLock},
+    time::{Duration, Instant},
 };
 
 const FORMAT: u32 = 1;
+/// The previous process may still be exiting.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const IDENTITY: &str = "node.json";
 
 /// The content of `node.json`.
@@ -60,37 +63,71 @@ impl Store {
     /// Takes up the store of this name. A cluster's only store is taken up under any name: a new container has a new
     /// host name.
     pub(crate) fn open(root: &Path, cluster: &str, name: &NodeName) -> io::Result<Self> {
-        let root = std::path::absolute(root)?;
-        let is_volatile = crate::config::check_dir(&root).is_err();
-        let mut stores = if is_volatile { Vec::new() } else { list_stores(&root)? };
-        stores.retain(|(_, identity)| identity.cluster == cluster);
-        if stores.len() > 1 {
-            stores.retain(|(_, identity)| identity.name == *name);
+        let mut store = Self::volatile(&std::path::absolute(root)?, cluster, name);
+        if crate::config::check_dir(root).is_err() {
+            return Ok(store);
         }
-        let found =
-            stores.into_iter().find_map(|(path, identity)| Some(((lock(&path).ok()?, path), identity)));
-        let (dir, identity) = found.unzip();
-        let mut identity = identity.unwrap_or_else(|| Identity {
+        store.is_volatile = false;
+        let mut stores = list_stores(&store.root)?;
+        stores.retain(|(_, identity)| identity.cluster == cluster);
+        if let Some((path, identity)) = stores.iter().find(|(_, identity)| identity.name == *name) {
+            let in_use = |error| {
+                io::Error::other(format!(
+                    "can't lock {}: {error}; is another node named {name} running?",
+                    path.display()
+                ))
+            };
+            return Ok(store.take_up(
+                path,
+                lock_within(path, LOCK_TIMEOUT).map_err(in_use)?,
+                identity.clone(),
+            ));
+        }
+        if let [(path, former)] = &stores[..]
+            && let Ok(lock) = lock(path)
+        {
+            tracing::info!(former = %former.name, "took up the saved state of a node with another name");
+            let mut identity = Identity { name: name.clone(), ..former.clone() };
+            identity.former_names.push(former.name.clone());
+            write_identity(path, &identity)?;
+            return Ok(store.take_up(path, lock, identity));
+        }
+        // Stopped nodes have state here, so nobody may start empty before they are back.
+        for (_, other) in stores.into_iter().filter(|(path, _)| has_states(path) && lock(path).is_ok()) {
+            let last =
+                other.roster.ended.into_iter().filter(|node| node.tag == Tag::of(cluster, &other.name)).max();
+            store.former_roster.members.extend(last.map(|node| (other.name, node)));
+        }
+        Ok(store)
+    }
+
+    pub(crate) fn volatile(root: &Path, cluster: &str, name: &NodeName) -> Self {
+        let identity = Identity {
             format: FORMAT,
             cluster: cluster.to_owned(),
             name: name.clone(),
             former_names: Vec::new(),
             secret: None,
             roster: Roster::default(),
-        });
-        if let Some((_, path)) = dir.as_ref().filter(|_| identity.name != *name) {
-            tracing::info!(former = %identity.name, "took up the saved state of a node with another name");
-            identity.former_names.push(std::mem::replace(&mut identity.name, name.clone()));
-            write_identity(path, &identity)?;
+        };
+        Self {
+            root: root.to_owned(),
+            is_volatile: true,
+            former_names: Vec::new(),
+            former_roster: Roster::default(),
+            identity: Mutex::new(identity),
+            dir: OnceLock::new(),
         }
-        Ok(Self {
-            root,
-            is_volatile,
+    }
+
+    fn take_up(self, path: &Path, lock: Flock<File>, identity: Identity) -> Self {
+        Self {
             former_names: identity.former_names.clone(),
             former_roster: identity.roster.clone(),
             identity: Mutex::new(identity),
-            dir: dir.map_or_else(OnceLock::new, |(lock, path)| OnceLock::from((path, lock))),
-        })
+            dir: OnceLock::from((path.to_owned(), lock)),
+            ..self
+        }
     }
 
     /// Checks that this version can read the stores in `root`.
@@ -127,6 +164,12 @@ impl Store {
 
     /// The store's directory; creates it if need be.
     pub(crate) fn dir(&self) -> io::Result<&Path> {
+        if self.is_volatile {
+            return Err(io::Error::other(format!(
+                "state_dir {} was not usable when this node started",
+                self.root.display()
+            )));
+        }
         let identity = self.identity.locked();
         if self.dir.get().is_none() {
             let named = |error: io::Error| {
@@ -193,6 +236,18 @@ pub(in crate::state) fn private() -> DirBuilder {
 /// Fails if another process has locked the directory.
 pub(in crate::state) fn lock(dir: &Path) -> io::Result<Flock<File>> {
     Ok(Flock::lock(File::open(dir)?, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| errno)?)
+}
+
+pub(in crate::state) fn lock_within(dir: &Path, patience: Duration) -> io::Result<Flock<File>> {
+    let began = Instant::now();
+    loop {
+        match lock(dir) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && began.elapsed() < patience => {
+                std::thread::sleep(Duration::from_millis(20))
+            }
+            locked => return locked,
+        }
+    }
 }
 
 fn list_stores(root: &Path) -> io::Result<Vec<(PathBuf, Identity)>> {

@@ -95,6 +95,7 @@ fn nodes_find_their_stores_in_a_shared_directory() {
     let (renamed, store) = open("a");
     assert_eq!((&renamed, store.former_names[0].as_str()), (&first, "old"));
     let second = open("b").0;
+    assert!(Store::open(dir.path(), "cluster", &"a".parse().expect("a name")).is_err(), "it is in use");
     drop(store);
     assert_eq!([open("b").0, open("a").0, open("c").0], [second, first, dir.path().join("store-3")]);
 }

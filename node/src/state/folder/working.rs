@@ -1,6 +1,6 @@
 //! The directory that a server works in. It is a disposable copy of a saved version.
 
-use crate::state::disk::store::{Store, lock, private};
+use crate::state::disk::store::{Store, lock, lock_within, private};
 use nix::fcntl::{Flock, FlockArg};
 use proto::wire::StateId;
 use std::{
@@ -8,7 +8,7 @@ use std::{
     io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// The children of a killed node end within a second. Those of a frozen node on this machine do not.
@@ -83,12 +83,7 @@ impl Drop for WorkingFolder {
 /// Removes the folder that an earlier server of this state has left, after waiting for its processes to end.
 pub(in crate::state) fn vacate(store: &Store, id: StateId) -> io::Result<()> {
     let path = store.folders().join(id.to_string());
-    let began = Instant::now();
-    while lock(&path).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-        && began.elapsed() < FORMER_USER_WAIT
-    {
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    drop(lock_within(&path, FORMER_USER_WAIT));
     discard(store, &path)
 }
 

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// A hub that is asked to close serves for this long after its server's first answer, so that clients which take turns
-/// all make progress.
+/// all make progress. A slow start continues without its client, for the next attempt.
 const TENURE_MIN: Duration = Duration::from_millis(300);
 /// Answered calls whose progress is still passed on, as for tasks.
 const FINISHED_MAX: usize = 256;
@@ -81,7 +81,7 @@ impl Hub {
                     }
                     None => is_asked_to_close = true,
                 },
-                () = sleep_until(tenure_ends), if is_asked_to_close && !hub.is_closing => hub.is_closing = true,
+                () = sleep_until(tenure_ends), if (is_asked_to_close || hub.members.is_empty()) && !hub.is_closing => hub.is_closing = true,
                 Ok(permit) = to.reserve(), if !hub.outbox.is_empty() => permit.send(hub.outbox.pop_front().unwrap_or_default().into()),
                 message = from.recv() => {
                     let Some(message) = message else { return };
@@ -94,7 +94,7 @@ impl Hub {
                 },
             }
             let is_awaited = |call: &Call| !call.is_endless && hub.members.contains_key(&call.member);
-            if (hub.is_closing || hub.members.is_empty()) && !hub.calls.values().any(is_awaited) {
+            if hub.is_closing && !hub.calls.values().any(is_awaited) {
                 break;
             }
         }

@@ -184,6 +184,14 @@ impl Hubs {
         }
     }
 
+    /// Resolves when the calls that other nodes have sent here are finished, or no node remains to send any.
+    pub(crate) async fn drained(&self) {
+        while self.slots.locked().iter().any(|(id, slot)| slot.strong_count() > 0 && self.heir(*id).is_some())
+        {
+            sleep(DRAIN_POLL).await;
+        }
+    }
+
     /// The node that is to run the server, if this one drains.
     fn heir(&self, id: StateId) -> Option<NodeName> {
         if self.network().me().is_active {

@@ -59,7 +59,11 @@ impl<'a> TextState<'a> {
     /// Gives the server what its predecessor gave out.
     pub(super) async fn load(&self) -> Result<(), String> {
         if self.saved_by.is_none() && self.gate.read(|flow| flow.modern.is_some() && !flow.offers_state) {
-            let _ = self.ask("server/discover", &[]).await; // the gate reads the capability from the answer
+            // The gate reads the capability from the answer. Some servers announce it only in `initialize`.
+            let is_unknown = self.ask("server/discover", &[]).await.is_err() || self.inherited.is_some();
+            if is_unknown && !self.gate.read(|flow| flow.offers_state) && self.save().await.is_ok() {
+                self.gate.change(|flow| flow.offers_state = true);
+            }
         }
         let Some(saved) = &self.inherited else { return Ok(()) };
         let is_json = || serde_json::from_str::<serde::de::IgnoredAny>(saved).is_ok();
@@ -68,7 +72,7 @@ impl<'a> TextState<'a> {
             None if self.gate.read(|flow| flow.offers_state) && is_json() => {
                 self.ask(&format!("{SESSION_STATE}/load"), &[("state", saved)]).await.map(drop)
             }
-            None if self.folder.is_some() => Ok(()),
+            None if saved.is_empty() => Ok(()), // its former save tool wrote to the folder
             None => Err("it has neither load_state nor the capability".to_owned()),
         };
         loaded.inspect_err(|why| {
