@@ -32,14 +32,14 @@ async fn session_with(node: SocketAddr, number: u64) -> Client {
 }
 
 /// Two nodes with caller state, and the sessionless clients of `alice` and `bob`.
-async fn callers() -> (Cluster, [Client; 2]) {
+async fn callers(server: Server) -> (Cluster, [Client; 2]) {
     let keys = [key("alice").await, key("bob").await];
     let file = places::scratch("keys").unwrap().join("api-keys");
     fs::write(&file, format!("{}{}", keys[0].1, keys[1].1)).unwrap();
-    let route = Server::File.route(Scope::Caller, &[]).await.unwrap();
+    let route = server.route(Scope::Caller, &[]).await.unwrap();
     let route = route.table("auth", &[("api_keys", file.to_str().unwrap())]).toml("sandbox", "false");
     let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
-    (cluster, keys.map(|(key, _)| Client::new(Server::File, Some(&key))))
+    (cluster, keys.map(|(key, _)| Client::new(server, Some(&key))))
 }
 
 /// Reads a state as soon as it is available. Panics at a 404 or a notice of loss.
@@ -107,7 +107,7 @@ async fn call_over_a_size_limit_is_undone() {
 
 #[tokio::test]
 async fn state_is_exported_deleted_and_imported() {
-    let (cluster, [alice, bob]) = callers().await;
+    let (cluster, [alice, bob]) = callers(Server::File).await;
     let node = cluster.listen("a");
     alice.write(node, 1).await.unwrap();
     let entry = listed(&cluster).await.remove(0);
@@ -138,7 +138,7 @@ async fn state_is_exported_deleted_and_imported() {
 
 #[tokio::test]
 async fn caller_state_outlives_session_and_secret() {
-    let (cluster, [alice, bob]) = callers().await;
+    let (cluster, [alice, bob]) = callers(Server::File).await;
     let (a, b) = (cluster.listen("a"), cluster.listen("b"));
     let session = alice.open(a).await.unwrap();
     session.write(a, 1).await.unwrap();
@@ -158,6 +158,18 @@ async fn caller_state_outlives_session_and_secret() {
     }
     assert_eq!(alice.open(b).await.unwrap().read(b).await.unwrap(), [1, 2, 3, 4]);
     assert!(bob.open(a).await.unwrap().read(a).await.unwrap().is_empty());
+}
+
+/// The server announces the capability only in `initialize`, which this caller's second client never sends.
+#[tokio::test]
+async fn sessionless_call_finds_capability_state() {
+    let (cluster, [alice, _]) = callers(Server::Capability).await;
+    let node = cluster.listen("a");
+    let session = alice.open(node).await.unwrap();
+    session.write(node, 1).await.unwrap();
+    assert_eq!(alice.read(node).await.unwrap(), [1]);
+    alice.write(node, 2).await.unwrap();
+    assert_eq!(session.read(node).await.unwrap(), [1, 2]);
 }
 
 /// The fingerprints and roles of a node's secrets.

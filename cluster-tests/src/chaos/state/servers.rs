@@ -28,7 +28,7 @@ pub enum Server {
 pub enum Scope {
     /// All writers share a session
     Session,
-    /// Two writers have a session each, and one has no session
+    /// The writers use two sessions, no session, or a mix
     Caller,
 }
 

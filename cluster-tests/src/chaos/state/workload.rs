@@ -18,6 +18,9 @@ use crate::dice::Dice;
 
 /// Writers per state.
 const WRITERS: usize = 3;
+/// How many of a caller's writers use no session, from one check to the next. A mix is rare because it is expensive:
+/// the server restarts whenever the kind of client changes.
+const SESSIONLESS: [usize; 7] = [0, 1, WRITERS, WRITERS, 0, 0, 0];
 /// Outside of bursts, all writers of a state start a call together at this interval.
 const PERIOD: Duration = Duration::from_millis(300);
 /// A state that is unavailable for this long has not come back. Longer than the timeout of one call.
@@ -36,9 +39,15 @@ pub struct Workload {
 struct Traffic {
     nodes: Vec<SocketAddr>,
     burst_end: Instant,
+    checks: usize,
 }
 
 impl Traffic {
+    fn client<'a>(&self, state: &'a State, writer: usize) -> &'a Client {
+        let is_sessionless = writer < SESSIONLESS[self.checks % SESSIONLESS.len()];
+        state.sessionless.as_ref().filter(|_| is_sessionless).unwrap_or(&state.clients[writer])
+    }
+
     fn pick(&self, dice: &mut Dice) -> Option<SocketAddr> {
         self.nodes.get(dice.below(self.nodes.len())).copied()
     }
@@ -46,7 +55,7 @@ impl Traffic {
 
 impl Workload {
     pub fn new(nodes: Vec<SocketAddr>, seed: u64) -> Workload {
-        let traffic = watch::Sender::new(Traffic { nodes, burst_end: Instant::now() });
+        let traffic = watch::Sender::new(Traffic { nodes, burst_end: Instant::now(), checks: 0 });
         Workload { states: Vec::new(), traffic, writers: JoinSet::new(), dice: Dice::new(seed) }
     }
 
@@ -55,11 +64,12 @@ impl Workload {
         let sessionless = Client::new(server, api_key);
         let first = sessionless.open(self.node()?).await?;
         let clients = match api_key {
-            Some(_) => [first, sessionless.open(self.node()?).await?, sessionless],
+            Some(_) => [first.clone(), first, sessionless.open(self.node()?).await?],
             None => [first.clone(), first.clone(), first],
         };
         let start = Instant::now() + self.dice.duration(PERIOD);
-        let state = Arc::new(State { clients, start, history: Mutex::default() });
+        let sessionless = api_key.map(|_| sessionless);
+        let state = Arc::new(State { clients, sessionless, start, history: Mutex::default() });
         for writer in 0..WRITERS {
             let dice = Dice::new(self.dice.roll());
             self.writers.spawn(state.clone().keep_writing(writer, self.traffic.subscribe(), dice));
@@ -81,12 +91,14 @@ impl Workload {
 
     /// Reads every state back, and waits until every writer has had a new write acknowledged.
     pub async fn verify(&mut self) -> anyhow::Result<()> {
+        self.traffic.send_modify(|traffic| traffic.checks += 1);
         let mut checks = JoinSet::new();
         for state in self.states.clone() {
-            let (node, reader) = (self.node()?, self.dice.below(WRITERS));
+            let node = self.node()?;
+            let reader = self.traffic.borrow().client(&state, self.dice.below(WRITERS)).clone();
             checks.spawn(async move {
-                let error = state.verify(node, reader).await.err()?;
-                Some(format!("{}: {error:#}", state.clients[reader].path()))
+                let error = state.verify(node, &reader).await.err()?;
+                Some(format!("{}: {error:#}", reader.path()))
             });
         }
         let problems: Vec<_> = checks.join_all().await.into_iter().flatten().collect();
@@ -115,6 +127,8 @@ impl Display for Workload {
 #[derive(Debug)]
 struct State {
     clients: [Client; WRITERS],
+    /// Only for a caller's state.
+    sessionless: Option<Client>,
     /// When the writers make their first calls.
     start: Instant,
     history: Mutex<History>,
@@ -145,7 +159,8 @@ impl State {
             }
             loop {
                 let Some(node) = traffic.borrow().pick(&mut dice) else { break };
-                self.write(writer, node).await;
+                let client = traffic.borrow().client(&self, writer);
+                self.write(writer, client, node).await;
                 if Instant::now() >= traffic.borrow().burst_end {
                     break;
                 }
@@ -153,9 +168,9 @@ impl State {
         }
     }
 
-    async fn write(&self, writer: usize, node: SocketAddr) {
+    async fn write(&self, writer: usize, client: &Client, node: SocketAddr) {
         let number = self.history().ledger.next_number();
-        let outcome = self.clients[writer].write(node, number).await;
+        let outcome = client.write(node, number).await;
         let mut history = self.history();
         match outcome.map_err(anyhow::Error::downcast) {
             Ok(()) => {
@@ -167,12 +182,12 @@ impl State {
         }
     }
 
-    async fn verify(&self, node: SocketAddr, reader: usize) -> anyhow::Result<()> {
+    async fn verify(&self, node: SocketAddr, reader: &Client) -> anyhow::Result<()> {
         self.history().has_progressed = [false; WRITERS];
         let deadline = Instant::now() + RECOVERY;
         loop {
             let acknowledged = self.history().ledger.acknowledged();
-            match self.clients[reader].read(node).await {
+            match reader.read(node).await {
                 Ok(read) => break self.history().ledger.check(acknowledged, &read)?,
                 Err(error) if error.is::<Violation>() => return Err(error),
                 Err(error) if Instant::now() > deadline => {
