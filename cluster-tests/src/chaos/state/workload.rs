@@ -20,7 +20,7 @@ use crate::dice::Dice;
 const WRITERS: usize = 3;
 /// How many of a caller's writers use no session, from one check to the next. A mix is rare because it is expensive:
 /// the server restarts whenever the kind of client changes.
-const SESSIONLESS: [usize; 7] = [0, 1, WRITERS, WRITERS, 0, 0, 0];
+const SESSIONLESS: [usize; 9] = [0, 0, 1, WRITERS, WRITERS, WRITERS, 0, 0, 0];
 /// Outside of bursts, all writers of a state start a call together at this interval.
 const PERIOD: Duration = Duration::from_millis(300);
 /// A state that is unavailable for this long has not come back. Longer than the timeout of one call.
