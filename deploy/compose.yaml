@@ -1,41 +1,25 @@
 # Three nodes in front of an MCP server:
 #
-#   (umask 077 && echo "RINGWAY_SECRET=$(docker run --rm ringway:0.3.0 secret)" >deploy/.env)    # once
-#   docker compose -f deploy/compose.yaml up
+#   export RINGWAY_SECRET=$(docker run --rm ringway:0.3.0 secret)
+#   docker compose -f deploy/compose.yaml up --scale ringway=3
 #
 # Containers beside them use http://ringway:8080/mcp, which is all nodes; from outside, each node has a port of its own that
-# `docker compose ps` shows.
-#
-# A node finds its saved state by its name, so each has a fixed host name and a volume. To add a node, copy a service and its
-# volume instead of using `--scale`. `docker compose down` keeps the state; `down --volumes` deletes it.
-
-x-node: &node
-  image: ringway:0.3.0
-  environment:
-    RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file}
-    RINGWAY_SEEDS: ringway:7400
-    RINGWAY_UPSTREAM: ${RINGWAY_UPSTREAM:-http://mcp:3001/mcp}
-  networks:
-    default:
-      aliases: [ringway]
-  ports:
-    - "8080"
-  read_only: true
-  stop_grace_period: 35s    # a drain takes up to 30 s; the default of 10 s would cut it off
+# `docker compose ps` shows. `--scale ringway=5` adds two nodes; a smaller number drains those that go, and their sessions
+# move to the others.
 
 services:
-  ringway-a:
-    <<: *node
-    hostname: ringway-a
-    volumes: ["state-a:/var/lib/ringway"]
-  ringway-b:
-    <<: *node
-    hostname: ringway-b
-    volumes: ["state-b:/var/lib/ringway"]
-  ringway-c:
-    <<: *node
-    hostname: ringway-c
-    volumes: ["state-c:/var/lib/ringway"]
+  ringway:
+    image: ringway:0.3.0
+    environment:
+      RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file}
+      RINGWAY_SEEDS: ringway:7400
+      RINGWAY_UPSTREAM: ${RINGWAY_UPSTREAM:-http://mcp:3001/mcp}
+    ports:
+      - "8080"
+    volumes:
+      - /var/lib/ringway      # saved state, until `docker compose down`; compose-state.yaml keeps it longer
+    read_only: true
+    stop_grace_period: 35s    # a drain takes up to 30 s; the default of 10 s would cut it off
 
   # Your MCP server in place of the demo's.
   mcp:
@@ -43,11 +27,3 @@ services:
     command: ["mcp-demo", "--http", "0.0.0.0:3001"]
     healthcheck:
       disable: true
-
-networks:
-  default:
-
-volumes:
-  state-a:
-  state-b:
-  state-c:

@@ -25,9 +25,11 @@ impl Network for StateNetwork {
 
     fn others(&self) -> Vec<Peer> {
         let world = self.cluster.world();
+        // Not by gossip alone: a node that was frozen takes all others for dead.
+        let has_ended = |node| world.owns_nothing(node) || self.cluster.is_gone(node);
         let others = world.view.members().iter().filter(|member| {
             member.name != *self.cluster.name()
-                && member.phase != Phase::Dead
+                && (member.phase != Phase::Dead || !has_ended(member.node))
                 && member.wire >= WireVersion::DURABLE_STATE
         });
         others
@@ -44,8 +46,9 @@ impl Network for StateNetwork {
     }
 
     fn misses_seeds(&self) -> bool {
-        self.cluster.world().view.members().len() == 1
-            && self.cluster.join_status().borrow().seeds.iter().any(|seed| seed.at != AtSeed::Member)
+        let missing =
+            self.cluster.join_status().borrow().seeds.iter().filter(|seed| seed.at != AtSeed::Member).count();
+        missing >= self.cluster.world().view.members().len()
     }
 
     fn is_forgotten(&self, name: &NodeName) -> bool {

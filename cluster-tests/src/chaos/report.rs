@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::ledger::{Failure, Impact, Ledger, Noticed, Wrong};
 use super::load::Load;
 use super::options::Options;
+use super::progress::progress;
 use super::quantiles::Quantiles;
 use super::scene::Scene;
 use super::schedule::FaultKind;
@@ -23,11 +24,6 @@ use crate::real::places;
 
 /// Findings and losses that are told one by one; the rest is in the numbers.
 const TOLD: usize = 10;
-
-/// A line of progress.
-pub(super) fn progress(what: &str) {
-    println!("chaos: {what}");
-}
 
 /// A line every so often, until it is dropped.
 pub(super) async fn keep_telling(scene: Arc<Scene>, load: Arc<Load>, every: Duration) {

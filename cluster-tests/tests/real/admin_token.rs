@@ -54,6 +54,7 @@ async fn known_paths(cluster: &Cluster, token: Option<&str>) -> Vec<(String, &'s
             None => (one.to_owned(), "GET"),
             Some((path, "(DELETE)")) => (path.to_owned(), "DELETE"),
             Some((path, "(POST)")) => (path.to_owned(), "POST"),
+            Some((path, "(PUT)")) => (path.to_owned(), "PUT"),
             Some(other) => panic!("{other:?}"),
         })
         .collect()
@@ -65,7 +66,7 @@ async fn everything_but_health_wants_the_token_and_a_new_one_is_taken_up() {
     let log = cluster.node("a").process.log();
     assert!(!log.contains(TOKEN), "the token is in the log");
     let paths = known_paths(&cluster, Some(TOKEN)).await;
-    assert_eq!(paths.len(), 16, "{paths:?}");
+    assert_eq!(paths.len(), 20, "{paths:?}");
     for (path, method) in &paths {
         // A drain that is let through would end the node; so would nothing else.
         let is_open = matches!(path.as_str(), "/livez" | "/readyz");
@@ -139,7 +140,7 @@ async fn every_path_that_is_said_to_be_known_is_and_a_wrong_method_is_told_the_r
     assert!(paths.len() > 10, "{paths:?}");
     for (path, method) in paths {
         let url = cluster.node("a").admin_url(&path);
-        let wrong = http::request("PUT", &url, &[], "").await.unwrap();
+        let wrong = http::request("PATCH", &url, &[], "").await.unwrap();
         let mut allowed = wrong.header("allow").unwrap_or_default().split(", ");
         assert!(wrong.status == 405 && allowed.any(|one| one == method), "{path}: {}", wrong.text());
     }

@@ -117,12 +117,13 @@ struct Compose {
 }
 
 impl Compose {
-    async fn start(&self, nodes: &[&str]) {
-        self.run(&[&["up", "--detach", "--no-recreate", "mcp"], nodes].concat());
+    async fn scale(&self, nodes: usize) {
+        let scale = format!("ringway={nodes}");
+        self.run(&["up", "--detach", "--no-recreate", "--scale", &scale]);
         wait_for("as many nodes are active", SOON, async || {
-            let members = said("podman", &["exec", "packages_ringway-a_1", "ringway", "members"]).await;
+            let members = said("podman", &["exec", "packages_ringway_1", "ringway", "members"]).await;
             let active = members.lines().filter(|line| line.contains(" active ")).count();
-            anyhow::ensure!(active == nodes.len(), "{members}");
+            anyhow::ensure!(active == nodes, "{members}");
             Ok(())
         })
         .await;
@@ -139,8 +140,9 @@ impl Compose {
 
 impl Drop for Compose {
     fn drop(&mut self) {
-        let remove = "podman ps --all --quiet --filter name=packages_ | xargs -r podman rm --force --volumes --time 0; \
-            podman volume rm packages_state-a packages_state-b packages_state-c";
+        // `down` of podman-compose leaves what `--scale` has added.
+        let remove =
+            "podman ps --all --quiet --filter name=packages_ | xargs -r podman rm --force --volumes --time 0";
         let _ = std::process::Command::new("sh").args(["-c", remove]).output();
     }
 }
@@ -159,7 +161,7 @@ async fn containers_by_compose_are_scaled_without_a_failed_call() {
     let program = python.with_file_name("podman-compose").to_str().unwrap().to_owned();
     let secret = binaries::run_ringway(&["secret"]).await.unwrap().stdout.trim().to_owned();
     let compose = Compose { program, secret };
-    compose.start(&["ringway-a", "ringway-b"]).await;
+    compose.scale(3).await;
 
     let (nodes, done) = (Arc::new(RwLock::new(urls().await)), Arc::new(AtomicBool::new(false)));
     let mut clients = JoinSet::new();
@@ -186,9 +188,9 @@ async fn containers_by_compose_are_scaled_without_a_failed_call() {
             count
         });
     }
-    compose.start(&["ringway-a", "ringway-b", "ringway-c"]).await;
+    compose.scale(5).await;
     *nodes.write().unwrap() = urls().await;
-    for gone in ["packages_ringway-b_1", "packages_ringway-c_1"] {
+    for gone in ["packages_ringway_5", "packages_ringway_4"] {
         let all = urls().await;
         let port = said("podman", &["port", gone, "8080/tcp"]).await;
         let port = port.rsplit_once(':').unwrap().1;

@@ -1,7 +1,7 @@
 //! `/v1/state`: lists, exports, imports and deletes the saved state of stdio servers.
 
 use super::respond::{error, json_answer, text};
-use crate::auth::caller::principal_named;
+use crate::auth::named::principal_named;
 use crate::backends::Backends;
 use crate::cluster::seconds_since_epoch;
 use crate::http::file_body::file_body;
@@ -63,7 +63,7 @@ pub(super) async fn answer(backends: &Backends, method: &Method, name: &str, bod
     Box::pin(act(backends, method, name.trim(), body)).await.unwrap_or_else(|failure| {
         let status = match &failure {
             StateError::NotFound => StatusCode::NOT_FOUND,
-            StateError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            StateError::TooLarge(_) | StateError::NodeFull => StatusCode::PAYLOAD_TOO_LARGE,
             StateError::Io(error) if error.kind() == io::ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
             StateError::Elsewhere(_)
             | StateError::Waiting(_)
@@ -116,7 +116,11 @@ async fn resolve(backends: &Backends, name: &str) -> Result<(StateId, Option<Lab
     let served = backends.served();
     let mut routes = served.iter().filter(|route| route.keeps_state());
     let found = routes.find_map(|route| {
-        Some((route, route.auth.as_ref()?, name.strip_prefix(&route.path)?.strip_prefix(':')?))
+        Some((
+            route,
+            route.auth.as_ref()?,
+            name.strip_prefix(&route.path)?.strip_prefix(':').filter(|caller| !caller.is_empty())?,
+        ))
     });
     let (route, auth, caller) = found.ok_or_else(|| {
         invalid("expected a state's id, a session's id, or ROUTE:CALLER of a route with state and auth")

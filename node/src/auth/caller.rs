@@ -1,6 +1,5 @@
 //! The result of authentication: who calls, or why that is not known.
 
-use crate::config::{Auth, Jwt};
 use proto::id::Principal;
 use ring::digest;
 use serde_json::Value;
@@ -61,20 +60,4 @@ pub(super) fn principal(how: &str, parts: [&[u8]; 2]) -> Principal {
         digest.update(part);
     }
     Principal(*digest.finish().as_ref().first_chunk().expect("a SHA-256 digest has 32 bytes"))
-}
-
-/// The caller that an operator names. Where a route takes both API keys and tokens, the name has to say which.
-pub(crate) fn principal_named(auth: &Auth, name: &str) -> Option<Principal> {
-    let of_key = |name: &str| principal("api key", [name.as_bytes(), b""]);
-    let of_token = |jwt: &Jwt, subject: &str| principal("jwt", [jwt.issuer.as_bytes(), subject.as_bytes()]);
-    match auth {
-        Auth::Header(header) => Some(principal("header", [header.as_str().as_bytes(), name.as_bytes()])),
-        Auth::Jwt(jwt) => Some(of_token(jwt, name)),
-        Auth::ApiKeys(_, None) => Some(of_key(name)),
-        Auth::ApiKeys(_, Some(jwt)) => match name.split_once(':')? {
-            ("key", name) => Some(of_key(name)),
-            ("token", subject) => Some(of_token(jwt, subject)),
-            _ => None,
-        },
-    }
 }

@@ -19,6 +19,7 @@ mod key_set;
 mod keys;
 pub(crate) mod login_forms;
 mod metadata;
+pub(crate) mod named;
 pub(crate) mod redirects;
 pub(crate) mod scopes;
 mod signatures;

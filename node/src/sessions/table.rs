@@ -151,8 +151,8 @@ impl Table {
         place: Option<UpstreamSession>,
     ) {
         let mut entries = self.entries.locked();
-        let records = &entries.records;
-        if records.me() == owner && records.holding(record.nonce) == Holding::Unknown {
+        // Also one that this node has inherited before it had the route.
+        if entries.records.me() == owner && entries.holding(record.nonce) == Holding::Unknown {
             let came = if record.epoch == 1 { Came::Born } else { Came::Revived };
             let live = self.served((record.nonce, record.renewals, came), route, place, Some(Box::default()));
             entries.records.own(record, clock::now());

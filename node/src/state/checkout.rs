@@ -63,6 +63,7 @@ impl Checkout {
             return Err(StateError::NoLease);
         }
         let mut draft = volume.owned_draft().await;
+        draft.head.is_incomplete |= volume.take_loss();
         let manifest = draft.manifest().await?;
         if draft.is_deleted() {
             draft.save(manifest.clone()).await?;
@@ -195,7 +196,8 @@ impl Save<'_> {
     /// Reads the folder as it is at one moment. The server is paused if it `is_busy` or turns out to be writing.
     pub(crate) async fn scan(&mut self, pause: Pause, is_busy: bool) -> Result<()> {
         let Some(folder) = self.checkout.folder.clone().filter(|_| self.is_needed()) else { return Ok(()) };
-        let len_max = self.checkout.route_limit(&self.draft.head).min(self.checkout.node_limit());
+        let route_limit = self.checkout.route_limit(&self.draft.head);
+        let len_max = route_limit.min(self.checkout.node_limit());
         let copy = self.draft.copy.clone();
         let before = self.snapshot.clone();
         let scanning = blocking(move || {
@@ -220,7 +222,10 @@ impl Save<'_> {
             }
             Err(io::Error::other("another program keeps writing to the folder").into())
         });
-        self.snapshot = scanning.await.inspect_err(|_| self.draft.unload())?.into();
+        self.snapshot = match scanning.await.inspect_err(|_| self.draft.unload()) {
+            Err(StateError::TooLarge(limit)) if limit < route_limit => return Err(StateError::NodeFull),
+            scanned => scanned?.into(),
+        };
         Ok(())
     }
 

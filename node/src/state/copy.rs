@@ -135,7 +135,7 @@ impl LocalCopy {
         self.with_pack(|pack| {
             let before = self.status().stored;
             let version = head.version;
-            if version.term < before.term() {
+            if before.fences(version) {
                 return Err(StateError::Fenced);
             }
             if before.head.is_some_and(|own| own.version > version) {

@@ -9,7 +9,7 @@ pub(crate) enum StateError {
     Elsewhere(NodeName),
     /// These absent nodes may have a newer version.
     Waiting(Vec<NodeName>),
-    /// This node has an empty disk and has found none of its seeds.
+    /// The members have empty disks, and have not found most of their seeds.
     Alone,
     NoLease,
     /// Another node has claimed the state.
@@ -20,6 +20,8 @@ pub(crate) enum StateError {
     FolderGone,
     /// The state exceeds this many bytes.
     TooLarge(u64),
+    /// All folders of this node together exceed its limit.
+    NodeFull,
     /// No other node has stored the version.
     Unconfirmed(String),
     Io(io::Error),
@@ -48,13 +50,14 @@ impl fmt::Display for StateError {
                 "absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good",
                 nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
             ),
-            Self::Alone => f.write_str("this node has no saved state and reaches none of its seeds, which may have some; start another node"),
+            Self::Alone => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, or remove the seeds"),
             Self::NoLease => f.write_str("this node is stopping, or is cut off from the others"),
             Self::Fenced => f.write_str("another node has taken the state over"),
             Self::NotFound => f.write_str("there is no such state"),
             Self::Damaged => f.write_str("no reachable copy is intact; `ringway state import` or `delete` replaces the state"),
 Self::FolderGone => f.write_str("the folder itself was removed"),
             Self::TooLarge(limit) => write!(f, "the state exceeds {limit} bytes (max_state_bytes)"),
+Self::NodeFull => f.write_str("the folders on this node together exceed its max_state_bytes"),
             Self::Unconfirmed(why) => write!(f, "no second node has stored it ({why})"),
             Self::Io(error) => error.fmt(f),
         }

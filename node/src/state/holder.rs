@@ -10,7 +10,7 @@ use crate::shared::MutexExt;
 use crate::telemetry::{Metrics, OutcomeLabels};
 use proto::core::state::Report;
 use proto::id::{NodeName, NodeRef, Nonce};
-use proto::wire::{Content, Head, StateId};
+use proto::wire::{Content, Head, StateId, StateStream};
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     io,
@@ -33,6 +33,8 @@ pub(super) struct Ownership {
     pub(super) unsaved_since: Mutex<Option<Instant>>,
     /// The size of the working folder.
     pub(super) folder_len: AtomicU64,
+    /// A node has returned with an earlier history of the state.
+    pub(super) has_lost: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -44,9 +46,11 @@ pub(crate) struct Holder {
     owned: Mutex<HashMap<StateId, Weak<Ownership>>>,
     /// The states of this node's sessions.
     wanted: Mutex<HashSet<StateId>>,
+    /// Incarnations that ended before the cluster restarted, as any store remembers them.
+    pub(super) ended: Mutex<HashSet<NodeRef>>,
     awaited: Mutex<Vec<(NodeName, NodeRef)>>,
-    /// This node has started with saved state, or has met another node.
-    pub(super) knows_cluster: AtomicBool,
+    /// This node has started with saved state, or has found most of its cluster.
+    knows_cluster: AtomicBool,
 }
 
 impl Holder {
@@ -67,6 +71,7 @@ impl Holder {
         }
         Ok(Self {
             knows_cluster: AtomicBool::new(!copies.is_empty()),
+            ended: Mutex::new(store.former_roster.ended.iter().copied().collect()),
             awaited: Mutex::new(store.former_roster.members.clone()),
             store,
             network,
@@ -144,20 +149,47 @@ impl Holder {
         awaited.clone()
     }
 
+    /// A replaced node that starts before the others can't know which states exist.
+    pub(super) fn is_blank(&self) -> bool {
+        self.knows_cluster.fetch_or(self.network.is_leased() && !self.network.misses_seeds(), Relaxed);
+        !self.knows_cluster.load(Relaxed)
+    }
+
     pub(super) fn count(&self, outcome: &'static str) {
         self.metrics.saved_states.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Makes the copy ready for a version that another node has written.
     pub(super) async fn prepare(&self, copy: &Arc<LocalCopy>, head: &Head) -> Result<()> {
-        if copy.status().stored.head.is_some_and(|own| head.has_skipped(own.version)) {
+        if let Some(own) = copy.status().stored.head.filter(|own| head.has_skipped(own.version)) {
             let copy = copy.clone();
-            let head = head.clone();
-            if blocking(move || copy.prepare_for(&head)).await? {
+            let id = copy.id;
+            let next = head.clone();
+            if blocking(move || copy.prepare_for(&next)).await? {
                 self.count("lost");
+                // What a forgotten node had until then was reported when the history began.
+                if head.origin == Default::default() || own.saved_s * 1_000 > head.version.history {
+                    self.tell_owner_of_loss(id, head).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    async fn tell_owner_of_loss(&self, id: StateId, head: &Head) -> io::Result<()> {
+        self.note_loss(id);
+        if let Some(owner) =
+            self.network.others().iter().find(|peer| head.holders.first() == Some(&peer.name))
+        {
+            let mut link = self.network.connect(owner.node, StateStream::Store);
+            link.send_json(&Request::Lost(id)).await?;
+            link.receive().await?;
+        }
+        Ok(())
+    }
+
+    fn note_loss(&self, id: StateId) {
+        self.ownership(id).iter().for_each(|ownership| ownership.has_lost.store(true, Relaxed));
     }
 
     pub(super) fn report(&self, id: StateId) -> Report {
@@ -171,6 +203,7 @@ impl Holder {
             former_names: self.store.former_names.clone(),
             stored: status.stored,
             is_damaged: status.is_damaged,
+            is_blank: self.is_blank(),
             is_open: ownership.is_some(),
             is_wanted: self.wanted.locked().contains(&id),
             unsaved_ms: unsaved_since.map_or(0, |since| since.elapsed().as_millis() as u64),
@@ -219,6 +252,8 @@ impl Holder {
                     blocking(move || copy.point_to(head, &seen)).await?;
                 }
             }
+            Request::Lost(id) => self.note_loss(id),
+            Request::Ended(nodes) => self.ended.locked().extend(nodes),
             Request::Evict(id) => {
                 self.ownership(id).iter().for_each(|ownership| ownership.evictions.send_replace(()))
             }
@@ -248,7 +283,7 @@ impl Holder {
         }
         let holder = is_holder.then(|| self.network.me().node);
         let copy = self.copy(id);
-        if head.version.term < copy.status().stored.term() {
+        if copy.status().stored.fences(head.version) {
             return Err(StateError::Fenced);
         }
         self.prepare(&copy, &head).await?;

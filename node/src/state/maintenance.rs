@@ -6,6 +6,7 @@ use super::error::{Result, StateError, blocking};
 use super::folder::working;
 use super::network::Peer;
 use super::states::{Expect, States};
+use super::transfer::Request;
 use super::volume::unix_time;
 use crate::shared::MutexExt;
 use proto::core::records::BACKUPS;
@@ -67,7 +68,7 @@ impl Maintenance {
                         (peer.node, this.joined.get(&peer.node).copied().unwrap_or_else(Instant::now))
                     })
                     .collect();
-                this.states.holder().knows_cluster.fetch_or(members.len() > 1, Relaxed);
+                share_ended(&this.states);
                 this.members = members;
                 this.seen.values_mut().for_each(|seen| seen.due = None);
                 next = Instant::now();
@@ -76,6 +77,7 @@ impl Maintenance {
                 let due = this.tend_all().await;
                 next = due.unwrap_or(next + RETRY_MAX).min(Instant::now() + REST);
             }
+            this.states.holder().is_blank(); // notes when the cluster has been found
             let _ = remember_cluster(&this.states).await;
             sleep(TICK).await;
         }
@@ -200,11 +202,17 @@ async fn try_tend(states: &States, copy: Arc<LocalCopy>) -> Result<()> {
             survey.newest_with_data().is_some() || (newest.root.is_some() && newest.label.session.is_none());
         return if is_needed { Ok(()) } else { blocking(move || copy.remove(&own)).await };
     }
-    if is_surplus(states, &own, &newest, &survey) {
+    // Only an owner can tell the model of a diverged copy.
+    let needs_owner =
+        newest.root.is_some() && own.head.as_ref().is_some_and(|own| newest.has_skipped(own.version));
+    if is_surplus(states, &own, &newest, &survey) && (!needs_owner || survey.owner().is_some()) {
         states.holder().prepare(&copy, &newest).await?;
         return blocking(move || copy.point_to(newest, &own)).await;
     }
-    if survey.owner().is_some() {
+    if let Some(owner) = survey.owner() {
+        if owner.stored.head.as_ref().is_some_and(|head| newest.has_skipped(head.version)) {
+            states.client.ask_all(states.client.members(), &Request::Evict(copy.id)).await; // a forgotten node has returned
+        }
         return Ok(());
     }
     let volume = states.try_open(copy.id, Expect::Existing).await?;
@@ -216,7 +224,9 @@ async fn try_tend(states: &States, copy: Arc<LocalCopy>) -> Result<()> {
         }
         draft.touch();
     }
-    draft.replenish(FILL_TIMEOUT).await
+    draft.replenish(FILL_TIMEOUT).await?;
+    draft.head.is_incomplete |= volume.take_loss();
+    draft.replenish(Duration::ZERO).await
 }
 
 /// Whether the state is deleted, or three other nodes have a newer version.
@@ -244,16 +254,25 @@ fn clean_up(states: &States, idle: Vec<Arc<LocalCopy>>) -> Result<()> {
     Ok(())
 }
 
+/// A verdict needs the agreement of all members.
+fn share_ended(states: &States) {
+    let ended = states.store().former_roster.ended.clone();
+    let client = states.client.clone();
+    if !ended.is_empty() {
+        tokio::spawn(async move { client.ask_all(client.network().others(), &Request::Ended(ended)).await });
+    }
+}
+
 /// Keeps on disk what a restarted cluster can't learn from gossip.
 async fn remember_cluster(states: &States) -> Result<()> {
     let network = states.network();
     let store = states.store().clone();
     let me = network.me();
+    let ended_before = states.holder().ended.locked().clone();
+    ended_before.iter().for_each(|node| network.recall_end(*node));
     if !store.exists() || !network.is_leased() {
         return Ok(());
     }
-    let ended_before = &store.former_roster.ended;
-    ended_before.iter().for_each(|node| network.recall_end(*node));
     let mut members = states.holder().awaited();
     members.extend(network.others().into_iter().map(|peer| (peer.name, peer.node)));
     let homes: BTreeSet<_> = states

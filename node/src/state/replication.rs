@@ -50,6 +50,8 @@ pub(super) struct Replication {
     fills: JoinSet<(Peer, Result<()>)>,
     failed: HashMap<NodeRef, Instant>,
     last_failure: String,
+    /// A node has rejected a version.
+    is_fenced: bool,
 }
 
 impl Replication {
@@ -71,6 +73,7 @@ impl Replication {
             fills: JoinSet::new(),
             failed: HashMap::new(),
             last_failure: String::new(),
+            is_fenced: false,
         }
     }
 
@@ -80,17 +83,17 @@ impl Replication {
         let deadline = Instant::now() + RETRY_FOR;
         loop {
             let me = network.me().node;
-            if self.copy.term() > term {
+            if self.is_fenced || self.copy.term() > term {
                 return Err(StateError::Fenced);
             }
-            if me != self.claimed_as {
+            if me != self.claimed_as && network.is_leased() {
+                // A node that was frozen may take the others for dead, so only the holders' own word counts.
                 let survey = self.client.survey(self.copy.id).await?;
-                if survey.term() > term {
+                let has_answered = |name: &NodeName| survey.reports.iter().any(|report| report.node == *name);
+                if survey.term() > term || !self.told.iter().all(has_answered) {
                     return Err(StateError::Fenced);
                 }
-                if survey.silent.is_empty() && network.is_leased() {
-                    self.claimed_as = me;
-                }
+                self.claimed_as = me;
             }
             if network.is_leased() && network.me().node == self.claimed_as {
                 return Ok(());
@@ -196,6 +199,7 @@ impl Replication {
             self.failed.remove(&peer.node);
             return;
         };
+        self.is_fenced |= matches!(error, StateError::Fenced);
         self.failed.insert(peer.node, Instant::now());
         let failure = format!("{}: {error}", peer.name);
         if failure != self.last_failure {

@@ -17,10 +17,7 @@ use proto::wire::{Head, Label, StateId, Version};
 use std::{
     collections::HashMap,
     io,
-    sync::{
-        Arc, Mutex, Weak,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex, Weak, atomic::AtomicUsize},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -197,16 +194,11 @@ impl States {
         let survey = self.client.survey(id).await?;
         match survey.owner() {
             Some(owner) => Err(StateError::Elsewhere(owner.node.clone())),
-            None if survey.newest().is_none() && self.is_blank_and_alone() => Err(StateError::Alone),
+            None if survey.newest().is_none() && survey.reports.iter().all(|report| report.is_blank) => {
+                Err(StateError::Alone)
+            }
             None => Ok(survey),
         }
-    }
-
-    /// A replaced node that starts before the others can't know which states exist.
-    fn is_blank_and_alone(&self) -> bool {
-        self.network().others().is_empty()
-            && self.network().misses_seeds()
-            && !self.holder().knows_cluster.load(Relaxed)
     }
 
     /// The head from which this node continues in `term`.
@@ -226,13 +218,13 @@ impl States {
             Some(head) => head.clone(),
             None => self.empty_head(label.ok_or(StateError::NotFound)?),
         };
-        let version = Version { term, seq: 0 };
         if may_have_lost || found.is_none() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
-            head.gap = (deletion.unwrap_or(&head).version, version);
+            head.origin = deletion.unwrap_or(&head).version;
+            head.version.history = term;
         }
         head.is_incomplete |= may_have_lost;
-        Ok(Head { version, ..head })
+        Ok(Head { version: Version { term, seq: 0, ..head.version }, ..head })
     }
 
     fn empty_head(&self, label: &Label) -> Head {
@@ -261,10 +253,10 @@ impl States {
                 Err(_) => absent.push(peer.name),
             }
         }
-        // An import from 0.2.0 gives the session a new state; the gap ends where a state's history begins.
-        match found.into_iter().max_by_key(|(_, head)| head.gap.1) {
+        // An import from 0.2.0 gives the session a new state.
+        match found.into_iter().max_by_key(|(_, head)| head.version.history) {
             Some((id, head)) => Ok(Some((id, head.label))),
-            None if self.is_blank_and_alone() => Err(StateError::Alone),
+            None if self.holder().is_blank() => Err(StateError::Alone),
             None if absent.is_empty() => Ok(None),
             None => Err(StateError::Waiting(absent)),
         }

@@ -129,7 +129,11 @@ async fn a_forgotten_node_that_returns_keeps_its_changes_aside() {
     cluster.world().forgotten.push('c');
     assert_eq!(cluster.read('a').await, "old, incomplete");
     cluster.write('a', "other").await;
+    // Alone, it claims the state in a higher term.
+    cluster.kill("ab").await;
     cluster.start("c");
+    cluster.maintain("c").await;
+    cluster.start("ab");
     cluster.maintain("abc").await;
     assert_eq!(cluster.read('c').await, "other");
 
@@ -151,6 +155,8 @@ async fn a_former_owner_is_fenced() {
     cluster.kill("a").await; // as the others see it
     let next = cluster.check_out('b').await.expect("open");
     assert!(matches!(write(&mut former, "late").await, Err(StateError::Fenced)));
+    cluster.world().thawed.push('a');
+    assert!(matches!(write(&mut former, "alone").await, Err(StateError::Fenced)));
     drop(next);
     assert_eq!(cluster.read('c').await, "one");
 }
@@ -190,8 +196,24 @@ async fn a_caller_does_not_start_empty_while_all_holders_are_down() {
 
     cluster.kill("abcde").await;
     cluster.world().misses_seeds = true;
-    cluster.start("f");
+    cluster.start("fg");
     assert_eq!(cluster.read('f').await, "Alone");
+    cluster.world().misses_seeds = false;
+    cluster.write('f', "other").await;
+    cluster.start("a");
+    cluster.maintain("afg").await;
+    assert_eq!(cluster.read('f').await, "other, incomplete");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_is_written_again() {
+    let mut cluster = Cluster::of("a");
+    cluster.write('a', "one").await;
+    fs::remove_file(cluster.pack('a')).expect("a file");
+    cluster.write('a', "two").await;
+    cluster.kill("a").await;
+    cluster.start("a");
+    assert_eq!(cluster.read('a').await, "two");
 }
 
 #[tokio::test(start_paused = true)]

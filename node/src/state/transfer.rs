@@ -6,7 +6,7 @@ use super::error::{Result, StateError, blocking};
 use super::network::Link;
 use bytes::Bytes;
 use proto::core::state::{Claim, Report};
-use proto::id::Nonce;
+use proto::id::{NodeRef, Nonce};
 use proto::wire::{ChunkHash, Head, StateId, Version};
 use serde::{Deserialize, Serialize};
 use std::{io, sync::Arc};
@@ -52,6 +52,10 @@ pub(super) enum Request {
     },
     /// Stops the state's server, for an operator.
     Evict(StateId),
+    /// Tells the owner that the state had an earlier history.
+    Lost(StateId),
+    /// Incarnations that ended before the sender started.
+    Ended(Vec<NodeRef>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use super::replication::{Payload, Replication};
 use super::transfer::{self, Request};
 use proto::wire::{Head, Manifest, StateId};
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
@@ -46,6 +46,11 @@ impl Volume {
 
     pub(super) async fn owned_draft(&self) -> OwnedMutexGuard<Draft> {
         self.draft.clone().lock_owned().await
+    }
+
+    /// Whether a loss has come to light since the last call.
+    pub(crate) fn take_loss(&self) -> bool {
+        self.ownership.has_lost.swap(false, Relaxed)
     }
 
     /// Waits until no server uses the state.

@@ -125,7 +125,7 @@ impl Upstreams {
     async fn send_to_child(
         &self,
         command: &Arc<ChildCommand>,
-        request: UpstreamRequest<'_, Headers>,
+        mut request: UpstreamRequest<'_, Headers>,
     ) -> Result<Response, Refusal> {
         let launch = Launch {
             route: request.route.path.clone(),
@@ -150,6 +150,7 @@ impl Upstreams {
         // A start that nobody waits for may go to another client, so it must have nothing of this one.
         let goes_on = matches!(source, Source::Spare(_));
         let is_ready = || goes_on && self.spares.has(&request.route.path, command);
+        request.caller = request.caller.map(|caller| launch.client_of(caller));
         let open = start(self.launcher.clone(), launch, source);
         match mcp::is_modern(&request.headers) {
             true if request.caller.is_some() => self.callers.exchange(open, request).await,

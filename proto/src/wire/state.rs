@@ -30,6 +30,9 @@ pub type ChunkHash = [u8; 32];
 /// Orders the versions of a state. Each owner writes in a higher term than all owners before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version {
+    /// The last term whose owner began without certainly having the last version. The later history wins, whatever a
+    /// forgotten node goes on to write.
+    pub history: u64,
     pub term: u64,
     pub seq: u64,
 }
@@ -76,8 +79,8 @@ pub struct Head {
     pub used_s: u64,
     /// Applies on nodes that do not have the route.
     pub retention_s: Option<u64>,
-    /// An owner began without knowing whether versions between these two exist.
-    pub gap: (Version, Version),
+    /// The version from which this version's history began.
+    pub origin: Version,
     /// Acknowledged changes may be missing. The next owner has to tell the client.
     pub is_incomplete: bool,
     /// A node other than the holders may have a copy.
@@ -87,7 +90,7 @@ pub struct Head {
 impl Head {
     /// Whether `other` has changes that this version's history has skipped.
     pub fn has_skipped(&self, other: Version) -> bool {
-        self.gap.0 < other && other < self.gap.1
+        other.history < self.version.history && (other.history != self.origin.history || other > self.origin)
     }
 }
 

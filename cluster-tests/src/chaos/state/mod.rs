@@ -16,7 +16,7 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum as _, value_parser};
 
-use super::report::progress;
+use super::progress::progress;
 use crate::dice::Dice;
 use crate::real::cluster::Plan;
 use crate::real::{issuer, marked, places};

@@ -179,6 +179,15 @@ fn an_inherited_session_is_taken_over_once() {
 }
 
 #[test]
+fn a_session_inherited_before_its_route_existed_is_recovered() {
+    let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
+    table.records(|records, now| records.own(record(1, node(2)), now));
+    assert_eq!(table.holding(nonce(1)), Holding::Unknown);
+    table.insert_if_unknown(node(1), record(1, node(2)), route(Duration::MAX), None);
+    assert_eq!(table.holding(nonce(1)), Holding::Live);
+}
+
+#[test]
 fn an_inherited_session_is_served_at_its_first_request() {
     let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     for number in 1..=9 {

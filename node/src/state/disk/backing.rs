@@ -1,6 +1,10 @@
 //! A file, or its stand-in on a node without a writable `state_dir`.
 
-use std::{fs::File, io, os::unix::fs::FileExt};
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
+};
 
 #[derive(Debug)]
 pub(super) enum Backing {
@@ -39,6 +43,10 @@ impl Backing {
             Self::Memory(all) => all.truncate(len as usize),
         }
         Ok(())
+    }
+
+    pub(super) fn is_unlinked(&self) -> bool {
+        matches!(self, Self::File(file) if file.metadata().is_ok_and(|found| found.nlink() == 0))
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {

@@ -176,6 +176,13 @@ impl Pack {
 
     /// Makes `stored` and all added chunks durable.
     pub(in crate::state) fn commit(&mut self, stored: Stored) -> Result<()> {
+        if self.open()?.backing.is_unlinked() {
+            tracing::warn!(file = ?self.path, "the file of a state was removed; writing it again");
+            let open = self.open()?;
+            let chunks: Vec<_> =
+                open.index.iter().filter(|(_, (at, _))| *at <= open.end).map(|(hash, _)| *hash).collect();
+            self.rewrite(&chunks)?;
+        }
         let header = Header { stored, end: self.open()?.end };
         let bytes = header.encode()?;
         // After a failed sync the kernel may have dropped the pages, so the chunks have to be written again.
@@ -219,6 +226,11 @@ impl Pack {
     }
 
     fn open(&mut self) -> Result<&mut Open> {
+        if self.open.is_none()
+            && self.path.as_ref().is_some_and(|path| matches!(path.try_exists(), Ok(false)))
+        {
+            self.rewrite(&[])?; // somebody has removed it, so its chunks have to be fetched
+        }
         if let (None, Some(path)) = (&self.open, &self.path) {
             let mut open = Open::new(Backing::File(File::options().read(true).write(true).open(path)?));
             open.index_up_to(self.header.end)?;

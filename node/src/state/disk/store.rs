@@ -69,7 +69,11 @@ impl Store {
         }
         store.is_volatile = false;
         let mut stores = list_stores(&store.root)?;
-        stores.retain(|(_, identity)| identity.cluster == cluster);
+        for (path, other) in stores.extract_if(.., |(_, identity)| identity.cluster != cluster) {
+            if other.name == *name && has_states(&path) {
+                tracing::warn!(store = %path.display(), cluster = other.cluster, "state saved under another cluster name is not used; to use it, change the name in its node.json and remove the new store");
+            }
+        }
         if let Some((path, identity)) = stores.iter().find(|(_, identity)| identity.name == *name) {
             let in_use = |error| {
                 io::Error::other(format!(
@@ -271,7 +275,15 @@ fn list_stores(root: &Path) -> io::Result<Vec<(PathBuf, Identity)>> {
         match read_identity(&file) {
             Ok(identity) => stores.push((entry.path(), identity)),
             Err(error) if error.kind() == io::ErrorKind::NotFound && !has_states(&entry.path()) => {} // being created
-            Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", file.display()))),
+            Err(error) => {
+                return Err(io::Error::new(
+                    error.kind(),
+                    format!(
+                        "{}: {error}; restore it, or move its directory out of state_dir",
+                        file.display()
+                    ),
+                ));
+            }
         }
     }
     stores.sort_by(|a, b| a.0.cmp(&b.0));

@@ -62,10 +62,10 @@ proptest! {
 
 #[test]
 fn format_1_opens() {
-    let json = r#"{"stored":{"claim":{"term":5,"by":"a"},"head":{"version":{"term":5,"seq":2},"label":{"route":"/r",
+    let json = r#"{"stored":{"claim":{"term":5,"by":"a"},"head":{"version":{"history":5,"term":5,"seq":2},"label":{"route":"/r",
         "caller":null,"session":[[1,1,1,1,1,1,1,1,1,1,1,1],{"tag":2,"inc":3}],"content":"Folder"},"holders":["a"],"root":null,
         "len":0,"len_max":0,"changes":1,"saved_s":1,"used_s":1,"retention_s":null,
-        "gap":[{"term":0,"seq":0},{"term":5,"seq":0}],"is_incomplete":false,"has_strays":false},"has_data":true},"end":8229}"#;
+        "origin":{"history":0,"term":0,"seq":0},"is_incomplete":false,"has_strays":false},"has_data":true},"end":8229}"#;
     let json = format!("{json:4048}").into_bytes();
     let header = [&b"ringway state 1\n"[..], &hash(&json), &json].concat();
     let dir = tempfile::tempdir().expect("a directory");

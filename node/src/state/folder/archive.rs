@@ -88,6 +88,21 @@ pub(in crate::state) fn unpack(mut file: &File, dir: &Path) -> io::Result<Detail
         ));
     }
     file.rewind()?;
+    for entry in tar::Archive::new(file).entries_with_seek()? {
+        if entry?
+            .pax_extensions()?
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|pax| pax.key_bytes().starts_with(b"GNU.sparse"))
+        {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "sparse files in a pax archive are not supported; use tar --format=gnu",
+            ));
+        }
+    }
+    file.rewind()?;
     let mut archive = tar::Archive::new(BufReader::new(file));
     archive.unpack(dir)?;
     let path = dir.join(DETAILS);

@@ -148,7 +148,11 @@ impl<'a> Walk<'a> {
             let path =
                 if path.is_empty() { name.to_bytes().to_vec() } else { [path, name.to_bytes()].join(&b'/') };
             if depth > DEPTH_MAX || path.len() > PATH_LEN_MAX {
-                return Err(io::Error::other("a path in the folder is too long").into());
+                return Err(io::Error::other(format!(
+                    "the path {:.60}... is too long or too deep",
+                    String::from_utf8_lossy(&path)
+                ))
+                .into());
             }
             match self.entry(&dir.file, &name, path, depth) {
                 Err(StateError::Io(error))

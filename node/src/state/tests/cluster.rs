@@ -18,6 +18,8 @@ pub(crate) struct World {
     starts: u64,
     /// Members that answer nothing.
     pub(crate) silent: String,
+    /// Nodes that are reborn, and take all others for dead.
+    pub(crate) thawed: String,
     pub(crate) forgotten: String,
     pub(crate) misses_seeds: bool,
     /// Bytes sent to stores.
@@ -30,12 +32,25 @@ struct Fake {
     world: Arc<Mutex<World>>,
 }
 
+impl Fake {
+    fn is_thawed(&self) -> bool {
+        self.world.locked().thawed.contains(self.me.name.as_str())
+    }
+}
+
 impl Network for Fake {
     fn me(&self) -> Peer {
-        self.me.clone()
+        let rebirths = u64::from(self.is_thawed()) << 32;
+        Peer {
+            node: NodeRef { inc: Incarnation(self.me.node.inc.0 + rebirths), ..self.me.node },
+            ..self.me.clone()
+        }
     }
 
     fn others(&self) -> Vec<Peer> {
+        if self.is_thawed() {
+            return Vec::new();
+        }
         self.world
             .locked()
             .up

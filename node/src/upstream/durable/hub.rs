@@ -3,12 +3,13 @@
 //! Each member's requests get new ids. When the hub closes, it ignores new requests, waits for the running ones and
 //! sends an empty frame, which tells a member that its unanswered requests have not run.
 
+use super::profile::Profile;
 use crate::mcp::modern::{self, BelongsTo, Names};
-use crate::mcp::{self, About, Id, Rpc};
+use crate::mcp::{self, About, Calls, Id, NOT_SERVED, Rpc};
 use crate::state::Link;
 use crate::upstream::pipe::Pipe;
 use bytes::Bytes;
-use serde_json::json;
+use serde_json::{json, value::RawValue};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     future::poll_fn,
@@ -29,6 +30,9 @@ const OUTBOX_MAX: usize = 1_024;
 /// A member that does not read for this long is dropped, so that it does not hold up the others.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A client may vanish with a question open, and its session stay.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(30);
+
 type MemberId = u64;
 
 struct Member {
@@ -40,6 +44,14 @@ struct Call {
     member: MemberId,
     names: Names,
     is_endless: bool,
+    is_tool: bool,
+}
+
+/// An unanswered request of the server.
+struct Question {
+    id: Box<RawValue>,
+    member: MemberId,
+    since: Instant,
 }
 
 #[derive(Default)]
@@ -53,6 +65,9 @@ enum Handshake {
 
 #[derive(Default)]
 pub(super) struct Hub {
+    profile: Profile,
+    is_serial: bool,
+    questions: Vec<Question>,
     members: BTreeMap<MemberId, Member>,
     calls: BTreeMap<u64, Call>,
     finished: BTreeMap<u64, Call>,
@@ -65,44 +80,76 @@ pub(super) struct Hub {
 }
 
 impl Hub {
+    pub(super) fn new(profile: Profile, is_serial: bool) -> Self {
+        Self { profile, is_serial, ..Self::default() }
+    }
+
     /// Serves until the last member has left, the server has ended, or `joins` is closed.
-    pub(super) async fn run(server: Pipe, mut joins: mpsc::UnboundedReceiver<Link>, start_timeout: Duration) {
+    pub(super) async fn run(
+        mut self,
+        server: Pipe,
+        mut joins: mpsc::UnboundedReceiver<Link>,
+        start_timeout: Duration,
+    ) {
         let Pipe { to, mut from, .. } = server;
-        let mut hub = Self::default();
         let mut tenure_ends = Instant::now() + start_timeout.min(Duration::from_secs(3_600));
         let mut is_asked_to_close = false;
-        loop {
+        while !self.is_closing
+            || self.calls.values().any(|call| !call.is_endless && self.members.contains_key(&call.member))
+        {
+            let is_unwanted = is_asked_to_close || self.members.is_empty();
+            let question_ends = self.blocking_question().map(|question| question.since + QUESTION_TIMEOUT);
             tokio::select! {
                 biased;
                 join = joins.recv(), if !is_asked_to_close => match join {
                     Some(link) => {
-                        hub.last_number += 1;
-                        hub.members.insert(hub.last_number, Member { link, subscriptions: BTreeSet::new() });
+                        self.last_number += 1;
+                        self.members.insert(self.last_number, Member { link, subscriptions: BTreeSet::new() });
                     }
                     None => is_asked_to_close = true,
                 },
-                () = sleep_until(tenure_ends), if (is_asked_to_close || hub.members.is_empty()) && !hub.is_closing => hub.is_closing = true,
-                Ok(permit) = to.reserve(), if !hub.outbox.is_empty() => permit.send(hub.outbox.pop_front().unwrap_or_default().into()),
+                () = sleep_until(tenure_ends), if is_unwanted && !self.is_closing => self.is_closing = true,
+                () = sleep_until(question_ends.unwrap_or(tenure_ends)), if question_ends.is_some() => {
+                    self.fail_questions(|question| question.since.elapsed() >= QUESTION_TIMEOUT);
+                }
+                Ok(permit) = to.reserve(), if !self.outbox.is_empty() => {
+                    permit.send(self.outbox.pop_front().unwrap_or_default().into());
+                }
                 message = from.recv() => {
                     let Some(message) = message else { return };
                     tenure_ends = tenure_ends.min(Instant::now() + TENURE_MIN);
-                    hub.hear_server(&message).await;
+                    self.hear_server(&message).await;
                 }
-                (member, message) = next_message(&mut hub.members), if hub.outbox.len() < OUTBOX_MAX => match message {
-                    Some(message) => hub.hear_member(member, message).await,
-                    None => hub.remove(member),
+                (member, message) = next_message(&mut self.members), if self.outbox.len() < OUTBOX_MAX => match message {
+                    Some(message) => self.hear_member(member, message).await,
+                    None => self.remove(member),
                 },
             }
-            let is_awaited = |call: &Call| !call.is_endless && hub.members.contains_key(&call.member);
-            if hub.is_closing && !hub.calls.values().any(is_awaited) {
-                break;
-            }
         }
+        self.outbox.into_iter().for_each(|message| _ = to.try_send(message.into()));
         drop((to, from));
         joins.close();
         let late = std::iter::from_fn(|| joins.try_recv().ok());
-        for link in hub.members.into_values().map(|member| member.link).chain(late) {
+        for link in self.members.into_values().map(|member| member.link).chain(late) {
             tokio::spawn(async move { link.send(Bytes::new()).await });
+        }
+    }
+
+    /// The oldest request of the server, if another session waits for the call behind it.
+    fn blocking_question(&self) -> Option<&Question> {
+        let question = self.questions.first()?;
+        let is_queued = |call: &Call| self.is_serial && call.is_tool && call.member != question.member;
+        (self.is_closing || self.calls.values().any(is_queued)).then_some(question)
+    }
+
+    fn fail_questions(&mut self, is_meant: impl Fn(&Question) -> bool) {
+        for Question { id, .. } in self.questions.extract_if(.., |question| is_meant(question)) {
+            self.outbox.push_back(mcp::error_body(
+                &Calls::One(id),
+                NOT_SERVED,
+                "The client has not answered",
+                None,
+            ));
         }
     }
 
@@ -118,6 +165,10 @@ impl Hub {
                     self.outbox.push_back(message.clone());
                 }
             }
+            Ok(Rpc::Response { id }) => {
+                self.questions.retain(|question| Id::of(&question.id) != Id::of(id));
+                self.outbox.push_back(message.clone());
+            }
             _ => self.outbox.push_back(message.clone()),
         }
     }
@@ -125,7 +176,8 @@ impl Hub {
     async fn request(&mut self, member: MemberId, method: &str, message: &Bytes) {
         self.last_number += 1;
         let Some((numbered, names)) = modern::numbered(message, self.last_number) else { return };
-        let call = Call { member, names, is_endless: mcp::is_endless(method) };
+        let call =
+            Call { member, names, is_endless: mcp::is_endless(method), is_tool: method == "tools/call" };
         match (method, &mut self.handshake) {
             ("initialize", Handshake::NotSent) => {
                 self.handshake = Handshake::Sent(self.last_number, Vec::new())
@@ -150,7 +202,8 @@ impl Hub {
             _ => {}
         }
         self.calls.insert(self.last_number, call);
-        self.outbox.push_back(numbered.concat().into());
+        let numbered = numbered.concat().into();
+        self.outbox.push_back(if method == "initialize" { self.profile.offer(numbered) } else { numbered });
     }
 
     async fn hear_server(&mut self, message: &Bytes) {
@@ -168,7 +221,14 @@ impl Hub {
                 let Some(call) = self.calls.remove(&number) else { return };
                 return self.tell(call.member, cancellation(&call.names.id)).await;
             }
-            BelongsTo::Asks(_) => everybody.chain(callers).next_back().into_iter().collect(),
+            BelongsTo::Asks(id) => {
+                let only_running =
+                    self.calls.values().find(|call| self.is_serial && call.is_tool).map(|call| call.member);
+                let Some(member) = only_running.or(everybody.chain(callers).next_back()) else { return };
+                self.questions.truncate(OUTBOX_MAX);
+                self.questions.push(Question { id, member, since: Instant::now() });
+                [member].into()
+            }
             BelongsTo::Log if !self.calls.is_empty() => callers.collect(),
             BelongsTo::Log | BelongsTo::Ends(_) | BelongsTo::Nothing => {
                 let is_update =
@@ -215,6 +275,7 @@ impl Hub {
 
     fn remove(&mut self, member: MemberId) {
         self.members.remove(&member);
+        self.fail_questions(|question| question.member == member);
         let is_initialized = !matches!(self.handshake, Handshake::Sent(..));
         self.cancel(|call| call.member == member && is_initialized);
     }

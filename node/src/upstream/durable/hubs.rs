@@ -2,15 +2,15 @@
 
 use super::hub::Hub;
 use super::launcher::{Launch, Launcher};
+use super::profile::Profile;
 use crate::config::ChildCommand;
 use crate::shared::MutexExt;
 use crate::state::{Expect, Link, Network, StateError, caller_state, retry_pause};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{Label, StateId, StateStream};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -22,14 +22,6 @@ use tokio::{
 /// How long a session looks for the owner while the cluster changes.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_POLL: Duration = Duration::from_millis(250);
-
-/// What a server is told once, when it starts. Clients with different profiles take turns, each with a new process.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Profile {
-    /// The revision and the capabilities in `initialize`; null without sessions.
-    pub(super) handshake: Value,
-    pub(super) env: BTreeMap<String, String>,
-}
 
 /// The first frame of a link to a server.
 #[derive(Serialize, Deserialize)]
@@ -121,12 +113,15 @@ impl Hubs {
 
     /// Answers a [`Join`].
     pub(crate) async fn serve(self: Arc<Self>, route: String, mut link: Link) {
-        let Ok(join) = link.receive_json::<Join>().await else { return };
+        let Ok(mut join) = link.receive_json::<Join>().await else { return };
         let Some(command) = self.commands.locked().get(&route).cloned() else { return };
         let slot = self.slot(caller_state(&route, join.caller));
         let mut running = slot.lock().await;
         running.take_if(|running| running.joins.is_closed());
         let launch = Launch { route, command, env: join.profile.env.clone() };
+        if let Some(running) = &*running {
+            join.profile = running.profile.widened(&join.profile);
+        }
         let started = match &*running {
             Some(running) if running.profile == join.profile => Ok(()),
             Some(_) if join.is_passive => Err(Refusal::Failed("another client has the turn".to_owned())),
@@ -166,8 +161,12 @@ impl Hubs {
         *running = None;
         let server = self.launcher.start_with(launch, volume).await?;
         let (joins, joining) = mpsc::unbounded_channel();
-        *running = Some(Running { profile: join.profile, joins });
-        let hub = Hub::run(server, joining, launch.command.start_timeout);
+        *running = Some(Running { profile: join.profile.clone(), joins });
+        let hub = Hub::new(join.profile, launch.command.state.is_serial).run(
+            server,
+            joining,
+            launch.command.start_timeout,
+        );
         let closing = self.clone().close_on_drain(id, slot.clone());
         tokio::spawn(async move {
             tokio::select! { () = hub => {} () = closing => {} }

@@ -5,6 +5,7 @@ use crate::config::ChildCommand;
 use crate::state::{Checkout, Expect, Result, States, Volume, new_state};
 use crate::upstream::pipe::{Pipe, PipeState};
 use crate::upstream::stdio::Children;
+use proto::id::Principal;
 use proto::wire::{Content, Label, StateRef};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,6 +19,15 @@ pub(in crate::upstream) struct Launch {
 }
 
 impl Launch {
+    /// Tells apart a caller's requests that need different variables.
+    pub(in crate::upstream) fn client_of(&self, caller: Principal) -> Principal {
+        if self.env.is_empty() {
+            return caller;
+        }
+        let hash = blake3::hash(format!("{caller} {:?}", self.env).as_bytes());
+        Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
+    }
+
     fn label(&self, content: Content) -> Label {
         Label { route: self.route.clone(), content, ..Label::default() }
     }

@@ -13,6 +13,7 @@ mod gate;
 mod hub;
 mod hubs;
 mod launcher;
+mod profile;
 mod relay;
 
 pub(crate) use hubs::Hubs;

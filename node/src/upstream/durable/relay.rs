@@ -1,14 +1,15 @@
 //! A session's pipe to its caller's server. When the server moves or restarts, the relay connects again and repeats
 //! the handshake, the subscriptions, and the requests that have not run.
 
-use super::hubs::{Hubs, Join, Profile};
+use super::hubs::{Hubs, Join};
 use super::launcher::Launch;
+use super::profile::{Profile, answer_for, requested_revision};
 use crate::mcp::{self, About, Calls, Id, NOT_SERVED, Rpc, modern};
 use crate::state::Link;
 use crate::upstream::pipe::{Pipe, Told};
 use bytes::Bytes;
 use proto::id::Principal;
-use serde_json::{Value, json, value::RawValue};
+use serde_json::{json, value::RawValue};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -31,7 +32,7 @@ const SETTING_LEN_MAX: usize = 8 * 1024;
 pub(in crate::upstream) fn relay(hubs: Arc<Hubs>, launch: Launch, caller: Principal) -> Pipe {
     let (to, input) = mpsc::channel(OUTBOX_MAX);
     let (output, from) = mpsc::channel(2);
-    let profile = Profile { handshake: Value::Null, env: launch.env.clone() };
+    let profile = Profile::sessionless(launch.env.clone());
     let relay = Relay {
         hubs,
         launch,
@@ -152,8 +153,7 @@ impl Relay {
                 message = from.recv() => match message {
                     None => return (!self.has_calls()).then_some(()),
                     Some(message) if message.is_empty() => return Some(()),
-                    Some(message) if self.is_for_client(&message) => self.output.send(message).await.ok()?,
-                    Some(_) => {}
+                    Some(message) => self.deliver(message).await?,
                 },
                 told = self.input.recv(), if outbox.len() < OUTBOX_MAX => {
                     let message = told?.json;
@@ -162,6 +162,18 @@ impl Relay {
                 }
             }
         }
+    }
+
+    async fn deliver(&mut self, mut message: Bytes) -> Option<()> {
+        if let Some(initialize) =
+            self.initialize.as_ref().filter(|_| !self.settings.contains_key(&Setting::Initialized))
+        {
+            message = answer_for(&requested_revision(initialize), message);
+        }
+        if self.is_for_client(&message) {
+            self.output.send(message).await.ok()?;
+        }
+        Some(())
     }
 
     fn is_for_client(&mut self, message: &Bytes) -> bool {
@@ -201,10 +213,7 @@ impl Relay {
         let subscription = || Setting::Subscription(mcp::uri(message).unwrap_or_default());
         match &*method {
             "initialize" => {
-                let param = |name| {
-                    mcp::value_at(message, &["params", name]).and_then(|json| json.parse::<Value>().ok())
-                };
-                self.join.profile.handshake = json!([param("protocolVersion"), param("capabilities")]);
+                self.join.profile.read_initialize(message);
                 self.initialize.replace(kept())
             }
             "notifications/initialized" => self.settings.insert(Setting::Initialized, kept()),

@@ -9,7 +9,7 @@
 //! Otherwise an absent node may have a newer version, and the state waits for it.
 
 use crate::id::NodeName;
-use crate::wire::Head;
+use crate::wire::{Head, Version};
 use serde::{Deserialize, Serialize};
 
 /// A node's bid to own a state. A node that has accepted it rejects versions of lower terms.
@@ -29,6 +29,12 @@ pub struct Stored {
 }
 
 impl Stored {
+    /// Whether the writer of `version` has been replaced.
+    pub fn fences(&self, version: Version) -> bool {
+        version.term < self.term()
+            || self.head.as_ref().is_some_and(|own| version.history < own.version.history)
+    }
+
     pub fn term(&self) -> u64 {
         let claimed = self.claim.as_ref().map_or(0, |claim| claim.term);
         claimed.max(self.head.as_ref().map_or(0, |head| head.version.term))
@@ -46,6 +52,8 @@ pub struct Report {
     pub is_damaged: bool,
     /// The node has a lease, and has been a holder in this incarnation ever since it stored its version.
     pub is_current: bool,
+    /// The node has started without state, and has not found most of its cluster yet.
+    pub is_blank: bool,
     /// The node owns the state now.
     pub is_open: bool,
     /// One of the node's sessions needs the state.

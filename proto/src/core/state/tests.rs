@@ -13,6 +13,7 @@ fn empty(node: &str) -> Report {
         stored: Stored::default(),
         is_damaged: false,
         is_current: false,
+        is_blank: false,
         is_open: false,
         is_wanted: false,
         unsaved_ms: 0,
@@ -22,7 +23,7 @@ fn empty(node: &str) -> Report {
 
 fn copy(node: &str, seq: u64, holders: &str) -> Report {
     let head = Head {
-        version: Version { term: 1, seq },
+        version: Version { history: 1, term: 1, seq },
         holders: names(holders),
         root: Some([0; 32]),
         ..Head::default()

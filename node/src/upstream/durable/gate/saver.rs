@@ -102,6 +102,7 @@ impl<'a> Saver<'a> {
         let gate = self.gate;
         let began = Instant::now();
         let lagging_since = gate.change(|flow| flow.lagging_since.take());
+        gate.change(|flow| flow.is_loss_untold |= self.checkout.volume.take_loss());
         let mut covered = gate.read(|flow| flow.held.len());
         let has_results = covered > 0 || lagging_since.is_some();
         self.checkout.show_unsaved(self.failing_since.or(lagging_since).or(has_results.then_some(began)));
@@ -205,8 +206,9 @@ impl<'a> Saver<'a> {
         let (has_calls, is_lagging) =
             gate.read(|flow| (flow.held.len() + flow.running.len() > 0, flow.lagging_since.is_some()));
         // On a full disk the server's own write may have failed halfway.
-        let is_undone = matches!(error, StateError::TooLarge(_) | StateError::FolderGone)
-            || (error.is_disk_full() && has_calls && !is_lagging);
+        let is_undone =
+            matches!(error, StateError::TooLarge(_) | StateError::NodeFull | StateError::FolderGone)
+                || (error.is_disk_full() && has_calls && !is_lagging);
         if is_undone || self.failing_since.is_none() {
             self.checkout.count("refused");
             tracing::warn!(route = self.checkout.route, state = %self.checkout.volume.id, %error, is_undone, "can't save a state");

@@ -15,7 +15,11 @@ async fn shared() -> ([Link; 3], mpsc::UnboundedSender<Link>) {
     let (joins, joining) = mpsc::unbounded_channel();
     let [mut one, mut two] =
         [Link::pair(), Link::pair()].map(|(ours, theirs)| joins.send(theirs).map(|()| ours).expect("open"));
-    tokio::spawn(Hub::run(Pipe::new(to, from), joining, Duration::from_secs(60)));
+    tokio::spawn(Hub::new(Profile::default(), true).run(
+        Pipe::new(to, from),
+        joining,
+        Duration::from_secs(60),
+    ));
     say(&one, json!({ "id": "one", "method": "initialize" })).await;
     say(&two, json!({ "id": "two", "method": "initialize" })).await;
     answer(&mut server).await;
@@ -93,4 +97,17 @@ async fn a_closing_hub_finishes_running_calls_and_starts_none() {
     assert_eq!(next(&mut one).await["id"], 1);
     assert_eq!(two.from.recv().await, Some(Bytes::new()));
     assert_eq!(server.from.recv().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_question_goes_to_the_running_call_and_does_not_block_others_for_ever() {
+    let ([mut server, mut one, two], _joins) = shared().await;
+    for member in [&one, &two] {
+        say(member, json!({ "id": 1, "method": "tools/call" })).await;
+        next(&mut server).await;
+    }
+    say(&server, json!({ "id": 9, "method": "elicitation/create" })).await;
+    assert_eq!(next(&mut one).await["id"], 9);
+    sleep(QUESTION_TIMEOUT).await;
+    assert_eq!(next(&mut server).await["error"]["code"], NOT_SERVED);
 }
