@@ -276,6 +276,11 @@ impl Cluster {
         self.settled() && !self.lease.locked().knows_stranger()
     }
 
+    /// Whether absent seeds have been waited for long enough.
+    pub(crate) fn knows_all(&self) -> bool {
+        self.knows_all.load(Ordering::Relaxed)
+    }
+
     /// Takes in what was found at the seeds, and whether that is known for all of them.
     pub(crate) fn note_seeds(&self, met: bool, join_status: JoinStatus) {
         self.met.store(met, Ordering::Relaxed);

@@ -48,7 +48,7 @@ impl Network for StateNetwork {
     fn misses_seeds(&self) -> bool {
         let missing =
             self.cluster.join_status().borrow().seeds.iter().filter(|seed| seed.at != AtSeed::Member).count();
-        missing >= self.cluster.world().view.members().len()
+        missing >= if self.cluster.knows_all() { self.cluster.world().view.members().len() } else { 1 }
     }
 
     fn is_forgotten(&self, name: &NodeName) -> bool {

@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn every_path_is_about_one_thing() {
         for resource in Resource::ALL {
-            let rest = if resource == Resource::Session { "rw1.x" } else { "" };
+            let rest = if resource.path().ends_with('/') { "rw1.x" } else { "" };
             let path = format!("{}{rest}", resource.path());
             assert_eq!(Resource::of(&path), Some((resource, rest)), "{path}");
             assert!(Resource::known().contains(resource.path()));

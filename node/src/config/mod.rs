@@ -50,6 +50,8 @@ pub(crate) use route::{Endpoint, Route, route_at};
 pub(crate) use secrets::{exposure, parse as parse_secrets};
 pub(crate) use served::ServedRoutes;
 pub(crate) use server_settings::{HeaderText, HttpVersion, ServerSettings};
+#[cfg(test)]
+pub(crate) use state::StateScope;
 pub(crate) use state::{MAKES_ROOM_AFTER, StatePolicy, check_dir, temporary_dir};
 pub(crate) use template::FOLDER_PLACE;
 pub(crate) use token::{AdminToken, admin_token};

@@ -170,19 +170,20 @@ fn is_outdated(head: &Head) -> bool {
     unix_time().as_secs() > head.saved_s + keep_s
 }
 
+/// A route that was removed or has lost its `state` setting, perhaps by mistake, deletes nothing.
 fn is_expired(states: &States, head: &Head) -> bool {
-    let policy = states.policy(&head.label.route);
-    let retention_s = match policy {
-        _ if head.label.content == Content::RecordOnly => Some(TOMBSTONE_S),
-        // A route that has lost its `state` by mistake must not shorten the retention.
-        Some(policy)
-            if policy.scope.is_some() && (head.label.session.is_some() || policy.is_per_caller()) =>
-        {
-            policy.retention.map(|time| time.as_secs())
-        }
-        _ => head.retention_s,
+    let has_passed = |retention_s: u64| unix_time().as_secs() > head.used_s.saturating_add(retention_s);
+    if head.label.content == Content::RecordOnly {
+        return has_passed(TOMBSTONE_S);
+    }
+    let Some(policy) = states.policy(&head.label.route) else { return false };
+    let applies = match head.label.session {
+        Some(_) => true,
+        None => policy.is_per_caller() || head.retention_s.is_some_and(has_passed),
     };
-    retention_s.is_some_and(|retention_s| unix_time().as_secs() > head.used_s.saturating_add(retention_s))
+    applies
+        && (policy.scope.is_some() || head.label.content == Content::Text)
+        && policy.retention.is_some_and(|time| has_passed(time.as_secs()))
 }
 
 async fn tend(states: Arc<States>, copy: Arc<LocalCopy>) {

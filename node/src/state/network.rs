@@ -27,7 +27,7 @@ pub(crate) trait Network: Debug + Send + Sync {
 
     fn is_leased(&self) -> bool;
 
-    /// Whether the seeds that lead to no member are at least as many as the members.
+    /// Whether seeds that lead to no member are still waited for.
     fn misses_seeds(&self) -> bool;
 
     /// Whether an operator has declared the node gone for good.

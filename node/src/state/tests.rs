@@ -245,10 +245,14 @@ async fn a_deleted_state_does_not_return_with_a_stale_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retention_spares_state_that_a_session_needs() {
+async fn retention_spares_state_of_a_session_or_a_changed_route() {
     let cluster = Cluster::of("ab");
     cluster.write('a', "one").await;
-    for (wanted, holders) in [(Some(id()), "ab"), (None, "")] {
+    let scope = Some(crate::config::StateScope::Caller);
+    for (scope, wanted, holders) in [(None, None, "ab"), (scope, Some(id()), "ab"), (scope, None, "")] {
+        let policy =
+            StatePolicy { scope, retention: Some(Duration::from_secs(3_600)), ..StatePolicy::default() };
+        cluster.node('a').set_policy(ROUTE, policy);
         let volume = cluster.node('a').open(id(), Expect::Existing).await.expect("open");
         let mut draft = volume.draft().await;
         draft.head.used_s -= 3_601;

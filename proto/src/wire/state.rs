@@ -77,7 +77,7 @@ pub struct Head {
     pub saved_s: u64,
     /// Unix time from which the retention counts.
     pub used_s: u64,
-    /// Applies on nodes that do not have the route.
+    /// The retention when the state was last used; `None` for ever.
     pub retention_s: Option<u64>,
     /// The version from which this version's history began.
     pub origin: Version,

@@ -179,6 +179,24 @@ fn an_inherited_session_is_taken_over_once() {
 }
 
 #[test]
+fn only_an_idle_server_with_nothing_to_lose_makes_room() {
+    let mut table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
+    let http = Arc::into_inner(route(Duration::MAX)).expect("not shared");
+    let stdio = Arc::new(Route { upstreams: vec![Upstream::Stdio(Arc::default())], ..http });
+    let [changed, _busy, unused] =
+        [1, 2, 3].map(|number| table.insert(record(number, node(1)), stdio.clone(), place()));
+    changed.live.renewal();
+    changed.live.note_change();
+    drop((changed, unused));
+    assert!(table.make_room(None).is_none(), "all were used just now");
+    table.started -= 11_000;
+    assert!(table.make_room(Some(RouteId::of("/other"))).is_none());
+    assert_eq!(table.make_room(Some(stdio.id)).map(|live| live.nonce), Some(nonce(3)));
+    assert!(table.make_room(None).is_none());
+    assert!(table.take_up(nonce(3), false).is_some_and(|in_use| in_use.live.sleeps()));
+}
+
+#[test]
 fn a_session_inherited_before_its_route_existed_is_recovered() {
     let table = Table::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     table.records(|records, now| records.own(record(1, node(2)), now));
