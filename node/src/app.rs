@@ -10,6 +10,7 @@ use crate::events::{Events, Passed, upstream_watch};
 use crate::front;
 use crate::front::{AllowedHosts, Front, Listener};
 use crate::gossip::{Gossip, Seeds, Wire};
+use crate::lifecycle::client_port::ClientPort;
 use crate::lifecycle::drain::{Drain, RunningListener};
 use crate::lifecycle::drain_signal::DrainSignal;
 use crate::lifecycle::reload::{Reload, Source};
@@ -221,7 +222,13 @@ impl Node {
         };
         tasks.spawn(reload.run());
         let (ask_to_drain, asked_to_drain) = mpsc::channel(1);
-        let clients = serve_clients(sockets.clients, front);
+        let port = ClientPort {
+            listener: sockets.clients,
+            cluster: router.cluster.clone(),
+            peers: router.peers.clone(),
+            drain_signal: drain_signal.clone(),
+        };
+        let clients = serve_clients(port, front);
         let operators = serve_operators(sockets.operators, Admin::new(router, ask_to_drain, guard, retired));
         let drain = Drain {
             runner,
@@ -368,10 +375,10 @@ fn start_membership(
     runner
 }
 
-fn serve_clients(listener: Listener, front: Arc<ArcSwap<Front>>) -> RunningListener {
+fn serve_clients(port: ClientPort, front: Arc<ArcSwap<Front>>) -> RunningListener {
     // `load_full` is no dearer than a clone of what it gives.
     let answer = move |from, guard, request| Box::pin(front.load_full().answer(from, guard, request));
-    RunningListener::open(|stop| listener.run(answer, stop))
+    RunningListener::open(|stop| port.run(answer, stop))
 }
 
 fn serve_operators(listener: Listener, admin: Admin) -> RunningListener {

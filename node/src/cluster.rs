@@ -62,6 +62,8 @@ pub(crate) struct Cluster {
     lease: Mutex<Lease>,
     /// When this node's lease ends unless it is renewed; by [`clock::now`].
     serves_until: AtomicU64,
+    /// See [`Cluster::is_stranded`].
+    stranded: AtomicBool,
     /// Another node has to be asked for a sign of life before the next tick.
     asked: Notify,
     /// Some node has acknowledged a beat.
@@ -138,6 +140,7 @@ impl Cluster {
             dice: SystemRandom::new(),
             lease: Mutex::new(Lease::new(me.node, clock::now(), Rules::ALL)),
             serves_until: AtomicU64::new(0),
+            stranded: AtomicBool::new(false),
             asked: Notify::new(),
             acknowledged: Notify::new(),
             phase: watch::Sender::new(me.phase),
@@ -194,6 +197,15 @@ impl Cluster {
     /// See [`Lease::is_parked`].
     pub(crate) fn is_parked(&self) -> bool {
         self.lease.locked().is_parked(clock::now())
+    }
+
+    /// Whether this node has been without a lease for so long that it sends its clients to other nodes.
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.stranded.load(Ordering::Relaxed) && !self.is_leased()
+    }
+
+    pub(crate) fn set_stranded(&self, stranded: bool) {
+        self.stranded.store(stranded, Ordering::Relaxed);
     }
 
     /// The current keys.
@@ -442,10 +454,15 @@ impl Cluster {
         self.lease.locked().want(node, clock::now());
     }
 
+    /// Whether the node has given a recent sign of life.
+    pub(crate) fn has_answered(&self, node: NodeRef) -> bool {
+        self.lease.locked().answers(node, clock::now())
+    }
+
     /// Whether the node is known to live, so that a request can be sent to it without being lost. If it has not said so
     /// lately, it is asked and has [`ANSWER_TIME`] to answer.
     pub(crate) async fn answers(&self, node: NodeRef) -> bool {
-        let answers = || self.lease.locked().answers(node, clock::now());
+        let answers = || self.has_answered(node);
         if answers() {
             return true;
         }

@@ -299,6 +299,35 @@ async fn all_nodes_leave_at_once_and_wait_for_nobody() {
 }
 
 #[tokio::test]
+async fn replacing_all_nodes_at_once_moves_each_session_once_and_spreads_them() {
+    let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
+    let mut sessions = Vec::new();
+    for url in cluster.urls().iter().cycle().take(60) {
+        sessions.push(Session::open(url).await.unwrap());
+    }
+    for name in ["c", "d"] {
+        cluster.join(name).await.unwrap();
+    }
+    cluster.settled().await.unwrap();
+    for name in ["a", "b"] {
+        cluster.begin_drain(name, NO_DEADLINE).await.unwrap();
+    }
+    for name in ["a", "b"] {
+        assert_eq!(cluster.take(name).process.wait(BY_SIGNAL).await.unwrap().code(), Some(0));
+    }
+    let mut owners = Vec::new();
+    for session in &sessions {
+        assert_eq!(session.count(&cluster.url("c"), 2).await.unwrap(), 1);
+        let found =
+            cluster.admin_json("c", &format!("/v1/ring/lookup?session={}", session.id)).await.unwrap();
+        assert_eq!(found["epoch"], 2, "{found}");
+        owners.push(found["owner"].clone());
+    }
+    let at_c = owners.iter().filter(|owner| *owner == "c").count();
+    assert!((10..=50).contains(&at_c), "c has {at_c} of 60 sessions");
+}
+
+#[tokio::test]
 async fn nothing_is_lost_where_a_taker_is_killed_in_the_middle_of_a_drain() {
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;
     let mut sessions = Vec::new();

@@ -48,7 +48,9 @@ async fn a_request_of_4_mib_passes_with_memory_bounded() {
             (cluster, upstreams)
         };
         let session = Session::open(&cluster.url("a")).await.unwrap();
-        let before = forget_peaks(&cluster);
+        // Only root can reset the peak of a node with stdio servers. These nodes are new, so their peak is their size.
+        let before: Vec<_> =
+            cluster.names().iter().map(|name| cluster.node(name).process.peak_memory().unwrap()).collect();
         let wrap = |text: &str| call(3, "json_schema_2020_12_tool", json!({"name": text, "email": "e"}));
         // To the byte what is allowed.
         let text = "y".repeat(4 * MIB - wrap("").to_string().len());

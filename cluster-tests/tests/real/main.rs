@@ -21,6 +21,7 @@ mod dashboard;
 mod discreet;
 mod drain;
 mod end_session;
+mod entry_node;
 mod events;
 mod first_minute;
 mod forged;

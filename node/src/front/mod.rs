@@ -118,7 +118,8 @@ impl Front {
             request::origin::let_read(&mut response, origin);
         }
         let stays_http = response.status() != StatusCode::SWITCHING_PROTOCOLS;
-        if self.drain_signal.has_begun() && version <= Version::HTTP_11 && stays_http {
+        let is_closing = self.drain_signal.has_begun() || self.router.cluster.is_stranded();
+        if is_closing && version <= Version::HTTP_11 && stays_http {
             // Asks the client to reconnect elsewhere. HTTP/2 does that by GOAWAY.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -174,6 +175,9 @@ impl Front {
         let mut answering = pin!(async {
             if endpoint == Endpoint::Sse {
                 return Box::pin(self.listen(request)).await;
+            }
+            if let Some(from) = response::resume::resumption(&request) {
+                return Ok(Box::pin(self.resume(request, from)).await);
             }
             let response = self.router.run(&request, Hop::Entry).await?;
             self.keep(response, request, &calls, without_session).await

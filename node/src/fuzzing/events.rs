@@ -2,6 +2,7 @@
 //! that say whose they are.
 
 use super::{cuts::cut, reference};
+use crate::front::response::call_ids::{CallIds, Marking, Resumption};
 use crate::front::response::events::{Events, Kind};
 use crate::mcp::{self, Calls, Gather, IdPrefix};
 use crate::sessions::event_ids::Mark;
@@ -26,7 +27,9 @@ pub(super) const TOKENS: &[&str] = &[
     "\r\n\r\n",
     "rw2s.",
     "rw1c1f.",
+    "rwqNw.",
     "{\"jsonrpc\":\"2.0\"}",
+    "{\"id\":7,\"result\":{}}",
     "retry: 1",
     "\nid: ab-3-1\n",
     "\u{feff}",
@@ -50,6 +53,11 @@ pub fn events(input: &[u8]) {
         assert_eq!(EventId::read(id.to_string().as_bytes()), Some(id));
     }
 
+    call_ids_change_no_message(&pieces, &whole);
+    if let Some(Resumption::Pending { calls, .. }) = Resumption::parse(text) {
+        assert!(!calls.ids()[0].get().contains(['\n', '\r']), "an id can't end the event of its error");
+    }
+
     let mark =
         Mark { renewals: u32::from(input.first().copied().unwrap_or_default()), stream: Stream::Call(31) };
     let (marked, cut_and_marked) = (prefixed(&mark, &[text]), prefixed(&mark, &pieces));
@@ -58,6 +66,18 @@ pub fn events(input: &[u8]) {
     if let Some((read, theirs)) = Mark::read(text) {
         assert_eq!([read.to_string().as_bytes(), theirs].concat(), text, "a mark has one spelling");
     }
+}
+
+fn call_ids_change_no_message(pieces: &[&[u8]], plain: &[reference::Event]) {
+    let calls = Calls::One(serde_json::value::to_raw_value(&7).expect("a number"));
+    let mut relay = Events::new(Kind::Response, calls.clone());
+    relay.mark_ids(CallIds::new(&calls, Marking { primes: false, wraps: true }));
+    let relayed: Vec<u8> =
+        pieces.iter().filter_map(|piece| relay.take(Bytes::copy_from_slice(piece))).flatten().collect();
+    let messages = |events: &[reference::Event]| -> Vec<_> {
+        events.iter().map(|event| (event.name.clone(), event.data.clone())).collect()
+    };
+    assert_eq!(messages(&gathered(&[&relayed])), messages(plain));
 }
 
 fn says_something(event: &reference::Event) -> bool {

@@ -1,8 +1,8 @@
 //! Drains a node within a given time: it takes no new sessions, hands its sessions to their next owners, finishes the
 //! requests in progress, and leaves.
 //!
-//! Three things happen in parallel: each session is handed over as soon as it has no call; clients' streams are ended
-//! one by one; and requests are served until clients stop sending them. When all of that is done, or the time is up,
+//! Each session is handed over as soon as it has no call. Meanwhile requests are served until clients stop sending them;
+//! then the client port closes, and clients' streams are ended one by one. When all of that is done, or the time is up,
 //! the cluster agrees that this node has ended.
 
 use super::drain_signal::{DrainSignal, Schedule};
@@ -76,8 +76,7 @@ impl Drain {
         self.events.tell(Event::DrainBegan { deadline: time, sessions });
         let runner = self.runner.clone();
         let EffectRunner { cluster, peers, .. } = &*runner;
-        let open = u32::try_from(self.metrics.streams.get()).unwrap_or(0);
-        self.drain_signal.begin(&schedule, open);
+        self.drain_signal.begin();
         cluster.enter(Phase::Draining);
         let is_alone = self.is_alone();
         if !is_alone {
@@ -93,6 +92,7 @@ impl Drain {
             () = tokio::time::sleep_until(schedule.cut) => {}
             () = hurry => {}
         }
+        self.drain_signal.end_streams(Duration::ZERO);
         self.drain_signal.cut_off();
         let _ = tokio::time::timeout(schedule.step, self.clients.close()).await;
 
@@ -129,6 +129,9 @@ impl Drain {
             // A single node does not wait for clients to go elsewhere.
             self.drain_signal.quiet(schedule).await;
         }
+        self.clients.stop.cancel();
+        let streams = u32::try_from(self.metrics.streams.get()).unwrap_or(0);
+        self.drain_signal.end_streams(schedule.spread(streams));
         self.clients.close().await;
         self.lasting.close();
         self.lasting.wait().await;

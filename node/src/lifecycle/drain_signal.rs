@@ -55,13 +55,13 @@ impl Schedule {
         }
     }
 
-    /// When the first long-lived stream is ended: by then balancers have noticed the drain.
-    fn streams_end_from(&self) -> Instant {
-        self.closes.min(self.began + QUIET)
+    /// The period over which this many streams are ended, from now on.
+    pub(crate) fn spread(&self, streams: u32) -> Duration {
+        (STREAM_EVERY * streams).min(self.holds_new_calls.saturating_duration_since(Instant::now()))
     }
 }
 
-/// Set by the drain, watched by the listeners.
+/// Set by the drain, watched by the listeners. A node that sends its clients away ends its streams by it, too.
 #[derive(Debug, Default)]
 pub(crate) struct DrainSignal {
     begun: AtomicBool,
@@ -91,12 +91,19 @@ struct Spread {
 pub(crate) struct Turn(u32);
 
 impl DrainSignal {
-    /// Begins the drain, with this number of open streams.
-    pub(crate) fn begin(&self, schedule: &Schedule, streams: u32) {
+    /// Begins the drain.
+    pub(crate) fn begin(&self) {
         self.begun.store(true, Ordering::Release);
-        let from = schedule.streams_end_from();
-        let over = (STREAM_EVERY * streams).min(schedule.holds_new_calls.saturating_duration_since(from));
-        self.streams_end.send_replace(Some(Spread { from, over }));
+    }
+
+    /// Ends the long-lived streams within this period. The client port must be closed, or their clients would return.
+    pub(crate) fn end_streams(&self, over: Duration) {
+        self.streams_end.send_replace(Some(Spread { from: Instant::now(), over }));
+    }
+
+    /// Lets new streams stay open again after [`end_streams`](Self::end_streams).
+    pub(crate) fn keep_streams(&self) {
+        self.streams_end.send_replace(None);
     }
 
     /// Ends everything that is still in progress.
@@ -170,7 +177,7 @@ mod tests {
                 "{schedule:?}"
             );
             assert!(cut + 5 * step <= began + time, "{schedule:?}");
-            assert!(schedule.streams_end_from() <= closes, "{schedule:?}");
+            assert!(schedule.spread(u32::MAX) <= holds_new_calls - began, "{schedule:?}");
         }
     }
 
@@ -180,7 +187,7 @@ mod tests {
         let began = Instant::now();
         let schedule = Schedule::new(began, Duration::from_secs(60));
         let turns: Vec<_> = (0..40).map(|_| drain_signal.turn()).collect();
-        drain_signal.begin(&schedule, 40);
+        drain_signal.end_streams(schedule.spread(40));
         let mut ends = Vec::new();
         for turn in turns {
             let at = tokio::time::timeout(Duration::from_secs(60), drain_signal.stream_turn(turn));
@@ -202,7 +209,7 @@ mod tests {
         let drain_signal = DrainSignal::default();
         let began = Instant::now();
         let schedule = Schedule::new(began, Duration::from_secs(30));
-        drain_signal.begin(&schedule, 0);
+        drain_signal.begin();
         drain_signal.note_request();
         let coming = async {
             loop {

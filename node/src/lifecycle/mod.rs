@@ -1,5 +1,6 @@
 //! A node as a process: rotation of the cluster's secrets, a changed configuration, and the drain.
 
+pub(crate) mod client_port;
 pub(crate) mod drain;
 pub(crate) mod drain_signal;
 pub(crate) mod reload;

@@ -46,6 +46,9 @@ const MODERN_FROM: &str = "2026-07-28";
 /// Only revisions before this one have batches. A missing header means 2025-03-26 (transports, 2025-06-18).
 const BATCHES_UNTIL: &str = "2025-06-18";
 
+/// The first revision in which a stream may begin with an empty event (SEP-1699).
+const PRIMING_FROM: &str = "2025-11-25";
+
 /// The revisions that have sessions.
 const WITH_SESSIONS: [&str; 4] = ["2024-11-05", "2025-03-26", "2025-06-18", "2025-11-25"];
 
@@ -82,6 +85,11 @@ fn is_date(version: &str) -> bool {
 /// Whether the request's revision has JSON-RPC batches.
 pub(crate) fn has_batches(headers: &Headers) -> bool {
     version(headers).is_none_or(|version| version < BATCHES_UNTIL)
+}
+
+/// Whether the client of a session accepts an event that has an id and no data.
+pub(crate) fn has_priming_events(headers: &Headers) -> bool {
+    version(headers).is_some_and(|version| is_date(version) && version >= PRIMING_FROM)
 }
 
 fn version(headers: &Headers) -> Option<&str> {

@@ -177,7 +177,7 @@ impl<'a> Search<'a> {
     /// watch: the decision that follows it sees what changed before.
     async fn pause(&mut self) -> Result<(), NoAnswer> {
         let deadline = self.deadline();
-        if Instant::now() >= deadline {
+        if Instant::now() >= deadline || self.router.cluster.is_stranded() {
             let unreachable = Refusal::not_run(Reason::OwnerUnreachable);
             return Err(NoAnswer::Refused(self.refused.unwrap_or(unreachable)));
         }

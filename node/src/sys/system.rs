@@ -104,6 +104,11 @@ pub(crate) trait System: Debug + Sync {
     /// Fails a connection whose data or probes stay unacknowledged for `time`.
     fn limit_retransmissions(&self, _tcp: &TcpStream, _time: Duration) {}
 
+    /// Whether a TCP port that is bound but not listening refuses connections. macOS ignores them.
+    fn bound_port_refuses(&self) -> bool {
+        false
+    }
+
     /// The CPU time used so far by this container, or else by the machine.
     fn total_cpu_time(&self) -> Option<Duration> {
         None

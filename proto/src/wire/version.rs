@@ -17,6 +17,8 @@ impl WireVersion {
     pub const WRAPPED_COOKIES: Self = Self(3);
     /// Since Ringway 0.3.0: nodes store durable state for each other.
     pub const DURABLE_STATE: Self = Self(3);
+    /// Since Ringway 0.3.0: event ids may name the call that their stream has to answer.
+    pub const CALL_EVENT_IDS: Self = Self(3);
     /// The highest version that this program reads.
     #[cfg(not(feature = "made-up-next"))]
     pub const NEWEST: Self = Self::WRAPPED_COOKIES;

@@ -13,6 +13,7 @@ use crate::http::request::Request;
 use crate::http::response::Response;
 use crate::shared::Seldom;
 use crate::shared::cores::{LeastLoaded, PerCore};
+use crate::sys;
 use crate::telemetry::Counter;
 use crate::tls::server;
 use crate::tls::server::Tls;
@@ -34,7 +35,7 @@ use std::{
     future::Future,
     io,
     net::{IpAddr, SocketAddr},
-    pin::pin,
+    pin::{Pin, pin},
     sync::Arc,
     time::Duration,
 };
@@ -67,10 +68,10 @@ const UNREAD_LEN_MAX: usize = 64 * 1024;
 /// Connections that the system keeps until they are accepted: a storm of a few thousand comes at once.
 const BACKLOG: u32 = 4_096;
 
-/// A bound address, not yet accepting.
+/// An address at which HTTP is served.
 #[derive(Debug)]
 pub(crate) struct Listener {
-    listener: TcpListener,
+    port: Port,
     table: Arc<ConnectionTable>,
     tls: Option<Tls>,
     pub(crate) addr: SocketAddr,
@@ -78,13 +79,26 @@ pub(crate) struct Listener {
     pub(crate) accepted: Counter,
 }
 
+#[derive(Debug)]
+enum Port {
+    Open(TcpListener),
+    /// Refuses connections. The socket keeps the system from assigning the port to another one.
+    Reserved(TcpSocket),
+    Closed,
+}
+
 pub(crate) async fn bind(at: SocketAddr, limits: Limits, tls: Option<Tls>) -> io::Result<Listener> {
+    let listener = bound_socket(at)?.listen(BACKLOG)?;
+    let addr = listener.local_addr()?;
+    let table = ConnectionTable::new(limits);
+    Ok(Listener { port: Port::Open(listener), table, tls, addr, accepted: Counter::default() })
+}
+
+fn bound_socket(at: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if at.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?; // a node that starts again finds its port in use by what has been closed
     socket.bind(at)?;
-    let listener = socket.listen(BACKLOG)?;
-    let addr = listener.local_addr()?;
-    Ok(Listener { listener, table: ConnectionTable::new(limits), tls, addr, accepted: Counter::default() })
+    Ok(socket)
 }
 
 impl Listener {
@@ -93,21 +107,56 @@ impl Listener {
         self.table.clone()
     }
 
-    /// Accepts until `stop`, then finishes what is in progress, however long that takes. What answers a request is
-    /// `Unpin`, so in a box: a connection that waits for its next request has no room for it.
-    pub(crate) async fn run<F, Answering>(self, answer: F, stop: CancellationToken)
+    /// Holds a closed port for [`reopen`](Self::reopen), on systems where such a port still refuses connections.
+    pub(crate) fn reserve_port(&mut self) {
+        if sys::current().bound_port_refuses() {
+            self.port = bound_socket(self.addr).map_or(Port::Closed, Port::Reserved);
+        }
+    }
+
+    /// Listens again after [`accept_until`](Self::accept_until).
+    pub(crate) fn reopen(&mut self) -> io::Result<()> {
+        self.port = Port::Open(match std::mem::replace(&mut self.port, Port::Closed) {
+            Port::Open(listener) => listener,
+            Port::Reserved(socket) => socket.listen(BACKLOG)?,
+            Port::Closed => bound_socket(self.addr)?.listen(BACKLOG)?,
+        });
+        Ok(())
+    }
+
+    /// Accepts until `stop`, then finishes the requests in progress, however long that takes.
+    pub(crate) async fn run<F, Answering>(mut self, answer: F, stop: CancellationToken)
     where
         F: Fn(IpAddr, RequestGuard, Request) -> Answering + Send + Sync + 'static,
         Answering: Future<Output = Response> + Send + Unpin + 'static,
     {
+        self.accept_until(answer, stop.cancelled()).await.await;
+    }
+
+    /// Accepts until `stop`, then closes the port. The returned future closes each connection once it is idle.
+    ///
+    /// `Answering` is `Unpin`, and so boxed, to keep the task of an idle connection small.
+    pub(crate) async fn accept_until<F, Answering>(
+        &mut self,
+        answer: F,
+        stop: impl Future,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>>
+    where
+        F: Fn(IpAddr, RequestGuard, Request) -> Answering + Send + Sync + 'static,
+        Answering: Future<Output = Response> + Send + Unpin + 'static,
+    {
+        let Port::Open(listener) = std::mem::replace(&mut self.port, Port::Closed) else {
+            return Box::pin(async {});
+        };
+        let mut stop = pin!(stop);
         let (connections, tasks) = (GracefulShutdown::new(), TaskTracker::new());
-        let (table, least_loaded) = (self.table, LeastLoaded::default());
+        let (table, least_loaded) = (&self.table, LeastLoaded::default());
         let host = Arc::new(Host {
             server: server(),
             answer,
             table: table.clone(),
-            tls: self.tls,
-            stop: stop.clone(),
+            tls: self.tls.clone(),
+            stop: CancellationToken::new(),
             closing: PerCore::default(),
             tasks: tasks.clone(),
         });
@@ -116,7 +165,7 @@ impl Listener {
             let (stream, from) = tokio::select! {
                 // Who is in the queue already is let in: closing it would reset their connections.
                 biased;
-                accepted = self.listener.accept() => match accepted {
+                accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => (stream, from.ip()),
                     Err(error) => {
                         // Out of descriptors, most likely: what is open may close in a moment.
@@ -126,7 +175,7 @@ impl Listener {
                         continue;
                     }
                 },
-                () = stop.cancelled() => break,
+                _ = &mut stop => break,
             };
             self.accepted.inc();
             let _ = stream.set_nodelay(true);
@@ -146,12 +195,15 @@ impl Listener {
             }
             table.can_turn_away().await;
         }
-        drop(self.listener); // whoever connects now is refused at once, and finds another node
-        tokio::time::sleep(LAST_COME).await;
-        host.closing.iter().for_each(CancellationToken::cancel);
-        connections.shutdown().await;
-        tasks.close();
-        tasks.wait().await;
+        drop(listener); // whoever connects now is refused at once, and finds another node
+        host.stop.cancel();
+        Box::pin(async move {
+            tokio::time::sleep(LAST_COME).await;
+            host.closing.iter().for_each(CancellationToken::cancel);
+            connections.shutdown().await;
+            tasks.close();
+            tasks.wait().await;
+        })
     }
 }
 

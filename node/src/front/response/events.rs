@@ -2,6 +2,7 @@
 //! the middle of an event, nor without an answer to a waiting call. [`super::reattach`] finds where the
 //! events come from.
 
+use super::call_ids::CallIds;
 use super::errors;
 use crate::http::body::BodyError;
 use crate::mcp;
@@ -53,6 +54,8 @@ pub(crate) struct Events {
     long_id: Option<Vec<u8>>,
     /// A long event passed unread: it may have been the answer, and its id is unknown.
     unsure: bool,
+    /// Boxed, because the long-lived streams have none.
+    ids: Option<Box<CallIds>>,
 }
 
 /// The last event with an id that the client received.
@@ -85,6 +88,36 @@ impl Events {
             committed: false,
             long_id: None,
             unsure: false,
+            ids: None,
+        }
+    }
+
+    /// Gives the client event ids that name its call.
+    pub(crate) fn mark_ids(&mut self, ids: Option<CallIds>) {
+        self.ids = ids.map(Box::new);
+    }
+
+    /// Continues a stream that the client has received up to this id of the source.
+    pub(in crate::front) fn resume_after(&mut self, source_id: Option<&HeaderValue>) {
+        self.has_passed = true;
+        self.ids.iter_mut().for_each(|ids| ids.resume());
+        if let Some(id) = source_id {
+            self.last.note(id.as_bytes(), 0);
+        }
+    }
+
+    /// Returns an event with an id if the call is pending and the client has no id to resume with.
+    pub(in crate::front) fn prime(&mut self) -> Option<Bytes> {
+        let is_needed = self.last.id.is_empty() && !self.unsure && !matches!(self.unanswered, Calls::None);
+        self.ids.as_mut().filter(|_| is_needed)?.prime()
+    }
+
+    /// Returns the error event for the pending calls.
+    pub(in crate::front) fn fail(&self, reason: Reason) -> Bytes {
+        let error = mcp::event(&errors::undelivered_body(&self.unanswered, reason, true));
+        match &self.ids {
+            Some(ids) => ids.mark_answer(error),
+            None => error,
         }
     }
 
@@ -99,9 +132,11 @@ impl Events {
 
     /// Takes the next chunk; returns what can be passed on.
     pub(crate) fn take(&mut self, chunk: Bytes) -> Option<Bytes> {
-        let pass = self.pass(chunk);
-        self.has_passed |= pass.is_some();
-        pass
+        let follows_own_event = !self.has_passed && self.ids.as_ref().is_some_and(|ids| ids.has_marked());
+        let pass = self.pass(chunk)?;
+        self.has_passed = true;
+        // Clients accept a byte-order mark only at the start of a stream.
+        Some(if follows_own_event { pass.slice_ref(without_mark(&pass)) } else { pass })
     }
 
     fn pass(&mut self, chunk: Bytes) -> Option<Bytes> {
@@ -147,6 +182,7 @@ impl Events {
             return piece;
         }
         let (mut at, mut repeated) = (0, None);
+        let mut answer = None;
         for event in mcp::events(&piece) {
             let from = at;
             at += event.text.len();
@@ -164,12 +200,20 @@ impl Events {
             }
             if !self.is_own() && !event.data.is_empty() {
                 self.unanswered = std::mem::take(&mut self.unanswered).without(&event.data);
+                if answer.is_none() && matches!(self.unanswered, Calls::None) {
+                    answer = Some((piece.len() - from, event.id.is_some()));
+                }
             }
         }
-        match repeated {
+        let mut piece = match repeated {
             None => piece,
             Some(repeated) => Bytes::from([&piece[..repeated.start], &piece[repeated.end..]].concat()),
-        }
+        };
+        let Some(ids) = &mut self.ids else { return piece };
+        let Some((rest_len, has_id)) = answer else { return ids.mark_pending(piece) };
+        let pending = ids.mark_pending(piece.split_to(piece.len() - rest_len));
+        let rest = if has_id { piece } else { ids.mark_answer(piece) };
+        if pending.is_empty() { rest } else { [pending, rest].concat().into() }
     }
 
     /// From where the stream can be resumed if it breaks here; `None` if that would do damage or be useless.
@@ -212,7 +256,11 @@ impl Events {
             _ if self.kind == Kind::Subscription => None,
             true if self.is_own() && self.committed => None,
             true if is_known && !self.committed => {
-                Some(Ok([b"id: ", &*self.last.id, b"\n", &*COME_BACK].concat().into()))
+                let event = Bytes::from([b"id: ", &*self.last.id, b"\n", &*COME_BACK].concat());
+                Some(Ok(match &mut self.ids {
+                    Some(ids) => ids.mark_pending(event),
+                    None => event,
+                }))
             }
             true if self.is_own() => Some(Ok(COME_BACK)),
             true => self.last(Some(BodyError::Hop)),
@@ -237,10 +285,7 @@ impl Events {
                 let rest = self.held.split().freeze();
                 (broke.is_none() && !rest.is_empty()).then_some(Ok(rest))
             }
-            None | Some(_) => {
-                let why = reason(broke.unwrap_or(BodyError::Upstream));
-                Some(Ok(mcp::event(&errors::undelivered_body(&self.unanswered, why, true))))
-            }
+            None | Some(_) => Some(Ok(self.fail(reason(broke.unwrap_or(BodyError::Upstream))))),
         }
     }
 }

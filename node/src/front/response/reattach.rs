@@ -57,6 +57,11 @@ pub(in crate::front) trait Again: Sized + Send + Unpin + 'static {
 
     /// The server has sent an event or has been silent for long, so the request is unlikely to be sent again.
     fn release_request(&mut self) {}
+
+    /// Whether this node can't reach any owner, so that the client had better resume at another node.
+    fn is_stranded(&self) -> bool {
+        false
+    }
 }
 
 /// The body of a response that is an event stream.
@@ -88,6 +93,8 @@ struct Outage {
     attached: Option<Instant>,
     /// What the client is told if the stream can't be resumed.
     ends_with: BodyError,
+    /// The client has resumed the stream itself, so no owner need have been lost.
+    is_from_client: bool,
 }
 
 /// What follows from an answered attempt.
@@ -115,6 +122,14 @@ impl<A: Again> Attached<A> {
             watch,
             metrics: metrics.clone(),
         }
+    }
+
+    /// Starts with the result of the client's own request to resume, which is retried like any other attempt.
+    pub(in crate::front) fn resumed_by_client(mut self, answered: Result<Response, NoAnswer>) -> Self {
+        self.outage = Some(Outage { is_from_client: true, ..Outage::new(false) });
+        let attempted = self.again.take().map(|again| (again, answered));
+        self.source = Source::Attempt(Box::pin(std::future::ready(attempted)));
+        self
     }
 
     /// The source of the events has ended or broken.
@@ -159,6 +174,10 @@ impl<A: Again> Attached<A> {
 
     /// Begins an attempt, or gives up.
     fn take_up(&mut self) -> Option<Result<Bytes, BodyError>> {
+        if !self.events.is_own() && self.again.as_ref().is_some_and(A::is_stranded) {
+            self.source = Source::Ended;
+            return self.events.leave();
+        }
         let Some((from, again)) = self.events.goes_on().zip(self.again.take()) else {
             return self.end(Some(BodyError::Hop));
         };
@@ -207,11 +226,54 @@ impl<A: Again> Attached<A> {
 
     /// An event for the client has come.
     fn passes(&mut self) {
-        if self.outage.take().is_some() && !self.events.is_own() {
+        if self.outage.take().is_some_and(|outage| !outage.is_from_client) && !self.events.is_own() {
             self.count("resumed"); // not earlier: a resume that yields nothing begins the same way
         }
         self.again.iter_mut().for_each(A::release_request);
         self.watch.client_heard();
+    }
+
+    /// Returns the client's next chunk.
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        loop {
+            if matches!(self.source, Source::Ended) {
+                return Poll::Ready(None);
+            }
+            match self.watch.poll(cx) {
+                Poll::Ready(Alarm::Leaving) => {
+                    self.source = Source::Ended;
+                    return Poll::Ready(self.events.leave());
+                }
+                Poll::Ready(Alarm::Silence) if self.events.is_between() => {
+                    self.again.iter_mut().for_each(A::release_request);
+                    return Poll::Ready(Some(Ok(COMMENT)));
+                }
+                Poll::Ready(Alarm::Silence) => continue, // in the middle of an event
+                Poll::Pending => {}
+            }
+            let pass = match &mut self.source {
+                Source::Open(body) => match ready!(Pin::new(&mut *body).poll_frame(cx)) {
+                    Some(Ok(frame)) => {
+                        let chunk = frame.into_data().ok().map(|chunk| self.bare_json.check(chunk, body));
+                        let pass = chunk.and_then(|chunk| self.events.take(chunk));
+                        if pass.is_some() {
+                            self.passes();
+                        }
+                        pass.map(Ok)
+                    }
+                    Some(Err(broke)) => self.ended(Some(broke)),
+                    None => self.ended(None),
+                },
+                Source::Attempt(attempt) => {
+                    let attempted = ready!(attempt.as_mut().poll(cx));
+                    self.attempted(attempted)
+                }
+                Source::Ended => None,
+            };
+            if let Some(pass) = pass {
+                return Poll::Ready(Some(pass));
+            }
+        }
     }
 
     fn count(&self, outcome: &'static str) {
@@ -228,46 +290,15 @@ impl<A: Again> Body for Attached<A> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let this = &mut *self;
-        loop {
-            if matches!(this.source, Source::Ended) {
-                return Poll::Ready(None);
-            }
-            match this.watch.poll(cx) {
-                Poll::Ready(Alarm::Leaving) => {
-                    this.source = Source::Ended;
-                    return Poll::Ready(this.events.leave().map(|last| last.map(Frame::data)));
-                }
-                Poll::Ready(Alarm::Silence) if this.events.is_between() => {
-                    this.again.iter_mut().for_each(A::release_request);
-                    return Poll::Ready(Some(Ok(Frame::data(COMMENT))));
-                }
-                Poll::Ready(Alarm::Silence) => continue, // in the middle of an event
-                Poll::Pending => {}
-            }
-            let pass = match &mut this.source {
-                Source::Open(body) => match ready!(Pin::new(&mut *body).poll_frame(cx)) {
-                    Some(Ok(frame)) => {
-                        let chunk = frame.into_data().ok().map(|chunk| this.bare_json.check(chunk, body));
-                        let pass = chunk.and_then(|chunk| this.events.take(chunk));
-                        if pass.is_some() {
-                            this.passes();
-                        }
-                        pass.map(Ok)
-                    }
-                    Some(Err(broke)) => this.ended(Some(broke)),
-                    None => this.ended(None),
-                },
-                Source::Attempt(attempt) => {
-                    let attempted = ready!(attempt.as_mut().poll(cx));
-                    this.attempted(attempted)
-                }
-                Source::Ended => None,
-            };
-            if let Some(pass) = pass {
-                return Poll::Ready(Some(pass.map(Frame::data)));
-            }
-        }
+        let chunk = match self.poll_chunk(cx) {
+            Poll::Ready(chunk) => chunk,
+            // A call that is not answered at once needs an event id, in case this node is lost.
+            Poll::Pending => match self.events.prime() {
+                Some(event) => Some(Ok(event)),
+                None => return Poll::Pending,
+            },
+        };
+        Poll::Ready(chunk.map(|chunk| chunk.map(Frame::data)))
     }
 }
 
@@ -275,7 +306,8 @@ impl Outage {
     fn new(is_own: bool) -> Self {
         let time_max = if is_own { OWN_TIME_MAX } else { WAITED_TIME_MAX };
         let backoff = Backoff::at_once(PAUSE_MIN, PAUSE_MAX);
-        Self { deadline: Instant::now() + time_max, backoff, attached: None, ends_with: BodyError::Hop }
+        let deadline = Instant::now() + time_max;
+        Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_from_client: false }
     }
 
     /// When the next attempt begins, and when it must have been answered.
@@ -352,6 +384,10 @@ impl Again for RouteAgain {
         if !std::mem::replace(&mut self.is_released, true) {
             self.request.body.release();
         }
+    }
+
+    fn is_stranded(&self) -> bool {
+        self.router.cluster.is_stranded()
     }
 }
 

@@ -117,8 +117,11 @@ impl Front {
             Kind::Response | Kind::ModernResponse => StreamKind::Call,
         };
         let watch = Watch::new(&self.drain_signal, of);
+        let ids = self.call_ids(&request, &calls);
+        let mut events = Events::new(kind, calls);
+        events.mark_ids(ids);
         let again = RouteAgain::of(&self.router, request);
-        Attached::new(body, Events::new(kind, calls), again, watch, &self.metrics).into_body_stream()
+        Attached::new(body, events, again, watch, &self.metrics).into_body_stream()
     }
 }
 

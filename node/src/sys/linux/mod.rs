@@ -128,6 +128,10 @@ impl System for Linux {
         let _ = SockRef::from(tcp).set_tcp_user_timeout(Some(time));
     }
 
+    fn bound_port_refuses(&self) -> bool {
+        true
+    }
+
     fn total_cpu_time(&self) -> Option<Duration> {
         procfs::total_cpu_time()
     }

@@ -1,5 +1,6 @@
 //! What clients see of a stream that breaks. Tokio's paused clock makes waits instant.
 
+mod call_ids;
 mod client;
 
 use super::*;

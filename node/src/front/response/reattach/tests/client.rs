@@ -1,10 +1,11 @@
 //! A client of a stream, and a scripted cluster behind it.
 
+use crate::front::response::call_ids::{CallIds, Marking};
 use crate::front::response::events::Kind;
 use crate::front::response::keep_alive::StreamKind;
 use crate::front::response::reattach::*;
 use crate::http::body::{IntoBodyStream, full};
-use crate::lifecycle::drain_signal::{DrainSignal, Schedule};
+use crate::lifecycle::drain_signal::DrainSignal;
 use crate::mcp::Calls;
 use crate::shared::MutexExt;
 use http_body_util::BodyExt;
@@ -48,6 +49,7 @@ pub(in crate::front) struct Script {
     met: VecDeque<Met>,
     /// After which event each attempt resumed, and when.
     asked: Arc<Mutex<Vec<(String, Instant)>>>,
+    is_stranded: bool,
 }
 
 #[derive(Clone)]
@@ -83,6 +85,10 @@ impl Again for Script {
         };
         (self, answered)
     }
+
+    fn is_stranded(&self) -> bool {
+        self.is_stranded
+    }
 }
 
 /// A client's stream, its node's drain signal, and the attempts to resume.
@@ -103,15 +109,35 @@ impl Client {
             Calls::One(_) | Calls::Many(_) => (StreamKind::Call, Kind::Response),
         };
         let watch = Watch::new(&drain_signal, of);
-        let again = Script { met: met.iter().cloned().collect(), asked: Arc::clone(&asked) };
+        let again =
+            Script { met: met.iter().cloned().collect(), asked: Arc::clone(&asked), is_stranded: false };
         let again = (!met.is_empty()).then_some(again);
         let stream = Attached::new(first, Events::new(kind, calls), again, watch, &metrics);
         Self { stream, drain_signal, asked, metrics }
     }
 
+    /// Gives the client event ids that name its call.
+    pub(in crate::front) fn marked(mut self, calls: &Calls, primes: bool) -> Self {
+        self.stream.events.mark_ids(CallIds::new(calls, Marking { primes, wraps: true }));
+        self
+    }
+
+    /// The client has resumed after the source's id `1`, with the first result of the script.
+    pub(in crate::front) async fn resuming(mut self) -> Self {
+        let id = HeaderValue::from_static("1");
+        self.stream.events.resume_after(Some(&id));
+        let (again, answered) = self.stream.again.take().expect("a script").attempt(GoesOn::After(id)).await;
+        self.stream.again = Some(again);
+        Self { stream: self.stream.resumed_by_client(answered), ..self }
+    }
+
+    pub(in crate::front) fn strand(&mut self) {
+        self.stream.again.as_mut().expect("a script").is_stranded = true;
+    }
+
     /// Begins the drain; streams that end in their turn end soon.
     pub(in crate::front) fn leaves(&self) {
-        self.drain_signal.begin(&Schedule::new(Instant::now(), Duration::ZERO), 1);
+        self.drain_signal.end_streams(Duration::ZERO);
     }
 
     /// All that comes until the stream ends or is silent for `patience`, and whether it was reset.

@@ -1,0 +1,196 @@
+//! Clients whose own node is parked, killed or drained can continue at another node.
+
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::gate::Gate;
+use cluster_tests::real::http::Stream;
+use cluster_tests::real::mcp::{PROTOCOL, Session, call, result};
+use cluster_tests::real::wait::{wait_for, wait_until};
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::lost_and_found::{announce, announced};
+use super::prepare::{Parts, counting_children, counting_cluster, opened_at};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+async fn refuses(cluster: &Cluster, name: &str) -> bool {
+    TcpStream::connect(cluster.listen(name))
+        .await
+        .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+}
+
+/// Reads a stream to its end, and returns whether its last event asks the client to reconnect.
+async fn ends_with_retry(stream: &mut Stream) -> bool {
+    let mut retry = None;
+    while let Some(event) = stream.event(TIMEOUT).await.unwrap() {
+        retry = event.retry;
+    }
+    retry.is_some()
+}
+
+/// Starts a call, and returns its stream and the id of its first event.
+async fn start_call(session: &Session, url: &str, call: &Value) -> (Stream, String) {
+    let mut stream = session.post_stream(url, call).await.unwrap();
+    let first = stream.event(TIMEOUT).await.unwrap().unwrap();
+    (stream, first.id.expect("the first event has an id"))
+}
+
+/// Starts a gated call, and returns its stream and the first event id that the server has made.
+async fn start_resumable_call(session: &Session, url: &str, gate: &Gate) -> (Stream, String) {
+    let (mut stream, mut id) = start_call(session, url, &gate.call("x")).await;
+    if id.ends_with('.') {
+        id = stream.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
+    }
+    gate.wait_for_calls(1).await;
+    (stream, id)
+}
+
+/// Resumes the call "x" and expects its error. Resuming after that error must end the client's attempts.
+async fn assert_resumes_to_error(session: &Session, url: &str, id: &str) {
+    let mut resumed = session.resume(url, id).await.unwrap();
+    assert_eq!((resumed.status, resumed.header("content-type")), (200, Some("text/event-stream")));
+    let event = resumed.event(TIMEOUT).await.unwrap().unwrap();
+    let reply: Value = serde_json::from_str(&event.data).unwrap();
+    assert_eq!((&reply["id"], &reply["error"]["code"]), (&json!("x"), &json!(-31001)), "{reply}");
+    assert_eq!(reply["error"]["data"]["mayHaveRun"], true);
+    assert_eq!(session.resume(url, &event.id.unwrap()).await.unwrap().status, 405);
+}
+
+#[tokio::test]
+async fn parked_node_sends_its_clients_away_until_it_has_a_lease() {
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let url = cluster.url("a");
+    let local = opened_at(&cluster, "a", "/mcp").await;
+    let remote = opened_at(&cluster, "b", "/mcp").await;
+    assert_eq!(local.count(&url, 1).await.unwrap(), 1);
+    let mut notifications = local.listen(&url).await.unwrap();
+    let mut idle = TcpStream::connect(cluster.listen("a")).await.unwrap();
+    let (local_gate, remote_gate) = (Gate::closed().await, Gate::closed().await);
+    let (mut local_call, _) = start_resumable_call(&local, &url, &local_gate).await;
+    let (mut remote_call, remote_id) = start_resumable_call(&remote, &url, &remote_gate).await;
+
+    cluster.freeze("b").unwrap();
+    cluster.freeze("c").unwrap();
+    let is_parked = async || cluster.admin("a", "/readyz").await.unwrap().status == 503;
+    wait_until("a is parked", TIMEOUT, is_parked).await;
+    // On a slow machine the port may be closed already.
+    if let Ok(answer) = local.post(&url, &call(2, "count", json!({}))).await {
+        assert_eq!(answer.reply().unwrap()["error"]["data"]["mayHaveRun"], false);
+        assert_eq!(answer.header("connection"), Some("close"));
+    }
+    wait_until("the client port is closed", TIMEOUT, async || refuses(&cluster, "a").await).await;
+    assert!(ends_with_retry(&mut notifications).await);
+    assert!(ends_with_retry(&mut remote_call).await);
+    assert_eq!(idle.read(&mut [0]).await.unwrap(), 0);
+    local_gate.open();
+    Gate::assert_result(&local_call.message(TIMEOUT).await.unwrap().unwrap(), "x");
+
+    cluster.thaw("b").unwrap();
+    cluster.thaw("c").unwrap();
+    let count = wait_for("a serves again", TIMEOUT, async || local.count(&url, 3).await).await;
+    assert_eq!(count, 2);
+    let mut resumed = remote.resume(&url, &remote_id).await.unwrap();
+    remote_gate.open();
+    Gate::assert_result(&resumed.message(TIMEOUT).await.unwrap().unwrap(), "x");
+    let mut notifications = local.listen(&url).await.unwrap();
+    announce(&url, &local, 4).await;
+    assert_eq!(announced(&mut notifications, 1).await, [4]);
+}
+
+#[tokio::test]
+async fn drain_ends_streams_only_after_it_has_closed_the_port() {
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let mut notifications = session.listen(&url).await.unwrap();
+    cluster.begin_drain("a", Duration::from_secs(15)).await.unwrap();
+    // Without a balancer, clients keep calling the draining node for as long as it accepts connections.
+    let calling = async {
+        while session.count(&url, 1).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let listening = async {
+        assert!(ends_with_retry(&mut notifications).await);
+        // The client reconnects after the second that `retry` names.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(refuses(&cluster, "a").await, "the client would return to the draining node");
+    };
+    tokio::join!(calling, listening);
+}
+
+#[tokio::test]
+async fn call_resumes_at_another_node_when_its_server_has_event_ids() {
+    let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let session = opened_at(&cluster, "a", "/mcp").await;
+    let gate = Gate::closed().await;
+    let (_stream, id) = start_resumable_call(&session, &cluster.url("a"), &gate).await;
+    cluster.kill("a").await.unwrap();
+    let mut resumed = session.resume(&cluster.url("b"), &id).await.unwrap();
+    gate.open();
+    Gate::assert_result(&resumed.message(TIMEOUT).await.unwrap().unwrap(), "x");
+}
+
+#[tokio::test]
+async fn call_gets_an_error_when_its_stdio_server_died_with_the_entry_node() {
+    let mut cluster = counting_children(3).await.cluster;
+    let session = opened_at(&cluster, "a", "/mcp").await;
+    let gate = Gate::closed().await;
+    let (_stream, id) = start_resumable_call(&session, &cluster.url("a"), &gate).await;
+    cluster.kill("a").await.unwrap();
+    // Once before the session has a new server, and once after.
+    assert_resumes_to_error(&session, &cluster.url("b"), &id).await;
+    assert_eq!(session.count(&cluster.url("b"), 2).await.unwrap(), 1);
+    assert_resumes_to_error(&session, &cluster.url("c"), &id).await;
+}
+
+#[tokio::test]
+async fn call_gets_an_error_when_its_server_has_no_event_ids() {
+    let mut cluster = Cluster::start(2, &[serve_without_event_ids().await]).await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let (_stream, id) = start_call(&session, &cluster.url("a"), &call("x", "work", json!({}))).await;
+    cluster.kill("a").await.unwrap();
+    assert_resumes_to_error(&session, &cluster.url("b"), &id).await;
+}
+
+/// Starts a server that answers each call with a silent event stream, and returns its URL.
+async fn serve_without_event_ids() -> String {
+    let answer = async |request: Request<Incoming>| {
+        let message: Value = serde_json::from_slice(&request.collect().await?.to_bytes())?;
+        let response = Response::builder().header("mcp-session-id", "one");
+        let response = match message["method"].as_str() {
+            Some("initialize") => {
+                let reply = result(&message["id"], json!({"protocolVersion": PROTOCOL, "capabilities": {}}));
+                response
+                    .header("content-type", "application/json")
+                    .body(Full::from(reply.to_string()).boxed())
+            }
+            Some("tools/call") => {
+                let silence = tokio_stream::pending::<Result<hyper::body::Frame<Bytes>, Infallible>>();
+                response.header("content-type", "text/event-stream").body(StreamBody::new(silence).boxed())
+            }
+            _ => response.status(202).body(Full::default().boxed()),
+        };
+        anyhow::Ok(response?)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/mcp", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((connection, _)) = listener.accept().await {
+            let server = hyper::server::conn::http1::Builder::new();
+            tokio::spawn(server.serve_connection(TokioIo::new(connection), service_fn(answer)));
+        }
+    });
+    url
+}

@@ -1,0 +1,163 @@
+//! Event ids that name the call that a stream still has to answer.
+//!
+//! A client resumes a stream by a GET that carries only the last event id. If that id names the call, any node can
+//! answer the call with an error when the stream is lost. Otherwise the client would wait for its timeout, or forever.
+//!
+//! | id | meaning |
+//! |---|---|
+//! | `rwq<call>.<source id>` | the call is pending, and the stream can be resumed after the source's own id |
+//! | `rwq<call>.` | the call is pending, and the source has sent no id |
+//! | `rwq.` | the call is answered |
+//!
+//! `<call>` is the JSON-RPC id in base64url. It needs no seal: it only addresses an error to the client that sent it.
+
+use crate::mcp::{Calls, IdPrefix};
+use crate::shared::without_mark;
+use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+use hyper::header::HeaderValue;
+
+const TAG: &str = "rwq";
+/// Precedes an answer that has no id. The TypeScript SDK 1 resumes a stream even after an error response.
+const ANSWERED_LINE: &[u8] = b"id: rwq.\n";
+/// Calls with a longer JSON-RPC id keep their source's event ids, because the id is sent back in a header.
+const CALL_ID_LEN_MAX: usize = 256;
+
+/// Which events of a stream get an id that names the call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Marking {
+    /// An empty event, if the source has sent no id. Clients accept such events since MCP 2025-11-25.
+    pub(crate) primes: bool,
+    /// The events that have an id from the source.
+    pub(crate) wraps: bool,
+}
+
+/// Writes the event ids of one call's stream.
+#[derive(Debug)]
+pub(crate) struct CallIds {
+    prefix: String,
+    wrapper: Option<IdPrefix>,
+    primes: bool,
+    /// The client has an id that says that the call is pending.
+    has_marked: bool,
+}
+
+impl CallIds {
+    /// Returns `None` for a batch, and for a call whose id is too long.
+    pub(crate) fn new(calls: &Calls, marking: Marking) -> Option<Self> {
+        let Calls::One(id) = calls else { return None };
+        if id.get().len() > CALL_ID_LEN_MAX {
+            return None;
+        }
+        let mut prefix = TAG.to_owned();
+        BASE64URL_NOPAD.encode_append(id.get().as_bytes(), &mut prefix);
+        prefix.push('.');
+        let wrapper = marking.wraps.then(|| IdPrefix::new(&prefix));
+        Some(Self { prefix, wrapper, primes: marking.primes, has_marked: false })
+    }
+
+    /// Notes that the client has resumed the stream with one of these ids.
+    pub(super) fn resume(&mut self) {
+        self.has_marked = true;
+    }
+
+    pub(super) fn has_marked(&self) -> bool {
+        self.has_marked
+    }
+
+    /// Returns the priming event, once.
+    pub(super) fn prime(&mut self) -> Option<Bytes> {
+        if !self.primes || self.has_marked {
+            return None;
+        }
+        self.has_marked = true;
+        Some(format!("id: {}\ndata: \n\n", self.prefix).into())
+    }
+
+    /// Rewrites the ids of complete events that leave the call pending.
+    pub(super) fn mark_pending(&mut self, events: Bytes) -> Bytes {
+        let Some(wrapper) = &mut self.wrapper else { return events };
+        let len = events.len();
+        let wrapped = wrapper.advance(events);
+        self.has_marked |= wrapped.len() != len;
+        wrapped
+    }
+
+    /// Adds an id to an answer that has none, if the client's last id says that the call is pending.
+    pub(super) fn mark_answer(&self, answer: Bytes) -> Bytes {
+        if self.has_marked { [ANSWERED_LINE, without_mark(&answer)].concat().into() } else { answer }
+    }
+}
+
+/// The meaning of a `Last-Event-ID` that [`CallIds`] has written.
+#[derive(Debug)]
+pub(crate) enum Resumption {
+    Answered,
+    Pending { calls: Calls, source_id: Option<HeaderValue> },
+}
+
+impl Resumption {
+    /// Returns `None` for any other id.
+    pub(crate) fn parse(id: &[u8]) -> Option<Self> {
+        let marked = id.strip_prefix(TAG.as_bytes())?;
+        let (call, source_id) = marked.split_at(marked.iter().position(|byte| *byte == b'.')?);
+        let source_id = &source_id[1..];
+        if call.is_empty() {
+            return source_id.is_empty().then_some(Self::Answered);
+        }
+        let call = BASE64URL_NOPAD.decode(call).ok()?;
+        // The id goes into an event, so it must be a number or a string on one line.
+        let call: Box<serde_json::value::RawValue> = serde_json::from_slice(&call).ok()?;
+        if !call.get().starts_with(|first: char| first == '"' || first == '-' || first.is_ascii_digit()) {
+            return None;
+        }
+        let source_id = HeaderValue::from_bytes(source_id).ok().filter(|id| !id.is_empty());
+        Some(Self::Pending { calls: Calls::One(call), source_id })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mcp;
+    use proptest::prelude::*;
+    use serde_json::{Value, json, value::to_raw_value};
+
+    const ALL: Marking = Marking { primes: true, wraps: true };
+
+    fn pending(event: &[u8]) -> (Value, Option<HeaderValue>) {
+        let id = mcp::events(event).next().and_then(|event| event.id).expect("an id");
+        let Some(Resumption::Pending { calls, source_id }) = Resumption::parse(id) else { panic!("{id:?}") };
+        (serde_json::from_str(calls.ids()[0].get()).expect("JSON"), source_id)
+    }
+
+    proptest! {
+        #[test]
+        fn ids_round_trip(text in ".{0,30}", number: i64, source_id in "[!-~]{1,20}") {
+            for call in [json!(text), json!(number)] {
+                let calls = Calls::One(to_raw_value(&call).expect("JSON"));
+                let mut ids = CallIds::new(&calls, ALL).expect("a short id");
+                prop_assert_eq!(pending(&ids.prime().expect("an event")), (call.clone(), None));
+                let event = ids.mark_pending(format!("id: {source_id}\ndata: {{}}\n\n").into());
+                prop_assert_eq!(pending(&event), (call, HeaderValue::from_str(&source_id).ok()));
+            }
+        }
+    }
+
+    #[test]
+    fn format_is_stable() {
+        let calls = Calls::One(to_raw_value(&7).expect("JSON"));
+        let mut ids = CallIds::new(&calls, ALL).expect("a short id");
+        assert_eq!(ids.prime().expect("an event"), "id: rwqNw.\ndata: \n\n");
+        assert_eq!(ids.mark_answer("data: {}\n\n".into()), "id: rwq.\ndata: {}\n\n");
+        assert!(matches!(Resumption::parse(b"rwq."), Some(Resumption::Answered)));
+    }
+
+    #[test]
+    fn other_ids_are_not_parsed() {
+        let object = format!("rwq{}.", BASE64URL_NOPAD.encode(b"{\n\n}"));
+        for id in ["", "7", "rw0c1f.7", "rwq", "rwqNw", "rwq.7", "rwq!.7", "rwqeA.7", &object] {
+            assert!(Resumption::parse(id.as_bytes()).is_none(), "{id}");
+        }
+    }
+}

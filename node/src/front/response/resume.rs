@@ -1,0 +1,83 @@
+//! Serves a client that resumes the stream of a call. The client gets the rest of the stream or an error for the call.
+
+use super::call_ids::{CallIds, Marking, Resumption};
+use super::errors;
+use super::events::{Events, Kind};
+use super::keep_alive::{StreamKind, Watch};
+use super::reattach::{Attached, RouteAgain};
+use crate::front::request::rejection::Rejection;
+use crate::front::state::Front;
+use crate::http::body::{IntoBodyStream, Silence, full};
+use crate::http::headers::{EVENT_STREAM, LAST_EVENT_ID};
+use crate::http::response::Response;
+use crate::mcp::{self, Calls};
+use crate::routed_request::{Affinity, RoutedRequest};
+use hyper::{Method, StatusCode, header};
+use proto::core::routing::Hop;
+use proto::wire::{Reason, RequestKind, WireVersion};
+
+/// Returns what a request resumes, if its `Last-Event-ID` names a call.
+pub(in crate::front) fn resumption(request: &RoutedRequest) -> Option<Resumption> {
+    if request.method != Method::GET || !matches!(request.affinity, Affinity::Session(_)) {
+        return None;
+    }
+    Resumption::parse(request.headers.get(LAST_EVENT_ID)?.as_bytes())
+}
+
+impl Front {
+    /// Returns the writer of event ids for the response to `calls`, if every node can read these ids.
+    pub(super) fn call_ids(&self, request: &RoutedRequest, calls: &Calls) -> Option<CallIds> {
+        let cluster = &self.router.cluster;
+        if !matches!(request.affinity, Affinity::Session(_))
+            || cluster.world().view.wire() < WireVersion::CALL_EVENT_IDS
+        {
+            return None;
+        }
+        // An isolated node does not know the other nodes' versions, and an older node can't resume after a wrapped id.
+        let wraps = !cluster.is_isolated();
+        CallIds::new(calls, Marking { primes: mcp::has_priming_events(&request.headers), wraps })
+    }
+
+    pub(in crate::front) async fn resume(&self, mut request: RoutedRequest, from: Resumption) -> Response {
+        let Resumption::Pending { calls, source_id } = from else {
+            // Clients take this status for the end of the stream.
+            return errors::refused(Rejection::Method("POST"));
+        };
+        let mut events = Events::new(Kind::Response, calls.clone());
+        events.mark_ids(CallIds::new(&calls, Marking { primes: false, wraps: true }));
+        events.resume_after(source_id.as_ref());
+        let Some(source_id) = source_id else {
+            tracing::info!("a client resumes a call whose server gives no event ids");
+            return event_stream(Response::new(full(events.fail(Reason::OwnerBroke))));
+        };
+        request.headers.insert(LAST_EVENT_ID, source_id);
+        request.kind = RequestKind::Resumes;
+        let answered = self.router.run(&request, Hop::Entry).await;
+        let (head, answered) = match answered {
+            // The client can renew its token. A compressed stream can't be read.
+            Ok(response)
+                if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+                    || (response.status().is_success() && mcp::is_compressed(response.headers())) =>
+            {
+                return response;
+            }
+            Ok(response) if response.status().is_success() => {
+                let mut head = Response::new(full(""));
+                head.headers_mut().clone_from(response.headers());
+                (head, Ok(response))
+            }
+            failed => (Response::new(full("")), failed),
+        };
+        let watch = Watch::new(&self.drain_signal, StreamKind::Call);
+        let source = Silence.into_body_stream();
+        let stream =
+            Attached::new(source, events, RouteAgain::of(&self.router, request), watch, &self.metrics);
+        event_stream(head.map(|_| stream.resumed_by_client(answered).into_body_stream()))
+    }
+}
+
+fn event_stream(mut response: Response) -> Response {
+    response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    response
+}

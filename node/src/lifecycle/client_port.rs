@@ -1,0 +1,142 @@
+//! Keeps the client port open only while the node can serve.
+//!
+//! Clients try the next address of a name only if connecting fails. A node that accepted connections without a lease
+//! would keep its clients from the healthy nodes.
+
+use super::drain_signal::DrainSignal;
+use crate::cluster::Cluster;
+use crate::front::{Listener, RequestGuard};
+use crate::http::{request::Request, response::Response};
+use crate::peer::Peers;
+use crate::shared::Backoff;
+use proto::core::view::Phase;
+use std::{net::IpAddr, sync::Arc, time::Duration};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// How long a parked node keeps its clients. Together with the lease, this covers a network outage of 3 s.
+const PARKED_MAX: Duration = Duration::from_secs(2);
+/// How long a joining node keeps its clients. A node without reachable seeds starts a cluster after 10 s.
+const JOINING_MAX: Duration = Duration::from_secs(15);
+/// The period in which event streams are ended, so that their clients do not reconnect all at once.
+const STREAMS_END_OVER: Duration = Duration::from_millis(500);
+const REBIND_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct ClientPort {
+    pub(crate) listener: Listener,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) drain_signal: Arc<DrainSignal>,
+}
+
+impl ClientPort {
+    /// Serves clients until `stop`, then finishes the requests in progress.
+    pub(crate) async fn run<F, Answering>(mut self, answer: F, stop: CancellationToken)
+    where
+        F: Fn(IpAddr, RequestGuard, Request) -> Answering + Clone + Send + Sync + 'static,
+        Answering: Future<Output = Response> + Send + Unpin + 'static,
+    {
+        let closing = TaskTracker::new();
+        while !stop.is_cancelled() {
+            let stranded = stop.run_until_cancelled(outlasts_limit(|| outage_limit(&self.cluster)));
+            closing.spawn(self.listener.accept_until(answer.clone(), stranded).await);
+            if !stop.is_cancelled() {
+                self.send_clients_away();
+                stop.run_until_cancelled(self.reopen()).await;
+            }
+        }
+        drop(self.listener);
+        closing.close();
+        closing.wait().await;
+    }
+
+    /// Ends event streams, and fails the requests that wait for other nodes. Calls that run on this node continue.
+    fn send_clients_away(&mut self) {
+        tracing::warn!("this node can't serve sessions; closed the client port until it can");
+        self.listener.reserve_port();
+        self.cluster.set_stranded(true);
+        self.drain_signal.end_streams(STREAMS_END_OVER);
+        self.peers.forget(|node| !self.cluster.has_answered(node), |_| false);
+    }
+
+    async fn reopen(&mut self) {
+        while !(self.cluster.phase() == Phase::Active && self.cluster.is_leased()) {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        self.cluster.set_stranded(false);
+        self.drain_signal.keep_streams();
+        let mut backoff = Backoff::new(POLL_EVERY, REBIND_PAUSE_MAX);
+        while let Err(error) = self.listener.reopen() {
+            tracing::error!(%error, listen = %self.listener.addr, "can't reopen the client port; retrying");
+            tokio::time::sleep(backoff.next_pause()).await;
+        }
+        tracing::info!("reopened the client port");
+    }
+}
+
+/// Returns how long the node may stay in its present condition, or `None` if it serves or drains.
+fn outage_limit(cluster: &Cluster) -> Option<Duration> {
+    match cluster.phase() {
+        Phase::Joining => Some(JOINING_MAX),
+        Phase::Active => (!cluster.is_leased() && cluster.is_parked()).then_some(PARKED_MAX),
+        Phase::Draining | Phase::Dead => None,
+    }
+}
+
+/// Resolves when one outage has lasted for its limit.
+///
+/// Counts polls instead of reading a clock, so that a process that was paused gets the time to renew its lease.
+async fn outlasts_limit(limit: impl Fn() -> Option<Duration>) {
+    let mut current = None;
+    let mut lasted = Duration::ZERO;
+    loop {
+        tokio::time::sleep(POLL_EVERY).await;
+        let previous = std::mem::replace(&mut current, limit());
+        lasted = if current == previous { lasted + POLL_EVERY } else { Duration::ZERO };
+        if current.is_some_and(|limit| lasted >= limit) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::{Instant, timeout};
+
+    /// When the port closes, within a minute, given the outage limit at each millisecond.
+    async fn closes_at(limit: impl Fn(u128) -> Option<Duration>) -> Option<u128> {
+        let began = Instant::now();
+        let waiting = outlasts_limit(|| limit(began.elapsed().as_millis()));
+        timeout(Duration::from_secs(60), waiting).await.ok().map(|()| began.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn closes_after_a_long_outage() {
+        assert_eq!(closes_at(|ms| (ms >= 5_000).then_some(PARKED_MAX)).await, Some(7_000));
+        assert_eq!(closes_at(|_| Some(JOINING_MAX)).await, Some(15_100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_lease_gaps_do_not_add_up() {
+        assert_eq!(closes_at(|ms| (ms % 2_000 < 1_800).then_some(PARKED_MAX)).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn joining_does_not_count_as_parked() {
+        let limit = |ms| match ms {
+            ..10_000 => Some(JOINING_MAX),
+            10_000..11_000 => Some(PARKED_MAX),
+            _ => None,
+        };
+        assert_eq!(closes_at(limit).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_the_process_does_not_count() {
+        let mut waiting = std::pin::pin!(outlasts_limit(|| Some(PARKED_MAX)));
+        assert!(timeout(PARKED_MAX / 4, &mut waiting).await.is_err());
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert!(timeout(PARKED_MAX / 4, &mut waiting).await.is_err());
+    }
+}
