@@ -17,7 +17,7 @@ pub(crate) const SERVED_AGAIN: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn a_stream_stays_open_while_its_owner_is_lost_and_no_event_is_lost_or_comes_twice() {
-    let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();
     let entry = other_than(&cluster, &owner);
@@ -42,7 +42,7 @@ async fn a_stream_stays_open_while_its_owner_is_lost_and_no_event_is_lost_or_com
 
 #[tokio::test]
 async fn a_call_whose_owner_is_lost_and_found_is_answered_all_the_same() {
-    let Parts { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
+    let Parts { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     let owner = cluster.owner("a", &session.id).await.unwrap();
     let entry = other_than(&cluster, &owner);
