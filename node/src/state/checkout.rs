@@ -13,7 +13,7 @@ use proto::wire::{Content, Head, Manifest};
 use std::{
     io,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use tokio::{
     sync::{OwnedMutexGuard, watch},
@@ -231,6 +231,11 @@ impl Save<'_> {
 
     pub(crate) fn has_shrunk(&self) -> bool {
         self.has_changed(None) && self.snapshot.has_shrunk(&self.checkout.snapshot)
+    }
+
+    /// See [`Snapshot::truncations`].
+    pub(crate) fn truncations(&self) -> Vec<SystemTime> {
+        self.snapshot.truncations(&self.checkout.snapshot)
     }
 
     pub(crate) fn has_changed(&self, text: Option<&Arc<str>>) -> bool {

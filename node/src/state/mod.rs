@@ -27,7 +27,7 @@ pub(crate) mod tests;
 mod transfer;
 mod volume;
 
-pub(crate) use checkout::{Checkout, Pause};
+pub(crate) use checkout::{Checkout, Pause, Save};
 pub(crate) use disk::store::Store;
 pub(crate) use error::{Result, StateError};
 pub(crate) use network::{Link, Network, Peer};

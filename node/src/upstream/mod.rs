@@ -71,7 +71,7 @@ impl Drop for Held {
 
 impl Upstreams {
     pub(crate) fn new(states: Arc<States>) -> Self {
-        let launcher = Arc::new(Launcher { children: Children::new(), states });
+        let launcher = Arc::new(Launcher::new(Children::new(), states));
         Self {
             bridges: Arc::default(),
             callers: Callers::default(),
@@ -171,7 +171,7 @@ impl Upstreams {
         for (at, route) in served.iter().enumerate() {
             let Some(command) = route.command() else { continue };
             self.states().set_policy(&route.path, command.state);
-            self.hubs.configure(&route.path, command);
+            self.launcher.configure(&route.path, command);
             listed.extend((!served.is_former(at)).then(|| (route.path.clone(), command.clone())));
         }
         self.spares.keep(&self.launcher, listed.into_iter());

@@ -9,7 +9,7 @@ use std::{
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Seek, Write},
     os::unix::{ffi::OsStrExt, fs::FileExt},
-    path::Path,
+    path::{Component, Path},
     sync::Arc,
 };
 use tar::{EntryType, Header};
@@ -78,30 +78,7 @@ pub(in crate::state) fn write(
 
 /// Unpacks an archive into an empty directory.
 pub(in crate::state) fn unpack(mut file: &File, dir: &Path) -> io::Result<Details> {
-    // The tar crate takes an empty or truncated file for a complete archive.
-    let mut end = [1; END_LEN];
-    let _ = file.read_exact_at(&mut end, file.metadata()?.len().saturating_sub(END_LEN as u64));
-    if end != [0; END_LEN] {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the file is not a complete, uncompressed tar archive",
-        ));
-    }
-    file.rewind()?;
-    for entry in tar::Archive::new(file).entries_with_seek()? {
-        if entry?
-            .pax_extensions()?
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|pax| pax.key_bytes().starts_with(b"GNU.sparse"))
-        {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "sparse files in a pax archive are not supported; use tar --format=gnu",
-            ));
-        }
-    }
+    verify(file)?;
     file.rewind()?;
     let mut archive = tar::Archive::new(BufReader::new(file));
     archive.unpack(dir)?;
@@ -111,6 +88,37 @@ pub(in crate::state) fn unpack(mut file: &File, dir: &Path) -> io::Result<Detail
     }
     let details = serde_json::from_slice(&fs::read(&path)?)?;
     fs::remove_file(path).map(|()| details)
+}
+
+/// Rejects an archive of which the tar crate would silently unpack only a part.
+fn verify(mut file: &File) -> io::Result<()> {
+    let invalid = |why: String| Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    let mut end = [1; END_LEN];
+    let _ = file.read_exact_at(&mut end, file.metadata()?.len().saturating_sub(END_LEN as u64));
+    if end != [0; END_LEN] {
+        return invalid("the file is not a complete, uncompressed tar archive".to_owned());
+    }
+    file.rewind()?;
+    for entry in tar::Archive::new(file).entries_with_seek()? {
+        let mut entry = entry?;
+        let path = entry.path()?;
+        if path.components().any(|part| part == Component::ParentDir) {
+            return invalid(format!("the archive's member {path:?} has \"..\" in its path"));
+        }
+        let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
+        if extensions.any(|pax| pax.key_bytes().starts_with(b"GNU.sparse")) {
+            return invalid(
+                "sparse files in a pax archive are not supported; use tar --format=gnu".to_owned(),
+            );
+        }
+    }
+    // The entries end at the first empty block, which may be a damaged header.
+    for byte in BufReader::new(file).bytes() {
+        if byte? != 0 {
+            return invalid("the archive is damaged: it has data after an empty block".to_owned());
+        }
+    }
+    Ok(())
 }
 
 struct FileReader<'a> {

@@ -68,11 +68,17 @@ impl Stamp {
         }
     }
 
-    fn is_recent(self) -> bool {
+    /// The time of the last change since the Unix epoch, and how much later it may really have been.
+    fn change_time(self) -> (Duration, Duration) {
         let (seconds, nanos) = self.changed;
-        let changed = Duration::new(seconds.unsigned_abs(), nanos as u32);
+        let step = if nanos == 0 { COARSE_TIME_STEP } else { TIME_STEP };
+        (Duration::new(seconds.unsigned_abs(), nanos as u32), step)
+    }
+
+    fn is_recent(self) -> bool {
+        let (changed, step) = self.change_time();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        now.abs_diff(changed) < if nanos == 0 { COARSE_TIME_STEP } else { TIME_STEP }
+        now.abs_diff(changed) < step
     }
 }
 
@@ -105,10 +111,26 @@ impl Snapshot {
 
     /// Whether a file is shorter than `before` or gone, as it is while a server rewrites it.
     pub(in crate::state) fn has_shrunk(&self, before: &Self) -> bool {
-        before.files.iter().any(|entry| {
-            let FileKind::File(extents) = &entry.kind else { return false };
-            self.known.get(&entry.path).map_or(0, |now| now.stamp.len)
-                < extents.iter().map(|extent| extent.len).sum()
+        self.shrunk(before).next().is_some()
+    }
+
+    /// For each file that has become shorter in place, the latest time at which it may have last changed.
+    pub(in crate::state) fn truncations(&self, before: &Self) -> Vec<SystemTime> {
+        let truncation = |(path, now): (&[u8], Option<Stamp>)| {
+            let now =
+                now.filter(|now| before.known.get(path).is_none_or(|was| was.stamp.inode == now.inode))?;
+            let (changed, step) = now.change_time();
+            UNIX_EPOCH.checked_add(changed + step)
+        };
+        self.shrunk(before).filter_map(truncation).collect()
+    }
+
+    fn shrunk<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a [u8], Option<Stamp>)> {
+        before.files.iter().filter_map(|entry| {
+            let FileKind::File(extents) = &entry.kind else { return None };
+            let now = self.known.get(&entry.path).map(|now| now.stamp);
+            let len_before: u64 = extents.iter().map(|extent| extent.len).sum();
+            (now.map_or(0, |now| now.len) < len_before).then_some((&*entry.path, now))
         })
     }
 }

@@ -58,3 +58,28 @@ fn a_truncated_archive_is_refused() -> Outcome {
     }
     Ok(())
 }
+
+#[test]
+fn an_archive_that_would_be_unpacked_in_part_is_refused() -> Outcome {
+    let archive_of = |names: &[&str]| -> std::io::Result<File> {
+        let mut archive = tar::Builder::new(tempfile::tempfile()?);
+        for name in names {
+            let mut header = tar::Header::new_gnu();
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_size(1);
+            header.set_mode(0o600);
+            header.set_cksum();
+            archive.append(&header, &b"x"[..])?;
+        }
+        archive.into_inner()
+    };
+    let unpack = |file: &File| archive::unpack(file, tempfile::tempdir()?.path());
+    unpack(&archive_of(&["a", "b"])?)?;
+    assert!(unpack(&archive_of(&["a", "../b"])?).is_err());
+    for header_at in [0, 1_024] {
+        let file = archive_of(&["a", "b", "c"])?;
+        file.write_all_at(&[0; 1_024], header_at)?;
+        assert!(unpack(&file).is_err(), "{header_at}");
+    }
+    Ok(())
+}

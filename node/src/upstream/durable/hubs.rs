@@ -3,7 +3,6 @@
 use super::hub::Hub;
 use super::launcher::{Launch, Launcher};
 use super::profile::Profile;
-use crate::config::ChildCommand;
 use crate::shared::MutexExt;
 use crate::state::{Expect, Link, Network, StateError, caller_state, retry_pause};
 use proto::id::{NodeName, Principal, RouteId};
@@ -63,12 +62,11 @@ type Slot = tokio::sync::Mutex<Option<Running>>;
 pub(crate) struct Hubs {
     launcher: Arc<Launcher>,
     slots: Mutex<HashMap<StateId, std::sync::Weak<Slot>>>,
-    commands: Mutex<HashMap<String, Arc<ChildCommand>>>,
 }
 
 impl Hubs {
     pub(in crate::upstream) fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
-        Arc::new(Self { launcher: launcher.clone(), slots: Mutex::default(), commands: Mutex::default() })
+        Arc::new(Self { launcher: launcher.clone(), slots: Mutex::default() })
     }
 
     fn network(&self) -> &dyn Network {
@@ -114,7 +112,7 @@ impl Hubs {
     /// Answers a [`Join`].
     pub(crate) async fn serve(self: Arc<Self>, route: String, mut link: Link) {
         let Ok(mut join) = link.receive_json::<Join>().await else { return };
-        let Some(command) = self.commands.locked().get(&route).cloned() else { return };
+        let Some(command) = self.launcher.command(&route) else { return };
         let slot = self.slot(caller_state(&route, join.caller));
         let mut running = slot.lock().await;
         running.take_if(|running| running.joins.is_closed());
@@ -200,10 +198,5 @@ impl Hubs {
         let staying = self.network().others().into_iter().filter(|peer| peer.is_active);
         let rank = |tag: u32| xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, tag.into());
         staying.max_by_key(|peer| (holders.contains(&peer.name), rank(peer.node.tag.0))).map(|peer| peer.name)
-    }
-
-    /// Sets the command with which the route's next servers start.
-    pub(in crate::upstream) fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
-        self.commands.locked().insert(route.to_owned(), command.clone());
     }
 }

@@ -2,12 +2,17 @@
 
 use super::gate::{self, Server};
 use crate::config::ChildCommand;
+use crate::shared::MutexExt;
 use crate::state::{Checkout, Expect, Result, States, Volume, new_state};
 use crate::upstream::pipe::{Pipe, PipeState};
 use crate::upstream::stdio::Children;
 use proto::id::Principal;
 use proto::wire::{Content, Label, StateRef};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Mutex},
+};
+use tokio::sync::watch;
 
 /// The child to start.
 #[derive(Clone)]
@@ -37,9 +42,29 @@ impl Launch {
 pub(in crate::upstream) struct Launcher {
     pub(in crate::upstream) children: Children,
     pub(in crate::upstream) states: Arc<States>,
+    /// The present settings of each route.
+    commands: Mutex<HashMap<String, watch::Sender<Arc<ChildCommand>>>>,
 }
 
 impl Launcher {
+    pub(in crate::upstream) fn new(children: Children, states: Arc<States>) -> Self {
+        Self { children, states, commands: Mutex::default() }
+    }
+
+    /// Sets the command with which the route's next servers start.
+    pub(in crate::upstream) fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
+        self.commands.locked().entry(route.to_owned()).or_default().send_replace(command.clone());
+    }
+
+    pub(super) fn command(&self, route: &str) -> Option<Arc<ChildCommand>> {
+        Some(self.commands.locked().get(route)?.borrow().clone())
+    }
+
+    fn follow_command(&self, launch: &Launch) -> watch::Receiver<Arc<ChildCommand>> {
+        let configured = self.commands.locked().get(&launch.route).map(watch::Sender::subscribe);
+        configured.unwrap_or_else(|| watch::channel(launch.command.clone()).1)
+    }
+
     /// Starts the first child of a session.
     pub(in crate::upstream) async fn start_new(&self, launch: &Launch) -> Result<Pipe> {
         let Some(content) = launch.command.content() else { return self.start_plain(launch).await };
@@ -63,7 +88,8 @@ impl Launcher {
         let content = if checkout.path().is_some() { Content::Folder } else { Content::Text };
         let state = PipeState::Kept(checkout.volume.id, content);
         let (pipe, control) = self.children.start_next(route, command, checkout.path(), env).await?;
-        let server = Server { pipe, control, saved_by: command.saved_by.clone(), offers_state: false };
+        let configured = self.follow_command(launch);
+        let server = Server { pipe, control, command: command.clone(), configured, offers_state: false };
         Ok(Pipe { state, ..gate::guard(server, async { Ok(checkout) }) })
     }
 
@@ -73,11 +99,13 @@ impl Launcher {
             self.children.start_next(&launch.route, &launch.command, None, &launch.env).await?;
         let states = self.states.clone();
         let label = launch.label(Content::Text);
+        let command = launch.command.clone();
+        let configured = self.follow_command(launch);
         let add_gate = move |pipe| {
             let id = new_state();
             let checkout =
                 async move { Checkout::new(&states, states.open(id, Expect::New(&label)).await?).await };
-            let server = Server { pipe, control, saved_by: None, offers_state: true };
+            let server = Server { pipe, control, command, configured, offers_state: true };
             Pipe { state: PipeState::Kept(id, Content::Text), ..gate::guard(server, checkout) }
         };
         Ok(Pipe { state: PipeState::IfOffered(Box::new(add_gate)), ..pipe })

@@ -203,7 +203,7 @@ async fn a_child_inherits_no_descriptors_or_signal_settings(children: Children) 
 
 on_each_system!(spare_children_serve_one_session_each_and_are_replaced);
 async fn spare_children_serve_one_session_each_and_are_replaced(children: Children) {
-    let launcher = Arc::new(Launcher { children, states: crate::state::tests::unused() });
+    let launcher = Arc::new(Launcher::new(children, crate::state::tests::unused()));
     let children = &launcher.children;
     let spares = Spares::default();
     let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("echo $$; cat") });

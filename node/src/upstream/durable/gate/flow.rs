@@ -4,7 +4,10 @@ use crate::mcp::{self, Calls, Id, NOT_SERVED};
 use crate::upstream::pipe::Told;
 use bytes::Bytes;
 use serde_json::{Value, json, value::RawValue};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::{
+    collections::{HashMap, HashSet, VecDeque},
+    time::SystemTime,
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Duration, Instant, sleep_until},
@@ -43,13 +46,21 @@ pub(super) struct Call {
     pub(super) kind: Kind,
     /// When it reached its present stage.
     pub(super) since: Instant,
+    /// When the server got it, by the clock of file times.
+    pub(super) started: SystemTime,
     /// The server may still be working on it, but will probably not answer.
     pub(super) is_cancelled: bool,
 }
 
 impl Call {
     pub(super) fn new(id: &RawValue, kind: Kind) -> Self {
-        Self { id: id.to_owned(), kind, since: Instant::now(), is_cancelled: false }
+        Self {
+            id: id.to_owned(),
+            kind,
+            since: Instant::now(),
+            started: SystemTime::now(),
+            is_cancelled: false,
+        }
     }
 }
 

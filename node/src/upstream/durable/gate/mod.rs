@@ -3,18 +3,20 @@
 //! [`traffic`] passes messages and collects results; the [`saver`] saves and releases them. Both work on one [`flow`].
 
 mod flow;
+mod rewrites;
 mod saver;
 #[cfg(test)]
 mod tests;
 mod text;
 mod traffic;
 
-use crate::config::SavedBy;
+use crate::config::ChildCommand;
 use crate::state::{Checkout, Result};
 use crate::upstream::pipe::Pipe;
 use crate::upstream::stdio::Control;
 use flow::{Flow, Gate};
 use saver::Saver;
+use std::sync::Arc;
 use text::TextState;
 use tokio::sync::{mpsc, watch};
 
@@ -25,7 +27,10 @@ const OUTPUT_MAX: usize = 2;
 pub(super) struct Server {
     pub(super) pipe: Pipe,
     pub(super) control: Control,
-    pub(super) saved_by: Option<SavedBy>,
+    /// The settings with which it was started.
+    pub(super) command: Arc<ChildCommand>,
+    /// The settings of its route, which a reload may change.
+    pub(super) configured: watch::Receiver<Arc<ChildCommand>>,
     /// It has announced the capability already.
     pub(super) offers_state: bool,
 }
@@ -42,7 +47,7 @@ pub(super) fn guard(
             Ok(checkout) => checkout,
             Err(error) => return tracing::warn!(%error, "can't open the state of a server"),
         };
-        let Server { pipe, control, saved_by, offers_state } = server;
+        let Server { pipe, control, command, configured, offers_state } = server;
         let gate = Gate(watch::Sender::new(Flow {
             to_server: Some(pipe.to),
             to_client: Some(to_client),
@@ -51,7 +56,7 @@ pub(super) fn guard(
             is_loss_untold: checkout.is_incomplete,
             ..Flow::default()
         }));
-        let text = TextState::new(&gate, saved_by, &checkout);
+        let text = TextState::new(&gate, command, configured, &checkout);
         let evicted = checkout.evicted();
         let traffic = async {
             tokio::join!(

@@ -1,11 +1,12 @@
 //! Saves a server's state, and releases the results that waited for it.
 
 use super::flow::{Flow, Gate};
+use super::rewrites::{self, Folder};
 use super::text::TextState;
 use crate::state::{Checkout, Result, StateError};
 use crate::upstream::stdio::Control;
 use std::{io, mem::take, ops::ControlFlow, sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// How often the folder is checked for changes outside calls.
 const POLL: Duration = Duration::from_secs(1);
@@ -13,11 +14,6 @@ const POLL: Duration = Duration::from_secs(1);
 const TEXT_POLL: Duration = Duration::from_secs(3);
 /// Polling a large state slows down, to take about a tenth of the time.
 const POLL_MAX: Duration = Duration::from_secs(8);
-/// A save waits for running calls up to this age, so that it sees the folder between two calls.
-const SHORT_CALL: Duration = Duration::from_millis(250);
-/// How long a file that has shrunk during a call may take to be written again.
-const REWRITE_TIME: Duration = Duration::from_secs(2);
-const REWRITE_POLL: Duration = Duration::from_millis(50);
 
 pub(super) struct Saver<'a> {
     gate: &'a Gate,
@@ -28,6 +24,8 @@ pub(super) struct Saver<'a> {
     next_text_poll: Instant,
     /// Since when saves fail.
     failing_since: Option<Instant>,
+    /// When a version was saved whose files a running call may have been rewriting.
+    torn_at: Option<Instant>,
 }
 
 impl<'a> Saver<'a> {
@@ -37,7 +35,16 @@ impl<'a> Saver<'a> {
             tracing::warn!(route = checkout.route, state = %checkout.volume.id, "acknowledged changes of a state may be lost");
         }
         let next_poll = Instant::now() + POLL;
-        Self { gate, text, checkout, control, next_poll, next_text_poll: next_poll, failing_since: None }
+        Self {
+            gate,
+            text,
+            checkout,
+            control,
+            next_poll,
+            next_text_poll: next_poll,
+            failing_since: None,
+            torn_at: None,
+        }
     }
 
     /// Returns when the server's processes have ended and its state is put away.
@@ -142,29 +149,15 @@ impl<'a> Saver<'a> {
         let is_folder_due = self.checkout.may_have_changed().await;
         let mut save = self.checkout.begin_save().await;
         if is_folder_due {
-            gate.change(|flow| flow.is_paused = true);
-            if let Some(youngest) = gate.read(|flow| flow.running.values().map(|call| call.since).max()) {
-                let is_settled =
-                    |flow: &Flow| flow.running.values().all(|call| call.since.elapsed() >= SHORT_CALL);
-                let _ = timeout_at(youngest + SHORT_CALL, gate.until(is_settled)).await;
+            let is_optional = !has_results && self.failing_since.is_none();
+            let (folder, held) = rewrites::scan(gate, &mut save, &self.control.pause, is_optional).await?;
+            match folder {
+                Folder::Skipped => return Ok(()),
+                Folder::MayBeTorn => self.torn_at = Some(Instant::now()),
+                Folder::Whole => {}
             }
-            let first_scan = Instant::now();
-            loop {
-                let (is_busy, held) = gate.read(|flow| (!flow.running.is_empty(), flow.held.len()));
-                if !self.text.is_in_use() {
-                    *covered = held;
-                }
-                save.scan(self.control.pause.clone(), is_busy).await?;
-                // Saving a file that is half rewritten would lose its earlier content.
-                let patience = match (is_busy, held) {
-                    (true, _) => REWRITE_TIME,
-                    (false, 0) => SHORT_CALL,
-                    (false, _) => Duration::ZERO,
-                };
-                if first_scan.elapsed() >= patience || !save.has_shrunk() {
-                    break;
-                }
-                let _ = timeout(REWRITE_POLL, gate.until(|flow| flow.held.len() > held)).await;
+            if !self.text.is_in_use() {
+                *covered = held;
             }
             if gate.read(|flow| flow.has_ended && !flow.running.is_empty()) {
                 return Err(io::Error::other("the server has exited during another call").into());
@@ -175,7 +168,8 @@ impl<'a> Saver<'a> {
         let is_incomplete = gate.change(|flow| {
             flow.is_paused = false;
             flow.may_lag_until.take_if(|_| !may_lag);
-            may_lag || flow.is_loss_untold || flow.lagging_since.is_some()
+            self.torn_at.take_if(|at| flow.running.values().all(|call| call.since > *at));
+            may_lag || flow.is_loss_untold || flow.lagging_since.is_some() || self.torn_at.is_some()
         });
         save.commit(text, is_incomplete).await?;
         if may_lag {

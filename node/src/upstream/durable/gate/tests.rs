@@ -1,7 +1,7 @@
 //! The test plays both the client and the server.
 
 use super::*;
-use crate::config::StatePolicy;
+use crate::config::{SavedBy, StatePolicy, ToolCall};
 use crate::state::tests::{Cluster, ROUTE, file};
 use crate::upstream::pipe::Told;
 use bytes::Bytes;
@@ -15,10 +15,15 @@ struct Ends {
     stdin: mpsc::Receiver<Told>,
     stdout: mpsc::Sender<Bytes>,
     file: PathBuf,
+    settings: watch::Sender<Arc<ChildCommand>>,
 }
 
 impl Ends {
     async fn start(cluster: &Cluster, offers_state: bool) -> Self {
+        Self::start_with(cluster, offers_state, Arc::default()).await
+    }
+
+    async fn start_with(cluster: &Cluster, offers_state: bool, command: Arc<ChildCommand>) -> Self {
         let checkout = cluster.check_out('a').await.expect("open");
         let (to, stdin) = mpsc::channel(8);
         let (stdout, from) = mpsc::channel(8);
@@ -29,8 +34,9 @@ impl Ends {
         };
         control.ended.cancel();
         let file = file(&checkout);
-        let server = Server { pipe: Pipe::new(to, from), control, saved_by: None, offers_state };
-        Self { client: guard(server, async { Ok(checkout) }), stdin, stdout, file }
+        let (settings, configured) = watch::channel(command.clone());
+        let server = Server { pipe: Pipe::new(to, from), control, command, configured, offers_state };
+        Self { client: guard(server, async { Ok(checkout) }), stdin, stdout, file, settings }
     }
 
     /// Returns what the server gets for it.
@@ -135,9 +141,64 @@ async fn a_file_that_a_crash_has_left_half_written_is_not_saved() {
     let (cluster, mut ends) = started(StatePolicy::default()).await;
     ends.call(1).await;
     fs::write(&ends.file, "").expect("truncated");
-    sleep(Duration::from_millis(1_500)).await;
+    sleep(Duration::from_secs(20)).await;
     drop(ends);
     assert_eq!(cluster.read('b').await, "first");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_result_waits_for_a_rewrite_outside_calls() {
+    let (cluster, mut ends) = started(StatePolicy::default()).await;
+    fs::write(&ends.file, "").expect("truncated");
+    std::thread::sleep(Duration::from_millis(30)); // file times follow the real clock
+    ends.call(1).await;
+    ends.answer(1, None).await;
+    sleep(Duration::from_millis(200)).await;
+    assert_eq!(cluster.changes('b'), 1);
+    fs::write(&ends.file, "second").expect("written");
+    assert_eq!((ends.result().await.as_str(), cluster.changes('b')), ("ok", 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_may_shorten_a_file_without_waiting() {
+    let (cluster, mut ends) = started(StatePolicy::default()).await;
+    let began = tokio::time::Instant::now();
+    assert_eq!((ends.run(1, Some("")).await.as_str(), cluster.changes('b')), ("ok", 2));
+    assert!(began.elapsed() < Duration::from_millis(50));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_version_that_may_be_half_written_is_reported_after_a_crash() {
+    for crashes_in_call in [true, false] {
+        let (cluster, mut ends) = started(StatePolicy::default()).await;
+        ends.call(1).await;
+        fs::write(&ends.file, "").expect("truncated");
+        assert_eq!(ends.run(2, None).await, "ok");
+        sleep(Duration::from_secs(5)).await;
+        if !crashes_in_call {
+            ends.answer(1, None).await;
+            assert_eq!(ends.result().await, "ok");
+        }
+        drop(ends);
+        let mut ends = Ends::start(&cluster, false).await;
+        assert_eq!(ends.call(1).await.is_null(), crashes_in_call);
+    }
+}
+
+fn with_save_tool(name: &str) -> Arc<ChildCommand> {
+    let tool = ToolCall { tool: name.to_owned(), arguments: serde_json::Map::new() };
+    let saved_by = Some(SavedBy { save: tool.clone(), load: tool });
+    Arc::new(ChildCommand { saved_by, ..ChildCommand::default() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reload_corrects_the_save_tool_of_a_running_server() {
+    let cluster = Cluster::of("a");
+    let mut ends = Ends::start_with(&cluster, false, with_save_tool("sav")).await;
+    ends.call(1).await;
+    ends.settings.send_replace(with_save_tool("save"));
+    ends.answer(1, None).await;
+    assert_eq!(ends.request().await["params"]["name"], "save");
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,4 +248,12 @@ async fn a_server_that_refuses_its_state_gets_no_call() {
     assert_eq!(load["params"]["state"], json!([7]));
     ends.respond(&load["id"], "result", json!({})).await;
     assert_eq!(ends.request().await["id"], 2);
+    drop(ends);
+
+    // After a reload, a server that refuses is stopped.
+    let mut ends = Ends::start(&cluster, false).await;
+    ends.settings.send_replace(with_save_tool("save"));
+    assert_eq!(ends.call(1).await, Value::Null);
+    assert!(ends.result().await.contains("has not taken"));
+    assert!(ends.stdin.recv().await.is_none());
 }

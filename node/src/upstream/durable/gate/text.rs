@@ -2,7 +2,7 @@
 //! (docs/session-state.md).
 
 use super::flow::Gate;
-use crate::config::{FOLDER_PLACE, SAVED_PLACE, SavedBy, ToolCall};
+use crate::config::{ChildCommand, FOLDER_PLACE, SAVED_PLACE, SavedBy, ToolCall};
 use crate::mcp::{self, Id, SESSION_STATE};
 use crate::state::Checkout;
 use bytes::Bytes;
@@ -14,7 +14,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 
 pub(super) const REVISION: &str = "io.modelcontextprotocol/protocolVersion";
 /// A browser takes seconds to load its pages. Extended while a call runs, since many servers do one thing at a time.
@@ -22,7 +25,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct TextState<'a> {
     gate: &'a Gate,
-    saved_by: Option<SavedBy>,
+    command: Arc<ChildCommand>,
+    configured: watch::Receiver<Arc<ChildCommand>>,
     route: String,
     folder: Option<String>,
     /// What the previous server gave out.
@@ -31,10 +35,16 @@ pub(super) struct TextState<'a> {
 }
 
 impl<'a> TextState<'a> {
-    pub(super) fn new(gate: &'a Gate, saved_by: Option<SavedBy>, checkout: &Checkout) -> Self {
+    pub(super) fn new(
+        gate: &'a Gate,
+        command: Arc<ChildCommand>,
+        configured: watch::Receiver<Arc<ChildCommand>>,
+        checkout: &Checkout,
+    ) -> Self {
         Self {
             gate,
-            saved_by,
+            command,
+            configured,
             route: checkout.route.clone(),
             folder: checkout.path().map(str::to_owned),
             inherited: checkout.text.clone(),
@@ -42,13 +52,27 @@ impl<'a> TextState<'a> {
         }
     }
 
+    /// Whether a reload has changed the route's settings since the server started.
+    pub(super) fn is_server_outdated(&self) -> bool {
+        *self.configured.borrow() != self.command
+    }
+
+    /// The save tools. A reload can correct them for a running server, unless it also names another program.
+    fn saved_by(&self) -> Option<SavedBy> {
+        let configured = self.configured.borrow();
+        let is_same_server =
+            configured.program == self.command.program && configured.arguments == self.command.arguments;
+        let corrected = configured.saved_by.as_ref().filter(|_| is_same_server);
+        self.command.saved_by.as_ref().map(|own| corrected.unwrap_or(own).clone())
+    }
+
     /// Whether the server has something to give out.
     pub(super) fn is_in_use(&self) -> bool {
-        self.gate.read(|flow| flow.is_used && (flow.offers_state || self.saved_by.is_some()))
+        self.gate.read(|flow| flow.is_used && (flow.offers_state || self.command.saved_by.is_some()))
     }
 
     pub(super) async fn save(&self) -> Result<Arc<str>, String> {
-        if let Some(by) = &self.saved_by {
+        if let Some(by) = self.saved_by() {
             let text = self.call_tool(&by.save, "").await?;
             return Ok(if by.needs_text() { text.into() } else { "".into() });
         }
@@ -58,7 +82,9 @@ impl<'a> TextState<'a> {
 
     /// Gives the server what its predecessor gave out.
     pub(super) async fn load(&self) -> Result<(), String> {
-        if self.saved_by.is_none() && self.gate.read(|flow| flow.modern.is_some() && !flow.offers_state) {
+        if self.command.saved_by.is_none()
+            && self.gate.read(|flow| flow.modern.is_some() && !flow.offers_state)
+        {
             // The gate reads the capability from the answer. Some servers announce it only in `initialize`.
             let is_unknown = self.ask("server/discover", &[]).await.is_err() || self.inherited.is_some();
             if is_unknown && !self.gate.read(|flow| flow.offers_state) && self.save().await.is_ok() {
@@ -67,7 +93,7 @@ impl<'a> TextState<'a> {
         }
         let Some(saved) = &self.inherited else { return Ok(()) };
         let is_json = || serde_json::from_str::<serde::de::IgnoredAny>(saved).is_ok();
-        let loaded = match &self.saved_by {
+        let loaded = match self.saved_by() {
             Some(by) => self.call_tool(&by.load, saved).await.map(drop),
             None if self.gate.read(|flow| flow.offers_state) && is_json() => {
                 self.ask(&format!("{SESSION_STATE}/load"), &[("state", saved)]).await.map(drop)

@@ -5,6 +5,7 @@ use super::text::{REVISION, TextState};
 use crate::mcp::{self, About, Id, Rpc};
 use crate::upstream::pipe::Told;
 use bytes::Bytes;
+use std::time::SystemTime;
 use tokio::{sync::mpsc, time::Instant};
 
 const LOSS: &str = "This call was not run. The server has restarted from its saved state, and recent changes may be \
@@ -89,6 +90,14 @@ pub(super) async fn admit(gate: &Gate, text: &TextState<'_>) {
             let why =
                 format!("This call was not run, because the server has not taken its saved state: {why}");
             gate.fail(call, &why, None).await;
+            if text.is_server_outdated() {
+                // The next call starts a server with the present settings, which may take the state.
+                gate.change(|flow| {
+                    if flow.queued.is_empty() {
+                        flow.stopping_since.get_or_insert_with(Instant::now);
+                    }
+                });
+            }
         } else if call.kind == Kind::Tool && gate.change(|flow| std::mem::take(&mut flow.is_loss_untold)) {
             gate.fail(call, LOSS, None).await;
         } else {
@@ -98,7 +107,8 @@ pub(super) async fn admit(gate: &Gate, text: &TextState<'_>) {
                     flow.unheld.insert(id);
                 } else {
                     flow.is_used = true;
-                    flow.running.insert(id, Call { since: Instant::now(), ..call });
+                    flow.running
+                        .insert(id, Call { since: Instant::now(), started: SystemTime::now(), ..call });
                 }
             });
             gate.tell_server(request).await;
