@@ -159,9 +159,15 @@ async fn call_gets_an_error_when_its_stdio_server_died_with_the_entry_node() {
 async fn call_gets_an_error_when_its_server_has_no_event_ids() {
     let mut cluster = Cluster::start(2, &[serve_without_event_ids().await]).await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
-    let (_stream, id) = start_call(&session, &cluster.url("a"), &call("x", "work", json!({}))).await;
+    // The client has asked for a revision with priming events, and gets them whichever the server has chosen.
+    let older = Session { protocol: "2025-06-18".to_owned(), ..session.clone() };
+    let work = call("x", "work", json!({}));
+    let (_stream, id) = start_call(&session, &cluster.url("a"), &work).await;
+    let (stream, older_id) = start_call(&older, &cluster.url("a"), &work).await;
+    assert_eq!(stream.header("ringway-accepts-priming"), None);
     cluster.kill("a").await.unwrap();
     assert_resumes_to_error(&session, &cluster.url("b"), &id).await;
+    assert_resumes_to_error(&older, &cluster.url("b"), &older_id).await;
 }
 
 /// Starts a server that answers each call with a silent event stream, and returns its URL.

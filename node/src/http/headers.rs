@@ -28,6 +28,8 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 /// The host and scheme that the client called, for the upstream, which gets its own `Host`.
 pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+/// From a session's owner to the entry node: the client accepts priming events, although the session's revision has none.
+pub(crate) const ACCEPTS_PRIMING: HeaderName = HeaderName::from_static("ringway-accepts-priming");
 /// Which node answered, and over how many hops; set on every response to a client.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("ringway-node");
 pub(crate) const HOPS: HeaderName = HeaderName::from_static("ringway-hops");

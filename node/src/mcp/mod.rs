@@ -87,9 +87,19 @@ pub(crate) fn has_batches(headers: &Headers) -> bool {
     version(headers).is_none_or(|version| version < BATCHES_UNTIL)
 }
 
-/// Whether the client of a session accepts an event that has an id and no data.
+/// Whether the request's revision has priming events, which have an id and no data.
 pub(crate) fn has_priming_events(headers: &Headers) -> bool {
-    version(headers).is_some_and(|version| is_date(version) && version >= PRIMING_FROM)
+    version(headers).is_some_and(allows_priming)
+}
+
+/// Whether a client has asked for such a revision in its `initialize`. The server may have chosen an earlier one.
+pub(crate) fn offers_priming_events(initialize: &[u8]) -> bool {
+    value_at(initialize, &["params", "protocolVersion"])
+        .is_some_and(|json| allows_priming(json.trim_matches('"')))
+}
+
+fn allows_priming(revision: &str) -> bool {
+    is_date(revision) && revision >= PRIMING_FROM
 }
 
 fn version(headers: &Headers) -> Option<&str> {

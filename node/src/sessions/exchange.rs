@@ -16,14 +16,14 @@ use crate::backends::Backends;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::cluster::Cluster;
 use crate::http::body::{full, holding};
-use crate::http::headers::Changed;
+use crate::http::headers::{ACCEPTS_PRIMING, Changed};
 use crate::http::response::{Response, TookOver};
 use crate::mcp;
 use crate::routed_request::RoutedRequest;
 use crate::shared::MutexExt;
 use crate::telemetry::{Metrics, SESSION};
 use crate::upstream::Replica;
-use hyper::{Method, StatusCode};
+use hyper::{Method, StatusCode, header::HeaderValue};
 use proto::core::link::{Call, Next, Observation, Rules, Then};
 use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneWhy, Reason, Refusal, RequestKind};
@@ -205,6 +205,7 @@ impl Exchange {
                 *response.status_mut() = StatusCode::OK; // the Python SDK takes any other success for a failure
             }
         }
+        self.note_priming(request, id.nonce, &mut response);
         let response = self.recorder.learn(request, id.nonce, with_own_id(request, response));
         let response = event_ids::marked(live, stream, response);
         Ok(Attempt::Served(match reading {
@@ -214,6 +215,17 @@ impl Exchange {
             }
             Some(_) | None => response.map(|body| holding(body, in_use)),
         }))
+    }
+
+    /// Tells the entry node if the client knows priming events from a later revision than its server speaks.
+    fn note_priming(&self, request: &RoutedRequest, nonce: Nonce, response: &mut Response) {
+        if request.method == Method::POST
+            && mcp::is_event_stream(response.headers())
+            && !mcp::has_priming_events(&request.headers)
+            && self.table.record(nonce).is_some_and(|record| mcp::offers_priming_events(&record.initialize))
+        {
+            response.headers_mut().insert(ACCEPTS_PRIMING, HeaderValue::from_static("1"));
+        }
     }
 
     /// Checks the lease just before sending, because this node may have stood still.

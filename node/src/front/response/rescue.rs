@@ -1,6 +1,7 @@
 //! Replaces a response that breaks by a JSON-RPC error. Real clients fail for good on a reset, or on a 5xx to
 //! a POST that waits for an answer, and wait for ever on a stream that ends without one.
 
+use super::call_ids::CallIds;
 use super::errors;
 use super::events::{Events, Kind};
 use super::keep_alive::{StreamKind, Watch};
@@ -52,7 +53,8 @@ impl Front {
                     if matches!(calls, Calls::None) && head.status == StatusCode::OK {
                         head.extensions.insert(LongLived);
                     }
-                    return Ok(Response::from_parts(head, self.attach(body, request, calls.clone())));
+                    let ids = self.call_ids(&request, &mut head, calls);
+                    return Ok(Response::from_parts(head, self.attach(body, request, calls.clone(), ids)));
                 }
                 // The client has received nothing, so the request is repeated; its owner returns the same
                 // response.
@@ -104,7 +106,13 @@ impl Front {
     }
 
     /// The event stream that the client gets in response to `request`.
-    fn attach(&self, body: BodyStream, request: RoutedRequest, calls: Calls) -> BodyStream {
+    fn attach(
+        &self,
+        body: BodyStream,
+        request: RoutedRequest,
+        calls: Calls,
+        ids: Option<CallIds>,
+    ) -> BodyStream {
         let speaks = request.route.speaks_mcp();
         let kind = match &calls {
             Calls::None => Kind::Own,
@@ -117,7 +125,6 @@ impl Front {
             Kind::Response | Kind::ModernResponse => StreamKind::Call,
         };
         let watch = Watch::new(&self.drain_signal, of);
-        let ids = self.call_ids(&request, &calls);
         let mut events = Events::new(kind, calls);
         events.mark_ids(ids);
         let again = RouteAgain::of(&self.router, request);

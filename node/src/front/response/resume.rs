@@ -8,8 +8,8 @@ use super::reattach::{Attached, RouteAgain};
 use crate::front::request::rejection::Rejection;
 use crate::front::state::Front;
 use crate::http::body::{IntoBodyStream, Silence, full};
-use crate::http::headers::{EVENT_STREAM, LAST_EVENT_ID};
-use crate::http::response::Response;
+use crate::http::headers::{ACCEPTS_PRIMING, EVENT_STREAM, LAST_EVENT_ID};
+use crate::http::response::{Response, ResponseHead};
 use crate::mcp::{self, Calls};
 use crate::routed_request::{Affinity, RoutedRequest};
 use hyper::{Method, StatusCode, header};
@@ -26,7 +26,14 @@ pub(in crate::front) fn resumption(request: &RoutedRequest) -> Option<Resumption
 
 impl Front {
     /// Returns the writer of event ids for the response to `calls`, if every node can read these ids.
-    pub(super) fn call_ids(&self, request: &RoutedRequest, calls: &Calls) -> Option<CallIds> {
+    pub(super) fn call_ids(
+        &self,
+        request: &RoutedRequest,
+        head: &mut ResponseHead,
+        calls: &Calls,
+    ) -> Option<CallIds> {
+        let primes =
+            head.headers.remove(ACCEPTS_PRIMING).is_some() || mcp::has_priming_events(&request.headers);
         let cluster = &self.router.cluster;
         if !matches!(request.affinity, Affinity::Session(_))
             || cluster.world().view.wire() < WireVersion::CALL_EVENT_IDS
@@ -35,7 +42,7 @@ impl Front {
         }
         // An isolated node does not know the other nodes' versions, and an older node can't resume after a wrapped id.
         let wraps = !cluster.is_isolated();
-        CallIds::new(calls, Marking { primes: mcp::has_priming_events(&request.headers), wraps })
+        CallIds::new(calls, Marking { primes, wraps })
     }
 
     pub(in crate::front) async fn resume(&self, mut request: RoutedRequest, from: Resumption) -> Response {
