@@ -6,11 +6,12 @@ use super::call_ids::CallIds;
 use super::errors;
 use crate::http::body::BodyError;
 use crate::mcp;
-use crate::mcp::{Boundary, Calls};
+use crate::mcp::{Boundary, Calls, Rpc};
 use crate::shared::without_mark;
 use bytes::{Bytes, BytesMut};
 use hyper::header::HeaderValue;
 use proto::wire::Reason;
+use std::ops::Range;
 
 /// Ends a server's own stream (GET): the client reconnects after a second.
 pub(in crate::front) const COME_BACK: Bytes = Bytes::from_static(b"retry: 1000\n\n");
@@ -45,6 +46,7 @@ pub(crate) struct Events {
     has_passed: bool,
     /// The stream was resumed, and may begin with an event that the client already has.
     taken_up: bool,
+    is_resumed: bool,
     boundary: Boundary,
     /// The beginning of an incomplete event.
     held: BytesMut,
@@ -83,6 +85,7 @@ impl Events {
             last: LastEvent::default(),
             has_passed: false,
             taken_up: false,
+            is_resumed: false,
             boundary: Boundary::default(),
             held: BytesMut::new(),
             committed: false,
@@ -100,6 +103,7 @@ impl Events {
     /// Continues a stream that the client has received up to this id of the source.
     pub(in crate::front) fn resume_after(&mut self, source_id: Option<&HeaderValue>) {
         self.has_passed = true;
+        self.is_resumed = true;
         self.ids.iter_mut().for_each(|ids| ids.resume());
         if let Some(id) = source_id {
             self.last.note(id.as_bytes(), 0);
@@ -128,6 +132,11 @@ impl Events {
     /// Whether the client has received only complete events.
     pub(in crate::front) fn is_between(&self) -> bool {
         !self.committed
+    }
+
+    /// Whether no event has arrived in part.
+    pub(in crate::front) fn is_at_rest(&self) -> bool {
+        self.held.is_empty() && !self.committed
     }
 
     /// Takes the next chunk; returns what can be passed on.
@@ -181,7 +190,8 @@ impl Events {
         if !self.is_own() && matches!(self.unanswered, Calls::None) {
             return piece;
         }
-        let (mut at, mut repeated) = (0, None);
+        let mut at = 0;
+        let mut skipped = Vec::new();
         let mut answer = None;
         for event in mcp::events(&piece) {
             let from = at;
@@ -189,7 +199,7 @@ impl Events {
             if self.taken_up && !event.data.is_empty() {
                 self.taken_up = false;
                 if event.id.is_some_and(|id| self.last.is(id, event.data.len())) {
-                    repeated = Some(from..at);
+                    skipped.push(from..at);
                     continue;
                 }
             }
@@ -199,16 +209,22 @@ impl Events {
                 self.unsure &= !self.is_own();
             }
             if !self.is_own() && !event.data.is_empty() {
+                let pending = self.unanswered.ids().len();
                 self.unanswered = std::mem::take(&mut self.unanswered).without(&event.data);
+                // Some servers replay the events of all streams, and the Python SDK takes any response for its own.
+                if self.is_resumed
+                    && pending > 0
+                    && pending == self.unanswered.ids().len()
+                    && is_response(&event.data)
+                {
+                    skipped.push(from..at);
+                }
                 if answer.is_none() && matches!(self.unanswered, Calls::None) {
                     answer = Some((piece.len() - from, event.id.is_some()));
                 }
             }
         }
-        let mut piece = match repeated {
-            None => piece,
-            Some(repeated) => Bytes::from([&piece[..repeated.start], &piece[repeated.end..]].concat()),
-        };
+        let mut piece = without_ranges(piece, &skipped);
         let Some(ids) = &mut self.ids else { return piece };
         let Some((rest_len, has_id)) = answer else { return ids.mark_pending(piece) };
         let pending = ids.mark_pending(piece.split_to(piece.len() - rest_len));
@@ -236,6 +252,7 @@ impl Events {
         self.held.clear();
         self.boundary = Boundary::default();
         self.taken_up = true;
+        self.is_resumed = true;
     }
 
     /// Whether the client itself can resume.
@@ -296,6 +313,20 @@ pub(in crate::front) fn reason(broke: BodyError) -> Reason {
         BodyError::Upstream | BodyError::Client | BodyError::Response => Reason::UpstreamBroke,
         BodyError::Hop | BodyError::Moved | BodyError::Displaced => Reason::OwnerBroke,
     }
+}
+
+fn is_response(json: &[u8]) -> bool {
+    matches!(Rpc::read(json), Ok(Rpc::Response { id }) if id.get() != "null")
+}
+
+/// `ranges` are in ascending order.
+fn without_ranges(piece: Bytes, ranges: &[Range<usize>]) -> Bytes {
+    if ranges.is_empty() {
+        return piece;
+    }
+    let mut kept = piece.to_vec();
+    ranges.iter().rev().for_each(|range| drop(kept.drain(range.clone())));
+    kept.into()
 }
 
 /// The id of an incomplete event, if it is at the beginning.

@@ -28,7 +28,7 @@ use std::{
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 /// How long a server's own stream is kept open while it can't be resumed. Its client would reconnect to the
 /// same cluster, and some clients try that only once or twice.
@@ -47,6 +47,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// After this long without an event a resumed stream counts as established, and its next loss as a new
 /// outage.
 const STANDS_AFTER: Duration = Duration::from_secs(5);
+/// A resumed call is requested again after this time, which doubles. Some servers, such as server-everything, replay their
+/// stored events but send no later ones.
+const REPLAY_PAUSE_MIN: Duration = Duration::from_secs(2);
+const REPLAY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// A comment, which every reader of events passes over.
 const COMMENT: Bytes = Bytes::from_static(b": \n\n");
 
@@ -72,6 +76,7 @@ pub(in crate::front) struct Attached<A> {
     /// `None` for a stream that can't be resumed, and while an attempt is in progress.
     again: Option<A>,
     outage: Option<Outage>,
+    replay: Option<Box<Replay>>,
     watch: Watch,
     metrics: Arc<Metrics>,
 }
@@ -93,8 +98,14 @@ struct Outage {
     attached: Option<Instant>,
     /// What the client is told if the stream can't be resumed.
     ends_with: BodyError,
-    /// The client has resumed the stream itself, so no owner need have been lost.
-    is_from_client: bool,
+    /// No owner need have been lost: the client has resumed the stream itself, or a [`Replay`] is due.
+    is_routine: bool,
+}
+
+/// When a resumed call is requested again.
+struct Replay {
+    pause: Duration,
+    due: Pin<Box<Sleep>>,
 }
 
 /// What follows from an answered attempt.
@@ -119,6 +130,7 @@ impl<A: Again> Attached<A> {
             bare_json: Detector::default(),
             again,
             outage: None,
+            replay: None,
             watch,
             metrics: metrics.clone(),
         }
@@ -126,7 +138,7 @@ impl<A: Again> Attached<A> {
 
     /// Starts with the result of the client's own request to resume, which is retried like any other attempt.
     pub(in crate::front) fn resumed_by_client(mut self, answered: Result<Response, NoAnswer>) -> Self {
-        self.outage = Some(Outage { is_from_client: true, ..Outage::new(false) });
+        self.outage = Some(Outage { is_routine: true, ..Outage::new(false) });
         let attempted = self.again.take().map(|again| (again, answered));
         self.source = Source::Attempt(Box::pin(std::future::ready(attempted)));
         self
@@ -206,6 +218,13 @@ impl<A: Again> Attached<A> {
                 if is_own && !was_attached {
                     self.count("resumed"); // the first event may take long
                 }
+                if matches!(self.events.goes_on(), Some(GoesOn::After(_))) && !is_own {
+                    let pause = self
+                        .replay
+                        .take()
+                        .map_or(REPLAY_PAUSE_MIN, |last| REPLAY_PAUSE_MAX.min(last.pause * 2));
+                    self.replay = Some(Box::new(Replay { pause, due: Box::pin(tokio::time::sleep(pause)) }));
+                }
                 self.source = Source::Open(body);
                 None
             }
@@ -226,11 +245,23 @@ impl<A: Again> Attached<A> {
 
     /// An event for the client has come.
     fn passes(&mut self) {
-        if self.outage.take().is_some_and(|outage| !outage.is_from_client) && !self.events.is_own() {
+        if self.outage.take().is_some_and(|outage| !outage.is_routine) && !self.events.is_own() {
             self.count("resumed"); // not earlier: a resume that yields nothing begins the same way
         }
         self.again.iter_mut().for_each(A::release_request);
         self.watch.client_heard();
+    }
+
+    /// Requests a resumed call again when that is due.
+    fn poll_replay(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        let Some(replay) = &mut self.replay else { return Poll::Pending };
+        ready!(replay.due.as_mut().poll(cx));
+        if !self.events.is_at_rest() || !matches!(self.events.goes_on(), Some(GoesOn::After(_))) {
+            return Poll::Pending;
+        }
+        let is_routine = self.outage.take().is_none_or(|outage| outage.is_routine);
+        self.outage = Some(Outage { is_routine, ..Outage::new(false) });
+        Poll::Ready(self.take_up())
     }
 
     /// Returns the client's next chunk.
@@ -252,8 +283,9 @@ impl<A: Again> Attached<A> {
                 Poll::Pending => {}
             }
             let pass = match &mut self.source {
-                Source::Open(body) => match ready!(Pin::new(&mut *body).poll_frame(cx)) {
-                    Some(Ok(frame)) => {
+                Source::Open(body) => match Pin::new(&mut *body).poll_frame(cx) {
+                    Poll::Pending => ready!(self.poll_replay(cx)),
+                    Poll::Ready(Some(Ok(frame))) => {
                         let chunk = frame.into_data().ok().map(|chunk| self.bare_json.check(chunk, body));
                         let pass = chunk.and_then(|chunk| self.events.take(chunk));
                         if pass.is_some() {
@@ -261,8 +293,8 @@ impl<A: Again> Attached<A> {
                         }
                         pass.map(Ok)
                     }
-                    Some(Err(broke)) => self.ended(Some(broke)),
-                    None => self.ended(None),
+                    Poll::Ready(Some(Err(broke))) => self.ended(Some(broke)),
+                    Poll::Ready(None) => self.ended(None),
                 },
                 Source::Attempt(attempt) => {
                     let attempted = ready!(attempt.as_mut().poll(cx));
@@ -307,7 +339,7 @@ impl Outage {
         let time_max = if is_own { OWN_TIME_MAX } else { WAITED_TIME_MAX };
         let backoff = Backoff::at_once(PAUSE_MIN, PAUSE_MAX);
         let deadline = Instant::now() + time_max;
-        Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_from_client: false }
+        Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_routine: false }
     }
 
     /// When the next attempt begins, and when it must have been answered.

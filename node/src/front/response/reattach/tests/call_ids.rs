@@ -93,3 +93,18 @@ async fn stranded_node_lets_the_client_resume_elsewhere() {
     client.strand();
     assert_eq!(client.sees(LONG).await.0, format!("{WRAPPED}id: rwqNw.1\n{COME_BACK}"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn server_that_only_replays_is_asked_again() {
+    const OF_ANOTHER_CALL: &str = "id: 2\ndata: {\"jsonrpc\":\"2.0\",\"id\":8,\"result\":{}}\n\n";
+    let silent = Met::Stream(&[], End::Open);
+    let met = [
+        silent.clone(),
+        Met::Stream(&[OF_ANOTHER_CALL], End::Open),
+        silent,
+        Met::Stream(&[ANSWER], End::Open),
+    ];
+    let mut client = client(&[], End::Open, &met).resuming().await;
+    assert_eq!(client.sees(LONG).await.0.replace(": \n\n", ""), format!("{ANSWERED}{ANSWER}"));
+    assert_eq!(client.asked(), ["1", "1", "2", "2"]);
+}
