@@ -117,10 +117,9 @@ impl ApiKeys {
 }
 
 /// Removes an API key from a request: the MCP server could use it to call here as the caller.
-pub(super) fn remove(headers: &mut Headers) {
-    if bearer::token(headers).is_ok_and(|token| token.starts_with(PREFIX)) {
-        headers.remove(AUTHORIZATION);
-    }
+pub(super) fn remove(headers: &mut Headers) -> Option<hyper::header::HeaderValue> {
+    let has_key = bearer::token(headers).is_ok_and(|token| token.starts_with(PREFIX));
+    has_key.then(|| headers.remove(AUTHORIZATION))?
 }
 
 #[cfg(test)]

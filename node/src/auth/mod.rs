@@ -146,11 +146,10 @@ impl Auth {
         Ok(Authenticated { caller: Caller::Known(known.principal), identity: Some(known.identity) })
     }
 
-    /// Removes what only this node needs to know of a caller that was let in.
-    pub(crate) fn forget_proof(&self, route: &Route, headers: &mut Headers) {
-        if let Some(Proof::ApiKey(..)) = self.routes.get(&route.id) {
-            api_keys::remove(headers);
-        }
+    /// Removes what only this node needs to know of a caller that was let in: the `Authorization` with its API key.
+    pub(crate) fn forget_proof(&self, route: &Route, headers: &mut Headers) -> Option<HeaderValue> {
+        let Some(Proof::ApiKey(..)) = self.routes.get(&route.id) else { return None };
+        api_keys::remove(headers)
     }
 
     /// The `WWW-Authenticate` value for a denied caller (RFC 6750, 3; RFC 9728, 5.1).

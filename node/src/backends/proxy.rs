@@ -1,15 +1,17 @@
 //! Serves requests that have no session.
 
+use super::choice::Backend;
 use super::logins::is_login;
 use super::routes::Backends;
+use super::subscriptions::follow_calls;
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::http::headers::{Changed, SESSION_ID};
+use crate::http::headers::{Changed, REPLICA, SESSION_ID};
 use crate::http::response::Response;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::upstream::Replica;
 use hyper::StatusCode;
-use proto::wire::{Reason, Refusal};
+use proto::wire::{Reason, Refusal, RequestKind};
 use std::sync::Arc;
 
 /// Sends each request to one replica, and seals the ids of state that stays there.
@@ -28,6 +30,10 @@ impl Proxy {
     pub(crate) async fn pass(&self, request: &RoutedRequest) -> Result<Response, Refusal> {
         let backend = self.backends.of(&request.route);
         backend.replicas.looked_up().await;
+        let listens = request.kind == RequestKind::Listens;
+        if listens && request.headers.contains_key(REPLICA) {
+            return Box::pin(self.listen_at_named(request, &backend)).await;
+        }
         let (mut replica, mut response) = match &request.affinity {
             Affinity::Pinned(pin) => self.pass_pinned(request, pin).await?,
             Affinity::Anyone if is_login(&request.route, &request.target) => {
@@ -49,7 +55,20 @@ impl Proxy {
                 Box::pin(self.retry_at_issuer(request, &backend, (replica, response))).await?;
         }
         response.headers_mut().remove(SESSION_ID); // the upstream's own never shows
+        if listens {
+            response = follow_calls(response, backend, &request.affinity, replica.tag());
+        }
         self.wrapped(request, &replica, response).await
+    }
+
+    /// Subscribes at the replica that the entry node has named.
+    async fn listen_at_named(&self, request: &RoutedRequest, backend: &Backend) -> Result<Response, Refusal> {
+        let mut request = request.copy(Affinity::Anyone, request.uid);
+        let tag = request.headers.remove(REPLICA).and_then(|tag| tag.to_str().ok()?.parse().ok());
+        let replica = backend.in_service().find(|replica| Some(replica.tag().0) == tag);
+        let replica = replica.ok_or(Refusal::not_run(Reason::NoUpstream))?;
+        let (replica, response) = self.first_to_answer(&request, vec![replica]).await?;
+        self.wrapped(&request, &replica, response).await
     }
 
     /// A request without a session to the first of the route's upstreams that can be reached.

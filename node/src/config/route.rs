@@ -15,6 +15,8 @@ pub(crate) struct Route {
     /// The affinity key of requests without a session; without one, any node serves them.
     pub(crate) key: Option<Key>,
     pub(crate) upstreams: Vec<Upstream>,
+    /// Whether a subscription listens to all replicas instead of one.
+    pub(crate) listens_to_all: bool,
     pub(crate) on_loss: OnLoss,
     pub(crate) idle_timeout: Duration,
     /// On this node.
@@ -102,6 +104,13 @@ impl Route {
             Upstream::Stdio(command) => Some(command),
             Upstream::Http(_) | Upstream::HttpSse(_) => None,
         })
+    }
+
+    /// The key by which requests without a session are routed. Authenticated callers of a stdio server need none in
+    /// the configuration: each gets a child if the server turns out to have no sessions.
+    pub(crate) fn routing_key(&self) -> Option<&Key> {
+        let is_by_caller = || self.auth.is_some() && self.command().is_some() && !self.keeps_state();
+        self.key.as_ref().or_else(|| is_by_caller().then_some(&Key::Principal))
     }
 
     pub(crate) fn keeps_state(&self) -> bool {

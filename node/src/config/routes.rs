@@ -14,7 +14,7 @@ use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::{path::Path, sync::Arc, time::Duration};
 
-const ROUTE_KEYS: [&str; 33] = [
+const ROUTE_KEYS: [&str; 34] = [
     "path",
     "upstream",
     "transport",
@@ -39,6 +39,7 @@ const ROUTE_KEYS: [&str; 33] = [
     "http_version",
     "protocol",
     "affinity",
+    "listen",
     "on_loss",
     "idle_timeout",
     "max_sessions",
@@ -180,6 +181,7 @@ fn route(
         }
         rules => rules.map(|at| at.value),
     };
+    route.listens_to_all = table.string("listen", m).is_some_and(|at| listens_to_all(at, &route, m));
     if let Some(at) = table.boolean("audit_arguments", m) {
         route.audits_arguments = at.value;
     }
@@ -212,6 +214,17 @@ fn route(
     }
     table.finish(&ROUTE_KEYS, m);
     path.map(|_| route)
+}
+
+fn listens_to_all(listen: At<String>, route: &Route, m: &mut Mistakes) -> bool {
+    match listen.value.as_str() {
+        "all" if !route.speaks_mcp() || route.upstreams.iter().any(Upstream::is_bridged) => {
+            m.add(listen.place, "listen = \"all\" is for MCP servers that speak Streamable HTTP");
+        }
+        "all" | "one" => {}
+        other => m.add(listen.place, format!("listen {other:?} is neither \"one\" nor \"all\"")),
+    }
+    listen.value == "all"
 }
 
 fn path(table: &mut Table<'_>, place: Option<Place>, m: &mut Mistakes) -> Option<String> {
@@ -294,6 +307,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         protocol: Protocol::Mcp,
         key: None,
         upstreams,
+        listens_to_all: false,
         on_loss: OnLoss::Reinitialize,
         idle_timeout: IDLE_TIMEOUT_DEFAULT,
         sessions_max,

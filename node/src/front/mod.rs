@@ -169,13 +169,14 @@ impl Front {
         if endpoint == Endpoint::Messages {
             return Box::pin(self.post(reading, in_progress.take())).await;
         }
-        let Reading { request, calls, without_session, client, .. } = reading;
+        let Reading { request, calls, without_session, client, api_key, .. } = reading;
         // Pinned where it is: `select!` would move it, which is 3 KiB.
         let mut answering = pin!(async {
             if endpoint == Endpoint::Sse {
                 return Box::pin(self.listen(request)).await;
             }
             let response = self.router.run(&request, Hop::Entry).await?;
+            let response = self.keep_subscribed(response, &request, api_key);
             self.keep(response, request, &calls, without_session).await
         });
         let answered = tokio::select! {

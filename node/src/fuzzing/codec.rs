@@ -3,8 +3,8 @@
 use proto::wire::{
     Answer, AskHistory, CallTaken, CodecError, Count, Counted, End, EndAnswer, Explain, Explained,
     FRAME_HEAD_LEN, FetchFolder, FolderFetched, Forward, FrameHead, Give, Hello, HelloAck, History, Keep,
-    Kept, Kind, List, ListUpstreams, Listed, Message, News, NotHere, Note, Recall, Recalled, Refusal,
-    StateStream, TakeCall, Taken, UpstreamsListed, WireVersion, codec,
+    Kept, Kind, List, ListReplicas, ListUpstreams, Listed, Message, News, NotHere, Note, Recall, Recalled,
+    Refusal, ReplicasListed, StateStream, TakeCall, Taken, UpstreamsListed, WireVersion, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -82,6 +82,8 @@ fn reads_alike(kind: Kind, payload: &[u8]) {
         Kind::Count => check!(Count, payload),
         Kind::Counted => check!(Counted, payload),
         Kind::News => check!(News<'_>, payload),
+        Kind::ListReplicas => check!(ListReplicas, payload),
+        Kind::ReplicasListed => check!(ReplicasListed, payload),
         Kind::ListUpstreams => check!(ListUpstreams, payload),
         Kind::UpstreamsListed => check!(UpstreamsListed, payload),
         Kind::FetchFolder => check!(FetchFolder, payload),

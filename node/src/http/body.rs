@@ -17,7 +17,7 @@ pub(crate) enum BodyError {
     Upstream,
     /// The connection to the owner was lost.
     Hop,
-    /// The session has moved to another node.
+    /// The session or subscription belongs elsewhere now.
     Moved,
     /// A newer request has taken over the stream.
     Displaced,
@@ -156,6 +156,32 @@ impl<T: Unpin> Body for Holding<T> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+/// A body that breaks with [`BodyError::Moved`] when `moved` resolves.
+pub(crate) fn until_moved(body: BodyStream, moved: impl Future<Output = ()> + Send + 'static) -> BodyStream {
+    UntilMoved { body, moved: Some(Box::pin(moved)) }.into_body_stream()
+}
+
+struct UntilMoved<F> {
+    body: BodyStream,
+    moved: Option<Pin<Box<F>>>,
+}
+
+impl<F: Future> Body for UntilMoved<F> {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        self.moved.take_if(|moved| moved.as_mut().poll(cx).is_ready());
+        match self.moved {
+            Some(_) => Pin::new(&mut self.body).poll_frame(cx),
+            None => Poll::Ready(Some(Err(BodyError::Moved))),
+        }
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwar
 /// Which node answered, and over how many hops; set on every response to a client.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("ringway-node");
 pub(crate) const HOPS: HeaderName = HeaderName::from_static("ringway-hops");
+/// Between nodes: the tag of the replica that a subscription is for.
+pub(crate) const REPLICA: HeaderName = HeaderName::from_static("ringway-replica");
 
 /// Headers that a node adds to a message, at most.
 const ADDED: usize = 6;

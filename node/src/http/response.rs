@@ -42,6 +42,14 @@ impl Response {
         self.body
     }
 
+    pub(crate) fn body(&self) -> &BodyStream {
+        &self.body
+    }
+
+    pub(crate) fn body_mut(&mut self) -> &mut BodyStream {
+        &mut self.body
+    }
+
     pub(crate) fn map(self, change: impl FnOnce(BodyStream) -> BodyStream) -> Self {
         Self { head: self.head, body: change(self.body) }
     }

@@ -10,6 +10,8 @@ pub(crate) const METHOD_NOT_FOUND: i64 = -32601;
 pub(crate) const INVALID_PARAMS: i64 = -32602;
 /// 2026-07-28, Streamable HTTP, "Server Validation".
 pub(crate) const HEADER_MISMATCH: i64 = -32020;
+/// 2026-07-28, "Versioning".
+pub(crate) const UNSUPPORTED_VERSION: i64 = -32022;
 /// As in the servers of the SDKs.
 pub(crate) const SESSION_NOT_FOUND: i64 = -32001;
 /// Ringway's own, outside the reserved range (-32768 to -32000, JSON-RPC 2.0, 5.1).

@@ -23,16 +23,16 @@ pub(crate) use called::{Called, Feature, Intent, called_tool, is_login_body, rea
 pub(crate) use damaged::instead_of;
 pub(crate) use errors::{
     HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND,
-    error_body, error_code, readdressed, tool_errors,
+    UNSUPPORTED_VERSION, error_body, error_code, readdressed, tool_errors,
 };
 pub(crate) use gather::Gather;
 pub(crate) use id_hash::IdHash;
 pub(crate) use limits::{EVENT_LEN_MAX, is_deeper_than};
 pub(crate) use object::value_at;
-pub(crate) use peek::{Calls, Message, Method, NotRpc, peek};
+pub(crate) use peek::{Calls, Message, Method, NotRpc, is_endless, peek};
 pub(crate) use rpc::{
-    About, Id, Rpc, SESSION_STATE, creates_task, is_endless, messages, negotiated, offers_state, one_line,
-    readable, result_body,
+    About, Id, Rpc, SESSION_STATE, creates_task, messages, negotiated, offers_state, one_line, readable,
+    result_body,
 };
 pub(crate) use sse::{Boundary, IdPrefix, event, events, is_event_stream};
 pub(crate) use summary::{Format, Outcome, Summarizer, Summary, begins_like_tool_list, summarize};
@@ -42,7 +42,7 @@ pub(crate) use tools::{level, repeatable_tools, uri};
 use crate::http::headers::{Headers, SESSION_ID};
 
 /// The first revision without sessions. Revisions are dates, so they compare as text.
-const MODERN_FROM: &str = "2026-07-28";
+pub(crate) const MODERN_FROM: &str = "2026-07-28";
 /// Only revisions before this one have batches. A missing header means 2025-03-26 (transports, 2025-06-18).
 const BATCHES_UNTIL: &str = "2025-06-18";
 

@@ -52,7 +52,7 @@ fn kind(method: &str) -> RequestKind {
         "logging/setLevel" => RequestKind::SetsLevel,
         "resources/subscribe" => RequestKind::Subscribes,
         "resources/unsubscribe" => RequestKind::Unsubscribes,
-        "subscriptions/listen" => RequestKind::Listens,
+        _ if is_endless(method) => RequestKind::Listens,
         "ping"
         | "server/discover"
         | "prompts/list"
@@ -61,6 +61,9 @@ fn kind(method: &str) -> RequestKind {
         | "resources/templates/list"
         | "resources/read"
         | "completion/complete"
+        | "events/list"
+        | "skills/list"
+        | "skills/get"
         | "tasks/list"
         | "tasks/get"
         | "tasks/result"
@@ -71,6 +74,11 @@ fn kind(method: &str) -> RequestKind {
         | "notifications/cancelled" => RequestKind::Repeatable,
         _ => RequestKind::NotRepeatable,
     }
+}
+
+/// Whether a request stays unanswered for as long as its client listens.
+pub(crate) fn is_endless(method: &str) -> bool {
+    matches!(method, "subscriptions/listen" | "events/stream")
 }
 
 /// Why a body is not valid for a POST.

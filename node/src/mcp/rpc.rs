@@ -159,11 +159,6 @@ pub(crate) fn creates_task(response: &[u8]) -> bool {
     object::<Response>(response).is_ok()
 }
 
-/// Whether a request stays unanswered for as long as its client listens.
-pub(crate) fn is_endless(method: &str) -> bool {
-    matches!(method, "subscriptions/listen" | "events/stream")
-}
-
 pub(crate) fn result_body(id: &RawValue, result: &serde_json::Value) -> Bytes {
     format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#).into()
 }

@@ -5,8 +5,8 @@ use super::link::Peers;
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
     AskHistory, CallTaken, Count, Counted, End, EndAnswer, EndOutcome, Explain, Explained, FetchFolder,
-    FolderCopy, FolderFetched, Give, History, Keep, Kept, Lane, List, ListUpstreams, Listed, Message, Recall,
-    Recalled, TakeCall, Taken, UpstreamsListed,
+    FolderCopy, FolderFetched, Give, History, Keep, Kept, Lane, List, ListReplicas, ListUpstreams, Listed,
+    Message, Recall, Recalled, ReplicasListed, TakeCall, Taken, UpstreamsListed,
 };
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -42,6 +42,16 @@ impl Peers {
         at: SocketAddr,
         list: ListUpstreams,
     ) -> Option<UpstreamsListed> {
+        self.ask_once(to, at, &list).await
+    }
+
+    /// The replicas that a node has for a route.
+    pub(crate) async fn list_replicas(
+        self: &Arc<Self>,
+        to: NodeRef,
+        at: SocketAddr,
+        list: ListReplicas,
+    ) -> Option<ReplicasListed> {
         self.ask_once(to, at, &list).await
     }
 

@@ -12,8 +12,8 @@ use calls::Calls;
 use proto::id::Tag;
 use proto::wire::{
     AskHistory, CallTaken, CodecError, Count, End, EndAnswer, Explain, FetchFolder, FolderCopy,
-    FolderFetched, Give, Keep, Kept, Kind, List, ListUpstreams, Message, News, Recall, Recalled, StateStream,
-    StreamCode, TakeCall, Taken,
+    FolderFetched, Give, Keep, Kept, Kind, List, ListReplicas, ListUpstreams, Message, News, Recall,
+    Recalled, StateStream, StreamCode, TakeCall, Taken,
 };
 use serde::Serialize;
 use std::sync::Arc;
@@ -63,6 +63,10 @@ impl PeerRequests {
                 Ok(list) => answer_once(writer, &sessions.backends.list_upstreams(list)).await,
                 Err(error) => return Err((error, writer)),
             },
+            Kind::ListReplicas => match frame.read::<ListReplicas>() {
+                Ok(list) => answer_once(writer, &sessions.backends.list_replicas(list)).await,
+                Err(error) => return Err((error, writer)),
+            },
             Kind::Explain => match frame.read::<Explain>() {
                 Ok(explain) => answer_once(writer, &sessions.directory.explain(explain.nonce)).await,
                 Err(error) => return Err((error, writer)),
@@ -106,6 +110,7 @@ impl PeerRequests {
             | Kind::Recalled
             | Kind::Listed
             | Kind::UpstreamsListed
+            | Kind::ReplicasListed
             | Kind::Explained
             | Kind::EndAnswer
             | Kind::Counted

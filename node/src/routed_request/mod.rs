@@ -5,7 +5,7 @@ mod session_id_cache;
 
 use crate::config::{Endpoint, Route};
 use crate::http::body::{BodyStream, full};
-use crate::http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
+use crate::http::headers::{Headers, LAST_EVENT_ID, SESSION_ID, detach};
 use crate::mcp;
 use crate::mcp::{Message, modern};
 use crate::shared::MutexExt;
@@ -46,6 +46,29 @@ impl RoutedRequest {
                 key::who(&self.route, &self.target, &self.headers, self.caller)
             }
             Affinity::Open | Affinity::Session(_) | Affinity::Anyone => None,
+        }
+    }
+
+    /// Copies a buffered request, to be sent as a new one. The copy does not keep the connection's read buffer alive.
+    pub(crate) fn copy(&self, affinity: Affinity, uid: u64) -> Self {
+        let mut headers = self.headers.clone();
+        detach(&mut headers);
+        let body = match &self.body {
+            Payload::Buffered(body) if body.len() > LARGE_LEN => body.clone(), // stays in the memory budget
+            Payload::Buffered(body) => Bytes::copy_from_slice(body),
+            Payload::Streaming(_) => Bytes::new(),
+        };
+        Self {
+            route: self.route.clone(),
+            affinity,
+            kind: self.kind,
+            uid,
+            sent: Sent::default(),
+            caller: self.caller,
+            method: self.method.clone(),
+            target: self.target.clone(),
+            headers,
+            body: Payload::Buffered(body),
         }
     }
 
@@ -339,6 +362,7 @@ pub(crate) mod tests {
             protocol,
             key,
             upstreams: upstreams.into(),
+            listens_to_all: false,
             on_loss: OnLoss::Reinitialize,
             idle_timeout: Duration::from_secs(1),
             sessions_max: 1,

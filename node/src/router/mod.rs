@@ -3,7 +3,11 @@
 
 mod call_limits;
 mod opening;
+mod replicas;
 mod search;
+mod subscriptions;
+
+pub(crate) use replicas::ReplicaAt;
 
 use crate::clock;
 use crate::cluster::Cluster;
@@ -62,6 +66,7 @@ pub(crate) struct Router {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) call_limits: CallLimits,
+    replica_lists: Arc<replicas::Lists>,
 }
 
 impl Router {
@@ -80,7 +85,17 @@ impl Router {
             None => Via::new(&format!("{:016x}", cluster.next_uid())),
         };
         let call_limits = CallLimits::default();
-        Self { name, via, cluster, sessions, peers, metrics, events, call_limits }
+        Self {
+            name,
+            via,
+            cluster,
+            sessions,
+            peers,
+            metrics,
+            events,
+            call_limits,
+            replica_lists: Arc::default(),
+        }
     }
 
     /// The answer, as far as its head. To be called again with the same request where the answer's body was lost before

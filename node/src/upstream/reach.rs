@@ -86,6 +86,11 @@ impl Reach {
     pub(super) fn diagnose(&self, what: &str, remedy: &'static str, now: Ms) -> bool {
         let room = LastError::LEN_MAX.saturating_sub(remedy.len() + 2);
         self.note_error(format!("{what:.room$}; {remedy}"));
+        self.is_due_to_log(remedy, now)
+    }
+
+    /// Limits how often each remedy is logged.
+    pub(super) fn is_due_to_log(&self, remedy: &'static str, now: Ms) -> bool {
         let mut next_log = self.next_log.locked();
         let is_due = next_log.get(remedy).is_none_or(|next| *next <= now);
         if is_due {

@@ -189,6 +189,13 @@ impl Replica {
         }
     }
 
+    /// Logs a setting that may be missing. Nothing is known to be wrong, so it is not the last error.
+    pub(super) fn advise(&self, what: &str, remedy: &'static str) {
+        if self.reach.is_due_to_log(remedy, clock::now()) {
+            tracing::info!(upstream = %self, remedy, "{what}");
+        }
+    }
+
     /// Applies a response of this replica to `cookies`. Returns whether the session's record has to be updated.
     pub(crate) fn update_cookies(&self, cookies: &mut Cookies, response: &Headers) -> bool {
         let update = cookies.update(response, clock::coarse());
@@ -283,6 +290,11 @@ impl Replica {
     pub(crate) fn is_gone(&self, now: Ms) -> bool {
         let since = self.unreachable_since.load(Ordering::Relaxed);
         since != 0 && now.saturating_sub(since) >= PATIENCE
+    }
+
+    /// The last attempt to connect to it has not failed.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.unreachable_since.load(Ordering::Relaxed) == 0
     }
 
     /// No recent failure is known.

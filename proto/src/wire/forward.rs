@@ -48,7 +48,7 @@ pub enum RequestKind {
     Unsubscribes,
     /// A GET that resumes a call's response: useless at any upstream session but the call's own.
     Resumes,
-    /// `subscriptions/listen`: its response is open until one side ends it.
+    /// `subscriptions/listen` or `events/stream`: its response is open until one side ends it.
     Listens,
 }
 

@@ -40,10 +40,12 @@ pub enum Kind {
     FetchFolder = 32,
     FolderFetched = 33,
     StateStream = 34,
+    ListReplicas = 35,
+    ReplicasListed = 36,
 }
 
 impl Kind {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 34] = [
         Self::Hello,
         Self::HelloAck,
         Self::Gossip,
@@ -76,6 +78,8 @@ impl Kind {
         Self::FetchFolder,
         Self::FolderFetched,
         Self::StateStream,
+        Self::ListReplicas,
+        Self::ReplicasListed,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -24,6 +24,7 @@ mod record;
 mod refusal;
 #[cfg(test)]
 mod released;
+mod replicas;
 mod saved;
 mod state;
 mod upstreams;
@@ -48,6 +49,7 @@ pub use record::{
     Recalled, Record, Taken,
 };
 pub use refusal::{GoneWhy, Limit, Reason, Refusal};
+pub use replicas::{ListReplicas, ListedReplica, ReplicasListed};
 pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
 pub use state::{ChunkHash, Content, Head, Label, StateId, StateRef, StateStream, Version};
 pub use upstreams::{ErrorSeen, ListUpstreams, ReplicaKey, ReplicaSeen, ReplicaState, UpstreamsListed};

@@ -17,6 +17,8 @@ impl WireVersion {
     pub const WRAPPED_COOKIES: Self = Self(3);
     /// Since Ringway 0.3.0: nodes store durable state for each other.
     pub const DURABLE_STATE: Self = Self(3);
+    /// Since Ringway 0.3.0: a node lists the replicas of a route, and subscribes at the one that a request names.
+    pub const LISTED_REPLICAS: Self = Self(3);
     /// The highest version that this program reads.
     #[cfg(not(feature = "made-up-next"))]
     pub const NEWEST: Self = Self::WRAPPED_COOKIES;

@@ -383,6 +383,19 @@ fn a_node_alone_needs_no_secret_for_clients_on_other_machines() {
 }
 
 #[test]
+fn listen_all_needs_streamable_http() {
+    let route = |keys: &str| format!("[[route]]\npath = \"/mcp\"\n{keys}");
+    for (listen, expected) in [("", false), ("listen = \"one\"", false), ("listen = \"all\"", true)] {
+        let config = read(&route(&format!("upstream = \"http://mcp/\"\n{listen}"))).expect("valid");
+        assert_eq!(config.routes[0].listens_to_all, expected);
+    }
+    for keys in ["command = [\"sh\"]\nlisten = \"all\"", "upstream = \"http://mcp/\"\nlisten = \"some\""] {
+        let mistakes = lines(&route(keys));
+        assert!(matches!(&mistakes[..], [(Some(4), what)] if what.contains("listen")), "{mistakes:?}");
+    }
+}
+
+#[test]
 fn an_isolated_node_says_what_needs_other_nodes() {
     let route = "[[route]]\npath = \"/mcp\"\n";
     let served = |by: &str| format!("isolated = true\n{route}{by}");

@@ -13,7 +13,7 @@ use crate::front::connection::table::RequestGuard;
 use crate::front::state::Front;
 use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
 use crate::http::forwarded;
-use crate::http::headers::{Headers, SESSION_ID};
+use crate::http::headers::{Headers, REPLICA, SESSION_ID};
 use crate::http::request::{HEAD_LEN_MAX, IncomingBody, Request};
 use crate::http::upgrade;
 use crate::mcp::{Calls, Intent, Message};
@@ -24,7 +24,11 @@ use crate::upstream::request::strip_hop_by_hop;
 use crate::{mcp, newer_version, routed_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::{Method, Uri, Version, body::Body, header};
+use hyper::{
+    Method, Uri, Version,
+    body::Body,
+    header::{self, HeaderValue},
+};
 use proto::core::view::Phase;
 use proto::wire::{Caller, GoneWhy, Reason, RequestKind};
 use std::{net::IpAddr, sync::Arc, time::Instant};
@@ -46,6 +50,8 @@ pub(in crate::front) struct Reading {
     pub(in crate::front) client: Option<Client>,
     /// Who calls, where the route authenticates callers.
     pub(in crate::front) identity: Option<Arc<Identity>>,
+    /// The `Authorization` header, if it has been removed because it holds an API key.
+    pub(in crate::front) api_key: Option<HeaderValue>,
 }
 
 /// How to understand an upstream's refusal of a request that names no session.
@@ -151,7 +157,7 @@ impl Front {
         };
         let wish = if is_mcp { None } else { Wish::of(&mut request) };
         let Request { method, uri, version, mut headers, body, .. } = request;
-        self.auth.forget_proof(route, &mut headers);
+        let api_key = self.auth.forget_proof(route, &mut headers);
         let target = target(route, &uri);
         strip_hop_by_hop(&mut headers);
         forwarded::note(&mut headers, &uri, guard.is_tls(), from);
@@ -173,6 +179,7 @@ impl Front {
                 without_session,
                 client,
                 identity: None,
+                api_key,
             });
         }
         let time_max = guard.limits().body_time_max;
@@ -223,6 +230,9 @@ impl Front {
         request_context::note_session(&headers); // that of an HTTP+SSE client was in the query
         // A GET listens and a DELETE ends what may have ended already.
         let kind = message.as_ref().map_or(RequestKind::Repeatable, |message| message.kind);
+        if kind == RequestKind::Listens {
+            headers.remove(REPLICA); // only nodes choose replicas
+        }
         let calls = message.map(|message| message.calls).unwrap_or_default();
         let body = Payload::Buffered(body);
         let (uid, route) = (self.router.cluster.next_uid(), route.clone());
@@ -242,6 +252,7 @@ impl Front {
             without_session,
             client: None,
             identity,
+            api_key,
         };
         if reading.request.route.tools.is_some()
             && let Some(called) = in_progress

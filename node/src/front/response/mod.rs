@@ -7,3 +7,4 @@ pub(crate) mod keep_alive;
 mod plain;
 pub(super) mod reattach;
 pub(super) mod rescue;
+mod subscription;

@@ -21,6 +21,7 @@ fn route(idle_timeout: Duration) -> Arc<Route> {
         protocol: Protocol::Mcp,
         key: None,
         upstreams: vec![Upstream::Http(UpstreamUrl::parse("http://127.0.0.1:1/mcp").expect("a URL").into())],
+        listens_to_all: false,
         on_loss: OnLoss::Reinitialize,
         idle_timeout,
         sessions_max: 1,

@@ -324,6 +324,7 @@ fn the_rest_of_an_answer_is_asked_for_by_get() {
         protocol: Protocol::Mcp,
         key: None,
         upstreams: Vec::new(),
+        listens_to_all: false,
         on_loss: OnLoss::Expire,
         idle_timeout: LONG,
         sessions_max: 1,

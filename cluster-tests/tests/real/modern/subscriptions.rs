@@ -1,0 +1,137 @@
+//! Subscriptions outlast their sources, and may hear all replicas.
+
+use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::http::{self, Stream};
+use cluster_tests::real::route::Route;
+use cluster_tests::real::upstream::{self, Upstream};
+use cluster_tests::real::wait::wait_for;
+use cluster_tests::real::{issuer, places};
+use serde_json::json;
+
+use super::bare::{Asked, Bare};
+use super::{SOON, ask, call, headers, listen, request};
+
+const TOOLS: &str = "notifications/tools/list_changed";
+const PROMPTS: &str = "notifications/prompts/list_changed";
+
+async fn open(url: &str, method: &str, caller: &str) -> Stream {
+    let filter = json!({"toolsListChanged": true, "promptsListChanged": true});
+    let body = request(method, json!({"notifications": filter})).to_string();
+    http::open_stream("POST", url, &headers(method, None, caller), body).await.unwrap()
+}
+
+async fn next_method(stream: &mut Stream) -> Option<String> {
+    Some(stream.message(SOON).await.unwrap()?["method"].as_str().unwrap().to_owned())
+}
+
+/// Accepts a subscription to the tool list.
+async fn acknowledge(server: &Bare) -> Asked {
+    let mut asked = server.accept().await;
+    let params = json!({"notifications": {"toolsListChanged": true}});
+    let message = json!({"method": "notifications/subscriptions/acknowledged", "params": params});
+    asked.begin("text/event-stream", &format!("data: {message}\n\n")).await;
+    asked
+}
+
+#[tokio::test]
+async fn subscription_is_renewed_until_its_key_is_revoked() {
+    let (key, line) = issuer::api_key("alice").await.unwrap();
+    let (caller, file) = (format!("Bearer {key}"), places::scratch("listen-keys").unwrap().join("api-keys"));
+    std::fs::write(&file, line).unwrap();
+    let server = Bare::bind().await;
+    let route =
+        Route::upstreams(&[server.url("/mcp")]).table("auth", &[("api_keys", file.to_str().unwrap())]);
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let url = cluster.url("a");
+
+    let (mut stream, first) = tokio::join!(listen(&url, &caller), acknowledge(&server));
+    let body = first.body.clone();
+    drop(first);
+    let second = acknowledge(&server).await;
+    assert_eq!((&second.body, second.header("authorization")), (&body, None));
+    assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS);
+
+    std::fs::write(&file, "").unwrap();
+    wait_for("the key is revoked", SOON, async || {
+        let answer = http::request("POST", &url, &headers("ping", None, &caller), "not JSON").await?;
+        anyhow::ensure!(answer.status == 401, "{}", answer.status);
+        Ok(())
+    })
+    .await;
+    drop(second);
+    assert_eq!(next_method(&mut stream).await, None);
+}
+
+#[tokio::test]
+async fn subscription_follows_its_key_to_a_new_node() {
+    let route = Route::command(&upstream::fixture_stdio().await.unwrap()).of_one_principal();
+    let mut cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let url = cluster.url("a");
+    // The ring gives these to both nodes.
+    let callers = (0..6).map(|number| format!("Bearer {number}"));
+    let mut streams = Vec::new();
+    for caller in callers {
+        streams.push((listen(&url, &caller).await, caller));
+    }
+    cluster.join("b").await.unwrap();
+    let mut moved = 0;
+    for (mut stream, caller) in streams {
+        if ask(&url, "tools/list", json!({}), &caller).await.header("ringway-node") == Some("b") {
+            moved += 1;
+            assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS, "the gap");
+        }
+        ask(&url, "tools/call", json!({"name": "test_trigger_tool_change"}), &caller).await;
+        assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS);
+    }
+    assert!(moved > 0);
+}
+
+#[tokio::test]
+async fn subscription_leaves_a_replica_that_a_reload_removes() {
+    let (old, new) = (Bare::bind().await, Bare::bind().await);
+    let route = |server: &Bare| Route::upstreams(&[server.url("/mcp")]);
+    let cluster = Plan::nodes(1).routes(&[route(&old)]).start().await.unwrap();
+    let url = cluster.url("a");
+    let (mut stream, first) = tokio::join!(listen(&url, "Bearer x"), acknowledge(&old));
+    cluster.write_config(&route(&new).to_string()).unwrap();
+    first.closed(SOON).await;
+    let _second = acknowledge(&new).await;
+    assert_eq!(next_method(&mut stream).await.unwrap(), TOOLS);
+}
+
+#[tokio::test]
+async fn subscriber_hears_each_replica_of_the_cluster_once() {
+    let servers = Upstream::several(2, Upstream::fixture).await.unwrap();
+    let urls = upstream::urls(&servers);
+    let route = Route::upstreams(&urls[..1]).text("listen", "all");
+    let mut cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let mut stream = open(&cluster.url("a"), "subscriptions/listen", "Bearer x").await;
+    next_method(&mut stream).await.expect("an acknowledgement");
+
+    cluster.add("b", &["--upstream", &urls[0], "--upstream", &urls[1]]).await.unwrap();
+    let mut gap = [next_method(&mut stream).await.unwrap(), next_method(&mut stream).await.unwrap()];
+    gap.sort();
+    assert_eq!(gap, [PROMPTS, TOOLS], "the new replica may have had changes");
+    for url in urls.iter().cycle().take(4) {
+        for (tool, expected) in [("test_trigger_tool_change", TOOLS), ("test_trigger_prompt_change", PROMPTS)]
+        {
+            call(url, tool, json!({})).await;
+            assert_eq!(next_method(&mut stream).await.unwrap(), expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn drain_ends_event_stream_without_an_error() {
+    let server = Bare::bind().await;
+    let mut cluster = Plan::nodes(2).upstreams(&[server.url("/mcp")]).start().await.unwrap();
+    let url = cluster.url("a");
+    let (mut stream, _asked) = tokio::join!(open(&url, "events/stream", "Bearer x"), async {
+        let mut asked = server.accept().await;
+        asked.begin("text/event-stream", "data: {\"method\":\"notifications/events/active\"}\n\n").await;
+        asked
+    });
+    next_method(&mut stream).await.expect("the first event");
+    cluster.drain("a", SOON).await.unwrap();
+    assert_eq!(stream.message(SOON).await.unwrap(), None);
+}

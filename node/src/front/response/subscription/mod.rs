@@ -1,0 +1,44 @@
+//! Keeps a `subscriptions/listen` alive at its entry node, since SDK clients do not subscribe again.
+//!
+//! A subscription has a set of *sources*: streams from servers, each opened by the client's request. There is one,
+//! or one per replica with `listen = "all"`. [`merge`] keeps that set right and tells the client about gaps, each
+//! [`source`] reopens its stream, [`renewal`] sends the request, and [`reader`] splits a stream into events.
+//! Keep-alive comments and the end at a drain come from [`super::reattach`], as for other streams.
+
+mod merge;
+mod reader;
+mod renewal;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use crate::front::state::Front;
+use crate::http::response::Response;
+use crate::mcp;
+use crate::routed_request::RoutedRequest;
+use hyper::header::HeaderValue;
+use proto::wire::RequestKind;
+use renewal::Renewal;
+use std::sync::Arc;
+
+impl Front {
+    /// Makes the response to a subscription outlast its source; returns other responses unchanged.
+    ///
+    /// An `events/stream` is never acknowledged as a subscription, so it ends with its source or when its key moves.
+    /// Its client reopens it from its own cursor.
+    pub(in crate::front) fn keep_subscribed(
+        &self,
+        response: Response,
+        request: &RoutedRequest,
+        api_key: Option<HeaderValue>,
+    ) -> Response {
+        if request.kind != RequestKind::Listens
+            || !mcp::is_modern(&request.headers)
+            || !reader::can_read(&response)
+        {
+            return response;
+        }
+        let renewal = Arc::new(Renewal::new(self, request, api_key));
+        self.router.follow_key(response, request).map(|first| merge::merged(renewal, first))
+    }
+}

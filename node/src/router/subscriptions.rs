@@ -1,0 +1,84 @@
+//! Routes requests that listen: to one replica of many, or to wherever their key is.
+
+use super::Router;
+use super::replicas::{ReplicaAt, Survey};
+use crate::http::body::until_moved;
+use crate::http::headers::{NODE, REPLICA};
+use crate::http::response::Response;
+use crate::peer::Delivered;
+use crate::routed_request::{Affinity, RoutedRequest};
+use crate::shared::Backoff;
+use hyper::header::HeaderValue;
+use proto::core::ring::Position;
+use proto::id::{NodeRef, RouteId};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+/// The time limit for connecting to a node.
+const REACH_TIME_MAX: Duration = Duration::from_secs(5);
+/// The pauses between offers to a key's owner that was passed over.
+const OFFER_PAUSE_MIN: Duration = Duration::from_secs(1);
+const OFFER_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+impl Router {
+    /// The route's replicas at all nodes; empty until they are known.
+    pub(crate) fn replicas(&self, route: RouteId) -> watch::Receiver<Vec<ReplicaAt>> {
+        let (cluster, peers) = (self.cluster.clone(), self.peers.clone());
+        self.replica_lists.watch(Survey { route, cluster, peers, backends: self.sessions.backends.clone() })
+    }
+
+    /// Sends a subscription to this replica and no other.
+    pub(crate) async fn listen_at(&self, replica: ReplicaAt, mut request: RoutedRequest) -> Option<Response> {
+        request.headers.insert(REPLICA, HeaderValue::from(replica.tag.0));
+        // The receiver derives the key from the request, and serves one without a key itself.
+        request.affinity = Affinity::Key(Position(0));
+        self.run_at(replica.node, &request).await
+    }
+
+    /// Breaks the stream of a request with a key when another node serves that key.
+    pub(crate) fn follow_key(self: &Arc<Self>, response: Response, request: &RoutedRequest) -> Response {
+        let Affinity::Key(position) = request.affinity else { return response };
+        let world = self.cluster.world();
+        let owner = world.ring.owner(position);
+        let name = owner.and_then(|owner| world.view.get(owner)).map(|member| member.name.as_str());
+        let is_at_owner = response.headers().get(NODE).is_some_and(|node| node.to_str().ok() == name);
+        let offer = owner.filter(|_| !is_at_owner).map(|owner| {
+            let request = request.copy(Affinity::Key(position), self.cluster.next_uid());
+            Box::pin(self.clone().offer(owner, request))
+        });
+        let mut worlds = self.cluster.worlds();
+        let moved = async move {
+            let changed =
+                worlds.wait_for(|world| world.ring.owner(position).is_some_and(|now| Some(now) != owner));
+            match offer {
+                Some(offer) => tokio::select! { _ = changed => {} () = offer => {} },
+                None => drop(changed.await),
+            }
+        };
+        response.map(|body| until_moved(body, moved))
+    }
+
+    /// Resolves when a node accepts the request. It may have been unreachable for a moment, or may lack the route.
+    async fn offer(self: Arc<Self>, node: NodeRef, request: RoutedRequest) {
+        let mut backoff = Backoff::new(OFFER_PAUSE_MIN, OFFER_PAUSE_MAX);
+        loop {
+            sleep(backoff.next_pause()).await;
+            if self.run_at(node, &request).await.is_some() {
+                return;
+            }
+        }
+    }
+
+    async fn run_at(&self, node: NodeRef, request: &RoutedRequest) -> Option<Response> {
+        if node == self.cluster.me() {
+            return Box::pin(self.sessions.proxy.pass(request)).await.ok();
+        }
+        match Box::pin(self.forward(node, request, Instant::now() + REACH_TIME_MAX)).await {
+            Delivered::Response { response, .. } => Some(response),
+            Delivered::Refused(_) | Delivered::NotHere(_) | Delivered::Unsent => None,
+        }
+    }
+}
