@@ -18,14 +18,14 @@ pub(super) fn key(route: &Route, target: &str, headers: &Headers, caller: Caller
 /// The caller that the key identifies. A ring position does not identify one: another key with the same
 /// position is easy to find.
 pub(super) fn who(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Option<Principal> {
-    match (&route.key, caller) {
+    match (route.routing_key(), caller) {
         (Some(Key::Principal), Caller::Known(principal)) => Some(principal),
         _ => key_text(route, target, headers, caller).map(|key| digest(&key)),
     }
 }
 
 fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> Option<Vec<u8>> {
-    match route.key.as_ref()? {
+    match route.routing_key()? {
         Key::Principal => match caller {
             Caller::Known(principal) => Some(principal.0.to_vec()), // the same when its token is renewed
             Caller::Anyone | Caller::Counted(_) => Some(principal(headers).0.to_vec()),

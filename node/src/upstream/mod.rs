@@ -5,6 +5,7 @@
 
 mod bridge;
 mod durable;
+mod eras;
 mod health_check;
 mod http;
 pub(crate) mod http_sse;
@@ -14,6 +15,7 @@ mod reach;
 mod replica;
 mod replicas;
 pub(crate) mod request;
+mod sessionless;
 mod spares;
 pub(crate) mod stdio;
 mod unlisted;
@@ -27,14 +29,15 @@ use request::UpstreamRequest;
 pub(crate) use stdio::{guardian::run as run_guardian, lines};
 
 use crate::config::{ChildCommand, ServedRoutes, Upstream};
-use crate::http::headers::Headers;
+use crate::http::headers::{Headers, SESSION_ID};
 use crate::http::response::Response;
 use crate::mcp;
 use crate::state::{States, new_state};
 use bridge::{Bridges, Callers, Start};
 pub(crate) use durable::Hubs;
 use durable::{Launch, Launcher, relay};
-use hyper::header::HeaderValue;
+use eras::{Era, Eras};
+use hyper::{Method, header::HeaderValue};
 use pipe::{Pipe, PipeState, Unopened};
 use proto::id::Principal;
 use proto::wire::{Content, Reason, Refusal, StateId, StateRef};
@@ -50,6 +53,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Upstreams {
     bridges: Arc<Bridges>,
     callers: Callers,
+    eras: Eras,
     launcher: Arc<Launcher>,
     pub(crate) hubs: Arc<Hubs>,
     spares: Arc<Spares>,
@@ -75,6 +79,7 @@ impl Upstreams {
         Self {
             bridges: Arc::default(),
             callers: Callers::default(),
+            eras: Eras::default(),
             hubs: Hubs::new(&launcher),
             launcher,
             spares: Arc::default(),
@@ -99,7 +104,9 @@ impl Upstreams {
     ) -> Result<Response, Refusal> {
         match (&replica.upstream, replica.http()) {
             (Upstream::Http(_), Some(http)) => http.send(request).await,
-            (Upstream::Stdio(command), _) => Box::pin(self.send_to_child(command, request.whole())).await,
+            (Upstream::Stdio(command), _) => {
+                Box::pin(self.send_to_child(replica, command, request.whole())).await
+            }
             (Upstream::Http(_) | Upstream::HttpSse(_), _) => {
                 Box::pin(self.send_by_sse(replica, request.whole())).await
             }
@@ -124,6 +131,7 @@ impl Upstreams {
 
     async fn send_to_child(
         &self,
+        replica: &Replica,
         command: &Arc<ChildCommand>,
         mut request: UpstreamRequest<'_, Headers>,
     ) -> Result<Response, Refusal> {
@@ -132,12 +140,16 @@ impl Upstreams {
             command: command.clone(),
             env: command.caller_env(&request.headers),
         };
+        let (route, is_modern) = (request.route, mcp::is_modern(&request.headers));
+        if is_modern && route.key.is_none() {
+            let era = Box::pin(self.era(&launch, &request)).await;
+            if era != Era::Sessionless || request.caller.is_none() {
+                return Ok(sessionless::refuse(replica, era, request.body));
+            }
+        }
         let is_shared = match request.state {
             Some(state) => state.content == Content::RecordOnly,
-            None => {
-                command.state.is_per_caller()
-                    || (command.content().is_some() && mcp::is_modern(&request.headers))
-            }
+            None => command.state.is_per_caller() || (command.content().is_some() && is_modern),
         };
         let source = match (request.caller, request.state) {
             (Some(caller), _) if is_shared => {
@@ -152,17 +164,36 @@ impl Upstreams {
         let is_ready = || goes_on && self.spares.has(&request.route.path, command);
         request.caller = request.caller.map(|caller| launch.client_of(caller));
         let open = start(self.launcher.clone(), launch, source);
-        match mcp::is_modern(&request.headers) {
+        match is_modern {
             true if request.caller.is_some() => self.callers.exchange(open, request).await,
-            // Without an affinity key callers can't be told apart, and this revision needs a child for each.
+            // The request lacks the route's affinity key, and this revision needs a child for each caller.
             true => Ok(bridge::has_sessions_only(request.body)),
             false => {
                 let open = async { open.await.map_err(Unopened::from) };
                 let takes_time = || !is_ready();
                 let start = Start { open, time_max: command.start_timeout, goes_on, takes_time };
-                Box::pin(self.bridges.exchange(start, request)).await
+                let initializes = request.method == Method::POST && !request.headers.contains_key(SESSION_ID);
+                let mut response = Box::pin(self.bridges.exchange(start, request)).await?;
+                if initializes && route.key.is_none() {
+                    if response.headers().contains_key(SESSION_ID) {
+                        self.eras.note_session(route.id, command);
+                    } else if sessionless::explain_refusal(replica, route, &mut response) {
+                        self.eras.doubt_sessions(route.id, command);
+                    }
+                }
+                Ok(response)
             }
         }
+    }
+
+    /// Whether a route's server has sessions. If that is unknown, a child is started to find out.
+    async fn era(&self, launch: &Launch, request: &UpstreamRequest<'_, Headers>) -> Era {
+        if request.route.keeps_state() {
+            return Era::Unknown; // that child would leave a state behind
+        }
+        let time_max = sessionless::patience(request.body, launch.command.start_timeout);
+        let open = start(self.launcher.clone(), launch.clone(), Source::New);
+        self.eras.find(request.route.id, &launch.command, open, time_max).await
     }
 
     /// Applies the settings of stdio routes, and starts their spare children.
@@ -189,6 +220,7 @@ impl Upstreams {
     /// Ends all bridged servers; returns when no child is left.
     pub(crate) async fn end_bridged(&self) {
         self.callers.end_all();
+        self.eras.end_probes();
         self.bridges.end_starts();
         self.spares.end_all();
         self.launcher.children.ended().await;

@@ -173,7 +173,9 @@ async fn discovered(response: Response, request: &RoutedRequest, calls: &Calls) 
         Payload::Buffered(asked) if code == mcp::INVALID_PARAMS => !modern::is_complete(asked),
         Payload::Buffered(_) | Payload::Streaming(_) => MODERN_ERRORS.contains(&code),
     };
-    if code.is_some_and(is_modern) {
+    // The bridge's own refusal has the right form, and may name a missing setting.
+    let is_bridges = request.route.is_bridged() && head.status == StatusCode::NOT_FOUND;
+    if is_bridges || code.is_some_and(is_modern) {
         Response::from_parts(head, full(body))
     } else {
         errors::method_not_found(calls)

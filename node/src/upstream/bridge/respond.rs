@@ -142,7 +142,7 @@ pub(super) fn ended() -> Response {
 }
 
 /// A server's message with an HTTP status of its own.
-pub(super) fn json_with(status: StatusCode, message: impl Into<Bytes>) -> Response {
+pub(in crate::upstream) fn json_with(status: StatusCode, message: impl Into<Bytes>) -> Response {
     let mut response = json(message);
     *response.status_mut() = status;
     response
