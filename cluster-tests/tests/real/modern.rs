@@ -2,6 +2,8 @@
 //! their upstream, affinity by caller, and subscriptions.
 
 pub(crate) mod bare;
+mod stdio;
+mod subscriptions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -300,7 +302,7 @@ async fn listen(url: &str, caller: &str) -> http::Stream {
 }
 
 #[tokio::test]
-async fn a_subscription_hears_what_its_caller_causes_and_ends_without_a_result_when_its_node_dies() {
+async fn subscription_survives_the_owner_of_its_key() {
     let Parts { mut cluster, upstreams: _upstreams } = by_principal().await;
     let owner = ask(&cluster.url("a"), "server/discover", json!({}), "Bearer x").await;
     let owner = owner.header("ringway-node").unwrap().to_owned();
@@ -311,9 +313,10 @@ async fn a_subscription_hears_what_its_caller_causes_and_ends_without_a_result_w
     let changed = stream.message(SOON).await.unwrap().expect("a notification");
     assert_eq!(changed["method"], "notifications/tools/list_changed");
     cluster.kill(&owner).await.unwrap();
-    // Every SDK's client takes that for lost and listens anew; an error would be an answer.
-    assert!(stream.event(SOON).await.unwrap().is_none());
-    listen(&cluster.url(&others[0]), "Bearer x").await;
+    let gap = stream.message(SOON).await.unwrap().expect("a notification for the gap");
+    assert_eq!((&gap["method"], &gap["params"]["_meta"]), (&changed["method"], &changed["params"]["_meta"]));
+    call(&cluster.url(&others[0]), "test_trigger_tool_change", json!({})).await;
+    assert_eq!(stream.message(SOON).await.unwrap(), Some(changed));
 }
 
 #[tokio::test]

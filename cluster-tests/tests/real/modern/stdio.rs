@@ -1,0 +1,69 @@
+//! Requests without a session, on stdio routes without `affinity`.
+
+use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::mcp::{Session, initialize};
+use cluster_tests::real::route::Route;
+use cluster_tests::real::{http, issuer, places, upstream};
+use serde_json::json;
+
+use super::{ask, headers};
+
+/// Refuses `initialize`, and answers all other requests with its process id.
+const SESSIONLESS: &str = r#"
+while read -r line; do
+  id=${line#*\"id\":}
+  case $line in
+    *\"initialize\"*) answer='"error":{"code":-32022,"message":"no","data":{"supported":["2026-07-28"]}}' ;;
+    *) answer="\"result\":{\"pid\":$$}" ;;
+  esac
+  echo "{\"jsonrpc\":\"2.0\",\"id\":${id%%,*},$answer}"
+done
+"#;
+
+fn sessionless() -> Route {
+    let script = places::scratch("sessionless").unwrap().join("server.sh");
+    std::fs::write(&script, SESSIONLESS).unwrap();
+    Route::command(&["sh".to_owned(), script.to_str().unwrap().to_owned()])
+}
+
+#[tokio::test]
+async fn each_authenticated_caller_gets_a_child_only_if_the_server_has_no_sessions() {
+    let (alice, bob) = (issuer::api_key("alice").await.unwrap(), issuer::api_key("bob").await.unwrap());
+    let file = places::scratch("sessionless-keys").unwrap().join("api-keys");
+    std::fs::write(&file, [alice.1, bob.1].concat()).unwrap();
+    let dual_era = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/both");
+    let routes =
+        [sessionless(), dual_era].map(|route| route.table("auth", &[("api_keys", file.to_str().unwrap())]));
+    let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
+    let mut children = Vec::new();
+    for caller in [alice.0, bob.0].map(|key| format!("Bearer {key}")) {
+        for (node, method) in [("a", "tools/list"), ("b", "server/discover")] {
+            let reply = ask(&cluster.url(node), method, json!({}), &caller).await.reply().unwrap();
+            children.push(reply["result"]["pid"].as_u64().unwrap_or_else(|| panic!("{reply}")));
+            let refused = ask(&cluster.node(node).url("/both"), "server/discover", json!({}), &caller).await;
+            assert_eq!(refused.status, 404, "the client falls back to a session");
+        }
+    }
+    assert!(children[0] == children[1] && children[2] == children[3], "{children:?}");
+    assert_ne!(children[0], children[2]);
+}
+
+#[tokio::test]
+async fn anonymous_callers_are_told_the_setting() {
+    let dual_era = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/both");
+    let cluster = Plan::nodes(1).routes(&[sessionless(), dual_era]).start().await.unwrap();
+    let (url, both) = (cluster.url("a"), cluster.node("a").url("/both"));
+    let legacy = &headers("initialize", None, "")[1..3];
+    for (answer, code) in [
+        (http::request("POST", &url, legacy, initialize(1).to_string()).await.unwrap(), -32022),
+        (ask(&url, "server/discover", json!({}), "Bearer x").await, -32022),
+        (ask(&url, "tools/list", json!({}), "Bearer x").await, -32022),
+        (ask(&both, "server/discover", json!({}), "Bearer x").await, -32601),
+        (ask(&both, "tools/list", json!({}), "Bearer x").await, -32600),
+    ] {
+        let error = &answer.reply().unwrap()["error"];
+        assert_eq!(error["code"], code, "{error}");
+        assert!(error["message"].as_str().unwrap().contains("affinity = { principal = true }"), "{error}");
+    }
+    Session::open(&both).await.unwrap();
+}
