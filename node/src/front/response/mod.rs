@@ -9,3 +9,4 @@ mod plain;
 pub(super) mod reattach;
 pub(super) mod rescue;
 pub(super) mod resume;
+mod subscription;
