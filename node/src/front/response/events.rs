@@ -29,8 +29,8 @@ pub(crate) enum Kind {
     Response,
     /// The same in MCP 2026-07-28, which has no resumption.
     ModernResponse,
-    /// The response to `subscriptions/listen`: it never ends by itself. Its client subscribes again when the
-    /// stream ends without a result; rmcp's client takes an error for a refusal, so none is sent.
+    /// The response to `subscriptions/listen` or `events/stream`: it never ends by itself. An end without a result tells
+    /// its client to subscribe again; rmcp's client takes an error for a refusal, so none is sent.
     Subscription,
 }
 
