@@ -6,10 +6,11 @@ use crate::auth::Auth;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::config::{AdminToken, Config, Limits, ServedRoutes};
+use crate::dns::NameServer;
 use crate::events::{Events, Passed, upstream_watch};
 use crate::front;
 use crate::front::{AllowedHosts, Front, Listener};
-use crate::gossip::{Gossip, Seeds, Wire};
+use crate::gossip::{Gossip, Seeds, Wire, client_address};
 use crate::lifecycle::drain::{Drain, RunningListener};
 use crate::lifecycle::drain_signal::DrainSignal;
 use crate::lifecycle::reload::{Reload, Source};
@@ -36,7 +37,7 @@ use crate::tls::server::{Renewal, Tls};
 use anyhow::Context;
 use arc_swap::ArcSwap;
 use proto::core::view::{Member, Phase};
-use proto::id::{Incarnation, NodeRef, SealKeys, Tag};
+use proto::id::{Incarnation, NodeName, NodeRef, SealKeys, Tag};
 use proto::wire::{News, Note, WireVersion, codec};
 use std::{
     net::SocketAddr,
@@ -70,7 +71,7 @@ type Tasks = JoinSet<anyhow::Result<()>>;
 
 /// A node that has bound its addresses and built its parts, and serves.
 pub(crate) struct Node {
-    me: Member,
+    ready_line: String,
     /// Over the admin endpoint, with the time that it may take.
     asked_to_drain: mpsc::Receiver<Duration>,
     drain: Drain,
@@ -82,11 +83,14 @@ pub(crate) struct Node {
 struct Sockets {
     clients: Listener,
     operators: Listener,
+    resolvers: Option<NameServer>,
     /// Of the clients' certificate.
     renewal: Option<Renewal>,
     bound: Arc<Bound>,
     control: ControlInbox,
     advertise: SocketAddr,
+    /// Where clients reach `clients`; at least one address.
+    client_addresses: Vec<SocketAddr>,
 }
 
 impl Sockets {
@@ -109,7 +113,15 @@ impl Sockets {
             advertise.set_port(peer.port());
         }
         let bound = Arc::new(bound.behind_proxy(config.peers_behind_proxy));
-        Ok(Self { clients, operators, renewal, bound, control, advertise })
+        let resolvers = config.dns.as_ref().map(NameServer::bind).transpose()?;
+        let client_addresses = client_addresses(config, clients.addr, advertise)?;
+        Ok(Self { clients, operators, resolvers, renewal, bound, control, advertise, client_addresses })
+    }
+
+    fn ready_line(&self, name: &NodeName) -> String {
+        let (listen, peer, admin) = (self.clients.addr, self.advertise, self.operators.addr);
+        let dns = self.resolvers.as_ref().map(|server| format!(" dns={}", server.addr)).unwrap_or_default();
+        format!("ringway ready name={name} listen={listen} peer={peer} admin={admin}{dns}")
     }
 }
 
@@ -131,6 +143,7 @@ impl Node {
         BUDGET.set_limit(config.buffered_len_max);
         let mut sockets = Sockets::bind(&config).await?;
         let me = identify(&config, &sockets);
+        let ready_line = sockets.ready_line(&me.name);
         let mut tasks = JoinSet::new();
         let metrics = start_telemetry(&config, &mut sockets, &me, &mut tasks);
         let (events, news) = Events::new(me.name.clone(), metrics.clone());
@@ -155,6 +168,10 @@ impl Node {
         let sender = router.peers.clone();
         let wire = Wire { send: Box::new(move |to, message| sender.gossip(to, message)), inbox: messages };
         let gossip = Arc::new(Gossip::start(&me, &config.cluster, seeds.clone(), wire).await?);
+        gossip.announce_client_addresses(&sockets.client_addresses).await;
+        if let Some(server) = sockets.resolvers {
+            tasks.spawn(server.run(router.cluster.clone(), gossip.clone()));
+        }
 
         let (requests, carrying) = (TaskTracker::new(), CancellationToken::new());
         let handler = PeerRequests::new(router.clone(), requests.clone(), carrying.clone());
@@ -201,7 +218,7 @@ impl Node {
             latest_routes: watch::Sender::new(routes.clone()),
             routes,
             auth,
-            hosts: AllowedHosts::new(me.listen, config.allowed_hosts),
+            hosts: AllowedHosts::new(sockets.clients.addr, config.allowed_hosts),
             allowed_origins: config.allowed_origins,
             audit: audit.clone(),
             metrics: metrics.clone(),
@@ -235,13 +252,12 @@ impl Node {
             requests,
             carrying,
         };
-        Ok(Self { me, asked_to_drain, drain, tasks, audit })
+        Ok(Self { ready_line, asked_to_drain, drain, tasks, audit })
     }
 
     /// The one line on stdout.
     pub(crate) fn ready_line(&self) -> String {
-        let Member { name, listen, peer, admin, .. } = &self.me;
-        format!("ringway ready name={name} listen={listen} peer={peer} admin={admin}")
+        self.ready_line.clone()
     }
 
     /// Serves until `stop`, then drains.
@@ -274,6 +290,25 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// The configured client addresses, or else the one that follows from the bound address and the peer address.
+fn client_addresses(
+    config: &Config,
+    listen: SocketAddr,
+    peer: SocketAddr,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let with_port =
+        |at: &SocketAddr| if at.port() == 0 { SocketAddr::new(at.ip(), listen.port()) } else { *at };
+    if !config.client_addresses.is_empty() {
+        return Ok(config.client_addresses.iter().map(with_port).collect());
+    }
+    let derived = client_address(listen, peer);
+    anyhow::ensure!(
+        config.dns.is_none() || !derived.ip().is_unspecified(),
+        "can't tell this node's address for DNS answers, since listen is IPv4 and peer is IPv6: set client_address"
+    );
+    Ok(vec![derived])
 }
 
 /// What the node counts, and the export of its spans where a collector is configured.
@@ -426,7 +461,7 @@ fn identify(config: &Config, sockets: &Sockets) -> Member {
         name,
         node,
         phase: Phase::Joining,
-        listen: sockets.clients.addr,
+        listen: sockets.client_addresses[0],
         peer: advertise,
         admin: sockets.operators.addr,
         #[cfg(not(feature = "made-up-next"))]

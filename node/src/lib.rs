@@ -11,6 +11,7 @@ mod clock;
 mod cluster;
 mod cluster_queries;
 mod config;
+mod dns;
 mod events;
 mod file_watch;
 mod front;

@@ -37,6 +37,9 @@ pub(super) fn run(file: &Path) -> Result<(), Failure> {
             }
             let secret = config.secret_file.as_deref().and_then(config::exposure);
             secret.iter().chain(&config.exposures()).for_each(|exposure| say(exposure));
+            if let Some(dns) = &config.dns {
+                say(&format!("answers DNS for {dns}"));
+            }
             if has_state {
                 say(&format!("state is kept in {}", state_dir.display()));
             }

@@ -8,7 +8,7 @@ use crate::config::{self, Config, Flags, Variables};
 use crate::file_watch::Watched;
 use crate::lifecycle::reload::Source;
 use crate::shared::{cores, visible};
-use crate::telemetry;
+use crate::{sys, telemetry};
 use anyhow::Context;
 use std::{io::Write, path::PathBuf};
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,6 +16,10 @@ use tokio::signal::unix::{SignalKind, signal};
 pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
     memory::keep_pages_small();
     let (config, file, flags) = configure(args)?;
+    if config.dns.is_some() {
+        // Before any thread starts. The privilege is meant for port 53, not for stdio servers.
+        sys::current().withhold_low_ports();
+    }
     telemetry::start_logging(&config.log, config.log_format)
         .map_err(|error| Failure::Usage(format!("ringway: {error}")))?;
     for name in flags.variables.unknown() {

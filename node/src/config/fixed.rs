@@ -11,10 +11,14 @@ impl Config {
         let file =
             |path: Option<&std::path::PathBuf>| path.map_or_else(none, |path| path.display().to_string());
         let tls = self.tls.as_ref();
+        let clients: Vec<_> = self.client_addresses.iter().map(|at| at.to_string()).collect();
+        let clients: Vec<_> = clients.iter().map(|at| at.strip_suffix(":0").unwrap_or(at)).collect();
         vec![
             ("cluster", self.cluster.to_string()),
             ("name", self.name.to_string()),
             ("listen", self.listen.to_string()),
+            ("client_address", if clients.is_empty() { none() } else { clients.join(", ") }),
+            ("dns", self.dns.as_ref().map_or_else(none, ToString::to_string)),
             ("peer", self.peer.to_string()),
             ("advertise", self.advertise.as_ref().map_or_else(none, ToString::to_string)),
             ("admin", self.admin.to_string()),

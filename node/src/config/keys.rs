@@ -1,9 +1,14 @@
 //! The keys that a node's file may have, besides those of its routes.
 
-pub(super) const NODE_KEYS: [&str; 24] = [
+pub(super) const NODE_KEYS: [&str; 29] = [
     "cluster",
     "name",
     "listen",
+    "client_address",
+    "dns_name",
+    "dns_servers",
+    "dns_listen",
+    "dns_ttl",
     "peer",
     "advertise",
     "admin",

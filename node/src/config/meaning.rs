@@ -7,7 +7,7 @@ use super::routes::Short;
 use super::variables::{ADMIN_TOKEN, SECRET, TLS_CERT, TLS_KEY};
 use super::written::{At, Mistake, Mistakes, Place, Table};
 use super::{
-    AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, isolated, limits,
+    AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, dns, isolated, limits,
     parse_secrets, routes, token,
 };
 use crate::shared::text;
@@ -63,6 +63,8 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
         (&seeds, secret.is_some()),
         m,
     );
+    let client_addresses = dns::client_addresses(&mut table, m);
+    let dns = dns::read(&mut table, addresses.as_ref(), &client_addresses, m);
     let config = file.map(|(path, _)| path);
     let (cert, key) = (flags.tls_cert.map(of_flag), flags.tls_key.map(of_flag));
     let (cert, key) = (cert.or_else(|| table.variable(TLS_CERT)), key.or_else(|| table.variable(TLS_KEY)));
@@ -117,6 +119,8 @@ pub(crate) fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, 
             cluster,
             name,
             listen: addresses.listen,
+            client_addresses,
+            dns,
             peer: addresses.peer,
             advertise: addresses.advertise,
             admin: addresses.admin,

@@ -9,6 +9,7 @@ mod cluster_name;
 mod collector;
 mod command;
 mod confidential;
+mod dns;
 mod fixed;
 mod isolated;
 mod keys;
@@ -41,6 +42,7 @@ pub(crate) use auth::{Auth, Jwks, Jwt, RegisteredClient};
 pub(crate) use cluster_name::ClusterName;
 pub(crate) use collector::Collector;
 pub(crate) use command::SAVED_PLACE;
+pub(crate) use dns::Dns;
 pub(crate) use fixed::Fixed;
 pub(crate) use launch::Launch;
 pub(crate) use limits::{Limits, NewSessions, StateFolders};
@@ -84,6 +86,10 @@ pub(crate) struct Config {
     pub(crate) cluster: ClusterName,
     pub(crate) name: NodeName,
     pub(crate) listen: SocketAddr,
+    /// Where clients reach the node, if that does not follow from `listen`. Port 0 stands for the port of `listen`.
+    pub(crate) client_addresses: Vec<SocketAddr>,
+    /// The name server, if it is on.
+    pub(crate) dns: Option<Dns>,
     pub(crate) peer: OwnAddress,
     /// What peers dial, where that is not `peer`.
     pub(crate) advertise: Option<OwnAddress>,

@@ -124,8 +124,21 @@ pub(super) fn namesakes(chitchat: &Chitchat, cluster: &ClusterName, name: &NodeN
     members.filter(|(member, _)| member.node.tag == tag).collect()
 }
 
+/// Where clients reach a node that listens at `listen`: a wildcard stands for the node's address among its peers.
+/// It stays a wildcard if the listener does not accept that address.
+pub(crate) fn client_address(listen: SocketAddr, peer: SocketAddr) -> SocketAddr {
+    let peer = peer.ip().to_canonical();
+    let is_accepted = listen.is_ipv6() || peer.is_ipv4();
+    if listen.ip().is_unspecified() && is_accepted { SocketAddr::new(peer, listen.port()) } else { listen }
+}
+
 /// `None` while a node's keys are incomplete or can't be parsed.
-fn member(cluster: &ClusterName, id: &ChitchatId, state: &NodeState, dead: bool) -> Option<(Member, u32)> {
+pub(super) fn member(
+    cluster: &ClusterName,
+    id: &ChitchatId,
+    state: &NodeState,
+    dead: bool,
+) -> Option<(Member, u32)> {
     let name: NodeName = id.node_id.parse().ok()?;
     let address = |key| state.get(key)?.parse::<SocketAddr>().ok();
     // A phase of a later version counts as draining: the node keeps its sessions and gets no new ones.
@@ -136,7 +149,8 @@ fn member(cluster: &ClusterName, id: &ChitchatId, state: &NodeState, dead: bool)
         node: NodeRef { tag: Tag::of(cluster.as_str(), &name), inc },
         name,
         phase: if dead { Phase::Dead } else { phase },
-        listen: address(LISTEN)?,
+        // 0.1.0 and 0.2.0 announce the address that they have bound.
+        listen: client_address(address(LISTEN)?, id.gossip_advertise_addr),
         peer: id.gossip_advertise_addr,
         admin: address(ADMIN)?,
         version: state.get(VERSION)?.to_owned(),

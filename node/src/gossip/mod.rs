@@ -5,11 +5,14 @@ mod carrier;
 pub(crate) mod forgotten;
 mod limit;
 pub(crate) mod members;
+mod reach;
 mod retired;
 mod seeds;
 
 use crate::gossip::members::Census;
 pub(crate) use carrier::Wire;
+pub(crate) use members::client_address;
+pub(crate) use reach::Reach;
 pub(crate) use retired::{RETIRED_LEN_MAX, Retirements};
 pub(crate) use seeds::{Resolved, Seeds};
 
@@ -133,6 +136,24 @@ impl Gossip {
         self.handle
             .with_chitchat(|chitchat| members::announce_sessions(chitchat.self_node_state(), sessions))
             .await;
+    }
+
+    /// Announces where clients reach this node. To be called before [`announce`](Self::announce).
+    pub(crate) async fn announce_client_addresses(&self, addresses: &[SocketAddr]) {
+        self.handle
+            .with_chitchat(|chitchat| reach::announce_addresses(chitchat.self_node_state(), addresses))
+            .await;
+    }
+
+    pub(crate) async fn announce_parked(&self, is_parked: bool) {
+        self.handle
+            .with_chitchat(|chitchat| reach::announce_parked(chitchat.self_node_state(), is_parked))
+            .await;
+    }
+
+    /// Whether and where clients can use each node.
+    pub(crate) async fn reach(&self) -> Vec<Reach> {
+        self.handle.with_chitchat(|chitchat| reach::all(chitchat, &self.cluster)).await
     }
 
     /// Announces the nodes that operators have declared gone for good at this node.

@@ -57,6 +57,7 @@ async fn tell_gossip(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()> {
     let mut phases = cluster.phases();
     loop {
         let phase = *phases.borrow_and_update();
+        gossip.announce_parked(cluster.is_parked()).await;
         gossip.announce_phase(phase).await;
         gossip.announce_incarnation(cluster.me().inc).await;
         gossip.announce_sessions(cluster.sessions().load(Ordering::Relaxed)).await;

@@ -48,6 +48,9 @@ pub(crate) trait System: Debug + Sync {
     /// Has the kernel kill the command's process when the thread that spawns it exits.
     fn kill_with_parent(&self, _command: &mut Command) {}
 
+    /// Keeps programs that this thread and its later threads start from inheriting the right to bind ports below 1024.
+    fn withhold_low_ports(&self) {}
+
     /// The processes below `ancestor`, parents first.
     fn descendants(&self, _ancestor: Pid) -> Vec<Pid> {
         Vec::new()

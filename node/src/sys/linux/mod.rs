@@ -74,6 +74,14 @@ impl System for Linux {
         unsafe { command.pre_exec(prepare) };
     }
 
+    #[expect(unsafe_code, reason = "PR_CAP_AMBIENT has no safe wrapper")]
+    fn withhold_low_ports(&self) {
+        const CAP_NET_BIND_SERVICE: libc::c_ulong = 10;
+        let (lower, unused) = (libc::PR_CAP_AMBIENT_LOWER as libc::c_ulong, 0 as libc::c_ulong);
+        // SAFETY: the call takes only numbers.
+        unsafe { libc::prctl(libc::PR_CAP_AMBIENT, lower, CAP_NET_BIND_SERVICE, unused, unused) };
+    }
+
     fn descendants(&self, ancestor: Pid) -> Vec<Pid> {
         procfs::descendants(ancestor)
     }

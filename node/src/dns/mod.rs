@@ -1,0 +1,94 @@
+//! An authoritative name server for the cluster's own name, which resolves to the client addresses of ready nodes.
+//!
+//! [`roster`] tracks those nodes, [`zone`] answers one message, and [`udp`] and [`tcp`] carry messages.
+
+mod roster;
+mod tcp;
+mod udp;
+mod zone;
+
+use crate::cluster::Cluster;
+use crate::config::Dns;
+use crate::gossip::Gossip;
+use anyhow::Context;
+use roster::Roster;
+use std::{
+    io,
+    net::{SocketAddr, TcpListener, UdpSocket},
+    sync::Arc,
+};
+use tokio::sync::oneshot;
+use zone::{Transport, Zone};
+
+/// With port 0, the port that UDP gets may be in use for TCP.
+const BIND_ATTEMPTS: usize = 20;
+
+/// A name server whose sockets are bound.
+#[derive(Debug)]
+pub(crate) struct NameServer {
+    zone: Zone,
+    udp: UdpSocket,
+    tcp: TcpListener,
+    pub(crate) addr: SocketAddr,
+}
+
+impl NameServer {
+    pub(crate) fn bind(config: &Dns) -> anyhow::Result<Self> {
+        let zone = Zone::new(config).context("dns_name")?;
+        let (udp, tcp) = bind_both(config.listen).map_err(|error| {
+            anyhow::anyhow!("dns_listen {} (UDP and TCP): {error}{}", config.listen, remedy(&error))
+        })?;
+        Ok(Self { zone, addr: udp.local_addr()?, udp, tcp })
+    }
+
+    /// Answers queries until the process ends.
+    ///
+    /// # Errors
+    /// If the server can't start, or has stopped.
+    pub(crate) async fn run(self, cluster: Arc<Cluster>, gossip: Arc<Gossip>) -> anyhow::Result<()> {
+        let roster = Arc::new(Roster::new(cluster));
+        let (report, ended) = oneshot::channel();
+        // On a thread of its own, so that a flood of queries can't delay the beats that renew the lease.
+        let served = roster.clone();
+        std::thread::Builder::new().name("dns".to_owned()).spawn(move || report.send(self.serve(served)))?;
+        tokio::select! {
+            () = roster.follow(&gossip) => {}
+            ended = ended => ended.context("the name server has panicked")?.context("name server")?,
+        }
+        anyhow::bail!("the name server has stopped")
+    }
+
+    fn serve(self, roster: Arc<Roster>) -> io::Result<()> {
+        let Self { zone, udp, tcp, .. } = self;
+        let respond =
+            Arc::new(move |query: &[u8], transport| zone.respond(query, transport, &roster.addresses()));
+        let over_udp = respond.clone();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async {
+            tokio::select! {
+                ended = udp::serve(udp, move |query| over_udp(query, Transport::Udp)) => ended,
+                ended = tcp::serve(tcp, move |query| respond(query, Transport::Tcp)) => ended,
+            }
+        })
+    }
+}
+
+fn bind_both(at: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
+    let bind = || {
+        let udp = UdpSocket::bind(at)?;
+        let tcp = TcpListener::bind(udp.local_addr()?)?;
+        Ok((udp, tcp))
+    };
+    let retries = if at.port() == 0 { BIND_ATTEMPTS } else { 0 };
+    (0..retries).fold(bind(), |bound, _| bound.or_else(|_| bind()))
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::PermissionDenied {
+        "; a port below 1024 needs the capability CAP_NET_BIND_SERVICE"
+    } else if error.kind() == io::ErrorKind::AddrInUse {
+        "; if a local resolver such as systemd-resolved has the port, set dns_listen to one of this host's addresses"
+    } else {
+        ""
+    }
+}

@@ -1,0 +1,146 @@
+//! Tracks the client addresses of the nodes that are ready.
+//!
+//! A hung node stays an active member for about 5 s, and only its witnesses hear its beats. So the roster watches
+//! gossip's heartbeat counters, which reach every node at no further cost. Silence only takes a node out of the
+//! answers: it leads to no verdict, and the node is back with its next heartbeat.
+
+use crate::cluster::Cluster;
+use crate::gossip::{Gossip, Reach};
+use arc_swap::ArcSwap;
+use proto::core::view::Phase;
+use proto::id::NodeRef;
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
+use tokio::time::MissedTickBehavior;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// 1.8 s: longer than a lease, and short enough to leave a second of the promised 3 s for gossip's delay. Silence is
+/// counted in polls, so that a node that stalls does not blame the others.
+const SILENT_POLLS_MAX: u32 = 18;
+
+#[derive(Debug)]
+pub(super) struct Roster {
+    cluster: Arc<Cluster>,
+    ready: ArcSwap<Vec<IpAddr>>,
+}
+
+impl Roster {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster, ready: ArcSwap::default() }
+    }
+
+    /// The addresses of ready nodes. Empty if this node knows of none, or can't rely on what it knows.
+    pub(super) fn addresses(&self) -> Arc<Vec<IpAddr>> {
+        let is_informed = match self.cluster.phase() {
+            Phase::Joining => false,
+            Phase::Active => self.cluster.is_leased() || !self.cluster.is_parked(),
+            // It gives up its lease on purpose, and still hears the others.
+            Phase::Draining | Phase::Dead => true,
+        };
+        if is_informed { self.ready.load_full() } else { Arc::default() }
+    }
+
+    /// Keeps the addresses up to date. Never returns.
+    pub(super) async fn follow(&self, gossip: &Gossip) {
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut heartbeats = Heartbeats::default();
+        loop {
+            polls.tick().await;
+            let heard = heartbeats.poll(gossip.reach().await);
+            let world = self.cluster.world();
+            // The view knows of killed nodes before gossip does.
+            let is_active = |node| world.view.get(node).is_some_and(|member| member.phase == Phase::Active);
+            let ready = ready_addresses(&heard, self.cluster.me(), is_active);
+            let before = self.ready.load();
+            if ready != **before {
+                let added: Vec<_> = ready.iter().filter(|ip| before.binary_search(ip).is_err()).collect();
+                let removed: Vec<_> = before.iter().filter(|ip| ready.binary_search(ip).is_err()).collect();
+                tracing::info!(?added, ?removed, "the addresses for DNS answers have changed");
+                self.ready.store(Arc::new(ready));
+            }
+        }
+    }
+}
+
+/// Each node's latest heartbeat, and the number of polls since it grew.
+#[derive(Default)]
+struct Heartbeats(HashMap<NodeRef, (u64, u32)>);
+
+impl Heartbeats {
+    /// Returns the nodes whose heartbeat has grown lately. A node's first heartbeat may be old, so it does not count.
+    fn poll(&mut self, mut nodes: Vec<Reach>) -> Vec<Reach> {
+        let before = std::mem::take(&mut self.0);
+        nodes.retain(|reach| {
+            let silent_polls = match before.get(&reach.node) {
+                Some(&(heartbeat, _)) if reach.heartbeat > heartbeat => 0,
+                Some(&(_, polls)) => polls.saturating_add(1),
+                None => SILENT_POLLS_MAX,
+            };
+            self.0.insert(reach.node, (reach.heartbeat, silent_polls));
+            silent_polls < SILENT_POLLS_MAX
+        });
+        nodes
+    }
+}
+
+/// Sorted, without duplicates. Loopback addresses count only if this node has one too, as in a cluster on one machine.
+fn ready_addresses(heard: &[Reach], me: NodeRef, is_active: impl Fn(NodeRef) -> bool) -> Vec<IpAddr> {
+    let is_local =
+        heard.iter().any(|reach| reach.node == me && reach.addresses.iter().any(IpAddr::is_loopback));
+    let ready = heard.iter().filter(|reach| !reach.is_parked && is_active(reach.node));
+    let addresses = ready.flat_map(|reach| &reach.addresses).map(IpAddr::to_canonical);
+    let mut addresses: Vec<_> =
+        addresses.filter(|ip| !ip.is_unspecified() && (is_local || !ip.is_loopback())).collect();
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Incarnation, Tag};
+
+    fn node(tag: u32) -> NodeRef {
+        NodeRef { tag: Tag(tag), inc: Incarnation(1) }
+    }
+
+    fn reach(tag: u32, addresses: &str) -> Reach {
+        let addresses = addresses.split(' ').map(|ip| ip.parse().expect("an address")).collect();
+        Reach { node: node(tag), heartbeat: 0, is_parked: false, addresses }
+    }
+
+    #[test]
+    fn node_is_heard_while_its_heartbeat_grows() {
+        let mut heartbeats = Heartbeats::default();
+        let mut is_heard =
+            |heartbeat| !heartbeats.poll(vec![Reach { heartbeat, ..reach(1, "::1") }]).is_empty();
+        assert!(!is_heard(7) && !is_heard(7), "it may have hung before this node joined");
+        assert!((0..SILENT_POLLS_MAX).all(|_| is_heard(8)));
+        assert!(!is_heard(8));
+        assert!(is_heard(9));
+    }
+
+    #[test]
+    fn forgets_nodes_that_gossip_has_dropped() {
+        let mut heartbeats = Heartbeats::default();
+        heartbeats.poll(vec![reach(1, "::1")]);
+        heartbeats.poll(Vec::new());
+        assert!(heartbeats.0.is_empty());
+    }
+
+    #[test]
+    fn lists_only_active_nodes_that_are_not_parked() {
+        let parked = Reach { is_parked: true, ..reach(2, "10.0.0.2") };
+        let heard = [reach(1, "fd00::1 10.0.0.1"), parked, reach(3, "10.0.0.3"), reach(4, "::ffff:10.0.0.1")];
+        let ready = ready_addresses(&heard, node(3), |other| other != node(3));
+        assert_eq!(format!("{ready:?}"), "[10.0.0.1, fd00::1]");
+    }
+
+    #[test]
+    fn omits_addresses_that_clients_cannot_use() {
+        let heard = [reach(1, "10.0.0.1"), reach(2, "127.0.0.1"), reach(3, "0.0.0.0")];
+        assert_eq!(format!("{:?}", ready_addresses(&heard, node(1), |_| true)), "[10.0.0.1]");
+        assert_eq!(format!("{:?}", ready_addresses(&heard, node(2), |_| true)), "[10.0.0.1, 127.0.0.1]");
+    }
+}
