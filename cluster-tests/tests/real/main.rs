@@ -19,6 +19,7 @@ mod conformance;
 mod container;
 mod dashboard;
 mod discreet;
+mod dns;
 mod drain;
 mod end_session;
 mod events;

@@ -1,0 +1,162 @@
+//! The cluster's name server. Nodes listen on loopback and state client addresses of the ranges for documentation,
+//! to which nothing connects.
+
+mod query;
+
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::time::Duration;
+
+use anyhow::ensure;
+use cluster_tests::real::binaries::run_ringway;
+use cluster_tests::real::cluster::{Cluster, Node, Plan, SETTLE_DEADLINE};
+use cluster_tests::real::cpu::Cost;
+use cluster_tests::real::places;
+use cluster_tests::real::wait::wait_for;
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
+
+const NAME: &str = "mcp.example.test.";
+const ZONE: &str = "dns_name = 'mcp.example.test'\ndns_servers = ['ns1.example.test', 'ns2.example.test']\n";
+
+/// Node `a` is at 192.0.2.1 and 2001:db8::1, `b` at .2 and ::2, and so on.
+fn number(name: char) -> u8 {
+    name as u8 - b'a' + 1
+}
+
+fn plan(nodes: usize) -> Plan {
+    let plan = Plan::nodes(nodes).config(format!("{ZONE}dns_listen = '127.0.0.1:0'"));
+    ('a'..='z').fold(plan, |plan, name| {
+        let variable = format!("RINGWAY_CLIENT_ADDRESS=192.0.2.{0},2001:db8::{0}", number(name));
+        plan.under(&name.to_string(), vec!["env".to_owned(), variable])
+    })
+}
+
+fn server(node: &Node) -> SocketAddr {
+    node.process.stdout()[0].split_once(" dns=").expect("in the ready line").1.parse().unwrap()
+}
+
+/// Waits until `asked` answers with exactly the nodes that `expected` names by their letters.
+async fn answers(asked: &Node, expected: &str) {
+    let expected: Vec<IpAddr> = expected.chars().map(|name| [192, 0, 2, number(name)].into()).collect();
+    let what = format!("{} answers {expected:?}", asked.process.name());
+    wait_for(&what, SETTLE_DEADLINE, async || {
+        let found = query::addresses(&query::udp(server(asked), NAME, RecordType::A).await?)?;
+        ensure!(found == expected, "{found:?}");
+        Ok(())
+    })
+    .await;
+}
+
+async fn fails(asked: &Node) {
+    wait_for("it answers SERVFAIL", SETTLE_DEADLINE, async || {
+        let response = query::udp(server(asked), NAME, RecordType::A).await?;
+        ensure!(response.response_code == ResponseCode::ServFail, "{response}");
+        Ok(())
+    })
+    .await;
+}
+
+async fn listens(cluster: &Cluster, asked: &str) -> Vec<String> {
+    let members = cluster.admin_json(asked, "/v1/members").await.unwrap();
+    let members = members["members"].as_array().unwrap().iter();
+    members.map(|member| member["listen"].as_str().unwrap().to_owned()).collect()
+}
+
+#[tokio::test]
+async fn answers_over_udp_and_tcp() {
+    let cluster = plan(1).start().await.unwrap();
+    answers(cluster.node("a"), "a").await;
+    let at = server(cluster.node("a"));
+    let response = query::tcp(at, NAME, RecordType::AAAA).await.unwrap();
+    assert!(response.authoritative && !response.recursion_available);
+    assert_eq!(query::addresses(&response).unwrap(), ["2001:db8::1".parse::<IpAddr>().unwrap()]);
+    assert_eq!(query::udp(at, NAME, RecordType::NS).await.unwrap().answers.len(), 2);
+    for (name, of) in [(NAME, RecordType::AXFR), ("example.test.", RecordType::A)] {
+        assert_eq!(query::tcp(at, name, of).await.unwrap().response_code, ResponseCode::Refused);
+    }
+}
+
+#[tokio::test]
+async fn answers_follow_kills_and_joins() {
+    let mut cluster = plan(3).start().await.unwrap();
+    answers(cluster.node("a"), "abc").await;
+    cluster.kill("c").await.unwrap();
+    answers(cluster.node("a"), "ab").await;
+    cluster.join("d").await.unwrap();
+    answers(cluster.node("a"), "abd").await;
+    answers(cluster.node("d"), "abd").await;
+}
+
+/// With eight nodes, each has a peer that is not its witness.
+#[tokio::test]
+async fn hung_node_leaves_all_answers_and_returns() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    let cluster = plan(8).start().await.unwrap();
+    answers(cluster.node("a"), "abcdefgh").await;
+    cluster.freeze("h").unwrap();
+    for asked in &cluster.names()[..7] {
+        answers(cluster.node(asked), "abcdefg").await;
+    }
+    cluster.thaw("h").unwrap();
+    answers(cluster.node("a"), "abcdefgh").await;
+    answers(cluster.node("h"), "abcdefgh").await;
+}
+
+#[tokio::test]
+async fn parked_node_fails_until_it_has_a_lease() {
+    let cluster = plan(3).start().await.unwrap();
+    answers(cluster.node("a"), "abc").await;
+    ["b", "c"].into_iter().for_each(|name| cluster.freeze(name).unwrap());
+    fails(cluster.node("a")).await;
+    ["b", "c"].into_iter().for_each(|name| cluster.thaw(name).unwrap());
+    answers(cluster.node("a"), "abc").await;
+}
+
+#[tokio::test]
+async fn joining_node_fails() {
+    let cluster = plan(1).start().await.unwrap();
+    cluster.freeze("a").unwrap();
+    let joining = cluster.start_stranger("b", &[]).await.unwrap();
+    fails(&joining).await;
+}
+
+#[tokio::test]
+async fn draining_node_answers_with_the_others() {
+    let cluster = plan(3).start().await.unwrap();
+    answers(cluster.node("c"), "abc").await;
+    cluster.begin_drain("c", Duration::from_secs(60)).await.unwrap();
+    answers(cluster.node("c"), "ab").await;
+    answers(cluster.node("a"), "ab").await;
+}
+
+#[tokio::test]
+async fn members_show_their_client_address() {
+    let stated = vec!["env".to_owned(), "RINGWAY_CLIENT_ADDRESS=192.0.2.3:443".to_owned()];
+    let mut cluster = plan(1).config("").under("b", Vec::new()).under("c", stated).start().await.unwrap();
+    cluster.add("b", &["--listen", "0.0.0.0:0"]).await.unwrap();
+    cluster.join("c").await.unwrap();
+    let [a, b] = ["a", "b"].map(|name| cluster.listen(name).port());
+    let expected = [format!("192.0.2.1:{a}"), format!("127.0.0.1:{b}"), "192.0.2.3:443".to_owned()];
+    for asked in cluster.names() {
+        assert_eq!(listens(&cluster, &asked).await, expected);
+    }
+    assert!(cluster.listen("b").ip().is_unspecified(), "the ready line has the bound address");
+}
+
+#[tokio::test]
+async fn port_in_use_is_an_error() {
+    let (udp, tcp) = (UdpSocket::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    for taken in [udp.local_addr().unwrap(), tcp.local_addr().unwrap()] {
+        let plan = Plan::nodes(1).config(format!("{ZONE}dns_listen = '{taken}'"));
+        let said = format!("{:#}", plan.start().await.unwrap_err());
+        assert!(said.contains(&format!("dns_listen {taken}")) && said.contains("in use"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn check_shows_the_settings() {
+    let file = places::scratch("dns").unwrap().join("node.toml");
+    std::fs::write(&file, ZONE).unwrap();
+    let said = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap();
+    assert!(said.stdout.contains("answers DNS for mcp.example.test at 127.0.0.1:53"), "{}", said.stdout);
+}
