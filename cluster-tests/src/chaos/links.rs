@@ -37,7 +37,7 @@ pub(super) const LOSS_PERCENT: u32 = 20;
 
 /// All nodes' wires.
 #[derive(Debug)]
-pub(super) struct Links {
+pub struct Links {
     nodes: BTreeMap<String, Wired>,
     dropper: Option<Dropper>,
 }
@@ -60,7 +60,7 @@ enum Dropper {
 
 impl Links {
     /// Namespaces for nodes of these names, all connected. Only in a network namespace of our own.
-    pub(super) async fn lay(names: &[String]) -> anyhow::Result<Links> {
+    pub async fn lay(names: &[String]) -> anyhow::Result<Links> {
         let here = address(CLIENTS, HERE);
         ip(
             &[],
@@ -88,22 +88,22 @@ impl Links {
     }
 
     /// Where MCP servers that all nodes reach can listen.
-    pub(super) fn here(&self) -> Ipv4Addr {
+    pub fn here(&self) -> Ipv4Addr {
         address(CLIENTS, HERE)
     }
 
     /// Where clients and operators reach a node.
-    pub(super) fn front(&self, name: &str) -> Ipv4Addr {
+    pub fn front(&self, name: &str) -> Ipv4Addr {
         address(CLIENTS, self.number(name))
     }
 
     /// Where other nodes reach it.
-    pub(super) fn peer(&self, name: &str) -> Ipv4Addr {
+    pub fn peer(&self, name: &str) -> Ipv4Addr {
         address(PEERS, self.number(name))
     }
 
     /// What has to stand before a command for it to run where the node runs.
-    pub(super) fn under(&self, name: &str) -> Vec<String> {
+    pub fn under(&self, name: &str) -> Vec<String> {
         let pid = self.nodes[name].holder.pid();
         vec!["nsenter".to_owned(), format!("--net=/proc/{pid}/ns/net"), "--".to_owned()]
     }
@@ -113,8 +113,15 @@ impl Links {
     }
 
     /// No packet passes between the node and the others, either way.
-    pub(super) async fn cut(&self, name: &str) -> anyhow::Result<()> {
+    pub async fn cut(&self, name: &str) -> anyhow::Result<()> {
         ip(&[], &format!("link set p-{name} nomaster\n")).await
+    }
+
+    /// No packet reaches the node or leaves it, as if its machine had lost power behind a router.
+    pub async fn black_hole(&self, name: &str) -> anyhow::Result<()> {
+        let (front, nobody) = (self.front(name), mac(u8::MAX));
+        let neighbor = format!("neigh replace {front} lladdr {nobody} dev clients nud permanent");
+        ip(&[], &format!("{neighbor}\nlink set c-{name} nomaster\nlink set p-{name} nomaster\n")).await
     }
 
     pub(super) async fn mend(&self, name: &str) -> anyhow::Result<()> {

@@ -12,7 +12,7 @@ mod answers;
 mod backend;
 mod field;
 mod ledger;
-mod links;
+pub mod links;
 mod load;
 mod namespace;
 pub mod options;

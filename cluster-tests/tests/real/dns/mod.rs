@@ -1,6 +1,7 @@
 //! The cluster's name server. Nodes listen on loopback and state client addresses of the ranges for documentation,
 //! to which nothing connects.
 
+mod delegated;
 mod query;
 
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};

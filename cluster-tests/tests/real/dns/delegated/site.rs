@@ -1,0 +1,169 @@
+//! The network of the test: a cluster for each fault, and unbound, whose root zone delegates a name to each cluster.
+//! No route leads out of it.
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use cluster_tests::chaos::links::Links;
+use cluster_tests::real::cluster::{Cluster, Plan, SETTLE_DEADLINE};
+use cluster_tests::real::prepared;
+use cluster_tests::real::process::{Process, Ready, die_with_parent};
+use cluster_tests::real::wait::wait_for;
+use hickory_proto::rr::RecordType;
+use tokio::process::Command;
+
+use crate::dns::query;
+
+pub(super) const RESOLVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 53);
+const START_DEADLINE: Duration = Duration::from_secs(30);
+/// Holds the network namespace from which the test was started again.
+const CAME_FROM: &str = "DNS_TEST_CAME_FROM";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    Killed,
+    Drained,
+    CutOff,
+    Hung,
+    BlackHoled,
+}
+
+impl Fault {
+    pub(super) const ALL: [Fault; 5] =
+        [Self::Killed, Self::Drained, Self::CutOff, Self::Hung, Self::BlackHoled];
+
+    pub(super) fn label(self) -> &'static str {
+        ["killed", "drained", "cut-off", "hung", "black-holed"][self as usize]
+    }
+
+    /// The name that is delegated to this fault's cluster.
+    pub(super) fn name(self) -> String {
+        format!("{}.mcp.example", self.label())
+    }
+
+    /// The fault hits the first.
+    pub(super) fn nodes(self) -> [String; 3] {
+        ["a", "b", "c"].map(|letter| format!("{letter}{}", self as usize))
+    }
+
+    pub(super) fn strike(self, cluster: &Cluster, links: &Links) -> impl Future<Output = anyhow::Result<()>> {
+        let [victim, ..] = self.nodes();
+        async move {
+            match self {
+                Self::Killed => cluster.node(&victim).process.signal(libc::SIGKILL),
+                Self::Drained => cluster.node(&victim).process.signal(libc::SIGTERM),
+                Self::CutOff => links.cut(&victim).await,
+                Self::Hung => cluster.freeze(&victim),
+                Self::BlackHoled => links.black_hole(&victim).await,
+            }
+        }
+    }
+}
+
+/// Returns whether this process has namespaces of its own. If not, it first runs `test` to its end in one that has.
+pub(super) async fn is_isolated(test: &str) -> bool {
+    let current = std::fs::read_link("/proc/self/ns/net").unwrap().into_os_string();
+    if std::env::var_os(CAME_FROM).is_some_and(|from| from != current) {
+        return true;
+    }
+    let mut command = Command::new("unshare");
+    command
+        .args(["--net", "--mount", "--propagation", "private", "--"])
+        .arg(std::env::current_exe().unwrap());
+    command.args(["--ignored", "--exact", test]).env(CAME_FROM, current);
+    die_with_parent(&mut command);
+    let output = command.output().await.unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains(" 1 passed"), "{said}");
+    false
+}
+
+/// The victims come first. Their addresses then share the longest prefix with the clients' own, so glibc puts them first
+/// for as long as they are in the answer (RFC 6724, rule 9): the worst case, and the same in every run.
+pub(super) async fn links() -> Links {
+    let names = (0..3).flat_map(|at| Fault::ALL.map(|fault| fault.nodes()[at].clone()));
+    Links::lay(&names.collect::<Vec<_>>()).await.unwrap()
+}
+
+fn server_name(node: &str) -> String {
+    format!("ns-{node}.mcp.example")
+}
+
+/// The fault's cluster, with only the victim so far.
+pub(super) async fn cluster(fault: Fault, links: &Links, upstream: &str) -> Cluster {
+    let (name, servers) = (fault.name(), fault.nodes().map(|node| server_name(&node)));
+    let config = format!("dns_name = '{name}'\ndns_servers = {servers:?}\ndns_listen = '0.0.0.0:53'");
+    let mut cluster = Plan::nodes(0).config(config).upstreams(&[upstream.to_owned()]).start().await.unwrap();
+    grow(&mut cluster, fault, links, 1).await;
+    cluster
+}
+
+/// Starts nodes until there are `count`, and waits until the nodes and the resolver answer with all of them.
+pub(super) async fn grow(cluster: &mut Cluster, fault: Fault, links: &Links, count: usize) {
+    let nodes = &fault.nodes()[..count];
+    for node in &nodes[cluster.names().len()..] {
+        let (front, peer) = (links.front(node), links.peer(node));
+        let [listen, peer, admin] =
+            [format!("{front}:8080"), format!("{peer}:7400"), format!("{front}:9400")];
+        cluster.start_under(node, links.under(node));
+        cluster.add(node, &["--listen", &listen, "--peer", &peer, "--admin", &admin]).await.unwrap();
+    }
+    cluster.settled().await.unwrap();
+    for server in nodes.iter().map(|node| (links.front(node), 53).into()).chain([RESOLVER]) {
+        resolves(server, fault, links, nodes).await;
+    }
+}
+
+/// Starts unbound, with its defaults for caching and retries, and makes it the resolver of all later processes.
+pub(super) async fn resolver(links: &Links, dir: &Path) -> Process {
+    let mut zone = "$TTL 3600\n. SOA root. root. 1 3600 600 86400 60\n. NS root.\n".to_owned();
+    for fault in Fault::ALL {
+        for node in fault.nodes() {
+            let (name, server) = (fault.name(), server_name(&node));
+            writeln!(zone, "{name}. NS {server}.\n{server}. A {}", links.front(&node)).unwrap();
+        }
+    }
+    let config = format!(
+        r#"server:
+            interface: 127.0.0.1
+            directory: "{}"
+            chroot: ""
+            username: ""
+            pidfile: ""
+            use-syslog: no
+            do-ip6: no
+            module-config: "iterator"
+        auth-zone:
+            name: "."
+            zonefile: "root.zone"
+            for-downstream: no
+            fallback-enabled: no
+        "#,
+        dir.display()
+    );
+    std::fs::write(dir.join("root.zone"), zone).unwrap();
+    std::fs::write(dir.join("unbound.conf"), config).unwrap();
+    for (file, text) in [("resolv.conf", "nameserver 127.0.0.1\n"), ("nsswitch.conf", "hosts: dns\n")] {
+        std::fs::write(dir.join(file), text).unwrap();
+        let mut mount = Command::new("mount");
+        mount.arg("--bind").arg(dir.join(file)).arg(Path::new("/etc").join(file));
+        assert!(mount.status().await.unwrap().success());
+    }
+    let mut command = Command::new(prepared::program("unbound").unwrap());
+    command.arg("-d").arg("-c").arg(dir.join("unbound.conf"));
+    Process::spawn("unbound", command, dir, Ready::Listening(RESOLVER), START_DEADLINE).await.unwrap().0
+}
+
+/// Waits until `server` resolves the fault's name to exactly these nodes.
+pub(super) async fn resolves(server: SocketAddr, fault: Fault, links: &Links, nodes: &[String]) {
+    let name = format!("{}.", fault.name());
+    let expected: Vec<IpAddr> = nodes.iter().map(|node| links.front(node).into()).collect();
+    wait_for(&format!("{server} resolves {name} to {expected:?}"), SETTLE_DEADLINE, async || {
+        let found = query::addresses(&query::udp(server, &name, RecordType::A).await?)?;
+        anyhow::ensure!(found == expected, "{found:?}");
+        Ok(())
+    })
+    .await;
+}
