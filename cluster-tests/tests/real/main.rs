@@ -22,6 +22,7 @@ mod discreet;
 mod dns;
 mod drain;
 mod end_session;
+mod entry_node;
 mod events;
 mod first_minute;
 mod forged;
