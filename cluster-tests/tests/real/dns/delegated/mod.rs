@@ -43,7 +43,7 @@ async fn clients_survive_their_entry_node_as_root() {
         return;
     }
     let (dir, links) = (places::scratch("dns").unwrap(), site::links().await);
-    let _unbound = site::resolver(&links, &dir).await;
+    let unbound = site::resolver(&links, &dir).await;
     let mut drivers = Guest::ALL.map(|sdk| Driver::start(sdk, &dir));
     let upstream = Upstream::fixture_at(&[], &format!("{}:0", links.here())).await.unwrap();
     let mut clusters = join_all(Fault::ALL.map(|fault| site::cluster(fault, &links, &upstream.url))).await;
@@ -53,6 +53,7 @@ async fn clients_survive_their_entry_node_as_root() {
         clusters.iter_mut().zip(Fault::ALL).map(|(cluster, fault)| site::grow(cluster, fault, &links, 3)),
     )
     .await;
+    site::delegate_to_all(&unbound, &links, &dir).await;
 
     let began = Instant::now();
     let strikes =
@@ -147,7 +148,7 @@ fn judge(driver: &Driver, fault: Fault, left: &Left) -> anyhow::Result<()> {
         return Ok(());
     }
     for kind in [Kind::Result, Kind::Notification] {
-        let continues = of(&events, kind).any(|event| event.at > left.struck + left.resolver);
+        let continues = of(&events, kind).any(|event| event.at > left.struck + STARTS_S[2] as f64);
         ensure!(continues, "the connected client gets no {kind:?}; the last event is {:?}", events.last());
     }
     Ok(())

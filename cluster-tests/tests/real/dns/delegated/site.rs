@@ -18,6 +18,8 @@ use crate::dns::query;
 
 pub(super) const RESOLVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 53);
 const START_DEADLINE: Duration = Duration::from_secs(30);
+/// unbound sends no response to a query that has waited for 1.9 s.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Holds the network namespace from which the test was started again.
 const CAME_FROM: &str = "DNS_TEST_CAME_FROM";
 
@@ -100,7 +102,7 @@ pub(super) async fn cluster(fault: Fault, links: &Links, upstream: &str) -> Clus
     cluster
 }
 
-/// Starts nodes until there are `count`, and waits until the nodes and the resolver answer with all of them.
+/// Starts nodes until there are `count`, and waits until each answers with all of them.
 pub(super) async fn grow(cluster: &mut Cluster, fault: Fault, links: &Links, count: usize) {
     let nodes = &fault.nodes()[..count];
     for node in &nodes[cluster.names().len()..] {
@@ -111,20 +113,15 @@ pub(super) async fn grow(cluster: &mut Cluster, fault: Fault, links: &Links, cou
         cluster.add(node, &["--listen", &listen, "--peer", &peer, "--admin", &admin]).await.unwrap();
     }
     cluster.settled().await.unwrap();
-    for server in nodes.iter().map(|node| (links.front(node), 53).into()).chain([RESOLVER]) {
-        resolves(server, fault, links, nodes).await;
+    for node in nodes {
+        resolves((links.front(node), 53).into(), fault, links, nodes).await;
     }
 }
 
 /// Starts unbound, with its defaults for caching and retries, and makes it the resolver of all later processes.
+/// The names are delegated only to the victims so far.
 pub(super) async fn resolver(links: &Links, dir: &Path) -> Process {
-    let mut zone = "$TTL 3600\n. SOA root. root. 1 3600 600 86400 60\n. NS root.\n".to_owned();
-    for fault in Fault::ALL {
-        for node in fault.nodes() {
-            let (name, server) = (fault.name(), server_name(&node));
-            writeln!(zone, "{name}. NS {server}.\n{server}. A {}", links.front(&node)).unwrap();
-        }
-    }
+    write_zone(links, dir, 1);
     let config = format!(
         r#"server:
             interface: 127.0.0.1
@@ -143,7 +140,6 @@ pub(super) async fn resolver(links: &Links, dir: &Path) -> Process {
         "#,
         dir.display()
     );
-    std::fs::write(dir.join("root.zone"), zone).unwrap();
     std::fs::write(dir.join("unbound.conf"), config).unwrap();
     for (file, text) in [("resolv.conf", "nameserver 127.0.0.1\n"), ("nsswitch.conf", "hosts: dns\n")] {
         std::fs::write(dir.join(file), text).unwrap();
@@ -156,12 +152,33 @@ pub(super) async fn resolver(links: &Links, dir: &Path) -> Process {
     Process::spawn("unbound", command, dir, Ready::Listening(RESOLVER), START_DEADLINE).await.unwrap().0
 }
 
+/// Delegates each name to all three nodes. Doing so before they run would teach unbound to avoid all but the victim.
+pub(super) async fn delegate_to_all(unbound: &Process, links: &Links, dir: &Path) {
+    write_zone(links, dir, 3);
+    unbound.signal(libc::SIGHUP).unwrap();
+    for fault in Fault::ALL {
+        resolves(RESOLVER, fault, links, &fault.nodes()).await;
+    }
+}
+
+fn write_zone(links: &Links, dir: &Path, servers: usize) {
+    let mut zone = "$TTL 3600\n. SOA root. root. 1 3600 600 86400 60\n. NS root.\n".to_owned();
+    for fault in Fault::ALL {
+        for node in &fault.nodes()[..servers] {
+            let (name, server) = (fault.name(), server_name(node));
+            writeln!(zone, "{name}. NS {server}.\n{server}. A {}", links.front(node)).unwrap();
+        }
+    }
+    std::fs::write(dir.join("root.zone"), zone).unwrap();
+}
+
 /// Waits until `server` resolves the fault's name to exactly these nodes.
 pub(super) async fn resolves(server: SocketAddr, fault: Fault, links: &Links, nodes: &[String]) {
     let name = format!("{}.", fault.name());
     let expected: Vec<IpAddr> = nodes.iter().map(|node| links.front(node).into()).collect();
     wait_for(&format!("{server} resolves {name} to {expected:?}"), SETTLE_DEADLINE, async || {
-        let found = query::addresses(&query::udp(server, &name, RecordType::A).await?)?;
+        let response = tokio::time::timeout(ASK_AGAIN, query::udp(server, &name, RecordType::A)).await??;
+        let found = query::addresses(&response)?;
         anyhow::ensure!(found == expected, "{found:?}");
         Ok(())
     })
