@@ -121,7 +121,7 @@ impl Links {
     pub async fn black_hole(&self, name: &str) -> anyhow::Result<()> {
         let (front, nobody) = (self.front(name), mac(u8::MAX));
         let neighbor = format!("neigh replace {front} lladdr {nobody} dev clients nud permanent");
-        ip(&[], &format!("{neighbor}\nlink set c-{name} nomaster\nlink set p-{name} nomaster\n")).await
+        ip(&[], &format!("{neighbor}\nlink set c-{name} down\nlink set p-{name} nomaster\n")).await
     }
 
     pub(super) async fn mend(&self, name: &str) -> anyhow::Result<()> {

@@ -35,9 +35,9 @@ impl Guest {
     pub fn name(self) -> &'static str {
         match self {
             Guest::TypeScriptV1 => "TypeScript 1.32",
-            Guest::TypeScriptV2 => "TypeScript 2.4",
+            Guest::TypeScriptV2 => "TypeScript 2.6",
             Guest::PythonV1 => "Python 1.30",
-            Guest::PythonV2 => "Python 2.3",
+            Guest::PythonV2 => "Python 2.4",
         }
     }
 
