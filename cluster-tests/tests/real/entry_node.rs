@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_tests::real::cluster::Cluster;
 use cluster_tests::real::gate::Gate;
-use cluster_tests::real::http::Stream;
-use cluster_tests::real::mcp::{PROTOCOL, Session, call, result};
+use cluster_tests::real::http::{self, Stream};
+use cluster_tests::real::mcp::{POST_HEADERS, PROTOCOL, Session, call, result};
 use cluster_tests::real::wait::{wait_for, wait_until};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Incoming;
@@ -60,7 +60,10 @@ async fn start_resumable_call(session: &Session, url: &str, gate: &Gate) -> (Str
 async fn assert_resumes_to_error(session: &Session, url: &str, id: &str) {
     let mut resumed = session.resume(url, id).await.unwrap();
     assert_eq!((resumed.status, resumed.header("content-type")), (200, Some("text/event-stream")));
-    let event = resumed.event(TIMEOUT).await.unwrap().unwrap();
+    let mut event = resumed.event(TIMEOUT).await.unwrap().unwrap();
+    if event.data.is_empty() {
+        event = resumed.event(TIMEOUT).await.unwrap().unwrap();
+    }
     let reply: Value = serde_json::from_str(&event.data).unwrap();
     assert_eq!((&reply["id"], &reply["error"]["code"]), (&json!("x"), &json!(-31001)), "{reply}");
     assert_eq!(reply["error"]["data"]["mayHaveRun"], true);
@@ -91,6 +94,9 @@ async fn parked_node_sends_its_clients_away_until_it_has_a_lease() {
     }
     wait_until("the client port is closed", TIMEOUT, async || refuses(&cluster, "a").await).await;
     assert!(ends_with_retry(&mut notifications).await);
+    if cfg!(target_os = "linux") && std::env::var_os("RINGWAY_SYSTEM").is_none() {
+        assert!(TcpListener::bind(cluster.listen("a")).await.is_err(), "the port is not reserved");
+    }
     assert!(ends_with_retry(&mut remote_call).await);
     assert_eq!(idle.read(&mut [0]).await.unwrap(), 0);
     local_gate.open();
@@ -131,6 +137,19 @@ async fn drain_ends_streams_only_after_it_has_closed_the_port() {
 }
 
 #[tokio::test]
+async fn resumed_notification_stream_repeats_the_last_id() {
+    let cluster = counting_children(1).await.cluster;
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let mut stream = session.listen(&url).await.unwrap();
+    announce(&url, &session, 1).await;
+    let id = stream.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
+    let mut resumed = session.resume(&url, &id).await.unwrap();
+    let first = resumed.event(TIMEOUT).await.unwrap().unwrap();
+    assert_eq!((first.id, first.data.as_str()), (Some(id), ""));
+}
+
+#[tokio::test]
 async fn call_resumes_at_another_node_when_its_server_has_event_ids() {
     let Parts { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = opened_at(&cluster, "a", "/mcp").await;
@@ -165,7 +184,14 @@ async fn call_gets_an_error_when_its_server_has_no_event_ids() {
     let (_stream, id) = start_call(&session, &cluster.url("a"), &work).await;
     let (stream, older_id) = start_call(&older, &cluster.url("a"), &work).await;
     assert_eq!(stream.header("ringway-accepts-priming"), None);
+    let headers = [POST_HEADERS[0], POST_HEADERS[1], ("mcp-protocol-version", PROTOCOL)];
+    let mut sessionless =
+        http::open_stream("POST", &cluster.url("a"), &headers, work.to_string()).await.unwrap();
+    let sessionless_id = sessionless.event(TIMEOUT).await.unwrap().unwrap().id.unwrap();
     cluster.kill("a").await.unwrap();
+    let headers = [("accept", "text/event-stream"), ("last-event-id", &sessionless_id)];
+    let answer = http::request("GET", &cluster.url("b"), &headers, "").await.unwrap();
+    assert_eq!(answer.reply().unwrap()["error"]["code"], -31001);
     assert_resumes_to_error(&session, &cluster.url("b"), &id).await;
     assert_resumes_to_error(&older, &cluster.url("b"), &older_id).await;
 }

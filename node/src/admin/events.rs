@@ -2,22 +2,16 @@
 
 use super::respond::error;
 use crate::events::{Events, Told};
-use crate::http::body::{BodyError, IntoBodyStream};
+use crate::http::body::{holding, received};
 use crate::http::headers::Headers;
 use crate::http::response::Response;
 use bytes::Bytes;
 use hyper::{
     StatusCode,
-    body::{Body, Frame},
     header::{self, HeaderValue},
 };
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast::error::RecvError, mpsc};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::{Semaphore, broadcast::error::RecvError, mpsc};
 
 /// Enough for a few dashboards and scripts. Each costs a task and a connection.
 pub(super) const LISTENERS_MAX: usize = 64;
@@ -62,7 +56,7 @@ pub(super) fn listen(events: &Events, permits: &Arc<Semaphore>, headers: &Header
             }
         }
     });
-    let mut response = Response::new(Feed { to_say, _permit: permit }.into_body_stream());
+    let mut response = Response::new(holding(received(to_say), permit));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -71,22 +65,4 @@ pub(super) fn listen(events: &Events, permits: &Arc<Semaphore>, headers: &Header
 
 fn written(told: &Told) -> Bytes {
     format!("id: {}\nevent: {}\ndata: {}\n\n", told.id, told.kind, told.text).into()
-}
-
-/// The body of the response; lasts for as long as the client reads it.
-struct Feed {
-    to_say: mpsc::Receiver<Bytes>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Body for Feed {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        self.to_say.poll_recv(cx).map(|text| text.map(|text| Ok(Frame::data(text))))
-    }
 }

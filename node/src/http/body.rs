@@ -9,6 +9,7 @@ use std::{
     pin::Pin,
     task::{Context, Poll},
 };
+use tokio::sync::mpsc;
 
 /// Why a body broke off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +100,25 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> BodyStream {
 /// A body that keeps `held` alive until it is dropped, such as a permit.
 pub(crate) fn holding<T: Send + Unpin + 'static>(body: BodyStream, held: T) -> BodyStream {
     Holding { body, _held: held }.into_body_stream()
+}
+
+/// A body of the chunks that a channel delivers. It ends when the senders are gone.
+pub(crate) fn received(chunks: mpsc::Receiver<Bytes>) -> BodyStream {
+    Received(chunks).into_body_stream()
+}
+
+struct Received(mpsc::Receiver<Bytes>);
+
+impl Body for Received {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        self.0.poll_recv(cx).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    }
 }
 
 /// Takes the next frame from a queue. A large message leaves in slices, so that later stages, which may copy a frame,

@@ -82,7 +82,7 @@ pub(crate) struct Listener {
 #[derive(Debug)]
 enum Port {
     Open(TcpListener),
-    /// Refuses connections. The socket keeps the system from assigning the port to another one.
+    /// Refuses connections. The socket keeps other programs from listening on the port.
     Reserved(TcpSocket),
     Closed,
 }
@@ -110,7 +110,9 @@ impl Listener {
     /// Holds a closed port for [`reopen`](Self::reopen), on systems where such a port still refuses connections.
     pub(crate) fn reserve_port(&mut self) {
         if sys::current().bound_port_refuses() {
-            self.port = bound_socket(self.addr).map_or(Port::Closed, Port::Reserved);
+            let reserved =
+                bound_socket(self.addr).and_then(|socket| socket.set_reuseaddr(false).map(|()| socket));
+            self.port = reserved.map_or(Port::Closed, Port::Reserved);
         }
     }
 
@@ -118,7 +120,7 @@ impl Listener {
     pub(crate) fn reopen(&mut self) -> io::Result<()> {
         self.port = Port::Open(match std::mem::replace(&mut self.port, Port::Closed) {
             Port::Open(listener) => listener,
-            Port::Reserved(socket) => socket.listen(BACKLOG)?,
+            Port::Reserved(socket) => socket.set_reuseaddr(true).and_then(|()| socket.listen(BACKLOG))?,
             Port::Closed => bound_socket(self.addr)?.listen(BACKLOG)?,
         });
         Ok(())

@@ -65,13 +65,14 @@ impl CallIds {
         self.has_marked
     }
 
-    /// Returns the priming event, once.
-    pub(super) fn prime(&mut self) -> Option<Bytes> {
-        if !self.primes || self.has_marked {
+    /// Returns a priming event unless this response has had an id. A resumed stream needs one too, because the
+    /// TypeScript SDK forgets the id with which it has resumed.
+    pub(super) fn prime(&mut self, source_id: &[u8]) -> Option<Bytes> {
+        if !std::mem::take(&mut self.primes) || (self.wrapper.is_none() && !source_id.is_empty()) {
             return None;
         }
         self.has_marked = true;
-        Some(format!("id: {}\ndata: \n\n", self.prefix).into())
+        Some([b"id: ", self.prefix.as_bytes(), source_id, b"\ndata: \n\n"].concat().into())
     }
 
     /// Rewrites the ids of complete events that leave the call pending.
@@ -79,7 +80,10 @@ impl CallIds {
         let Some(wrapper) = &mut self.wrapper else { return events };
         let len = events.len();
         let wrapped = wrapper.advance(events);
-        self.has_marked |= wrapped.len() != len;
+        if wrapped.len() != len {
+            self.has_marked = true;
+            self.primes = false;
+        }
         wrapped
     }
 
@@ -137,7 +141,7 @@ mod tests {
             for call in [json!(text), json!(number)] {
                 let calls = Calls::One(to_raw_value(&call).expect("JSON"));
                 let mut ids = CallIds::new(&calls, ALL).expect("a short id");
-                prop_assert_eq!(pending(&ids.prime().expect("an event")), (call.clone(), None));
+                prop_assert_eq!(pending(&ids.prime(b"").expect("an event")), (call.clone(), None));
                 let event = ids.mark_pending(format!("id: {source_id}\ndata: {{}}\n\n").into());
                 prop_assert_eq!(pending(&event), (call, HeaderValue::from_str(&source_id).ok()));
             }
@@ -148,7 +152,7 @@ mod tests {
     fn format_is_stable() {
         let calls = Calls::One(to_raw_value(&7).expect("JSON"));
         let mut ids = CallIds::new(&calls, ALL).expect("a short id");
-        assert_eq!(ids.prime().expect("an event"), "id: rwqNw.\ndata: \n\n");
+        assert_eq!(ids.prime(b"").expect("an event"), "id: rwqNw.\ndata: \n\n");
         assert_eq!(ids.mark_answer("data: {}\n\n".into()), "id: rwq.\ndata: {}\n\n");
         assert!(matches!(Resumption::parse(b"rwq."), Some(Resumption::Answered)));
     }

@@ -112,8 +112,8 @@ impl Events {
 
     /// Returns an event with an id if the call is pending and the client has no id to resume with.
     pub(in crate::front) fn prime(&mut self) -> Option<Bytes> {
-        let is_needed = self.last.id.is_empty() && !self.unsure && !matches!(self.unanswered, Calls::None);
-        self.ids.as_mut().filter(|_| is_needed)?.prime()
+        let is_needed = !self.unsure && !matches!(self.unanswered, Calls::None);
+        self.ids.as_mut().filter(|_| is_needed)?.prime(&self.last.id)
     }
 
     /// Returns the error event for the pending calls.

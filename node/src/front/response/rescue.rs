@@ -6,6 +6,7 @@ use super::errors;
 use super::events::{Events, Kind};
 use super::keep_alive::{StreamKind, Watch};
 use super::reattach::{Attached, RouteAgain};
+use super::resume::repeat_last_id;
 use crate::front::connection::long_lived::LongLived;
 use crate::front::request::read::WithoutSession;
 use crate::front::request::rejection::Rejection;
@@ -54,6 +55,8 @@ impl Front {
                         head.extensions.insert(LongLived);
                     }
                     let ids = self.call_ids(&request, &mut head, calls);
+                    let body =
+                        if head.status == StatusCode::OK { repeat_last_id(&request, body) } else { body };
                     return Ok(Response::from_parts(head, self.attach(body, request, calls.clone(), ids)));
                 }
                 // The client has received nothing, so the request is repeated; its owner returns the same

@@ -7,7 +7,7 @@ use super::keep_alive::{StreamKind, Watch};
 use super::reattach::{Attached, RouteAgain};
 use crate::front::request::rejection::Rejection;
 use crate::front::state::Front;
-use crate::http::body::{IntoBodyStream, Silence, full};
+use crate::http::body::{BodyStream, IntoBodyStream, Silence, full, resumed};
 use crate::http::headers::{ACCEPTS_PRIMING, EVENT_STREAM, LAST_EVENT_ID};
 use crate::http::response::{Response, ResponseHead};
 use crate::mcp::{self, Calls};
@@ -18,10 +18,20 @@ use proto::wire::{Reason, RequestKind, WireVersion};
 
 /// Returns what a request resumes, if its `Last-Event-ID` names a call.
 pub(in crate::front) fn resumption(request: &RoutedRequest) -> Option<Resumption> {
-    if request.method != Method::GET || !matches!(request.affinity, Affinity::Session(_)) {
+    if request.method != Method::GET || !request.route.speaks_mcp() {
         return None;
     }
     Resumption::parse(request.headers.get(LAST_EVENT_ID)?.as_bytes())
+}
+
+/// Starts a resumed notification stream with the id that the client has sent. The TypeScript SDK would forget that id,
+/// and miss events if the stream ended again before the next one.
+pub(super) fn repeat_last_id(request: &RoutedRequest, body: BodyStream) -> BodyStream {
+    let may_repeat = request.method == Method::GET && mcp::has_priming_events(&request.headers);
+    match request.headers.get(LAST_EVENT_ID).filter(|id| may_repeat && !id.is_empty()) {
+        Some(id) => resumed([b"id: ", id.as_bytes(), b"\ndata: \n\n"].concat().into(), body),
+        None => body,
+    }
 }
 
 impl Front {
@@ -35,13 +45,14 @@ impl Front {
         let primes =
             head.headers.remove(ACCEPTS_PRIMING).is_some() || mcp::has_priming_events(&request.headers);
         let cluster = &self.router.cluster;
-        if !matches!(request.affinity, Affinity::Session(_))
+        if mcp::is_modern(&request.headers)
+            || matches!(request.affinity, Affinity::Open)
             || cluster.world().view.wire() < WireVersion::CALL_EVENT_IDS
         {
             return None;
         }
         // An isolated node does not know the other nodes' versions, and an older node can't resume after a wrapped id.
-        let wraps = !cluster.is_isolated();
+        let wraps = matches!(request.affinity, Affinity::Session(_)) && !cluster.is_isolated();
         CallIds::new(calls, Marking { primes, wraps })
     }
 
@@ -51,7 +62,8 @@ impl Front {
             return errors::refused(Rejection::Method("POST"));
         };
         let mut events = Events::new(Kind::Response, calls.clone());
-        events.mark_ids(CallIds::new(&calls, Marking { primes: false, wraps: true }));
+        let primes = mcp::has_priming_events(&request.headers);
+        events.mark_ids(CallIds::new(&calls, Marking { primes, wraps: true }));
         events.resume_after(source_id.as_ref());
         let Some(source_id) = source_id else {
             tracing::info!("a client resumes a call whose server gives no event ids");

@@ -3,21 +3,13 @@
 
 use super::reader::Reader;
 use super::source::{Place, Report, Servers, Source};
-use crate::http::body::{BodyError, BodyStream, IntoBodyStream};
+use crate::http::body::{BodyStream, holding, received};
 use crate::mcp;
 use crate::mcp::modern::{Acknowledged, Heard};
 use crate::router::ReplicaAt;
 use crate::telemetry::request_context::with_current;
 use bytes::Bytes;
-use hyper::body::{Body, Frame};
-use std::{
-    future::pending,
-    ops::ControlFlow,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::pending, ops::ControlFlow, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep_until, timeout_at},
@@ -34,24 +26,7 @@ pub(super) fn merged(servers: Arc<impl Servers>, first: BodyStream) -> BodyStrea
     // Sources wait for a slow client, so each holds one event at most.
     let (client, events) = mpsc::channel(1);
     let task = tokio::spawn(with_current(run(servers, Reader::new(first), client)));
-    Merged { events, _task: AbortOnDropHandle::new(task) }.into_body_stream()
-}
-
-struct Merged {
-    events: mpsc::Receiver<Bytes>,
-    _task: AbortOnDropHandle<Option<()>>,
-}
-
-impl Body for Merged {
-    type Data = Bytes;
-    type Error = BodyError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        self.events.poll_recv(cx).map(|event| event.map(|event| Ok(Frame::data(event))))
-    }
+    holding(received(events), AbortOnDropHandle::new(task))
 }
 
 async fn run(servers: Arc<impl Servers>, mut first: Reader, client: mpsc::Sender<Bytes>) -> Option<()> {

@@ -59,7 +59,7 @@ async fn byte_order_mark_does_not_follow_the_priming_event() {
 async fn resumed_call_gets_its_result() {
     let met = [UNDELIVERED, Met::Status(409), Met::Stream(&[ANSWER], End::Clean)];
     let mut client = client(&[], End::Open, &met).resuming().await;
-    assert_eq!(client.sees(LONG).await.0, format!("{ANSWERED}{ANSWER}"));
+    assert_eq!(client.sees(LONG).await.0, format!("{WRAPPED}{ANSWERED}{ANSWER}"));
     assert_eq!(client.asked(), ["1", "1", "1"]);
     assert_eq!(client.counted("resumed"), 0);
 }
@@ -75,7 +75,10 @@ async fn resumed_call_that_is_lost_gets_an_error() {
         UNDELIVERED,
     ] {
         let (text, reset) = client(&[], End::Open, &[met]).resuming().await.sees(LONG).await;
-        assert!(!reset && text.starts_with(&format!("{ANSWERED}{ERROR}")), "{text}");
+        assert!(
+            !reset && text.trim_start_matches(WRAPPED).starts_with(&format!("{ANSWERED}{ERROR}")),
+            "{text}"
+        );
         assert!(text.contains("\"mayHaveRun\":true"), "{text}");
     }
 }
@@ -105,6 +108,6 @@ async fn server_that_only_replays_is_asked_again() {
         Met::Stream(&[ANSWER], End::Open),
     ];
     let mut client = client(&[], End::Open, &met).resuming().await;
-    assert_eq!(client.sees(LONG).await.0.replace(": \n\n", ""), format!("{ANSWERED}{ANSWER}"));
+    assert_eq!(client.sees(2 * SHORT).await.0, format!("{WRAPPED}{ANSWERED}{ANSWER}"));
     assert_eq!(client.asked(), ["1", "1", "2", "2"]);
 }
