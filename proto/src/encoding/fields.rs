@@ -32,6 +32,8 @@ pub enum Field {
     Servers = 8,
     /// In a record: the [durable state](crate::wire::StateRef) of the session.
     State = 9,
+    /// In a record: the [member sessions](crate::wire::MemberSession) of a merged session.
+    Members = 10,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

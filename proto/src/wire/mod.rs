@@ -15,6 +15,7 @@ mod history;
 mod kinds;
 mod listing;
 mod manifest;
+mod members;
 mod phase;
 #[cfg(test)]
 mod properties;
@@ -41,6 +42,7 @@ pub use listing::{
     LISTED_LEN_MAX, List, Listed, NEWS_LEN_MAX, News, Seen, ServerSeen, SessionState, Whose,
 };
 pub use manifest::{Extent, FileEntry, FileKind, Manifest};
+pub use members::MemberSession;
 pub use phase::Phase;
 pub use record::{
     Give, INITIALIZE_LEN_MAX, Item, Keep, Kept, ON_RECORD_LEN_MAX, RECORDS_LEN_MAX, RECORDS_PER_MESSAGE,

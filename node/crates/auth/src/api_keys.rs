@@ -5,6 +5,7 @@ use super::caller::{CallerIdentity, Denied, VerifiedCaller, principal};
 use arc_swap::ArcSwap;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use hyper::header::AUTHORIZATION;
+use proto::id::Principal;
 use ring::digest::{SHA256, digest};
 use ringway_http::headers::Headers;
 use ringway_runtime::file_watch::watch_file;
@@ -91,6 +92,11 @@ impl ApiKeys {
         let key = bearer::token(headers).ok().filter(|token| token.starts_with(PREFIX))?;
         let known = self.known.load();
         Some(known.get(&digest_of(key)).cloned().ok_or(Denied::BadCredentials("The API key is not known")))
+    }
+
+    /// Finds a caller that another node has authenticated, unless its keys have been revoked since.
+    pub fn find(&self, principal: Principal) -> Option<VerifiedCaller> {
+        self.known.load().values().find(|caller| caller.principal == principal).cloned()
     }
 
     /// Reloads the file whenever it changes. Never returns.

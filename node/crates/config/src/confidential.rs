@@ -47,6 +47,7 @@ pub(super) fn register(
 fn sources(upstream: &Upstream) -> Vec<ValueSource> {
     match upstream {
         Upstream::Stdio(command) => command.sources(),
+        Upstream::Merged => Vec::new(),
         Upstream::Http(server) | Upstream::HttpSse(server) => {
             let headers = server.settings.headers.iter().flat_map(|(_, text)| text.0.sources());
             let key = server.settings.identity.as_ref().map(|files| ValueSource::File(files.key.clone()));

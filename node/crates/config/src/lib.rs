@@ -16,6 +16,7 @@ mod keys;
 mod launch;
 mod limits;
 mod log_filter;
+mod merge;
 mod private;
 mod raw;
 mod route;
@@ -57,7 +58,7 @@ pub use state::{EVICTABLE_AFTER, StatePolicy, StateScope, check_dir, temporary_d
 pub use template::STATE_PLACEHOLDER;
 pub use time::parse_duration;
 pub use token::{AdminToken, parse_admin_token};
-pub use upstream::{ChildCommand, HttpServer, StateTools, ToolCall, Upstream};
+pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall, Upstream};
 pub use url::{ServerAddress, UpstreamUrl, redacted};
 pub use variables::{Variables, is_confidential, is_setting};
 

@@ -1,6 +1,6 @@
 //! A configured route, and path matching.
 
-use super::{AffinityKey, Auth, ChildCommand, Protocol, ToolRule, Upstream};
+use super::{AffinityKey, Auth, ChildCommand, MergedMember, Protocol, ToolRule, Upstream};
 use proto::core::routing::OnLoss;
 use proto::id::RouteId;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ pub struct Route {
     /// The affinity key of requests without a session; without one, any node serves them.
     pub key: Option<AffinityKey>,
     pub upstreams: Vec<Upstream>,
+    /// The members of a merged route, in order; empty for other routes.
+    pub members: Vec<MergedMember>,
     /// Whether a subscription listens to all replicas instead of one.
     pub listens_to_all: bool,
     pub on_loss: OnLoss,
@@ -99,11 +101,20 @@ impl Route {
         self.upstreams.iter().all(Upstream::is_bridged)
     }
 
+    pub fn is_merged(&self) -> bool {
+        matches!(*self.upstreams, [Upstream::Merged])
+    }
+
+    /// Returns whether every caller that `other` admits may use this route too.
+    pub fn accepts_callers_of(&self, other: &Self) -> bool {
+        self.auth.is_none() || self.auth == other.auth
+    }
+
     /// Returns the command of a stdio route.
     pub fn command(&self) -> Option<&Arc<ChildCommand>> {
         self.upstreams.iter().find_map(|upstream| match upstream {
             Upstream::Stdio(command) => Some(command),
-            Upstream::Http(_) | Upstream::HttpSse(_) => None,
+            Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => None,
         })
     }
 

@@ -7,7 +7,7 @@ use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::{
     AffinityKey, Auth, ChildCommand, HiddenResources, HttpServer, Protocol, ServerSettings, Upstream,
-    UpstreamUrl, affinity, auth, check_dir, server_settings, tool_rules,
+    UpstreamUrl, affinity, auth, check_dir, merge, server_settings, tool_rules,
 };
 use crate::time::time;
 use hyper::Uri;
@@ -70,6 +70,7 @@ pub(super) fn read(
         check_collisions(&routes, &short, place, m);
         routes.push(short);
     }
+    merge::link(&mut routes, m);
     routes
 }
 
@@ -122,8 +123,13 @@ fn route(
     m: &mut ConfigErrors,
 ) -> Option<Route> {
     let path = path(&mut table, place, m);
-    let mut route =
-        mcp_route(path.clone().unwrap_or_default(), read_upstreams(&mut table, place, base_dir, m));
+    let members = merge::read(&mut table, place, m);
+    let upstreams = match members {
+        Some(_) => vec![Upstream::Merged],
+        None => read_upstreams(&mut table, place, base_dir, m),
+    };
+    let mut route = mcp_route(path.clone().unwrap_or_default(), upstreams);
+    route.members = members.unwrap_or_default();
     let protocol = table.string("protocol", m);
     (route.protocol, route.key) = affinity::read(protocol, table.string_or_pair("affinity", m), m);
     if !route.speaks_mcp() && route.upstreams.iter().any(Upstream::is_bridged) {
@@ -281,6 +287,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         protocol: Protocol::Mcp,
         key: None,
         upstreams,
+        members: Vec::new(),
         listens_to_all: false,
         on_loss: OnLoss::Reinitialize,
         idle_timeout: IDLE_TIMEOUT_DEFAULT,

@@ -15,6 +15,8 @@ pub struct ServerSettings {
     pub headers: Vec<(HeaderName, HeaderTemplate)>,
     /// Whether the client's `Authorization` header is forwarded.
     pub passes_authorization: bool,
+    /// Whether the route says `authorization = "pass"` itself. Only then does a merged route pass the header on.
+    pub requires_authorization: bool,
     /// CA file, if the system's roots don't cover the servers.
     pub ca: Option<PathBuf>,
     /// Client certificate that this node presents to the servers.
@@ -52,6 +54,7 @@ impl Default for ServerSettings {
         Self {
             headers: Vec::new(),
             passes_authorization: true,
+            requires_authorization: false,
             ca: None,
             identity: None,
             tls_name: None,
@@ -117,7 +120,7 @@ pub(super) fn read(
     let mut settings = ServerSettings { headers, ..ServerSettings::default() };
     if let Some(at) = authorization {
         match at.value.as_str() {
-            "pass" => {}
+            "pass" => settings.requires_authorization = true,
             "drop" => settings.passes_authorization = false,
             other => m.add(at.place, format!("authorization {other:?} is neither \"pass\" nor \"drop\"")),
         }

@@ -16,6 +16,7 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         protocol,
         key,
         upstreams: upstreams.into(),
+        members: Vec::new(),
         listens_to_all: false,
         on_loss: OnLoss::Reinitialize,
         idle_timeout: Duration::from_secs(1),

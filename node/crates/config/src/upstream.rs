@@ -1,6 +1,7 @@
 //! The kinds of upstreams.
 
-use super::{HiddenResources, ServerSettings, StatePolicy, UpstreamUrl};
+use super::{HiddenResources, Location, ServerSettings, StatePolicy, UpstreamUrl};
+use hyper::header::HeaderName;
 use proto::id::UpstreamTag;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,6 +18,20 @@ pub enum Upstream {
     HttpSse(HttpServer),
     /// An MCP server over stdio: a child process for each session.
     Stdio(Arc<ChildCommand>),
+    /// The route's [members](super::Route::members), served as one MCP server.
+    Merged,
+}
+
+/// A member of a merged route.
+#[derive(Clone, Debug)]
+pub struct MergedMember {
+    /// The member route's path.
+    pub route: String,
+    /// Precedes the names of the member's tools and prompts; may be empty. Needs no escaping in JSON.
+    pub prefix: String,
+    /// The client's headers that this member gets and others don't, since they may hold credentials.
+    pub passed_headers: Vec<HeaderName>,
+    pub(super) place: Option<Location>,
 }
 
 /// An HTTP upstream.
@@ -78,11 +93,11 @@ pub struct ToolCall {
 }
 
 impl Upstream {
-    /// Returns the HTTP server, or `None` for a child process.
+    /// Returns the HTTP server, if the upstream is one.
     pub fn server(&self) -> Option<&HttpServer> {
         match self {
             Self::Http(server) | Self::HttpSse(server) => Some(server),
-            Self::Stdio(_) => None,
+            Self::Stdio(_) | Self::Merged => None,
         }
     }
 
@@ -92,6 +107,7 @@ impl Upstream {
         match self {
             Self::Http(server) | Self::HttpSse(server) => server.url.text().clone(),
             Self::Stdio(_) => "stdio".into(),
+            Self::Merged => "merged".into(),
         }
     }
 
@@ -99,7 +115,7 @@ impl Upstream {
     pub fn display_name(&self) -> Arc<str> {
         match self {
             Self::Http(server) | Self::HttpSse(server) => server.url.to_string().into(),
-            Self::Stdio(_) => self.to_string().into(),
+            Self::Stdio(_) | Self::Merged => self.to_string().into(),
         }
     }
 
@@ -112,8 +128,14 @@ impl Upstream {
     pub fn is_bridged(&self) -> bool {
         match self {
             Self::Http(_) => false,
-            Self::HttpSse(_) | Self::Stdio(_) => true,
+            Self::HttpSse(_) | Self::Stdio(_) | Self::Merged => true,
         }
+    }
+
+    /// Returns whether the node itself runs the upstream. Opening a session there has its own timeout, and is not
+    /// hedged.
+    pub fn is_local(&self) -> bool {
+        self.server().is_none()
     }
 }
 
@@ -124,6 +146,7 @@ impl fmt::Display for Upstream {
             Self::HttpSse(server) => write!(f, "{} (HTTP+SSE)", server.url),
             // Without the arguments, which may hold secrets.
             Self::Stdio(command) => write!(f, "{} (stdio)", command.program),
+            Self::Merged => f.write_str("merged"),
         }
     }
 }

@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, of: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 53] = [
+pub(super) const CATALOG: [MetricInfo; 54] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -130,6 +130,12 @@ pub(super) const CATALOG: [MetricInfo; 53] = [
         "ringway_state_copies_min",
         "",
         "Fewest confirmed copies of a state that this node holds; 0 without states",
+    ),
+    counter(
+        "ringway_member_events_total",
+        "route, member, event = opened, open_failed, session_lost, stream_lost, list_slow, list_failed, name_conflict, \
+         name_too_long",
+        "Events at the members of merged routes",
     ),
     counter(
         "ringway_state_losses_total",

@@ -26,6 +26,7 @@ labels! {
     ToolCallLabels { route: String, tool: String, outcome: &'static str }
     ToolLabels { route: String, tool: String }
     TakeoverLabels { how: &'static str, outcome: &'static str }
+    MemberLabels { route: String, member: String, event: &'static str }
     LossLabels { route: String, evidence: &'static str }
     OutcomeLabels { outcome: &'static str }
     ListenerLabels { mouth: &'static str }

@@ -12,7 +12,7 @@ use super::text::MetricsFormat;
 use super::tool_calls::ToolCalls;
 use super::traces::Traces;
 use crate::labels::{
-    BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, LossLabels, PeerLabels, RequestLabels, WayLabels,
+    BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, LossLabels, MemberLabels, PeerLabels, RequestLabels, WayLabels,
 };
 use crate::{
     ErrorLabels, EventLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels, SecretUseLabels,
@@ -61,6 +61,7 @@ pub struct Metrics {
     pub state_unsaved: Gauge,
     pub state_copies_min: Gauge,
     pub saved_states: Family<OutcomeLabels, Counter>,
+    pub member_events: Family<MemberLabels, Counter>,
     pub state_losses: Family<LossLabels, Counter>,
     pub reattached: Family<OutcomeLabels, Counter>,
     pub upstream_errors: Family<ErrorLabels, Counter>,
@@ -118,6 +119,7 @@ impl Metrics {
             state_unsaved: Gauge::default(),
             state_copies_min: Gauge::default(),
             saved_states: Family::default(),
+            member_events: Family::default(),
             state_losses: Family::default(),
             reattached: Family::default(),
             upstream_errors: Family::default(),
@@ -165,6 +167,7 @@ impl Metrics {
         self.add("ringway_state_unsaved_seconds", self.state_unsaved.clone());
         self.add("ringway_state_copies_min", self.state_copies_min.clone());
         self.add("ringway_saved_states_total", self.saved_states.clone());
+        self.add("ringway_member_events_total", self.member_events.clone());
         self.add("ringway_state_losses_total", self.state_losses.clone());
         self.add("ringway_reattached_total", self.reattached.clone());
         self.add("ringway_upstream_errors_total", self.upstream_errors.clone());
@@ -274,6 +277,7 @@ mod tests {
         metrics.opened.get_or_create(&RouteLabels { route: route() }).inc();
         metrics.count_session_end("deleted");
         metrics.saved_states.get_or_create(&OutcomeLabels { outcome: "saved" }).inc();
+        metrics.member_events.get_or_create(&MemberLabels { route: route(), member: route(), event: "lost" }).inc();
         metrics.state_losses.get_or_create(&LossLabels { route: route(), evidence: "disowned" }).inc();
         metrics.reattached.get_or_create(&OutcomeLabels { outcome: "resumed" }).inc();
         metrics.upstream_errors.get_or_create(&ErrorLabels { route: route(), reason: "overloaded" }).inc();

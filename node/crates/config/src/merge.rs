@@ -1,0 +1,162 @@
+//! The `merge` setting: a route that serves the servers of other routes, its members, as one server.
+
+use super::raw::{ConfigErrors, ConfigTable, Located, Location};
+use super::template::ValueSource;
+use super::{Auth, MergedMember, Route, Upstream};
+use hyper::header::{AUTHORIZATION, HeaderName};
+use proto::core::routing::OnLoss;
+
+/// The session ids of all members must fit into one record.
+const MEMBERS_MAX: usize = 50;
+
+/// Reads a route's `merge`. Returns `None` if the route has none.
+pub(super) fn read(
+    table: &mut ConfigTable<'_>,
+    place: Option<Location>,
+    m: &mut ConfigErrors,
+) -> Option<Vec<MergedMember>> {
+    if !table.has("merge") {
+        return None;
+    }
+    for key in ["upstream", "command"] {
+        if let Some(at) = table.strings(key, m) {
+            m.add(at.place, format!("a merged route has no {key}: give that server a route, and merge the route"));
+        }
+    }
+    let tables = table.tables("merge", "a member", m);
+    if !(1..=MEMBERS_MAX).contains(&tables.len()) {
+        m.add(place, format!("merge: expected 1 to {MEMBERS_MAX} members such as {{ route = \"/github\" }}"));
+    }
+    let mut members: Vec<MergedMember> = Vec::new();
+    for member in tables {
+        let Some(member) = read_member(member, m) else { continue };
+        for other in &members {
+            let (own, others) = (&member.prefix, &other.prefix);
+            let overlaps = own.starts_with(others) || others.starts_with(own);
+            if other.route == member.route {
+                m.add(member.place, format!("merge: the route {:?} is listed twice", member.route));
+            } else if overlaps && !own.is_empty() && !others.is_empty() {
+                m.add(member.place, format!("merge: the prefixes {others:?} and {own:?} overlap"));
+            }
+        }
+        members.push(member);
+    }
+    Some(members)
+}
+
+fn read_member(
+    Located { value: mut table, place }: Located<ConfigTable<'_>>,
+    m: &mut ConfigErrors,
+) -> Option<MergedMember> {
+    let route = table.string("route", m);
+    let prefix = table.string("prefix", m).map(|at| at.value).unwrap_or_default();
+    table.finish(&["route", "prefix"], m);
+    if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)) {
+        m.add(place, format!("merge: the prefix {prefix:?} may have only letters, digits, \"_\", \"-\" and \".\""));
+    }
+    if route.is_none() {
+        m.add(place, "merge: a member needs the path of a route, as in { route = \"/github\" }");
+    }
+    Some(MergedMember { route: route?.value, prefix, passed_headers: Vec::new(), place })
+}
+
+/// Checks each merged route against its members, and applies the members' settings that concern it.
+pub(super) fn link(routes: &mut [Route], m: &mut ConfigErrors) {
+    for at in 0..routes.len() {
+        let mut members = std::mem::take(&mut routes[at].members);
+        for member in &mut members {
+            let Some(route) = routes.iter().find(|route| route.path == member.route) else {
+                m.add(member.place, format!("merge: no route has the path {:?}", member.route));
+                continue;
+            };
+            if let Some(conflict) = conflict(&routes[at], route) {
+                m.add(member.place, format!("merge: the route {:?} {conflict}", member.route));
+            }
+            member.passed_headers = passed_headers(route);
+            // The merged route repeats lost calls by the annotations in its lists.
+            let is_trusted = route.trust_annotations;
+            routes[at].trust_annotations &= is_trusted;
+        }
+        routes[at].members = members;
+    }
+}
+
+/// Returns why `member` can't be merged into `merged`, if it can't.
+fn conflict(merged: &Route, member: &Route) -> Option<&'static str> {
+    if member.is_merged() {
+        Some("is merged itself: list its members instead")
+    } else if !member.speaks_mcp() {
+        Some("is not an MCP route")
+    } else if !member.accepts_callers_of(merged) {
+        Some("has an auth that the merged route lacks: give both the same auth")
+    } else if member.on_loss == OnLoss::Expire && merged.on_loss != OnLoss::Expire {
+        Some("has on_loss = \"expire\": set that on the merged route too")
+    } else if member.idle_timeout < merged.idle_timeout {
+        Some("has a shorter idle_timeout than the merged route, so its sessions could end too early")
+    } else {
+        None
+    }
+}
+
+/// Returns the headers that a member's route explicitly asks for.
+fn passed_headers(member: &Route) -> Vec<HeaderName> {
+    let mut names = Vec::new();
+    if let Some(Auth::Header(name)) = member.auth.as_deref() {
+        names.push(name.clone());
+    }
+    let mut servers = member.upstreams.iter().filter_map(Upstream::server);
+    if servers.any(|server| server.settings.requires_authorization) {
+        names.push(AUTHORIZATION);
+    }
+    for source in member.command().map(|command| command.sources()).unwrap_or_default() {
+        if let ValueSource::Header(name) = source {
+            names.extend(name.parse::<HeaderName>());
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Config, Flags, load};
+
+    const SERVER: &str = "upstream = 'http://127.0.0.1:1/mcp'";
+
+    fn config(member: &str, merged: &str) -> Result<Config, String> {
+        let text = format!(
+            "[[route]]\npath = '/all'\n{merged}\n[[route]]\npath = '/a'\n{member}\n[[route]]\npath = '/b'\n{SERVER}"
+        );
+        load(Some(("node.toml".as_ref(), &text)), Flags::default()).map_err(|errors| errors.to_string())
+    }
+
+    #[test]
+    fn invalid_members_are_refused() {
+        for (merged, error) in [
+            ("merge = []", "1 to 50 members"),
+            ("merge = ['/a']", "expected a table"),
+            ("merge = [{ prefix = 'a_' }]", "needs the path of a route"),
+            ("merge = [{ route = '/c' }]", "no route has the path \"/c\""),
+            ("merge = [{ route = '/all' }]", "is merged itself"),
+            ("merge = [{ route = '/a' }, { route = '/a' }]", "listed twice"),
+            ("merge = [{ route = '/a', prefix = 'a b' }]", "only letters"),
+            ("merge = [{ route = '/a', prefix = 'g' }, { route = '/b', prefix = 'gh' }]", "overlap"),
+            ("merge = [{ route = '/a' }]\ncommand = ['x']", "has no command"),
+            ("merge = [{ route = '/a' }]\nidle_timeout = '1h'", "shorter idle_timeout"),
+        ] {
+            let errors = config(SERVER, merged).expect_err(merged);
+            assert!(errors.contains(error), "{merged}: {errors}");
+        }
+    }
+
+    #[test]
+    fn merged_route_needs_the_restrictions_of_its_members() {
+        for (setting, error) in [("auth = { header = 'X-User' }", "same auth"), ("on_loss = 'expire'", "on_loss")] {
+            let member = format!("{SERVER}\n{setting}");
+            let errors = config(&member, "merge = [{ route = '/a' }]").expect_err(setting);
+            assert!(errors.contains(error), "{errors}");
+            config(&member, &format!("merge = [{{ route = '/a' }}]\n{setting}")).expect(setting);
+        }
+        let member = format!("{SERVER}\ntrust_annotations = false");
+        assert!(!config(&member, "merge = [{ route = '/a' }]").expect("valid").routes[0].trust_annotations);
+    }
+}

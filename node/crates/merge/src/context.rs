@@ -1,0 +1,103 @@
+//! State that all tasks of a merged session share.
+
+use crate::gateway::{Client, MemberEvent};
+use crate::json;
+use crate::ledger::Ledger;
+use bytes::Bytes;
+use ringway_http::headers::{Headers, detach};
+use ringway_runtime::{MutexExt, random};
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// The levels of `logging/setLevel`, in ascending order.
+pub(crate) const LOG_LEVELS: [&str; 8] =
+    ["debug", "info", "notice", "warning", "error", "critical", "alert", "emergency"];
+
+/// A JSON-RPC message, and the headers of the client's request that caused it.
+#[derive(Clone)]
+pub(crate) struct Message {
+    pub(crate) json: Bytes,
+    pub(crate) headers: Arc<Headers>,
+}
+
+pub(crate) struct Context {
+    pub(crate) client: Client,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) stop: CancellationToken,
+    /// The client's `initialize`, which each member gets unchanged.
+    pub(crate) initialize: OnceLock<Bytes>,
+    /// Whether `initialize` has been answered. Members that open later are announced by `list_changed`.
+    pub(crate) is_initialized: AtomicBool,
+    pub(crate) log_level: Mutex<Option<&'static str>>,
+    /// Weak, so that the client's channel closes although a member is still being opened.
+    output: mpsc::WeakSender<Bytes>,
+    latest_headers: Mutex<Arc<Headers>>,
+    /// Starts at random, since the requests of an earlier merger may still be running at a member.
+    next_id: AtomicU64,
+}
+
+impl Context {
+    pub(crate) fn new(client: Client, ledger: Ledger, output: &mpsc::Sender<Bytes>) -> Self {
+        Self {
+            client,
+            ledger: Arc::new(ledger),
+            stop: CancellationToken::new(),
+            initialize: OnceLock::new(),
+            is_initialized: AtomicBool::new(false),
+            log_level: Mutex::default(),
+            output: output.downgrade(),
+            latest_headers: Mutex::new(Arc::new(Headers::new())),
+            next_id: AtomicU64::new(random().map_or(0, u64::from_le_bytes)),
+        }
+    }
+
+    /// Runs a task until it completes or the merger stops.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Returns the headers for requests that no message of the client causes.
+    pub(crate) fn latest_headers(&self) -> Arc<Headers> {
+        self.latest_headers.locked().clone()
+    }
+
+    pub(crate) fn set_latest_headers(&self, headers: &Headers) {
+        let mut headers = headers.clone();
+        headers.retain(|name| !matches!(name.as_str(), "traceparent" | "tracestate"));
+        detach(&mut headers);
+        *self.latest_headers.locked() = Arc::new(headers);
+    }
+
+    /// Builds a request of the merger's own.
+    pub(crate) fn request(&self, method: &str, params: &Value, headers: Arc<Headers>) -> Message {
+        let id = format!("ringway-{:x}", self.next_id.fetch_add(1, Ordering::Relaxed));
+        let request = json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params });
+        Message { json: request.to_string().into(), headers }
+    }
+
+    /// Sends a message to the client.
+    pub(crate) async fn send(&self, json: Bytes) {
+        if let Some(output) = self.output.upgrade() {
+            let _ = output.send(json).await;
+        }
+    }
+
+    /// Reports an event to operators.
+    pub(crate) fn report(&self, member: &str, event: MemberEvent, detail: &str) {
+        self.client.gateway.report(&self.client.route, member, event, detail);
+    }
+
+    /// Reports an event to operators, and to the client as a log message.
+    pub(crate) async fn warn(&self, member: &str, event: MemberEvent, detail: &str) {
+        self.report(member, event, detail);
+        let level = *self.log_level.locked();
+        if level.is_none_or(|level| LOG_LEVELS[..4].contains(&level)) {
+            let data = format!("Member {member}: {detail}");
+            let params = json!({ "level": "warning", "logger": "ringway", "data": data });
+            self.send(json::notification("notifications/message", &params)).await;
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The interface to the node, and the HTTP requests that members get.
+
+use bytes::Bytes;
+use hyper::Method;
+use hyper::header::{self, HeaderName, HeaderValue};
+use proto::id::{Principal, RouteId};
+use proto::wire::MemberSession;
+use ringway_config::Route;
+use ringway_http::forwarded::is_proxy_header;
+use ringway_http::headers::{EVENT_STREAM, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::response::Response;
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A member session that can't be deleted within this time is left to its idle timeout.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The client's headers that every member gets, besides those of proxies. Any other header may hold a credential.
+const COMMON_HEADERS: [&str; 5] = ["accept-language", "traceparent", "tracestate", "user-agent", "via"];
+
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The node, as a merger needs it.
+pub trait Gateway: Debug + Send + Sync {
+    /// Returns a route as it is configured now.
+    fn route(&self, id: RouteId) -> Option<Arc<Route>>;
+
+    /// Serves a request at a member route, under that route's rules. Failures are HTTP responses, as for any client.
+    fn send(&self, request: MemberRequest) -> BoxFuture<Response>;
+
+    /// Logs and counts an event.
+    fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str);
+}
+
+/// A Streamable HTTP request to a member route.
+#[derive(Debug)]
+pub struct MemberRequest {
+    pub merged: Arc<Route>,
+    /// The member route's path.
+    pub member: String,
+    pub principal: Principal,
+    pub address: Option<IpAddr>,
+    /// All of the client's headers, to identify the caller. Not for the member.
+    pub client_headers: Arc<Headers>,
+    pub method: Method,
+    pub headers: Headers,
+    pub body: Bytes,
+}
+
+/// An event at a member that operators should see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MemberEvent {
+    Opened,
+    OpenFailed,
+    SessionLost,
+    StreamLost,
+    ListSlow,
+    ListFailed,
+    NameConflict,
+    NameTooLong,
+}
+
+impl MemberEvent {
+    /// Returns the name used in logs and metrics.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Opened => "opened",
+            Self::OpenFailed => "open_failed",
+            Self::SessionLost => "session_lost",
+            Self::StreamLost => "stream_lost",
+            Self::ListSlow => "list_slow",
+            Self::ListFailed => "list_failed",
+            Self::NameConflict => "name_conflict",
+            Self::NameTooLong => "name_too_long",
+        }
+    }
+}
+
+/// The client of a merged session, on whose behalf members are called.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub gateway: Arc<dyn Gateway>,
+    /// The merged route, as configured when the session came to this node.
+    pub route: Arc<Route>,
+    pub principal: Principal,
+    pub address: Option<IpAddr>,
+}
+
+impl Client {
+    pub(crate) fn current_route(&self) -> Arc<Route> {
+        self.gateway.route(self.route.id).unwrap_or_else(|| self.route.clone())
+    }
+
+    /// Builds a request without a body, with those of the client's headers that the member may see.
+    pub(crate) fn request(
+        &self,
+        method: Method,
+        member: &str,
+        session: Option<&MemberSession>,
+        client_headers: &Arc<Headers>,
+    ) -> MemberRequest {
+        let merged = self.current_route();
+        let settings = merged.members.iter().find(|settings| settings.route == member);
+        let is_passed = |name: &HeaderName| {
+            COMMON_HEADERS.contains(&name.as_str())
+                || is_proxy_header(name)
+                || settings.is_some_and(|settings| settings.passed_headers.contains(name))
+        };
+        let passed = client_headers.iter().filter(|(name, _)| is_passed(name));
+        let mut headers: Headers = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        headers.insert(header::ACCEPT, if method == Method::GET { EVENT_STREAM } else { JSON_OR_EVENTS });
+        if method == Method::POST {
+            headers.insert(header::CONTENT_TYPE, JSON);
+        }
+        let revision = session.map(|session| &session.revision);
+        let id = session.and_then(|session| session.id.as_ref());
+        for (name, text) in [(PROTOCOL_VERSION, revision), (SESSION_ID, id)] {
+            if let Some(value) = text.and_then(|text| HeaderValue::from_str(text).ok()) {
+                headers.insert(name, value);
+            }
+        }
+        MemberRequest {
+            merged,
+            member: member.to_owned(),
+            principal: self.principal,
+            address: self.address,
+            client_headers: client_headers.clone(),
+            method,
+            headers,
+            body: Bytes::new(),
+        }
+    }
+
+    /// Ends a member session.
+    pub async fn delete(&self, session: &MemberSession, client_headers: &Arc<Headers>) {
+        if session.id.is_some() {
+            let request = self.request(Method::DELETE, &session.route, Some(session), client_headers);
+            let _ = tokio::time::timeout(DELETE_TIMEOUT, self.gateway.send(request)).await;
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Reads and edits single values of a JSON-RPC message. All other bytes pass unchanged.
+
+use bytes::Bytes;
+use ringway_mcp::value_at;
+use ringway_runtime::budget::BUDGET;
+use serde_json::{Value, json};
+
+pub(crate) const ID: &[&str] = &["id"];
+pub(crate) const CANCELLED_ID: &[&str] = &["params", "requestId"];
+pub(crate) const REQUEST_TOKEN: &[&str] = &["params", "_meta", "progressToken"];
+pub(crate) const PROGRESS_TOKEN: &[&str] = &["params", "progressToken"];
+
+pub(crate) fn string_at(json: &[u8], path: &[&str]) -> Option<String> {
+    serde_json::from_str(value_at(json, path)?).ok()
+}
+
+/// Returns the offset of `part` in the text that it borrows from.
+pub(crate) fn offset_of(part: &str, text: &[u8]) -> usize {
+    part.as_ptr().addr() - text.as_ptr().addr()
+}
+
+/// Replaces the value at `path`, if there is one.
+pub(crate) fn replace(json: Bytes, path: &[&str], new: impl FnOnce(&str) -> String) -> Bytes {
+    let Some(old) = value_at(&json, path) else { return json };
+    let start = offset_of(old, &json);
+    BUDGET.count_copy([&json[..start], new(old).as_bytes(), &json[start + old.len()..]].concat().into())
+}
+
+/// Makes a member's request id or progress token unique: it becomes a string of the member's path and the original
+/// JSON. Paths have no spaces.
+pub(crate) fn wrap(json: Bytes, path: &[&str], member: &str) -> Bytes {
+    replace(json, path, |original| Value::from(format!("{member} {original}")).to_string())
+}
+
+/// Reverses [`wrap`]. Returns the member's path and the restored message.
+pub(crate) fn unwrap(json: Bytes, path: &[&str]) -> Option<(String, Bytes)> {
+    let wrapped = string_at(&json, path)?;
+    let (member, original) = wrapped.split_once(' ')?;
+    // Anything but a single value would let the client add keys to the message.
+    serde_json::from_str::<Value>(original).ok().filter(|value| value.is_string() || value.is_number())?;
+    Some((member.to_owned(), replace(json, path, |_| original.to_owned())))
+}
+
+pub(crate) fn notification(method: &str, params: &Value) -> Bytes {
+    json!({ "jsonrpc": "2.0", "method": method, "params": params }).to_string().into()
+}

@@ -1,0 +1,77 @@
+//! The member sessions of a merged session, and whether its record has them yet.
+//!
+//! A recorded member session belongs to the record: it outlives the merger, and the node deletes it when the merged
+//! session ends. The merger deletes the others when it stops.
+
+use crate::gateway::BoxFuture;
+use proto::wire::MemberSession;
+use ringway_runtime::MutexExt;
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock};
+
+type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;
+
+pub struct Ledger {
+    entries: Mutex<Entries>,
+    save: OnceLock<Save>,
+}
+
+struct Entries {
+    current: Vec<MemberSession>,
+    recorded: Vec<MemberSession>,
+}
+
+impl Ledger {
+    pub(crate) fn new(recorded: &[MemberSession]) -> Self {
+        let entries = Entries { current: recorded.to_vec(), recorded: recorded.to_vec() };
+        Self { entries: Mutex::new(entries), save: OnceLock::new() }
+    }
+
+    /// Returns the member sessions, which the caller must store in the record.
+    pub fn commit(&self) -> Vec<MemberSession> {
+        let mut entries = self.entries.locked();
+        entries.recorded = entries.current.clone();
+        entries.current.clone()
+    }
+
+    pub fn is_bound(&self) -> bool {
+        self.save.get().is_some()
+    }
+
+    /// Sets the function that [commits](Self::commit) changes, and saves those made so far.
+    pub async fn bind(self: &Arc<Self>, save: impl Fn(Arc<Self>) -> BoxFuture<()> + Send + Sync + 'static) {
+        self.save.get_or_init(|| Box::new(save));
+        self.save().await;
+    }
+
+    pub(crate) async fn add(self: &Arc<Self>, session: &MemberSession) {
+        self.entries.locked().current.push(session.clone());
+        self.save().await;
+    }
+
+    pub(crate) async fn remove(self: &Arc<Self>, session: &MemberSession) {
+        self.entries.locked().current.retain(|other| other != session);
+        self.save().await;
+    }
+
+    pub(crate) fn is_recorded(&self, session: &MemberSession) -> bool {
+        self.entries.locked().recorded.contains(session)
+    }
+
+    async fn save(self: &Arc<Self>) {
+        let has_changed = {
+            let entries = self.entries.locked();
+            entries.current != entries.recorded
+        };
+        if let Some(save) = self.save.get().filter(|_| has_changed) {
+            save(self.clone()).await;
+        }
+    }
+}
+
+/// Omits the session ids, which are secrets.
+impl fmt::Debug for Ledger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ledger").finish_non_exhaustive()
+    }
+}

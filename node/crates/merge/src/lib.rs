@@ -1,0 +1,32 @@
+//! Serves several MCP servers as one (docs/merging.md).
+//!
+//! A [`Merger`] is the server of one merged session, and a Streamable HTTP client of each member route, which it
+//! reaches through a [`Gateway`]. Its only lasting state is the [`Ledger`] of member sessions, from which a merger on
+//! another node continues.
+//!
+//! | module | role |
+//! |---|---|
+//! | [`merger`] | handles the client's messages |
+//! | [`handshake`] | answers `initialize` |
+//! | [`calls`] | forwards a request to the member that [`resolve`] finds |
+//! | [`lists`] | fetches and joins the members' lists |
+//! | [`upkeep`] | opens a member's session and reads its notifications |
+//! | [`member`] | exchanges messages with one member |
+
+mod calls;
+mod context;
+mod gateway;
+mod handshake;
+mod json;
+mod ledger;
+mod list_cache;
+mod lists;
+mod member;
+mod merger;
+mod reply;
+mod resolve;
+mod upkeep;
+
+pub use gateway::{BoxFuture, Client, Gateway, MemberEvent, MemberRequest};
+pub use ledger::Ledger;
+pub use merger::Merger;

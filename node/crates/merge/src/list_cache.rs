@@ -1,0 +1,92 @@
+//! The four kinds of lists, and a session's copy of one member's list.
+
+use proto::wire::MemberSession;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ListKind {
+    Tools,
+    Prompts,
+    Resources,
+    Templates,
+}
+
+impl ListKind {
+    pub(crate) const ALL: [Self; 4] = [Self::Tools, Self::Prompts, Self::Resources, Self::Templates];
+
+    pub(crate) fn method(self) -> &'static str {
+        match self {
+            Self::Tools => "tools/list",
+            Self::Prompts => "prompts/list",
+            Self::Resources => "resources/list",
+            Self::Templates => "resources/templates/list",
+        }
+    }
+
+    /// Returns the result's key that holds the items.
+    pub(crate) fn field(self) -> &'static str {
+        match self {
+            Self::Tools => "tools",
+            Self::Prompts => "prompts",
+            Self::Resources => "resources",
+            Self::Templates => "resourceTemplates",
+        }
+    }
+
+    /// Returns the key that identifies an item.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Self::Tools | Self::Prompts => "name",
+            Self::Resources => "uri",
+            Self::Templates => "uriTemplate",
+        }
+    }
+
+    pub(crate) fn has_prefixes(self) -> bool {
+        matches!(self, Self::Tools | Self::Prompts)
+    }
+
+    pub(crate) fn capability(self) -> u32 {
+        match self {
+            Self::Tools => MemberSession::TOOLS,
+            Self::Prompts => MemberSession::PROMPTS,
+            Self::Resources | Self::Templates => MemberSession::RESOURCES,
+        }
+    }
+
+    /// Returns the notification that announces a change.
+    pub(crate) fn changed(self) -> &'static str {
+        match self {
+            Self::Tools => "notifications/tools/list_changed",
+            Self::Prompts => "notifications/prompts/list_changed",
+            Self::Resources | Self::Templates => "notifications/resources/list_changed",
+        }
+    }
+}
+
+/// A tool, prompt, resource or template, as its member lists it.
+#[derive(PartialEq)]
+pub(crate) struct ListItem {
+    /// The name, URI or URI template.
+    pub(crate) key: Box<str>,
+    pub(crate) json: Box<str>,
+    /// The offset in `json` after the key's opening quote, where a prefix goes.
+    pub(crate) key_offset: usize,
+}
+
+pub(crate) type ListItems = Arc<[ListItem]>;
+
+#[derive(Default)]
+pub(crate) struct ListCache {
+    /// The latest list, if the member has ever sent one.
+    pub(crate) items: Option<ListItems>,
+    /// Whether the member has announced a change since.
+    pub(crate) is_stale: bool,
+    /// Counts the announced changes, to detect one during a fetch.
+    pub(crate) changes: u64,
+    /// While the list is being fetched: until when requests wait for it.
+    pub(crate) deadline: Option<Instant>,
+    /// Whether the latest fetch was slow, so that requests don't wait for the next.
+    pub(crate) was_slow: bool,
+}

@@ -1,0 +1,257 @@
+//! Exchanges messages with one member, as a Streamable HTTP client.
+
+use crate::context::{Context, Message};
+use crate::gateway::{MemberEvent, MemberRequest};
+use crate::json;
+use crate::list_cache::{ListCache, ListKind};
+use crate::reply::{Failure, Messages};
+use bytes::Bytes;
+use hyper::header::HeaderValue;
+use hyper::{Method, StatusCode};
+use proto::wire::{MemberSession, Reason};
+use ringway_http::headers::{Headers, LAST_EVENT_ID};
+use ringway_http::response::Response;
+use ringway_mcp::{self as mcp, Id, NotificationTarget, Rpc};
+use ringway_runtime::{Backoff, MutexExt};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// Limit on queued notifications and responses: as many as the client may have requests to answer.
+const OUTBOX_LEN: usize = 1_024;
+/// Backoff between attempts to resume the stream of a call.
+const RESUME_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RESUME_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A call is given up after this many resumed streams in a row without a new event.
+const EMPTY_RESUMES_MAX: usize = 60;
+/// How long a stream is read after its response. A stream that is read to its end leaves a reusable connection.
+const LINGER_TIME: Duration = Duration::from_secs(1);
+
+/// The state of a member's session.
+#[derive(Clone)]
+pub(crate) enum Link {
+    Opening,
+    Open(Arc<MemberSession>),
+    Failed(Failure),
+}
+
+pub(crate) struct Member {
+    /// The member route's path.
+    pub(crate) path: String,
+    pub(crate) context: Arc<Context>,
+    pub(crate) link: watch::Sender<Link>,
+    /// Cancelled when the configuration no longer lists the member.
+    pub(crate) removed: CancellationToken,
+    /// The response to `initialize`, until the merged response has been built from it.
+    pub(crate) greeting: Mutex<Option<Bytes>>,
+    pub(crate) subscriptions: Mutex<BTreeSet<String>>,
+    lists: [watch::Sender<ListCache>; 4],
+    outbox: mpsc::Sender<Message>,
+    reported: Mutex<BTreeSet<MemberEvent>>,
+}
+
+/// A member with its current prefix.
+pub(crate) struct Seat {
+    pub(crate) member: Arc<Member>,
+    pub(crate) prefix: String,
+}
+
+impl Member {
+    /// Also returns the receiver of the messages passed to [`Self::enqueue`].
+    pub(crate) fn new(context: &Arc<Context>, path: &str, link: Link) -> (Arc<Self>, mpsc::Receiver<Message>) {
+        let (outbox, queued) = mpsc::channel(OUTBOX_LEN);
+        let member = Self {
+            path: path.to_owned(),
+            context: context.clone(),
+            link: watch::Sender::new(link),
+            removed: CancellationToken::new(),
+            greeting: Mutex::default(),
+            subscriptions: Mutex::default(),
+            lists: Default::default(),
+            outbox,
+            reported: Mutex::default(),
+        };
+        (Arc::new(member), queued)
+    }
+
+    pub(crate) fn list(&self, kind: ListKind) -> &watch::Sender<ListCache> {
+        &self.lists[kind as usize]
+    }
+
+    pub(crate) fn session(&self) -> Option<Arc<MemberSession>> {
+        match &*self.link.borrow() {
+            Link::Open(session) => Some(session.clone()),
+            Link::Opening | Link::Failed(_) => None,
+        }
+    }
+
+    pub(crate) fn offers(&self, capability: u32) -> bool {
+        self.session().is_some_and(|session| session.offers(capability))
+    }
+
+    /// Starts the next attempt to open a failed member now.
+    pub(crate) fn retry(&self) {
+        self.reopen_if(|link| matches!(link, Link::Failed(_)));
+    }
+
+    /// Records that the member's route no longer knows `lost`.
+    pub(crate) fn mark_lost(&self, lost: &Arc<MemberSession>) {
+        self.reopen_if(|link| matches!(link, Link::Open(session) if Arc::ptr_eq(session, lost)));
+    }
+
+    fn reopen_if(&self, condition: impl FnOnce(&Link) -> bool) {
+        self.link.send_if_modified(|link| {
+            let reopens = condition(link);
+            if reopens {
+                *link = Link::Opening;
+            }
+            reopens
+        });
+    }
+
+    /// Waits for the result of the running attempt to open the member, if there is one.
+    pub(crate) async fn opened(&self) -> Result<Arc<MemberSession>, Failure> {
+        let mut link = self.link.subscribe();
+        match link.wait_for(|link| !matches!(link, Link::Opening)).await.as_deref() {
+            Ok(Link::Open(session)) => Ok(session.clone()),
+            Ok(Link::Failed(failure)) => Err(failure.clone()),
+            Ok(Link::Opening) | Err(_) => unreachable!("the member holds the sender"),
+        }
+    }
+
+    /// Sends a request, and returns its response. If the member has lost its session, the request goes to the next one.
+    pub(crate) async fn request(&self, request: &Message) -> Result<Bytes, Failure> {
+        for _ in 0..2 {
+            let session = self.opened().await?;
+            let response = self.post(Some(&session), request).await;
+            if !is_lost(&session, &response) {
+                return self.read_response(Some(&session), request, response).await;
+            }
+            self.mark_lost(&session);
+        }
+        Err(Failure::not_run(Reason::UpstreamStatus(404), "the server loses its sessions"))
+    }
+
+    /// Queues a notification or a response. These are sent in order.
+    pub(crate) fn enqueue(&self, message: Message) {
+        if self.outbox.try_send(message).is_err() {
+            tracing::debug!(member = self.path, "dropped a message: the member does not accept any");
+        }
+    }
+
+    pub(crate) async fn post(&self, session: Option<&MemberSession>, message: &Message) -> Response {
+        let client = &self.context.client;
+        let request = client.request(Method::POST, &self.path, session, &message.headers);
+        client.gateway.send(MemberRequest { body: message.json.clone(), ..request }).await
+    }
+
+    pub(crate) async fn get(
+        &self,
+        session: Option<&MemberSession>,
+        headers: &Arc<Headers>,
+        last_event_id: Option<&HeaderValue>,
+    ) -> Response {
+        let client = &self.context.client;
+        let mut request = client.request(Method::GET, &self.path, session, headers);
+        if let Some(id) = last_event_id {
+            request.headers.insert(LAST_EVENT_ID, id.clone());
+        }
+        client.gateway.send(request).await
+    }
+
+    /// Returns the response to `request`, and relays the messages before it. Resumes a stream that ends early.
+    pub(crate) async fn read_response(
+        &self,
+        session: Option<&MemberSession>,
+        request: &Message,
+        response: Response,
+    ) -> Result<Bytes, Failure> {
+        let Ok(Rpc::Request { id, .. }) = Rpc::read(&request.json) else { return Err(Failure::unanswered()) };
+        let id = Id::from_raw(id);
+        let is_response =
+            |json: &[u8]| matches!(Rpc::read(json), Ok(Rpc::Response { id: other }) if Id::from_raw(other) == id);
+        let status = response.status();
+        let mut messages = Messages::new(response);
+        if !status.is_success() {
+            let body = messages.next().await.unwrap_or_default();
+            let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+            return if is_response(&body) && !is_denied { Ok(body) } else { Err(Failure::from_status(status, &body)) };
+        }
+        let mut backoff = Backoff::new(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
+        let mut resumed_after = None;
+        let mut empty_resumes = 0;
+        loop {
+            while let Some(json) = messages.next().await {
+                if is_response(&json) {
+                    self.context.spawn(linger(messages));
+                    return Ok(json);
+                }
+                self.relay(json).await;
+            }
+            let newer = messages.last_event_id.take().filter(|id| resumed_after.as_ref() != Some(id));
+            empty_resumes = if newer.is_some() { 0 } else { empty_resumes + 1 };
+            resumed_after = newer.or(resumed_after);
+            if resumed_after.is_none() || empty_resumes > EMPTY_RESUMES_MAX {
+                return Err(Failure::unanswered());
+            }
+            sleep(backoff.next_delay()).await;
+            let response = self.get(session, &request.headers, resumed_after.as_ref()).await;
+            if !response.status().is_success() {
+                return Err(Failure::unanswered());
+            }
+            messages = Messages::new(response);
+        }
+    }
+
+    /// Passes a member's request or notification on to the client.
+    pub(crate) async fn relay(&self, json: Bytes) {
+        let wrapped: &[&[&str]] = match Rpc::read(&json) {
+            Ok(Rpc::Request { .. }) => &[json::ID, json::REQUEST_TOKEN],
+            Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(_), .. }) => &[json::CANCELLED_ID],
+            Ok(Rpc::Notification { method, .. }) => {
+                let changed = ListKind::ALL.into_iter().filter(|kind| kind.changed() == method);
+                changed.for_each(|kind| self.invalidate(kind));
+                &[]
+            }
+            // A stray response could answer a call of another member.
+            Ok(Rpc::Response { .. }) | Err(_) => return,
+        };
+        let json = wrapped.iter().fold(json, |json, path| json::wrap(json, path, &self.path));
+        self.context.send(json).await;
+    }
+
+    fn invalidate(&self, kind: ListKind) {
+        self.list(kind).send_modify(|cache| {
+            cache.is_stale = true;
+            cache.changes += 1;
+        });
+    }
+
+    /// Announces a change of all lists that the member has in `session`.
+    pub(crate) async fn announce_lists(&self, session: &MemberSession) {
+        for kind in [ListKind::Tools, ListKind::Prompts, ListKind::Resources] {
+            if session.offers(kind.capability()) {
+                self.relay(json::notification(kind.changed(), &json!({}))).await;
+            }
+        }
+    }
+
+    /// Reports an event to operators, unless it has been reported in this session.
+    pub(crate) fn report_once(&self, event: MemberEvent, detail: impl FnOnce() -> String) {
+        if self.reported.locked().insert(event) {
+            self.context.report(&self.path, event, &detail());
+        }
+    }
+}
+
+pub(crate) fn is_lost(session: &MemberSession, response: &Response) -> bool {
+    session.id.is_some() && response.status() == StatusCode::NOT_FOUND
+}
+
+async fn linger(mut messages: Messages) {
+    let _ = timeout(LINGER_TIME, async { while messages.next().await.is_some() {} }).await;
+}

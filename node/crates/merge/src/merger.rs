@@ -1,0 +1,185 @@
+//! The server of one merged session: dispatches the client's messages, and follows the route's configuration.
+
+use crate::calls::Call;
+use crate::context::{Context, Message};
+use crate::gateway::Client;
+use crate::ledger::Ledger;
+use crate::list_cache::ListKind;
+use crate::member::{Member, Seat};
+use crate::{handshake, json, lists, upkeep};
+use bytes::Bytes;
+use proto::wire::MemberSession;
+use ringway_config::{MergedMember, Route};
+use ringway_http::headers::Headers;
+use ringway_mcp::{Id, NotificationTarget, Rpc, result_body};
+use ringway_runtime::MutexExt;
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+/// Messages queued for the client before members have to wait.
+const OUTPUT_LEN: usize = 64;
+/// How long a member may still respond to a cancelled request.
+const CANCEL_GRACE: Duration = Duration::from_secs(5);
+
+/// The server of one merged session. Dropping it leaves the recorded member sessions open.
+pub struct Merger {
+    context: Arc<Context>,
+    /// The member sessions of the previous merger, until `initialize`.
+    resumed: Vec<MemberSession>,
+    is_resumed: bool,
+    /// The configuration that `seats` reflects.
+    route: Option<Arc<Route>>,
+    seats: Arc<[Seat]>,
+    /// Delivers a cancellation to the task of each request in flight.
+    cancellations: HashMap<Id, oneshot::Sender<Message>>,
+    _output: mpsc::Sender<Bytes>,
+}
+
+impl Merger {
+    /// Creates a merger that continues the `resumed` member sessions, and returns it with its messages to the client.
+    pub fn new(client: Client, resumed: &[MemberSession]) -> (Self, mpsc::Receiver<Bytes>) {
+        let (output, messages) = mpsc::channel(OUTPUT_LEN);
+        let merger = Self {
+            context: Arc::new(Context::new(client, Ledger::new(resumed), &output)),
+            resumed: resumed.to_vec(),
+            is_resumed: !resumed.is_empty(),
+            route: None,
+            seats: Arc::default(),
+            cancellations: HashMap::new(),
+            _output: output,
+        };
+        (merger, messages)
+    }
+
+    /// Returns the ledger, which must be [bound](Ledger::bind) before the client's first request after `initialize`.
+    pub fn ledger(&self) -> Arc<Ledger> {
+        self.context.ledger.clone()
+    }
+
+    /// Completes when the merger can't go on, and must be dropped.
+    pub async fn stopped(&self) {
+        self.context.stop.cancelled().await;
+    }
+
+    /// Handles a client's message without waiting. The first must be `initialize`. `headers` are those of the HTTP
+    /// request that carried the message, if any did.
+    pub fn handle(&mut self, json: &Bytes, headers: Option<Arc<Headers>>) {
+        let Ok(rpc) = Rpc::read(json) else { return };
+        if let Some(headers) = &headers {
+            self.context.set_latest_headers(headers);
+        }
+        let message = Message { json: json.clone(), headers: headers.unwrap_or_else(|| self.context.latest_headers()) };
+        // Copied, so that the connection's read buffer is not kept.
+        self.context.initialize.get_or_init(|| Bytes::copy_from_slice(json));
+        self.apply_configuration();
+        match rpc {
+            Rpc::Request { id, method, .. } => self.start_request(id, method.into_owned(), message),
+            Rpc::Response { .. } => self.return_to_member(message, json::ID),
+            Rpc::Notification { about: NotificationTarget::Progress(_), .. } => {
+                self.return_to_member(message, json::PROGRESS_TOKEN);
+            }
+            Rpc::Notification { about: NotificationTarget::CancelledParams(id), .. } => {
+                if let Some(cancellation) = self.cancellations.remove(&id) {
+                    let _ = cancellation.send(message);
+                }
+            }
+            Rpc::Notification { method, .. } if method == "notifications/roots/list_changed" => {
+                let open = self.seats.iter().filter(|seat| seat.member.session().is_some());
+                open.for_each(|seat| seat.member.enqueue(message.clone()));
+            }
+            // Includes `notifications/initialized`, which each member got when it was opened.
+            Rpc::Notification { .. } => {}
+        }
+    }
+
+    /// Starts the members that the configuration has added, and stops those that it has removed.
+    fn apply_configuration(&mut self) {
+        let context = &self.context;
+        let route = context.client.current_route();
+        if self.route.as_ref().is_some_and(|known| Arc::ptr_eq(known, &route)) {
+            return;
+        }
+        let mut former: Vec<Arc<Member>> = self.seats.iter().map(|seat| seat.member.clone()).collect();
+        for session in self.resumed.drain(..) {
+            former.push(upkeep::start(context, &session.route.clone(), Some(session)));
+        }
+        let seat = |MergedMember { route: path, prefix, .. }: &MergedMember| {
+            let known = former.iter().position(|member| member.path == *path).map(|at| former.remove(at));
+            Seat { member: known.unwrap_or_else(|| upkeep::start(context, path, None)), prefix: prefix.clone() }
+        };
+        self.seats = route.members.iter().map(seat).collect();
+        former.iter().for_each(|member| member.removed.cancel());
+        if !route.is_merged() {
+            context.stop.cancel(); // the session continues at the route's new upstream
+        }
+        self.route = Some(route);
+    }
+
+    fn start_request(&mut self, id: &RawValue, method: String, request: Message) {
+        let (cancellation, cancelled) = oneshot::channel();
+        self.cancellations.retain(|_, cancellation| !cancellation.is_closed());
+        self.cancellations.insert(Id::from_raw(id), cancellation);
+        let call = Call {
+            id: id.to_owned(),
+            request,
+            seats: self.seats.clone(),
+            context: self.context.clone(),
+            member: Mutex::default(),
+        };
+        let is_resumed = self.is_resumed;
+        // The node replays the log level and subscriptions before the session continues. No member may delay that.
+        let is_replayed = is_resumed && !self.context.ledger.is_bound() && method != "initialize";
+        self.context.spawn(async move {
+            if is_replayed {
+                call.context.send(result_body(&call.id, &json!({}))).await;
+                call.serve(&method).await;
+            } else if let Some(response) = serve_until_cancelled(&call, &method, is_resumed, cancelled).await {
+                call.context.send(response).await;
+            }
+        });
+    }
+
+    /// Sends a response or progress to the member whose request it concerns.
+    fn return_to_member(&self, Message { json, headers }: Message, wrapped: &[&str]) {
+        let Some((path, json)) = json::unwrap(json, wrapped) else { return };
+        if let Some(seat) = self.seats.iter().find(|seat| seat.member.path == path) {
+            seat.member.enqueue(Message { json, headers });
+        }
+    }
+}
+
+impl Drop for Merger {
+    fn drop(&mut self) {
+        self.context.stop.cancel();
+    }
+}
+
+async fn serve_until_cancelled(
+    call: &Call,
+    method: &str,
+    is_resumed: bool,
+    cancelled: oneshot::Receiver<Message>,
+) -> Option<Bytes> {
+    let mut serving = pin!(async {
+        match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
+            Some(kind) => lists::respond(&call.seats, kind, &call.id, &call.request.headers).await,
+            None if method == "initialize" => handshake::respond(&call.context, &call.seats, &call.id, is_resumed).await,
+            None => call.serve(method).await,
+        }
+    });
+    let cancellation = tokio::select! {
+        biased;
+        Ok(cancellation) = cancelled => cancellation,
+        response = &mut serving => return Some(response),
+    };
+    // A request that no member has yet is just dropped.
+    let member = call.member.locked().take()?;
+    member.enqueue(cancellation);
+    timeout(CANCEL_GRACE, serving).await.ok()
+}

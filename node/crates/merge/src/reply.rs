@@ -1,0 +1,108 @@
+//! Reads a member's HTTP response: its messages, or why it has none.
+
+use crate::json;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::StatusCode;
+use hyper::header::HeaderValue;
+use proto::wire::Reason;
+use ringway_http::body::BodyStream;
+use ringway_http::response::Response;
+use ringway_mcp::{self as mcp, Calls, EventAssembler, NOT_SERVED};
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::collections::VecDeque;
+
+/// A member's error message is cut after this many characters.
+const DETAIL_LEN_MAX: usize = 200;
+
+/// Why a member gave no response.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    pub(crate) reason: Reason,
+    may_have_run: bool,
+    pub(crate) detail: String,
+}
+
+impl Failure {
+    pub(crate) fn not_run(reason: Reason, detail: impl Into<String>) -> Self {
+        Self { reason, may_have_run: false, detail: detail.into() }
+    }
+
+    pub(crate) fn unanswered() -> Self {
+        let detail = "the request got no response; it may have run".into();
+        Self { reason: Reason::UpstreamBroke, may_have_run: true, detail }
+    }
+
+    pub(crate) fn from_status(status: StatusCode, body: &[u8]) -> Self {
+        let detail = match error_message(body) {
+            Some(message) => format!("refused with {status}: {message}"),
+            None => format!("refused with {status}"),
+        };
+        Self { reason: Reason::UpstreamStatus(status.as_u16()), may_have_run: status.is_server_error(), detail }
+    }
+
+    /// Builds the client's error, in the form of Ringway's other errors (docs/clients.md).
+    pub(crate) fn to_response(&self, id: &RawValue, member: &str) -> Bytes {
+        let mut data = json!({ "reason": self.reason.word(), "mayHaveRun": self.may_have_run, "member": member });
+        if let Reason::UpstreamStatus(status) = self.reason {
+            data["status"] = status.into();
+        }
+        let message = format!("Member {member}: {}", self.detail);
+        mcp::error_body(&Calls::One(id.to_owned()), NOT_SERVED, &message, Some(&data))
+    }
+}
+
+/// Returns the beginning of a JSON-RPC error's message.
+pub(crate) fn error_message(response: &[u8]) -> Option<String> {
+    json::string_at(response, &["error", "message"]).map(|message| format!("{message:.DETAIL_LEN_MAX$}"))
+}
+
+/// The messages of a response, which is JSON or an event stream.
+pub(crate) struct Messages {
+    /// `None` once the body has ended.
+    body: Option<BodyStream>,
+    /// `None` for a JSON response.
+    events: Option<EventAssembler>,
+    ready: VecDeque<Bytes>,
+    pub(crate) last_event_id: Option<HeaderValue>,
+}
+
+impl Messages {
+    pub(crate) fn new(response: Response) -> Self {
+        let events = mcp::is_event_stream(response.headers()).then(EventAssembler::default);
+        Self { body: Some(response.into_body()), events, ready: VecDeque::new(), last_event_id: None }
+    }
+
+    /// Returns the next message, or `None` once the body has ended or broken.
+    pub(crate) async fn next(&mut self) -> Option<Bytes> {
+        while self.ready.is_empty() {
+            let mut body = self.body.take()?;
+            let Some(assembler) = &mut self.events else {
+                let json = mcp::collect_response(body).await.ok()?;
+                self.push(json);
+                continue;
+            };
+            let chunk = body.frame().await?.ok()?.into_data().unwrap_or_default();
+            let complete = assembler.push(&chunk).ok()?;
+            self.body = Some(body);
+            for event in mcp::events(&complete) {
+                if let Some(id) = event.id {
+                    self.last_event_id = HeaderValue::from_bytes(id).ok().filter(|id| !id.is_empty());
+                }
+                if event.name.is_none_or(|name| name == b"message") && !event.data.trim_ascii().is_empty() {
+                    self.push(match event.data {
+                        Cow::Borrowed(data) => complete.slice_ref(data),
+                        Cow::Owned(data) => data.into(),
+                    });
+                }
+            }
+        }
+        self.ready.pop_front()
+    }
+
+    fn push(&mut self, json: Bytes) {
+        self.ready.extend(mcp::split_batch(&mcp::to_utf8_lossy(json)).unwrap_or_default());
+    }
+}

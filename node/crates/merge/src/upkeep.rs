@@ -1,0 +1,253 @@
+//! The background work for one member: opens its session, reads its notifications, keeps the session alive, and
+//! replaces it when it is lost.
+
+use crate::context::{Context, Message};
+use crate::gateway::MemberEvent;
+use crate::member::{Link, Member, is_lost};
+use crate::reply::{Failure, Messages, error_message};
+use crate::{handshake, json};
+use hyper::StatusCode;
+use proto::core::routing::OnLoss;
+use proto::wire::{MemberSession, Reason};
+use ringway_http::headers::SESSION_ID;
+use ringway_mcp as mcp;
+use ringway_runtime::{Backoff, MutexExt};
+use serde_json::json;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Backoff between attempts to open a member. A request that needs the member starts the next attempt at once.
+const OPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
+const OPEN_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Backoff between attempts to open a member's stream.
+const LISTEN_PAUSE_MIN: Duration = Duration::from_millis(250);
+const LISTEN_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A session or stream that lasted this long resets its backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// Timeout for a message that needs no work from the member's server.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest pause between the pings that keep a member without a stream alive.
+const PING_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// Adds a member, which continues in `resumed` or else opens a session.
+pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSession>) -> Arc<Member> {
+    let resumed = resumed.map(Arc::new);
+    let (member, outbox) = Member::new(context, path, resumed.clone().map_or(Link::Opening, Link::Open));
+    tokio::spawn(run(member.clone(), resumed, outbox));
+    member
+}
+
+async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>, mut outbox: mpsc::Receiver<Message>) {
+    let context = &member.context;
+    let mut backoff = Backoff::with_immediate_retry(OPEN_PAUSE_MIN, OPEN_PAUSE_MAX);
+    loop {
+        let is_new = resumed.is_none();
+        let session = match resumed.take() {
+            Some(session) => Some(session),
+            None => open_with_retries(&member).await,
+        };
+        let Some(session) = session else { break };
+        let since = Instant::now();
+        let mut link = member.link.subscribe();
+        let lost = async { drop(link.wait_for(|link| matches!(link, Link::Opening)).await) };
+        let serving = async {
+            let restoring = async {
+                if is_new {
+                    restore(&member, &session).await;
+                }
+            };
+            tokio::join!(restoring, listen(&member, &session), deliver(&member, &session, &mut outbox));
+        };
+        tokio::select! {
+            biased;
+            () = stopped(&member) => {
+                release(&member, &session).await;
+                break;
+            }
+            () = lost => {}
+            () = serving => {}
+        }
+        if context.client.current_route().on_loss == OnLoss::Expire {
+            context.report(&member.path, MemberEvent::SessionLost, "its session has ended, and so does the merged one");
+            context.stop.cancel();
+            break;
+        }
+        let detail = "its session was lost with its state, and is opened anew";
+        context.warn(&member.path, MemberEvent::SessionLost, detail).await;
+        context.ledger.remove(&session).await;
+        if since.elapsed() >= STABLE_AFTER {
+            backoff = Backoff::with_immediate_retry(OPEN_PAUSE_MIN, OPEN_PAUSE_MAX);
+        }
+        sleep(backoff.next_delay()).await;
+    }
+    let failure = Failure::not_run(Reason::NoUpstream, "it is no longer part of this session");
+    member.link.send_replace(Link::Failed(failure));
+}
+
+async fn stopped(member: &Member) {
+    member.context.stop.run_until_cancelled(member.removed.cancelled()).await;
+}
+
+/// Deletes a stopped member's session, unless the merged session's next owner may continue it.
+async fn release(member: &Member, session: &MemberSession) {
+    let context = &member.context;
+    let is_removed = member.removed.is_cancelled();
+    if is_removed || !context.ledger.is_recorded(session) {
+        context.ledger.remove(session).await;
+        context.client.delete(session, &context.latest_headers()).await;
+    }
+    if is_removed {
+        member.announce_lists(session).await;
+    }
+}
+
+/// Opens a session. Returns `None` if the member is stopped first. A running attempt is never aborted, since that
+/// would leave a starting server behind.
+async fn open_with_retries(member: &Member) -> Option<Arc<MemberSession>> {
+    let context = &member.context;
+    let mut backoff = Backoff::new(OPEN_PAUSE_MIN, OPEN_PAUSE_MAX);
+    let mut has_failed = false;
+    while !context.stop.is_cancelled() && !member.removed.is_cancelled() {
+        match open(member).await {
+            Ok(session) => {
+                let session = Arc::new(session);
+                // Recorded before the first call, so that no acknowledged change is in an unknown session.
+                context.ledger.add(&session).await;
+                context.report(&member.path, MemberEvent::Opened, "its session is open");
+                let is_late = context.is_initialized.load(Ordering::SeqCst);
+                member.link.send_replace(Link::Open(session.clone()));
+                if is_late {
+                    member.greeting.locked().take();
+                    member.announce_lists(&session).await;
+                }
+                return Some(session);
+            }
+            Err(failure) => {
+                if !std::mem::replace(&mut has_failed, true) {
+                    context.warn(&member.path, MemberEvent::OpenFailed, &failure.detail).await;
+                }
+                member.link.send_replace(Link::Failed(failure));
+            }
+        }
+        let mut link = member.link.subscribe();
+        let needed = async { drop(link.wait_for(|link| matches!(link, Link::Opening)).await) };
+        tokio::select! {
+            () = needed => {}
+            () = sleep(backoff.next_delay()) => member.retry(),
+            () = stopped(member) => {}
+        }
+    }
+    None
+}
+
+/// Performs the whole handshake, so that a recorded member is always ready for calls.
+async fn open(member: &Member) -> Result<MemberSession, Failure> {
+    let context = &member.context;
+    let headers = context.latest_headers();
+    let json = context.initialize.get().cloned().unwrap_or_default();
+    let initialize = Message { json, headers: headers.clone() };
+    let response = member.post(None, &initialize).await;
+    let id = response.headers().get(SESSION_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
+    let revision = handshake::revision(&initialize.json).to_owned();
+    let mut session = MemberSession { route: member.path.clone(), id, revision, capabilities: 0 };
+    let completing = async {
+        let greeting = member.read_response(Some(&session), &initialize, response).await?;
+        let revision = mcp::negotiated_revision(&greeting).filter(|name| mcp::Revision::from_name(name).is_some());
+        session.revision = revision.ok_or_else(|| {
+            let why = error_message(&greeting).unwrap_or_else(|| "its protocol revision is not supported".into());
+            Failure::not_run(Reason::UpstreamUnreachable, format!("no session could be opened: {why}"))
+        })?;
+        session.capabilities = handshake::capabilities(&greeting);
+        *member.greeting.locked() = Some(greeting);
+        let json = json::notification("notifications/initialized", &json!({}));
+        let status = member.post(Some(&session), &Message { json, headers: headers.clone() }).await.status();
+        if status.is_success() { Ok(()) } else { Err(Failure::from_status(status, &[])) }
+    };
+    let timed_out = Failure::not_run(Reason::UpstreamUnreachable, "it did not complete the handshake");
+    match timeout(MESSAGE_TIMEOUT, completing).await.unwrap_or(Err(timed_out)) {
+        Ok(()) => Ok(session),
+        Err(failure) => {
+            context.client.delete(&session, &headers).await;
+            Err(failure)
+        }
+    }
+}
+
+/// Gives a new session the client's log level and subscriptions.
+async fn restore(member: &Member, session: &MemberSession) {
+    let context = &member.context;
+    let level = context.log_level.locked().filter(|_| session.offers(MemberSession::LOGGING));
+    let level = level.map(|level| ("logging/setLevel", json!({ "level": level })));
+    let uris = member.subscriptions.locked().clone();
+    let subscriptions: Vec<_> = uris.iter().map(|uri| ("resources/subscribe", json!({ "uri": uri }))).collect();
+    for (method, params) in level.into_iter().chain(subscriptions) {
+        let request = context.request(method, &params, context.latest_headers());
+        let _ = timeout(MESSAGE_TIMEOUT, member.request(&request)).await;
+    }
+}
+
+/// Sends the client's notifications and responses.
+async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mpsc::Receiver<Message>) {
+    while let Some(message) = outbox.recv().await {
+        let response = timeout(MESSAGE_TIMEOUT, member.post(Some(session), &message)).await;
+        if response.is_ok_and(|response| is_lost(session, &response)) {
+            member.mark_lost(session);
+        }
+    }
+}
+
+/// Relays the member's standalone stream. The open stream also keeps the session from expiring, without waking a
+/// sleeping server.
+async fn listen(member: &Member, session: &Arc<MemberSession>) {
+    let context = &member.context;
+    let mut backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
+    let mut last_event_id = None;
+    let mut is_down = false;
+    loop {
+        let since = Instant::now();
+        let response = member.get(Some(session), &context.latest_headers(), last_event_id.as_ref()).await;
+        let status = response.status();
+        if is_lost(session, &response) {
+            return member.mark_lost(session);
+        }
+        if status.is_success() && mcp::is_event_stream(response.headers()) {
+            if std::mem::take(&mut is_down) {
+                member.announce_lists(session).await; // changes may have been missed
+            }
+            let mut messages = Messages::new(response);
+            while let Some(json) = messages.next().await {
+                member.relay(json).await;
+            }
+            last_event_id = messages.last_event_id.or(last_event_id);
+        } else if status.is_client_error() && last_event_id.take().is_some() {
+            continue; // the server can't resume from that event
+        } else if status.is_success() || status == StatusCode::METHOD_NOT_ALLOWED {
+            drop(response);
+            return keep_alive(member, session).await;
+        } else if !std::mem::replace(&mut is_down, true) {
+            let detail = format!("its notifications can't be received ({status})");
+            context.warn(&member.path, MemberEvent::StreamLost, &detail).await;
+        }
+        if since.elapsed() >= STABLE_AFTER {
+            backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
+        }
+        sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Keeps the session of a member without a stream from expiring. No member's idle timeout is shorter than the merged
+/// route's.
+async fn keep_alive(member: &Member, session: &MemberSession) {
+    let context = &member.context;
+    if session.id.is_none() {
+        return;
+    }
+    loop {
+        sleep(PING_PAUSE_MAX.min(context.client.current_route().idle_timeout / 3)).await;
+        let ping = context.request("ping", &json!({}), context.latest_headers());
+        let _ = timeout(MESSAGE_TIMEOUT, member.request(&ping)).await;
+    }
+}

@@ -1,0 +1,219 @@
+//! Requests for one member, and messages in both directions.
+
+use crate::world::{Server, World, events, status};
+use hyper::header::HeaderName;
+use ringway_http::body::full;
+use ringway_http::headers::LAST_EVENT_ID;
+use serde_json::json;
+use std::collections::BTreeSet;
+
+#[tokio::test(start_paused = true)]
+async fn member_gets_its_own_names_and_the_clients_id() {
+    let mut named = Server::with_tools("gh_", &["gh_search"]);
+    named.greeting["capabilities"]["prompts"] = json!({});
+    named.greeting["capabilities"]["completions"] = json!({});
+    let world = World::new([Server::with_tools("", &["other"]), named]);
+    let mut session = world.connect().await;
+    let params = |name| json!({ "name": name, "arguments": { "name": "gh_x" }, "_meta": { "progressToken": 7 } });
+    for method in ["tools/call", "prompts/get"] {
+        let response = session.request(method, params("gh_gh_search")).await;
+        assert_eq!(response["result"]["params"], params("gh_search"));
+        assert_eq!(world.received("/b", method)[0].json["id"], response["id"]);
+    }
+    let params = |name| json!({ "ref": { "type": "ref/prompt", "name": name } });
+    assert_eq!(session.request("completion/complete", params("gh_p")).await["result"]["params"], params("p"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn uris_are_unchanged_and_found_by_list_template_or_order() {
+    let world = World::new([
+        Server::with_tools("a_", &[]).resources("link:a", &[], &["file:///{x}"]),
+        Server::with_tools("b_", &[]).resources("", &["memo:x"], &["file:///b/{path*}"]),
+    ]);
+    let mut session = world.connect().await;
+    assert_eq!(session.request("resources/list", json!({})).await["result"]["resources"], json!([{ "uri": "memo:x" }]));
+    for uri in ["memo:x", "file:///b/c/d"] {
+        let result = session.read(uri).await["result"].take();
+        assert_eq!((&result["member"], &result["params"]["uri"]), (&json!("/b"), &json!(uri)));
+    }
+    assert!(world.received("/a", "resources/read").is_empty());
+    assert_eq!(session.read("link:a/1").await["result"]["member"], "/a");
+    assert_eq!(session.read("link:b/1").await["result"]["member"], "/b");
+    world.server("/b", |server| server.readable = Some("memo:"));
+    assert_eq!(session.read("link:c").await["error"]["message"], "not at /a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_uri_always_leads_to_the_first_member() {
+    let server = || Server::with_tools("", &[]).resources("", &["memo:x"], &[]);
+    let world = World::new([server().delay("resources/list", 1), server()]);
+    let mut session = world.connect().await;
+    assert_eq!(session.read("memo:x").await["result"]["member"], "/a");
+    assert_eq!(session.request("resources/subscribe", json!({ "uri": "memo:x" })).await["result"]["member"], "/a");
+    assert_eq!(session.request("resources/list", json!({})).await["result"]["resources"], json!([{ "uri": "memo:x" }]));
+    world.server("/a", |server| server.script = Some(Box::new(|_| Some(status(503)))));
+    for uri in ["memo:x", "memo:unlisted"] {
+        assert_eq!(session.read(uri).await["error"]["data"]["member"], "/a");
+    }
+    assert!(world.received("/b", "resources/read").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn app_is_announced_and_calls_its_tools_by_their_own_names() {
+    let extension = json!({ "io.modelcontextprotocol/ui": { "mimeTypes": ["text/html"] } });
+    let mut app = Server::with_tools("map_", &["zoom"]).resources("ui://", &[], &[]);
+    app.greeting["capabilities"]["extensions"] = extension.clone();
+    app.greeting["capabilities"]["extensions"]["unroutable"] = json!({});
+    let show = json!({ "name": "show", "_meta": { "ui": { "resourceUri": "ui://map/view" } } });
+    app.lists.get_mut("tools").unwrap().push(show);
+    let world = World::new([Server::with_tools("b_", &["zoom", "plain"]).resources("b:", &[], &[]), app]);
+    let mut session = world.connect().await;
+    assert_eq!(session.greeting["result"]["capabilities"]["extensions"], extension);
+    assert_eq!(session.read("ui://map/view").await["result"]["member"], "/b");
+    assert_eq!(session.call("zoom").await["result"]["member"], "/b");
+    assert_eq!(session.call("plain").await["error"]["code"], -32602);
+
+    // The rule could not see that `zoom` is `map_zoom`.
+    world.configure(&["/a", "/b"], "tools = [{ name = 'map_zoom', deny = true }, { name = '*' }]");
+    assert_eq!(session.call("zoom").await["error"]["code"], -32602);
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_of_an_absent_member_never_leads_to_an_app() {
+    let mut app = Server::with_tools("map_", &["delete"]);
+    app.lists.get_mut("tools").unwrap().push(json!({ "name": "show", "_meta": { "ui": "ui://map" } }));
+    let world = World::new([Server::with_tools("", &["delete"]).script(|_| Some(status(503))), app]);
+    assert_eq!(world.connect().await.call("delete").await["error"]["data"]["member"], "/a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_requests_with_equal_ids_get_their_own_responses() {
+    let world = World::new([Server::with_tools("a_", &[]), Server::with_tools("b_", &[])]);
+    let mut session = world.connect().await;
+    for path in ["/a", "/b"] {
+        let params = json!({ "from": path, "_meta": { "progressToken": "0" } });
+        world.emit(path, json!({ "id": 0, "method": "sampling/createMessage", "params": params }));
+    }
+    let requests = session.messages_after(1).await;
+    assert_ne!(requests[0]["id"], requests[1]["id"]);
+    for request in &requests {
+        let params = json!({ "progressToken": request["params"]["_meta"]["progressToken"] });
+        session.send(json!({ "method": "notifications/progress", "params": params }));
+        session.send(json!({ "id": request["id"], "result": { "to": request["params"]["from"] } }));
+    }
+    session.send(json!({ "id": "/a 0,\"method\":\"tools/call\"", "result": {} }));
+    world.emit("/b", json!({ "method": "notifications/cancelled", "params": { "requestId": 0 } }));
+    let of_b = requests.iter().find(|request| request["params"]["from"] == "/b").unwrap();
+    assert_eq!(session.messages_after(1).await[0]["params"]["requestId"], of_b["id"]);
+    for path in ["/a", "/b"] {
+        let responses: Vec<_> = world.received(path, "POST").into_iter().map(|response| response.json).collect();
+        assert_eq!(responses, [json!({ "jsonrpc": "2.0", "id": 0, "result": { "to": path } })]);
+        assert_eq!(world.received(path, "notifications/progress")[0].json["params"]["progressToken"], "0");
+        assert!(world.received(path, "tools/call").is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_arrives_and_an_interrupted_stream_is_resumed() {
+    let progress = r#"{"jsonrpc":"2.0","method":"notifications/progress","params":{"progressToken":7}}"#;
+    let server = Server::with_tools("", &[]).script(move |request| match request.headers.get(LAST_EVENT_ID) {
+        Some(id) if id == "e1" => Some(events("data: {\"jsonrpc\":\"2.0\",\"id\":2,\"result\":{}}\n\n".into())),
+        _ => (request.method == "tools/call").then(|| events(format!("id: e1\ndata: {progress}\n\n"))),
+    });
+    let mut session = World::new([server]).connect().await;
+    assert_eq!(session.call("any").await["result"], json!({}));
+    assert_eq!(session.messages_after(1).await[0]["params"]["progressToken"], 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancellation_reaches_only_the_member_with_the_call() {
+    let world = World::new(["a_", "b_"].map(|prefix| Server::with_tools(prefix, &[]).delay("tools/call", 60)));
+    let mut session = world.connect().await;
+    for (id, name) in [("x", "a_slow"), ("y", "b_slow")] {
+        session.send(json!({ "id": id, "method": "tools/call", "params": { "name": name } }));
+    }
+    session.messages_after(1).await;
+    session.send(json!({ "method": "notifications/cancelled", "params": { "requestId": "y" } }));
+    let responses = session.messages_after(100).await;
+    assert_eq!(responses.iter().map(|response| &response["id"]).collect::<Vec<_>>(), ["x"]);
+    assert!(world.received("/a", "notifications/cancelled").is_empty());
+    assert_eq!(world.received("/b", "notifications/cancelled")[0].json["params"]["requestId"], "y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_request_gets_exactly_one_response() {
+    let error = |id| format!("data: {}\n\n", json!({ "jsonrpc": "2.0", "id": id, "error": { "code": 1 } }));
+    let server = Server::with_tools("", &[]).script(move |request| match request.json["params"]["name"].as_str()? {
+        "twice" => Some(events([error(99), error(2), error(2)].concat())),
+        _ => Some(events(String::new())),
+    });
+    let world = World::new([server]);
+    let mut session = world.connect().await;
+    assert_eq!(session.call("twice").await["error"]["code"], 1);
+    assert_eq!(session.call("silent").await["error"]["data"]["mayHaveRun"], true);
+    world.emit("/a", json!({ "id": 3, "result": {} }));
+    assert!(session.messages_after(60).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_get_only_methods_that_they_announce() {
+    let mut bare = Server::with_tools("a_", &[]);
+    bare.greeting["capabilities"] = json!({ "tasks": {} });
+    let world = World::new([bare, Server::with_tools("b_", &[])]);
+    let mut session = world.connect().await;
+    assert_eq!(session.greeting["result"]["capabilities"], json!({ "logging": {}, "tools": { "listChanged": true } }));
+    let params = json!({
+        "name": "a_x", "uri": "x:y", "level": "debug", "ref": { "type": "ref/prompt", "name": "a_x" },
+    });
+    for method in ["ping", "tools/list", "prompts/list", "resources/list", "logging/setLevel", "completion/complete"] {
+        assert!(session.request(method, params.clone()).await["result"].is_object(), "{method}");
+    }
+    for (method, code) in [("tools/call", -32602), ("resources/read", -32002), ("tasks/list", -32601)] {
+        assert_eq!(session.request(method, params.clone()).await["error"]["code"], code, "{method}");
+    }
+    session.send(json!({ "method": "notifications/roots/list_changed" }));
+    session.messages_after(1).await;
+    let methods = |server: &mut Server| server.received.iter().map(|one| one.method.clone()).collect::<Vec<_>>();
+    let always = ["initialize", "notifications/initialized", "GET"];
+    let roots = "notifications/roots/list_changed";
+    assert_eq!(world.server("/a", methods), [&always[..], &[roots]].concat());
+    assert_eq!(world.server("/b", methods), [&always[..], &["tools/list", "logging/setLevel", roots]].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn credentials_go_only_to_members_that_ask_for_them() {
+    let with = |prefix, settings| Server { settings: Some(settings), ..Server::with_tools(prefix, &["t"]) };
+    let world = World::new([
+        with("a_", "upstream = 'http://127.0.0.1:1/mcp'"),
+        with("b_", "upstream = 'http://127.0.0.1:1/mcp'\nauthorization = 'pass'"),
+        with("c_", "command = ['server']\nenv = { KEY = '${header:X-Key}' }\nsandbox = false"),
+    ]);
+    let mut session = world.connect().await;
+    for tool in session.tools().await {
+        session.call(&tool).await;
+    }
+    for (path, expected) in [("/a", &[][..]), ("/b", &["authorization"]), ("/c", &["x-key"])] {
+        for request in world.server(path, |server| server.received.clone()) {
+            let names: BTreeSet<_> = request.headers.names().map(HeaderName::as_str).collect();
+            let secrets: Vec<_> = ["authorization", "x-key", "cookie"].into_iter().filter(|name| names.contains(name)).collect();
+            assert!(secrets == expected && names.contains("user-agent"), "{path} {}: {names:?}", request.method);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_name_their_member() {
+    let server = Server::with_tools("", &[]).script(|request| {
+        let (code, error) = match request.json["params"]["name"].as_str()? {
+            "private" => (401, json!({ "code": -32600, "message": "log in" })),
+            _ => (200, json!({ "code": -31001, "message": "not delivered" })),
+        };
+        let body = json!({ "jsonrpc": "2.0", "id": request.json["id"], "error": error }).to_string();
+        Some(status(code).map(|_| full(body)))
+    });
+    let mut session = World::new([server]).connect().await;
+    let error = session.call("private").await["error"].take();
+    assert_eq!(error["message"], "Member /a: refused with 401 Unauthorized: log in");
+    assert_eq!(error["data"], json!({ "member": "/a", "reason": "upstream_status", "status": 401, "mayHaveRun": false }));
+    assert_eq!(session.call("down").await["error"]["message"], "Member /a: not delivered");
+}

@@ -1,0 +1,133 @@
+//! Names, pages, and slow members in lists.
+
+use crate::world::{SECOND, Server, World, result};
+use ringway_merge::MemberEvent;
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[tokio::test(start_paused = true)]
+async fn names_get_only_configured_prefixes_and_are_never_cut() {
+    let long = "x".repeat(62);
+    let world = World::new([Server::with_tools("", &["one", &long]), Server::with_tools("gh_", &["two", &long])]);
+    let mut session = world.connect().await;
+    for _ in 0..2 {
+        assert_eq!(session.tools().await, ["one", &long, "gh_two", &format!("gh_{long}")]);
+    }
+    assert_eq!(["/a", "/b"].map(|path| world.count(path, MemberEvent::NameTooLong)), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn added_member_renames_nothing_and_removed_member_is_deleted() {
+    let world = World::new([Server::with_tools("", &["one"]), Server::with_tools("b_", &["one"])]);
+    world.configure(&["/a"], "");
+    let mut session = world.connect().await;
+    assert_eq!(session.tools().await, ["one"]);
+    world.configure(&["/b", "/a"], "");
+    assert_eq!(session.call("one").await["result"]["member"], "/a");
+    assert_eq!(session.notifications_after(1).await, ["tools/list_changed"]);
+    assert_eq!(session.tools().await, ["b_one", "one"]);
+    assert_eq!(world.received("/a", "initialize").len(), 1);
+
+    world.configure(&["/b"], "");
+    assert_eq!(session.tools().await, ["b_one"]);
+    assert_eq!(session.notifications_after(1).await, ["tools/list_changed"]);
+    assert!(world.server("/a", |server| server.sessions.is_empty()));
+    assert_eq!(world.record.lock().unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn paged_tools_arrive_in_one_page() {
+    let names: Vec<_> = (0..1_500).map(|number| format!("t{number}")).collect();
+    let paged = Server::with_tools("", &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let world = World::new([Server { page_len: Some(100), ..paged }]);
+    assert_eq!(world.connect().await.tools().await, names);
+}
+
+#[tokio::test(start_paused = true)]
+async fn duplicates_across_pages_are_found() {
+    let paged = Server { page_len: Some(1), ..Server::with_tools("", &["x", "same", "x", "c_own"]) };
+    let world = World::new([Server::with_tools("", &["same"]), paged, Server::with_tools("c_", &[])]);
+    let mut session = world.connect().await;
+    assert_eq!(session.tools().await, ["same", "x"]);
+    assert_eq!(world.count("/b", MemberEvent::NameConflict), 1);
+    assert_eq!(session.call("same").await["error"]["message"], "Ambiguous tool: same exists at /a and /b");
+    assert_eq!(session.call("other").await["error"]["message"], "Unknown tool: other");
+    assert!(world.received("/a", "tools/call").is_empty() && world.received("/b", "tools/call").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_that_never_advances_ends_the_list() {
+    let stuck = Server::with_tools("", &[]).script(|request| {
+        let page = json!({ "tools": [{ "name": "one" }], "nextCursor": "same" });
+        (request.method == "tools/list").then(|| result(request, page))
+    });
+    let world = World::new([stuck]);
+    assert_eq!(world.connect().await.tools().await, ["one"]);
+    assert_eq!(world.received("/a", "tools/list").len(), 2);
+    assert_eq!(world.count("/a", MemberEvent::ListFailed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_name_of_a_tool_changes() {
+    let tool = |name| {
+        json!({
+            "annotations": { "readOnlyHint": false }, "_meta": { "name": "kept" }, "name": name,
+            "inputSchema": { "properties": { "name": {} } }, "unknown": [1.5, null],
+        })
+    };
+    let mut server = Server::with_tools("a_", &[]);
+    server.lists.insert("tools", vec![tool("one")]);
+    let response = World::new([server]).connect().await.request("tools/list", json!({})).await;
+    assert_eq!(response["result"], json!({ "tools": [tool("a_one")] }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_are_listed_in_parallel() {
+    let world = World::new(["a_", "b_", "c_"].map(|prefix| Server::with_tools(prefix, &["t"]).delay("tools/list", 1)));
+    let mut session = world.connect().await;
+    let began = Instant::now();
+    assert_eq!(session.tools().await, ["a_t", "b_t", "c_t"]);
+    assert_eq!(began.elapsed(), SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_member_delays_only_one_list_and_keeps_its_tools() {
+    let world = World::new([Server::with_tools("", &["one"]), Server::with_tools("", &["two"])]);
+    let mut session = world.connect().await;
+    session.tools().await;
+    world.server("/a", |server| server.delays.insert("tools/list", 3_600 * SECOND));
+    for expected in [2 * SECOND, Duration::ZERO, Duration::ZERO, Duration::ZERO] {
+        let began = Instant::now();
+        assert_eq!(session.tools().await, ["one", "two"]);
+        assert_eq!(session.call("two").await["result"]["member"], "/b");
+        assert_eq!(began.elapsed(), expected);
+        session.messages_after(100).await;
+    }
+    assert_eq!(world.count("/a", MemberEvent::ListSlow), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_first_list_is_omitted_and_announced_once() {
+    let slow = Server::with_tools("", &["slow"]).delay("tools/list", 20);
+    let world = World::new([slow, Server::with_tools("", &["fast"])]);
+    let mut session = world.connect().await;
+    assert_eq!(session.tools().await, ["fast"]);
+    assert_eq!(session.notifications_after(15).await, ["message", "tools/list_changed"]);
+    assert_eq!(session.tools().await, ["slow", "fast"]);
+    assert_eq!(session.notifications_after(60).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn announced_change_updates_the_routing_of_names() {
+    let world = World::new([Server::with_tools("", &["moving"]), Server::with_tools("", &[])]);
+    let mut session = world.connect().await;
+    assert_eq!(session.call("moving").await["result"]["member"], "/a");
+    assert_eq!(session.call("moving").await["result"]["member"], "/a");
+    assert_eq!(world.received("/a", "tools/list").len(), 1);
+    let tools = world.server("/a", |server| std::mem::take(&mut server.lists));
+    world.server("/b", |server| server.lists = tools);
+    world.emit("/a", json!({ "method": "notifications/tools/list_changed" }));
+    assert_eq!(session.notifications_after(1).await, ["tools/list_changed"]);
+    assert_eq!(session.call("moving").await["result"]["member"], "/b");
+}

@@ -1,0 +1,8 @@
+//! Tests a merger against fake members, on a paused clock. Most cases are faults that other gateways have had.
+
+#![allow(clippy::unwrap_used)] // test setup may panic
+
+mod calls;
+mod lists;
+mod sessions;
+mod world;

@@ -1,0 +1,319 @@
+//! A fake gateway whose member routes are scripted servers, and a client of a merger.
+
+use bytes::Bytes;
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::{Method, StatusCode};
+use proto::id::{Principal, RouteId};
+use proto::wire::MemberSession;
+use ringway_config::{Flags, Route, load};
+use ringway_http::body::{channel_body, full};
+use ringway_http::headers::{EVENT_STREAM, Headers, SESSION_ID};
+use ringway_http::response::Response;
+use ringway_merge::{BoxFuture, Client, Gateway, MemberEvent, MemberRequest, Merger};
+use ringway_runtime::MutexExt;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+type Script = Box<dyn Fn(&Received) -> Option<Response> + Send>;
+
+/// A request that a member got.
+#[derive(Clone)]
+pub(crate) struct Received {
+    /// The JSON-RPC method, or else the HTTP method.
+    pub(crate) method: String,
+    pub(crate) headers: Headers,
+    pub(crate) json: Value,
+}
+
+#[derive(Default)]
+pub(crate) struct Server {
+    pub(crate) prefix: &'static str,
+    /// Lines of TOML for the member's route, in place of a plain upstream.
+    pub(crate) settings: Option<&'static str>,
+    /// The result of `initialize`.
+    pub(crate) greeting: Value,
+    /// The items of each list, by the result's key.
+    pub(crate) lists: BTreeMap<&'static str, Vec<Value>>,
+    pub(crate) page_len: Option<usize>,
+    /// The beginning of the URIs that can be read.
+    pub(crate) readable: Option<&'static str>,
+    pub(crate) delays: BTreeMap<&'static str, Duration>,
+    /// Overrides the response to some requests.
+    pub(crate) script: Option<Script>,
+    pub(crate) received: Vec<Received>,
+    pub(crate) sessions: BTreeSet<String>,
+    pub(crate) stream: Option<mpsc::Sender<Bytes>>,
+}
+
+impl Server {
+    pub(crate) fn with_tools(prefix: &'static str, names: &[&str]) -> Self {
+        let capabilities = json!({ "tools": {}, "logging": {} });
+        let greeting = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities });
+        let tools = names.iter().map(|name| json!({ "name": name })).collect();
+        Self { prefix, greeting, lists: [("tools", tools)].into(), ..Self::default() }
+    }
+
+    pub(crate) fn resources(mut self, readable: &'static str, uris: &[&str], templates: &[&str]) -> Self {
+        self.greeting["capabilities"]["resources"] = json!({ "subscribe": true });
+        self.lists.insert("resources", uris.iter().map(|uri| json!({ "uri": uri })).collect());
+        self.lists.insert("resourceTemplates", templates.iter().map(|uri| json!({ "uriTemplate": uri })).collect());
+        Self { readable: Some(readable), ..self }
+    }
+
+    pub(crate) fn delay(mut self, method: &'static str, seconds: u64) -> Self {
+        self.delays.insert(method, Duration::from_secs(seconds));
+        self
+    }
+
+    pub(crate) fn script(self, script: impl Fn(&Received) -> Option<Response> + Send + 'static) -> Self {
+        Self { script: Some(Box::new(script)), ..self }
+    }
+
+    fn respond(&mut self, path: &str, request: &Received) -> Response {
+        if let Some(response) = self.script.as_ref().and_then(|script| script(request)) {
+            return response;
+        }
+        if request.method == "initialize" {
+            let id = format!("{path}-{}", self.received.len());
+            let mut response = result(request, self.greeting.clone());
+            response.headers_mut().insert(SESSION_ID, id.parse().unwrap());
+            self.sessions.insert(id);
+            return response;
+        }
+        let session = request.headers.get(SESSION_ID).unwrap().to_str().unwrap();
+        if !self.sessions.contains(session) {
+            return status(404);
+        }
+        let params = &request.json["params"];
+        match request.method.as_str() {
+            "GET" => {
+                let (stream, response) = event_stream();
+                self.stream = Some(stream);
+                response
+            }
+            "DELETE" => status(if self.sessions.remove(session) { 200 } else { 404 }),
+            _ if request.json["id"].is_null() || request.json["method"].is_null() => status(202),
+            "tools/list" => self.page("tools", request),
+            "prompts/list" => self.page("prompts", request),
+            "resources/list" => self.page("resources", request),
+            "resources/templates/list" => self.page("resourceTemplates", request),
+            "resources/read" if !params["uri"].as_str().unwrap().starts_with(self.readable.unwrap()) => {
+                let error = json!({ "code": -32002, "message": format!("not at {path}") });
+                Response::new(full(json!({ "jsonrpc": "2.0", "id": request.json["id"], "error": error }).to_string()))
+            }
+            _ => result(request, json!({ "member": path, "session": session, "params": params })),
+        }
+    }
+
+    fn page(&self, field: &str, request: &Received) -> Response {
+        let items = self.lists.get(field).cloned().unwrap_or_default();
+        let start = request.json["params"]["cursor"].as_str().map_or(0, |cursor| cursor.parse().unwrap());
+        let end = self.page_len.map_or(items.len(), |len| items.len().min(start + len));
+        let cursor = (end < items.len()).then(|| end.to_string());
+        result(request, json!({ field: items[start..end], "nextCursor": cursor }))
+    }
+}
+
+pub(crate) fn result(request: &Received, result: Value) -> Response {
+    Response::new(full(json!({ "jsonrpc": "2.0", "id": request.json["id"], "result": result }).to_string()))
+}
+
+pub(crate) fn status(code: u16) -> Response {
+    let mut response = Response::new(full(""));
+    *response.status_mut() = StatusCode::from_u16(code).unwrap();
+    response
+}
+
+fn event_stream() -> (mpsc::Sender<Bytes>, Response) {
+    let (stream, chunks) = mpsc::channel(16);
+    let mut response = Response::new(channel_body(chunks));
+    response.headers_mut().insert(CONTENT_TYPE, EVENT_STREAM);
+    (stream, response)
+}
+
+/// Returns an event stream that ends after `text`.
+pub(crate) fn events(text: String) -> Response {
+    let (stream, response) = event_stream();
+    stream.try_send(text.into()).unwrap();
+    response
+}
+
+/// The servers are members at `/a`, `/b` and so on.
+#[derive(Default)]
+pub(crate) struct World {
+    route: Mutex<Option<Arc<Route>>>,
+    servers: Arc<Mutex<BTreeMap<String, Server>>>,
+    pub(crate) events: Mutex<Vec<(String, MemberEvent)>>,
+    /// The member sessions in the merged session's record.
+    pub(crate) record: Mutex<Vec<MemberSession>>,
+}
+
+impl fmt::Debug for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("World")
+    }
+}
+
+impl Gateway for World {
+    fn route(&self, _: RouteId) -> Option<Arc<Route>> {
+        self.route.locked().clone()
+    }
+
+    fn send(&self, MemberRequest { member, method, headers, body, .. }: MemberRequest) -> BoxFuture<Response> {
+        let json: Value = if method == Method::POST { serde_json::from_slice(&body).unwrap() } else { Value::Null };
+        let request = Received { method: json["method"].as_str().unwrap_or(method.as_str()).to_owned(), headers, json };
+        let delay = self.server(&member, |server| {
+            server.received.push(request.clone());
+            server.delays.get(request.method.as_str()).copied()
+        });
+        let servers = self.servers.clone();
+        Box::pin(async move {
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            servers.locked().get_mut(&member).unwrap().respond(&member, &request)
+        })
+    }
+
+    fn report(&self, _: &Route, member: &str, event: MemberEvent, _: &str) {
+        self.events.locked().push((member.to_owned(), event));
+    }
+}
+
+impl World {
+    pub(crate) fn new<const N: usize>(servers: [Server; N]) -> Arc<Self> {
+        let world = Arc::new(Self::default());
+        world.servers.locked().extend(('a'..).map(|letter| format!("/{letter}")).zip(servers));
+        world.configure(&["/a", "/b", "/c", "/d"][..N], "");
+        world
+    }
+
+    /// Sets the merged route's members and other settings.
+    pub(crate) fn configure(&self, members: &[&str], settings: &str) {
+        let servers = self.servers.locked();
+        let member = |path: &&str| format!("{{ route = '{path}', prefix = '{}' }},", servers[*path].prefix);
+        let members: String = members.iter().map(member).collect();
+        let mut text = format!("[[route]]\npath = '/all'\nmerge = [{members}]\n{settings}\n");
+        for (path, server) in &*servers {
+            let settings = server.settings.unwrap_or("upstream = 'http://127.0.0.1:1/mcp'");
+            text += &format!("[[route]]\npath = '{path}'\n{settings}\n");
+        }
+        let config = load(Some(("node.toml".as_ref(), &text)), Flags::default()).unwrap();
+        *self.route.locked() = Some(config.routes[0].clone());
+    }
+
+    pub(crate) fn server<T>(&self, path: &str, with: impl FnOnce(&mut Server) -> T) -> T {
+        with(self.servers.locked().get_mut(path).unwrap())
+    }
+
+    pub(crate) fn received(&self, path: &str, method: &str) -> Vec<Received> {
+        self.server(path, |server| server.received.iter().filter(|one| one.method == method).cloned().collect())
+    }
+
+    pub(crate) fn count(&self, path: &str, event: MemberEvent) -> usize {
+        self.events.locked().iter().filter(|(member, other)| member == path && *other == event).count()
+    }
+
+    /// Sends a message on a member's standalone stream.
+    pub(crate) fn emit(&self, path: &str, mut message: Value) {
+        message["jsonrpc"] = "2.0".into();
+        let stream = self.server(path, |server| server.stream.clone().unwrap());
+        stream.try_send(format!("data: {message}\n\n").into()).unwrap();
+    }
+
+    /// Starts a merger from the record, and sends `initialize`.
+    pub(crate) async fn initialize(self: &Arc<Self>) -> Session {
+        let route = self.route.locked().clone().unwrap();
+        let client = Client { gateway: self.clone(), route, principal: Principal::ANYONE, address: None };
+        let (merger, output) = Merger::new(client, &self.record.locked());
+        let headers = [("authorization", "Bearer t"), ("x-key", "k"), ("cookie", "c=1"), ("user-agent", "test")];
+        let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        let headers = Arc::new(Headers::from_iter(headers));
+        let mut session = Session { merger, output, headers, inbox: Vec::new(), greeting: Value::Null, last_id: 0 };
+        session.greeting = session.request("initialize", json!({ "protocolVersion": "2025-06-18" })).await;
+        session
+    }
+
+    /// Like [`Self::initialize`], and then keeps the record up to date, as a node does.
+    pub(crate) async fn connect(self: &Arc<Self>) -> Session {
+        let mut session = self.initialize().await;
+        let world = self.clone();
+        let save = move |ledger: Arc<ringway_merge::Ledger>| -> BoxFuture<()> {
+            *world.record.locked() = ledger.commit();
+            Box::pin(async {})
+        };
+        session.merger.ledger().bind(save).await;
+        session.send(json!({ "method": "notifications/initialized" }));
+        sleep(Duration::from_millis(1)).await;
+        session
+    }
+}
+
+/// The client of a merger.
+pub(crate) struct Session {
+    pub(crate) merger: Merger,
+    output: mpsc::Receiver<Bytes>,
+    headers: Arc<Headers>,
+    /// The messages that no request has waited for.
+    inbox: Vec<Value>,
+    /// The response to `initialize`.
+    pub(crate) greeting: Value,
+    last_id: u64,
+}
+
+impl Session {
+    pub(crate) fn send(&mut self, mut message: Value) {
+        message["jsonrpc"] = "2.0".into();
+        self.merger.handle(&message.to_string().into(), Some(self.headers.clone()));
+    }
+
+    pub(crate) async fn request(&mut self, method: &str, params: Value) -> Value {
+        self.last_id += 1;
+        self.send(json!({ "id": self.last_id, "method": method, "params": params }));
+        loop {
+            let message = timeout(600 * SECOND, self.output.recv()).await.unwrap().unwrap();
+            let message: Value = serde_json::from_slice(&message).unwrap();
+            if message["id"] == self.last_id {
+                return message;
+            }
+            self.inbox.push(message);
+        }
+    }
+
+    pub(crate) async fn call(&mut self, tool: &str) -> Value {
+        self.request("tools/call", json!({ "name": tool })).await
+    }
+
+    pub(crate) async fn read(&mut self, uri: &str) -> Value {
+        self.request("resources/read", json!({ "uri": uri })).await
+    }
+
+    pub(crate) async fn tools(&mut self) -> Vec<String> {
+        let response = self.request("tools/list", json!({})).await;
+        assert!(response["result"].get("nextCursor").is_none());
+        let tools = response["result"]["tools"].as_array().unwrap();
+        tools.iter().map(|tool| tool["name"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// Waits, and returns the messages that have arrived outside of requests.
+    pub(crate) async fn messages_after(&mut self, seconds: u64) -> Vec<Value> {
+        sleep(Duration::from_secs(seconds)).await;
+        while let Ok(message) = self.output.try_recv() {
+            self.inbox.push(serde_json::from_slice(&message).unwrap());
+        }
+        std::mem::take(&mut self.inbox)
+    }
+
+    /// Like [`Self::messages_after`], but returns only the methods, without `notifications/`.
+    pub(crate) async fn notifications_after(&mut self, seconds: u64) -> Vec<String> {
+        let messages = self.messages_after(seconds).await;
+        messages.iter().map(|message| message["method"].as_str().unwrap().replace("notifications/", "")).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! The member sessions of a merged session (docs/merging.md), as stored in its record.
+
+use super::{Field, Record};
+use serde::{Deserialize, Serialize};
+
+/// The session that a merged session has at one of its member routes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberSession {
+    /// The member route's path.
+    pub route: String,
+    /// The sealed session id; `None` if the member's server uses no sessions.
+    pub id: Option<String>,
+    /// The MCP revision that the member's server chose.
+    pub revision: String,
+    /// The server's capabilities, as a set of the bits below.
+    pub capabilities: u32,
+}
+
+impl MemberSession {
+    pub const TOOLS: u32 = 1;
+    pub const PROMPTS: u32 = 1 << 1;
+    pub const RESOURCES: u32 = 1 << 2;
+    pub const SUBSCRIPTIONS: u32 = 1 << 3;
+    pub const COMPLETIONS: u32 = 1 << 4;
+    pub const LOGGING: u32 = 1 << 5;
+
+    pub fn offers(&self, capability: u32) -> bool {
+        self.capabilities & capability != 0
+    }
+}
+
+impl Record {
+    /// Returns the member sessions; empty unless the session is merged.
+    pub fn members(&self) -> Vec<MemberSession> {
+        self.fields.get(Field::Members).unwrap_or_default()
+    }
+
+    pub fn set_members(&mut self, members: &[MemberSession]) {
+        self.fields.set(Field::Members, &members);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::ExtensionFields;
+
+    #[test]
+    fn members_field_is_golden() {
+        let member = MemberSession {
+            route: "/a".into(),
+            id: Some("i".into()),
+            revision: "r".into(),
+            capabilities: MemberSession::TOOLS | MemberSession::LOGGING,
+        };
+        let mut fields = ExtensionFields::default();
+        fields.set(Field::Members, &[member].as_slice());
+        assert_eq!(fields.bytes(), b"\x0a\x0a\x01\x02/a\x01\x01i\x01r\x21");
+    }
+}
