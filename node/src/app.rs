@@ -10,7 +10,7 @@ use crate::dns::NameServer;
 use crate::drain_signal::DrainSignal;
 use crate::events::{Events, OutgoingEvent, upstream_watch};
 use crate::front;
-use crate::front::{AllowedHosts, Front, Listener};
+use crate::front::{AllowedHosts, Front, Listener, MemberGateway};
 use crate::lifecycle::client_port::ClientPort;
 use crate::lifecycle::drain::{Drain, RunningListener};
 use crate::lifecycle::reload::{ConfigSource, Reloader};
@@ -267,6 +267,8 @@ impl Node {
             replies: Arc::default(),
         };
         let front = Arc::new(ArcSwap::from_pointee(front));
+        let members = sessions.connect_members(Arc::new(MemberGateway(front.clone())));
+        tasks.spawn(run_essential("the member cleanup task stopped", members));
         let connections = sockets.clients.table();
         let reload = Reloader {
             source,

@@ -2,7 +2,7 @@
 
 use hyper::header::{HeaderName, HeaderValue};
 use ipnet::IpNet;
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::Caller;
 use ringway_auth::api_keys::ApiKeys;
 use ringway_auth::caller::{CallerIdentity, Denied};
@@ -120,6 +120,26 @@ impl Authenticator {
             },
         };
         Ok(AuthenticatedCaller { caller: Caller::Known(known.principal), identity: Some(known.identity) })
+    }
+
+    /// Returns the identity of a caller that an entry node has authenticated, if its credentials are still valid. An API
+    /// key never leaves the entry node, so its caller is found by `principal`.
+    pub(crate) async fn identify(
+        &self,
+        route: &Route,
+        headers: &Headers,
+        principal: Principal,
+    ) -> Option<Arc<CallerIdentity>> {
+        if let AuthMethod::ApiKey(keys, _) = self.routes.get(&route.id)?
+            && let Some(known) = keys.find(principal)
+        {
+            return Some(known.identity);
+        }
+        self.check(route, headers)
+            .await
+            .ok()
+            .filter(|known| known.caller == Caller::Known(principal))?
+            .identity
     }
 
     /// Removes and returns an `Authorization` header with an API key, which only this node may see.

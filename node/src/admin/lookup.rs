@@ -7,7 +7,8 @@ use proto::core::routing::OnLoss;
 use proto::core::succession::SessionOwner;
 use proto::core::view::Phase;
 use proto::id::{NodeRef, Nonce, OpenError, SessionId, shortened};
-use proto::wire::{Came, Explained, GoneWhy, SessionState};
+use proto::wire::{Came, Explained, GoneWhy, Item, Recall, SessionState};
+use ringway_config::Route;
 use serde_json::{Value, json};
 
 /// The owner and the next two nodes on the ring.
@@ -101,12 +102,50 @@ pub(super) async fn by_session(admin: &Admin, text: &str, id: &SessionId) -> Val
         (ownership_text(admin, id, &found), found);
     let elsewhere = if route.is_none() { ", and this node does not have its route" } else { "" };
     let position = Position::for_session(id.nonce);
-    json!({
+    let mut found = json!({
         "key": text, "valid": true, "home": admin.cluster.name_of(id.birth.home),
         "successors": successors(admin, position), "position": position.fraction(),
         "owner": owner.map(|owner| admin.cluster.name_of(owner)), "epoch": epoch, "route": route, "state": state,
         "why": format!("{way}; {explanation}{elsewhere}."),
-    })
+    });
+    let merged = admin.sessions.backends.route(id.birth.route).filter(|route| route.is_merged());
+    if let Some((merged, owner)) = merged.zip(owner) {
+        found["members"] = members(admin, &merged, id.nonce, owner).await;
+    }
+    found
+}
+
+/// Describes the member sessions of a merged session, from its owner's record. Null if that is unavailable.
+async fn members(admin: &Admin, merged: &Route, nonce: Nonce, owner: NodeRef) -> Value {
+    let peer = admin.cluster.topology().view.get(owner).map(|member| member.peer);
+    let item = match peer.filter(|_| owner != admin.cluster.me()) {
+        Some(peer) => {
+            admin.peers.fetch_record(owner, peer, Recall { nonce }).await.and_then(|recalled| recalled.item)
+        }
+        None => admin.sessions.takeover.recall_copy(nonce),
+    };
+    let Some(Item::Live(record)) = item else { return Value::Null };
+    let sessions = record.members();
+    let mut rows = Vec::new();
+    for member in &merged.members {
+        let session = sessions.iter().find(|session| session.route == member.route);
+        let sealed = session.and_then(|session| session.id.as_deref());
+        let (state, owner) = match sealed.map(|sealed| admin.cluster.seal().open(sealed)) {
+            Some(Ok(id)) => {
+                let status = query_status(admin, &id).await;
+                (status.state, status.owner)
+            }
+            Some(Err(_)) => ("unknown", None),
+            None if session.is_some() => ("sessionless", None),
+            None => ("unopened", None),
+        };
+        rows.push(json!({
+            "route": member.route, "prefix": member.prefix, "id": sealed.map(shortened), "state": state,
+            "owner": owner.map(|owner| admin.cluster.name_of(owner)),
+            "protocol": session.map(|session| &session.revision),
+        }));
+    }
+    rows.into()
 }
 
 /// Explains how the session reached its owner, and by which rule.

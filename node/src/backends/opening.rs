@@ -16,7 +16,7 @@ use http_body_util::BodyExt;
 use hyper::{Method, StatusCode, header};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal, StateRef};
-use ringway_config::{Route, Upstream};
+use ringway_config::Route;
 use ringway_http::body::{full, with_prefix};
 use ringway_http::headers;
 use ringway_http::headers::{HeaderOverlay, Headers, SESSION_ID};
@@ -26,7 +26,7 @@ use ringway_mcp as mcp;
 use ringway_runtime::clock;
 use ringway_telemetry::request_context::with_current;
 use ringway_upstream::Replica;
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{MergerStart, UpstreamRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -60,6 +60,7 @@ pub(crate) struct InitializeRequest {
     caller: Principal,
     /// Durable state saved by the session's previous servers.
     pub(crate) state: Option<StateRef>,
+    pub(crate) merger: MergerStart,
 }
 
 impl InitializeRequest {
@@ -72,18 +73,19 @@ impl InitializeRequest {
     ) -> Self {
         headers.remove(SESSION_ID); // no session exists yet
         headers.remove(header::ACCEPT_ENCODING); // the response is read here, so it must not be compressed
-        Self { route: route.clone(), target: target.to_owned(), headers, body, caller, state: None }
+        let merger = MergerStart::default();
+        Self { route: route.clone(), target: target.to_owned(), headers, body, caller, state: None, merger }
     }
 
     pub(crate) fn from_request(request: &RoutedRequest) -> Result<Self, Refusal> {
         match &request.body {
-            RequestBody::Buffered(body) => Ok(Self::new(
-                &request.route,
-                &request.target,
-                request.headers.clone(),
-                body.clone(),
-                request.caller.principal(),
-            )),
+            RequestBody::Buffered(body) => {
+                let RoutedRequest { route, target, headers, caller, client_ip, .. } = request;
+                let mut handshake =
+                    Self::new(route, target, headers.clone(), body.clone(), caller.principal());
+                handshake.merger.client_ip = *client_ip;
+                Ok(handshake)
+            }
             RequestBody::Streaming(_) => Err(Refusal::not_run(Reason::UpstreamInvalid)), // never on an MCP route
         }
     }
@@ -152,10 +154,10 @@ impl Backends {
             let until = match next {
                 Some((replica, choice)) => {
                     tried.push(replica.clone());
-                    let is_child = matches!(replica.upstream, Upstream::Stdio(_));
+                    let is_local = replica.upstream.is_local();
                     let at = OpeningGuard::new(replica);
-                    if is_child {
-                        // A child process has its own timeout, and cancelling its start kills it.
+                    if is_local {
+                        // A child process or a merger has its own timeout, and cancelling its start stops it.
                         return self.clone().open_at(handshake.clone(), at).await;
                     }
                     attempts.0.spawn(with_current(self.clone().open_with_timeout(handshake.clone(), at)));
@@ -247,7 +249,7 @@ impl Backends {
             Refusal::Undelivered { reason, .. } => Refusal::not_run(reason),
             Refusal::Gone(why) => Refusal::Gone(why),
         };
-        let InitializeRequest { route, target, headers, body, caller, state } = &*handshake;
+        let InitializeRequest { route, target, headers, body, caller, state, merger } = &*handshake;
         let request = UpstreamRequest {
             route,
             method: Method::POST,
@@ -256,6 +258,7 @@ impl Backends {
             body: &RequestBody::Buffered(body.clone()),
             caller: Some(*caller),
             state: state.as_ref(),
+            merger: Some(merger),
         };
         let response = self.send_upstream(&at.0, request).await.map_err(harmless)?;
         let status = response.status();

@@ -121,7 +121,8 @@ impl Backends {
         let mut headers = HeaderOverlay::new(headers);
         place.apply_headers(&mut headers);
         let body = &RequestBody::Buffered(body);
-        let request = UpstreamRequest { route, method, target, headers, body, caller: None, state: None };
+        let request =
+            UpstreamRequest { route, method, target, headers, body, caller: None, state: None, merger: None };
         self.send_upstream(place.at.replica(), request).await
     }
 
@@ -140,6 +141,7 @@ impl Backends {
             body: &request.body,
             caller: request.key_principal(),
             state: None,
+            merger: None,
         };
         self.send_upstream(replica, request).await
     }

@@ -8,6 +8,7 @@ use proto::id::{RouteId, UpstreamPlace};
 use proto::wire::Record;
 use ringway_config::{Route, ServedRoutes};
 use ringway_http::cookies::Cookies;
+use ringway_merge::Gateway;
 use ringway_state::States;
 use ringway_telemetry::Metrics;
 use ringway_upstream::{Hubs, Replica, Upstreams};
@@ -73,6 +74,10 @@ impl Backends {
 
     pub(crate) fn states(&self) -> &Arc<States> {
         self.upstreams.states()
+    }
+
+    pub(crate) fn set_gateway(&self, gateway: Arc<dyn Gateway>) {
+        self.upstreams.gateway.get_or_init(|| gateway);
     }
 
     pub(crate) fn hubs(&self) -> &Arc<Hubs> {

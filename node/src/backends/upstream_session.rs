@@ -7,6 +7,7 @@ use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::{Record, StateRef};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{HeaderOverlay, Headers, SESSION_ID};
+use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{BridgedSessionGuard, Replica, UNREACHABLE_ADDRESS};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -42,8 +43,16 @@ impl UpstreamSession {
         self.held.as_ref()?.state.as_ref()
     }
 
-    /// Stores the reference to the durable state in the session's record.
+    /// Returns the member sessions, if the server is a merger.
+    pub(crate) fn ledger(&self) -> Option<&Arc<Ledger>> {
+        self.held.as_ref()?.ledger.as_ref()
+    }
+
+    /// Stores the member sessions, or the reference to the durable state, in the session's record.
     pub(crate) fn write_state_to(&self, record: &mut Record) {
+        if let Some(ledger) = self.ledger() {
+            record.set_members(&ledger.commit());
+        }
         let Some(state) = self.state().cloned() else { return };
         record.set_state(&match record.state().filter(|known| known.id == state.id) {
             Some(known) => StateRef { content: state.content, holder: state.holder, ..known },

@@ -79,6 +79,16 @@ pub(super) fn locate(args: &AdminArgs, id: &str) -> Result<(), CliError> {
         .collect();
     rows.push(vec!["successors".to_owned(), successors.join(", ")]);
     table::print(&rows);
+    if let Some(members) = response["members"].as_array() {
+        let mut rows = vec![["MEMBER", "STATE", "OWNER", "SESSION"].map(str::to_owned).to_vec()];
+        rows.extend(
+            members
+                .iter()
+                .map(|member| ["route", "state", "owner", "id"].map(|key| word(&member[key])).to_vec()),
+        );
+        table::line("");
+        table::print(&rows);
+    }
     Ok(())
 }
 

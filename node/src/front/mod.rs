@@ -6,6 +6,7 @@ mod calls;
 mod connection;
 mod http_sse;
 mod login;
+mod members;
 pub(crate) mod request;
 pub(crate) mod response;
 mod state;
@@ -15,6 +16,7 @@ mod tools;
 pub(crate) use crate::front::state::Front;
 pub(crate) use connection::fast_path::take_request;
 pub(crate) use connection::listener::{Listener, bind};
+pub(crate) use members::MemberGateway;
 pub(crate) use request::host::AllowedHosts;
 use ringway_http::request::Request;
 

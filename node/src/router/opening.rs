@@ -45,8 +45,8 @@ impl TriedNodes {
 impl Router {
     /// Opens a session for a client of this entry node.
     pub(super) async fn open(&self, request: &RoutedRequest) -> Result<Response, RouteError> {
-        if request.route.upstreams.iter().any(|upstream| matches!(upstream, Upstream::Stdio(_))) {
-            // A child process has its route's start timeout, and another node's would be no faster.
+        if request.route.upstreams.iter().any(Upstream::is_local) {
+            // A child process or a merger has its own timeout, and another node's would be no faster.
             return OwnerSearch::new(self, request, Hop::Entry, &[]).run(Some(&TriedNodes::default())).await;
         }
         let deadline = Instant::now() + OPEN_TIME_MAX;

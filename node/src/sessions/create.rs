@@ -164,6 +164,7 @@ impl SessionCreator {
         self.saver
             .bind(&Record { initialize: initialize.clone(), ..(*record).clone() }, place.state())
             .await?;
+        self.table.end_members(live.nonce);
         let renewed = self.table.renew(live, place, None, |record| record.initialize = initialize);
         renewed.ok_or(Refusal::not_run(Reason::Moved))?;
         claim.disarm();

@@ -10,7 +10,7 @@ use super::saving::StateSaver;
 use super::stream_readers::ReadPermit;
 use super::table::SessionTable;
 use super::table::live::{LiveSession, SessionGuard};
-use super::{event_ids, sole_reader};
+use super::{event_ids, members, sole_reader};
 use crate::backends::Backends;
 use crate::backends::upstream_session::UpstreamSession;
 use crate::cluster::Cluster;
@@ -160,6 +160,9 @@ impl Exchange {
             }
             Err(obstacle) => return Ok(Attempt::NeedsRepair(obstacle, None)),
         };
+        if place.ledger().is_some_and(|ledger| !ledger.is_bound()) {
+            Box::pin(members::bind_ledger(&self.table, &self.replicator, id.nonce, place)).await;
+        }
         let replica = place.at.replica();
         let mut headers = HeaderOverlay::new(&request.headers);
         place.apply_headers(&mut headers);

@@ -6,6 +6,7 @@
 //! | [`admission`] | limits new sessions |
 //! | [`replication`] | copies records to other nodes |
 //! | [`saving`] | ties sessions to their durable state |
+//! | [`members`] | ties merged sessions to their member sessions |
 //! | [`create`] | opens sessions |
 //! | [`takeover`] | takes over and hands over sessions |
 //! | [`recovery`] | repairs a session whose upstream fails |
@@ -21,6 +22,7 @@ pub(crate) mod event_ids;
 mod exchange;
 mod http_sse;
 mod listing;
+mod members;
 mod pace;
 mod record_updates;
 mod recovery;
@@ -53,6 +55,7 @@ use recovery::SessionRecovery;
 use replication::Replicator;
 use ringway_config::{Endpoint, ServedRoutes, SessionLimits};
 use ringway_http::response::Response;
+use ringway_merge::Gateway;
 use ringway_peer::Peers;
 use ringway_runtime::clock;
 use ringway_telemetry::Metrics;
@@ -71,6 +74,7 @@ pub(crate) struct Sessions {
     pub(crate) takeover: Arc<Takeover>,
     pub(crate) sweeper: Arc<Sweeper>,
     pub(crate) directory: Arc<SessionDirectory>,
+    table: Arc<SessionTable>,
     admission: Arc<Admission>,
     creator: Arc<SessionCreator>,
     exchange: Arc<Exchange>,
@@ -111,6 +115,7 @@ impl Sessions {
             takeover,
             sweeper,
             directory,
+            table: base.table,
             admission,
             creator,
             exchange,
@@ -122,6 +127,12 @@ impl Sessions {
     pub(crate) fn configure(&self, served: &Arc<ServedRoutes>, limits: &SessionLimits) {
         self.backends.configure(served);
         self.admission.configure(limits);
+    }
+
+    /// Lets mergers reach their members through `gateway`. Returns the task that deletes the members of ended sessions.
+    pub(crate) fn connect_members(&self, gateway: Arc<dyn Gateway>) -> impl Future<Output = ()> + use<> {
+        self.backends.set_gateway(gateway.clone());
+        members::delete_ended(self.table.clone(), gateway)
     }
 
     /// Opens a session, over either transport.

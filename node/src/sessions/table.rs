@@ -5,6 +5,7 @@ mod drain;
 pub(super) mod list;
 pub(crate) mod live;
 mod live_sessions;
+mod members;
 mod reroute;
 mod sleep;
 mod state;
@@ -30,7 +31,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 /// Delay in ms after which the unconfirmed copies of a new session are resent.
 const RESEND_AFTER_MS: u64 = 250;
@@ -81,6 +82,7 @@ struct TableEntries {
     busy: (u64, usize),
     /// The states of ended sessions, until the saver collects them.
     ended_states: Vec<(StateRef, GoneWhy)>,
+    ended_members: Option<mpsc::UnboundedSender<members::EndedMembers>>,
 }
 
 impl SessionTable {
@@ -89,8 +91,14 @@ impl SessionTable {
         let records = RecordStore::new(me, LeaseRules::ALL);
         let live = LiveSessions::with_counter(count.clone());
         let taken_over = HashMap::new();
-        let entries =
-            Mutex::new(TableEntries { records, live, taken_over, busy: (0, 0), ended_states: Vec::new() });
+        let entries = Mutex::new(TableEntries {
+            records,
+            live,
+            taken_over,
+            busy: (0, 0),
+            ended_states: Vec::new(),
+            ended_members: None,
+        });
         Self {
             entries,
             changed: Notify::new(),
@@ -408,6 +416,7 @@ impl TableEntries {
 
     fn end(&mut self, nonce: Nonce, why: GoneWhy) -> Option<Arc<LiveSession>> {
         self.ended_states.extend(self.records.record(nonce).and_then(|record| Some((record.state()?, why))));
+        self.end_members(nonce);
         self.records.end(nonce, why, clock::now());
         self.forget(nonce)
     }

@@ -55,6 +55,7 @@ const KEYS: &[Key] = &[
     route("upstream"),
     route("transport"),
     route("command"),
+    route("merge"),
     route("env"),
     route("cwd"),
     route("sandbox"),

@@ -20,7 +20,10 @@ pub(super) fn read(
     }
     for key in ["upstream", "command"] {
         if let Some(at) = table.strings(key, m) {
-            m.add(at.place, format!("a merged route has no {key}: give that server a route, and merge the route"));
+            m.add(
+                at.place,
+                format!("a merged route has no {key}: give that server a route, and merge the route"),
+            );
         }
     }
     let tables = table.tables("merge", "a member", m);
@@ -52,7 +55,10 @@ fn read_member(
     let prefix = table.string("prefix", m).map(|at| at.value).unwrap_or_default();
     table.finish(&["route", "prefix"], m);
     if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)) {
-        m.add(place, format!("merge: the prefix {prefix:?} may have only letters, digits, \"_\", \"-\" and \".\""));
+        m.add(
+            place,
+            format!("merge: the prefix {prefix:?} may have only letters, digits, \"_\", \"-\" and \".\""),
+        );
     }
     if route.is_none() {
         m.add(place, "merge: a member needs the path of a route, as in { route = \"/github\" }");
@@ -150,7 +156,9 @@ mod tests {
 
     #[test]
     fn merged_route_needs_the_restrictions_of_its_members() {
-        for (setting, error) in [("auth = { header = 'X-User' }", "same auth"), ("on_loss = 'expire'", "on_loss")] {
+        for (setting, error) in
+            [("auth = { header = 'X-User' }", "same auth"), ("on_loss = 'expire'", "on_loss")]
+        {
             let member = format!("{SERVER}\n{setting}");
             let errors = config(&member, "merge = [{ route = '/a' }]").expect_err(setting);
             assert!(errors.contains(error), "{errors}");

@@ -53,7 +53,9 @@ impl Call {
     async fn call_by_name(&self, kind: ListKind) -> Result<Bytes, Bytes> {
         let (seat, json) = self.resolve_name(kind, &["params", "name"]).await?;
         let response = self.forward(seat, kind.capability(), json).await?;
-        response.ok_or_else(|| self.error(INVALID_PARAMS, &format!("Member {} has no {}", seat.member.path, kind.field())))
+        response.ok_or_else(|| {
+            self.error(INVALID_PARAMS, &format!("Member {} has no {}", seat.member.path, kind.field()))
+        })
     }
 
     /// Returns the member of the name at `path`, and the request with the member's own name.
@@ -61,13 +63,16 @@ impl Call {
         let name = self.param(path)?;
         // The merged route's rules know a tool only by its prefixed name.
         let allows_app_names = self.context.client.current_route().tools.is_none();
-        let resolved = resolve::by_name(&self.seats, kind, &name, allows_app_names, &self.request.headers).await;
+        let resolved =
+            resolve::by_name(&self.seats, kind, &name, allows_app_names, &self.request.headers).await;
         let noun = if kind == ListKind::Tools { "tool" } else { "prompt" };
         let json = self.request.json.clone();
         match resolved {
             Ok((seat, own)) if own == name => Ok((seat, json)),
             Ok((seat, own)) => Ok((seat, json::replace(json, path, |_| Value::from(own).to_string()))),
-            Err(Unresolved::Unknown) => Err(self.error(INVALID_PARAMS, &format!("Unknown {noun}: {name:.128}"))),
+            Err(Unresolved::Unknown) => {
+                Err(self.error(INVALID_PARAMS, &format!("Unknown {noun}: {name:.128}")))
+            }
             Err(Unresolved::Ambiguous(members)) => {
                 let message = format!("Ambiguous {noun}: {name:.128} exists at {}", members.join(" and "));
                 Err(self.error(INVALID_PARAMS, &message))
@@ -78,7 +83,9 @@ impl Call {
     async fn read(&self) -> Result<Bytes, Bytes> {
         let uri = self.param(&["params", "uri"])?;
         let served = self.forward_by_uri(&uri, MemberSession::RESOURCES).await?;
-        served.map(|(_, response)| response).ok_or_else(|| self.error(RESOURCE_NOT_FOUND, "Resource not found"))
+        served
+            .map(|(_, response)| response)
+            .ok_or_else(|| self.error(RESOURCE_NOT_FOUND, "Resource not found"))
     }
 
     async fn subscribe(&self) -> Result<Bytes, Bytes> {

@@ -37,7 +37,8 @@ pub(crate) fn capabilities(greeting: &[u8]) -> u32 {
         (&["completions"], MemberSession::COMPLETIONS),
         (&["logging"], MemberSession::LOGGING),
     ];
-    let is_set = |path: &[&str]| mcp::value_at(announced, path).is_some_and(|json| !matches!(json, "null" | "false"));
+    let is_set =
+        |path: &[&str]| mcp::value_at(announced, path).is_some_and(|json| !matches!(json, "null" | "false"));
     paths.into_iter().filter(|(path, _)| is_set(path)).map(|(_, bit)| bit).sum()
 }
 
@@ -73,7 +74,11 @@ pub(crate) async fn respond(context: &Context, seats: &[Seat], id: &RawValue, is
         }
         if let Some(text) = json::string_at(&greeting, &["result", "instructions"]) {
             let note = format!(" (the names of its tools and prompts begin with {prefix})");
-            instructions.push(format!("# {}{}\n\n{text}", member.path, if prefix.is_empty() { "" } else { &note }));
+            instructions.push(format!(
+                "# {}{}\n\n{text}",
+                member.path,
+                if prefix.is_empty() { "" } else { &note }
+            ));
         }
     }
     if !instructions.is_empty() {
@@ -91,7 +96,8 @@ fn failure(Seat { member, .. }: &Seat) -> Option<String> {
 
 /// Returns the union of the members' capabilities. A member that is not open yet may have any.
 fn joined_capabilities(seats: &[Seat]) -> Value {
-    let offers = |bit| seats.iter().any(|seat| seat.member.session().is_none_or(|session| session.offers(bit)));
+    let offers =
+        |bit| seats.iter().any(|seat| seat.member.session().is_none_or(|session| session.offers(bit)));
     let mut joined = json!({ "logging": {} }); // for the merger's own warnings
     for (name, bit, value) in [
         ("tools", MemberSession::TOOLS, json!({ "listChanged": true })),

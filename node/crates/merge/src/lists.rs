@@ -45,7 +45,8 @@ pub(crate) async fn gather<'a>(
     freshness: Freshness,
     headers: &Arc<Headers>,
 ) -> Vec<SeatList<'a>> {
-    let deadlines: Vec<_> = seats.iter().map(|seat| start_fetch(&seat.member, kind, freshness, headers)).collect();
+    let deadlines: Vec<_> =
+        seats.iter().map(|seat| start_fetch(&seat.member, kind, freshness, headers)).collect();
     let mut lists = Vec::with_capacity(seats.len());
     for (seat, deadline) in seats.into_iter().zip(deadlines) {
         let mut cache = seat.member.list(kind).subscribe();
@@ -62,7 +63,12 @@ pub(crate) async fn gather<'a>(
 }
 
 /// Starts to fetch a list, unless that is unnecessary or under way. Returns until when to wait for it.
-fn start_fetch(member: &Arc<Member>, kind: ListKind, freshness: Freshness, headers: &Arc<Headers>) -> Option<Instant> {
+fn start_fetch(
+    member: &Arc<Member>,
+    kind: ListKind,
+    freshness: Freshness,
+    headers: &Arc<Headers>,
+) -> Option<Instant> {
     if freshness == Freshness::Fetched {
         member.retry();
     }
@@ -149,7 +155,8 @@ async fn fetch_pages(member: &Member, kind: ListKind, headers: &Arc<Headers>) ->
             return Err(error_message(&response).unwrap_or_default());
         };
         let page = mcp::value_at(result, &[kind.field()]).unwrap_or_default();
-        let page: Option<Vec<&RawValue>> = serde_json::from_str(page).map_err(|_| "the result has no list")?;
+        let page: Option<Vec<&RawValue>> =
+            serde_json::from_str(page).map_err(|_| "the result has no list")?;
         let page = page.into_iter().flatten().filter_map(|json| read_item(kind, json.get()));
         items.extend(page.filter(|item| keys.insert(item.key.clone())));
         let Some(cursor) = json::string_at(result, &["nextCursor"]) else { return Ok(items.into()) };
@@ -187,7 +194,8 @@ pub(crate) async fn respond(seats: &[Seat], kind: ListKind, id: &RawValue, heade
                 let by_prefix = prefix_owner(seats, key).filter(|_| kind.has_prefixes());
                 let owner = by_prefix.unwrap_or_else(|| *owners.entry(key).or_insert(*seat));
                 if !Arc::ptr_eq(&owner.member, &seat.member) {
-                    let detail = || format!("{key:.200} is left out: it conflicts with {}", owner.member.path);
+                    let detail =
+                        || format!("{key:.200} is left out: it conflicts with {}", owner.member.path);
                     seat.member.report_once(MemberEvent::NameConflict, detail);
                     continue;
                 }

@@ -62,7 +62,11 @@ pub(crate) struct Seat {
 
 impl Member {
     /// Also returns the receiver of the messages passed to [`Self::enqueue`].
-    pub(crate) fn new(context: &Arc<Context>, path: &str, link: Link) -> (Arc<Self>, mpsc::Receiver<Message>) {
+    pub(crate) fn new(
+        context: &Arc<Context>,
+        path: &str,
+        link: Link,
+    ) -> (Arc<Self>, mpsc::Receiver<Message>) {
         let (outbox, queued) = mpsc::channel(OUTBOX_LEN);
         let member = Self {
             path: path.to_owned(),
@@ -172,14 +176,17 @@ impl Member {
     ) -> Result<Bytes, Failure> {
         let Ok(Rpc::Request { id, .. }) = Rpc::read(&request.json) else { return Err(Failure::unanswered()) };
         let id = Id::from_raw(id);
-        let is_response =
-            |json: &[u8]| matches!(Rpc::read(json), Ok(Rpc::Response { id: other }) if Id::from_raw(other) == id);
+        let is_response = |json: &[u8]| matches!(Rpc::read(json), Ok(Rpc::Response { id: other }) if Id::from_raw(other) == id);
         let status = response.status();
         let mut messages = Messages::new(response);
         if !status.is_success() {
             let body = messages.next().await.unwrap_or_default();
             let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-            return if is_response(&body) && !is_denied { Ok(body) } else { Err(Failure::from_status(status, &body)) };
+            return if is_response(&body) && !is_denied {
+                Ok(body)
+            } else {
+                Err(Failure::from_status(status, &body))
+            };
         }
         let mut backoff = Backoff::new(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
         let mut resumed_after = None;
@@ -211,7 +218,9 @@ impl Member {
     pub(crate) async fn relay(&self, json: Bytes) {
         let wrapped: &[&[&str]] = match Rpc::read(&json) {
             Ok(Rpc::Request { .. }) => &[json::ID, json::REQUEST_TOKEN],
-            Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(_), .. }) => &[json::CANCELLED_ID],
+            Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(_), .. }) => {
+                &[json::CANCELLED_ID]
+            }
             Ok(Rpc::Notification { method, .. }) => {
                 let changed = ListKind::ALL.into_iter().filter(|kind| kind.changed() == method);
                 changed.for_each(|kind| self.invalidate(kind));

@@ -74,7 +74,8 @@ impl Merger {
         if let Some(headers) = &headers {
             self.context.set_latest_headers(headers);
         }
-        let message = Message { json: json.clone(), headers: headers.unwrap_or_else(|| self.context.latest_headers()) };
+        let message =
+            Message { json: json.clone(), headers: headers.unwrap_or_else(|| self.context.latest_headers()) };
         // Copied, so that the connection's read buffer is not kept.
         self.context.initialize.get_or_init(|| Bytes::copy_from_slice(json));
         self.apply_configuration();
@@ -111,7 +112,10 @@ impl Merger {
         }
         let seat = |MergedMember { route: path, prefix, .. }: &MergedMember| {
             let known = former.iter().position(|member| member.path == *path).map(|at| former.remove(at));
-            Seat { member: known.unwrap_or_else(|| upkeep::start(context, path, None)), prefix: prefix.clone() }
+            Seat {
+                member: known.unwrap_or_else(|| upkeep::start(context, path, None)),
+                prefix: prefix.clone(),
+            }
         };
         self.seats = route.members.iter().map(seat).collect();
         former.iter().for_each(|member| member.removed.cancel());
@@ -139,7 +143,8 @@ impl Merger {
             if is_replayed {
                 call.context.send(result_body(&call.id, &json!({}))).await;
                 call.serve(&method).await;
-            } else if let Some(response) = serve_until_cancelled(&call, &method, is_resumed, cancelled).await {
+            } else if let Some(response) = serve_until_cancelled(&call, &method, is_resumed, cancelled).await
+            {
                 call.context.send(response).await;
             }
         });
@@ -169,7 +174,9 @@ async fn serve_until_cancelled(
     let mut serving = pin!(async {
         match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => lists::respond(&call.seats, kind, &call.id, &call.request.headers).await,
-            None if method == "initialize" => handshake::respond(&call.context, &call.seats, &call.id, is_resumed).await,
+            None if method == "initialize" => {
+                handshake::respond(&call.context, &call.seats, &call.id, is_resumed).await
+            }
             None => call.serve(method).await,
         }
     });

@@ -40,12 +40,17 @@ impl Failure {
             Some(message) => format!("refused with {status}: {message}"),
             None => format!("refused with {status}"),
         };
-        Self { reason: Reason::UpstreamStatus(status.as_u16()), may_have_run: status.is_server_error(), detail }
+        Self {
+            reason: Reason::UpstreamStatus(status.as_u16()),
+            may_have_run: status.is_server_error(),
+            detail,
+        }
     }
 
     /// Builds the client's error, in the form of Ringway's other errors (docs/clients.md).
     pub(crate) fn to_response(&self, id: &RawValue, member: &str) -> Bytes {
-        let mut data = json!({ "reason": self.reason.word(), "mayHaveRun": self.may_have_run, "member": member });
+        let mut data =
+            json!({ "reason": self.reason.word(), "mayHaveRun": self.may_have_run, "member": member });
         if let Reason::UpstreamStatus(status) = self.reason {
             data["status"] = status.into();
         }

@@ -28,7 +28,8 @@ pub(crate) async fn by_name<'a, 'n>(
     if let Some(seat) = prefix_owner(seats, name) {
         return Ok((seat, &name[seat.prefix.len()..]));
     }
-    let may_have = |seat: &&Seat| seat.member.session().is_none_or(|session| session.offers(kind.capability()));
+    let may_have =
+        |seat: &&Seat| seat.member.session().is_none_or(|session| session.offers(kind.capability()));
     let (bare, mut prefixed): (Vec<_>, Vec<_>) =
         seats.iter().filter(may_have).partition(|seat| seat.prefix.is_empty());
     prefixed.retain(|_| allows_app_names && kind == ListKind::Tools);
@@ -47,7 +48,11 @@ pub(crate) async fn by_name<'a, 'n>(
         match owners[..] {
             [] => {}
             [owner] => return Ok((owner, name)),
-            _ => return Err(Unresolved::Ambiguous(owners.iter().map(|seat| seat.member.path.clone()).collect())),
+            _ => {
+                return Err(Unresolved::Ambiguous(
+                    owners.iter().map(|seat| seat.member.path.clone()).collect(),
+                ));
+            }
         }
     }
     match bare[..] {
@@ -69,7 +74,8 @@ fn listing<'a>(lists: &[SeatList<'a>], key: &str) -> Vec<&'a Seat> {
 /// Returns the members to ask for a URI or URI template, in order: the first that lists it, or else all, beginning with
 /// those whose templates fit best.
 pub(crate) async fn by_uri<'a>(seats: &'a [Seat], uri: &str, headers: &Arc<Headers>) -> Vec<&'a Seat> {
-    let may_have = |seat: &&Seat| seat.member.session().is_none_or(|session| session.offers(MemberSession::RESOURCES));
+    let may_have =
+        |seat: &&Seat| seat.member.session().is_none_or(|session| session.offers(MemberSession::RESOURCES));
     let candidates: Vec<_> = seats.iter().filter(may_have).collect();
     if candidates.len() <= 1 {
         return candidates;
@@ -86,7 +92,8 @@ pub(crate) async fn by_uri<'a>(seats: &'a [Seat], uri: &str, headers: &Arc<Heade
         let beginnings = items.iter().filter_map(|template| template.key.split('{').next());
         beginnings.filter(|beginning| uri.starts_with(beginning)).map(str::len).max()
     };
-    templates.retain(|(seat, items)| seat.member.session().is_some() || items.as_deref().and_then(fit).is_some());
+    templates
+        .retain(|(seat, items)| seat.member.session().is_some() || items.as_deref().and_then(fit).is_some());
     templates.sort_by_cached_key(|(_, items)| Reverse(items.as_deref().and_then(fit)));
     templates.into_iter().map(|(seat, _)| seat).collect()
 }

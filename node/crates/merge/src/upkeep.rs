@@ -40,7 +40,11 @@ pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSe
     member
 }
 
-async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>, mut outbox: mpsc::Receiver<Message>) {
+async fn run(
+    member: Arc<Member>,
+    mut resumed: Option<Arc<MemberSession>>,
+    mut outbox: mpsc::Receiver<Message>,
+) {
     let context = &member.context;
     let mut backoff = Backoff::with_immediate_retry(OPEN_PAUSE_MIN, OPEN_PAUSE_MAX);
     loop {
@@ -71,7 +75,11 @@ async fn run(member: Arc<Member>, mut resumed: Option<Arc<MemberSession>>, mut o
             () = serving => {}
         }
         if context.client.current_route().on_loss == OnLoss::Expire {
-            context.report(&member.path, MemberEvent::SessionLost, "its session has ended, and so does the merged one");
+            context.report(
+                &member.path,
+                MemberEvent::SessionLost,
+                "its session has ended, and so does the merged one",
+            );
             context.stop.cancel();
             break;
         }
@@ -155,9 +163,11 @@ async fn open(member: &Member) -> Result<MemberSession, Failure> {
     let mut session = MemberSession { route: member.path.clone(), id, revision, capabilities: 0 };
     let completing = async {
         let greeting = member.read_response(Some(&session), &initialize, response).await?;
-        let revision = mcp::negotiated_revision(&greeting).filter(|name| mcp::Revision::from_name(name).is_some());
+        let revision =
+            mcp::negotiated_revision(&greeting).filter(|name| mcp::Revision::from_name(name).is_some());
         session.revision = revision.ok_or_else(|| {
-            let why = error_message(&greeting).unwrap_or_else(|| "its protocol revision is not supported".into());
+            let why =
+                error_message(&greeting).unwrap_or_else(|| "its protocol revision is not supported".into());
             Failure::not_run(Reason::UpstreamUnreachable, format!("no session could be opened: {why}"))
         })?;
         session.capabilities = handshake::capabilities(&greeting);
@@ -182,7 +192,8 @@ async fn restore(member: &Member, session: &MemberSession) {
     let level = context.log_level.locked().filter(|_| session.offers(MemberSession::LOGGING));
     let level = level.map(|level| ("logging/setLevel", json!({ "level": level })));
     let uris = member.subscriptions.locked().clone();
-    let subscriptions: Vec<_> = uris.iter().map(|uri| ("resources/subscribe", json!({ "uri": uri }))).collect();
+    let subscriptions: Vec<_> =
+        uris.iter().map(|uri| ("resources/subscribe", json!({ "uri": uri }))).collect();
     for (method, params) in level.into_iter().chain(subscriptions) {
         let request = context.request(method, &params, context.latest_headers());
         let _ = timeout(MESSAGE_TIMEOUT, member.request(&request)).await;

@@ -12,7 +12,8 @@ use super::text::MetricsFormat;
 use super::tool_calls::ToolCalls;
 use super::traces::Traces;
 use crate::labels::{
-    BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, LossLabels, MemberLabels, PeerLabels, RequestLabels, WayLabels,
+    BuildLabels, EndedLabels, ForwardLabels, ListenerLabels, LossLabels, MemberLabels, PeerLabels,
+    RequestLabels, WayLabels,
 };
 use crate::{
     ErrorLabels, EventLabels, OutcomeLabels, PhaseLabels, RouteLabels, SecretLabels, SecretUseLabels,
@@ -277,7 +278,10 @@ mod tests {
         metrics.opened.get_or_create(&RouteLabels { route: route() }).inc();
         metrics.count_session_end("deleted");
         metrics.saved_states.get_or_create(&OutcomeLabels { outcome: "saved" }).inc();
-        metrics.member_events.get_or_create(&MemberLabels { route: route(), member: route(), event: "lost" }).inc();
+        metrics
+            .member_events
+            .get_or_create(&MemberLabels { route: route(), member: route(), event: "lost" })
+            .inc();
         metrics.state_losses.get_or_create(&LossLabels { route: route(), evidence: "disowned" }).inc();
         metrics.reattached.get_or_create(&OutcomeLabels { outcome: "resumed" }).inc();
         metrics.upstream_errors.get_or_create(&ErrorLabels { route: route(), reason: "overloaded" }).inc();

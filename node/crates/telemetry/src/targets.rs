@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
 /// Names below `ringway::`, and the paths of their modules.
-const MODULES: [(&str, &str); 14] = [
+const MODULES: [(&str, &str); 15] = [
     ("auth", "ringway_auth"),
     ("clock", "ringway_runtime::clock"),
     ("config", "ringway_config"),
@@ -12,6 +12,7 @@ const MODULES: [(&str, &str); 14] = [
     ("gossip", "ringway_gossip"),
     ("http", "ringway_http"),
     ("mcp", "ringway_mcp"),
+    ("merge", "ringway_merge"),
     ("peer", "ringway_peer"),
     ("shared", "ringway_runtime"),
     ("state", "ringway_state"),

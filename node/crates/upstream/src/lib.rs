@@ -10,6 +10,7 @@ mod durable;
 mod health_check;
 mod http;
 pub mod http_sse;
+mod merged;
 mod pipe;
 mod reachability;
 mod replica;
@@ -23,6 +24,7 @@ mod unlisted;
 
 pub use bridge::stream::EventId;
 pub use http::framing;
+pub use merged::MERGED_START_TIMEOUT;
 pub use reachability::LastError;
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
 pub use replicas::Replicas;
@@ -42,10 +44,11 @@ use ringway_config::{ChildCommand, ServedRoutes, Upstream};
 use ringway_http::headers::{Headers, SESSION_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
+use ringway_merge::{Gateway, Ledger};
 use ringway_state::{States, random_state_id};
 use session_support::{SessionSupport, SessionSupportCache};
 use spares::Spares;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use stdio::Children;
 
@@ -61,6 +64,8 @@ pub struct Upstreams {
     launcher: Arc<Launcher>,
     pub hubs: Arc<Hubs>,
     spares: Arc<Spares>,
+    /// How mergers reach their members; set once the node is built.
+    pub gateway: OnceLock<Arc<dyn Gateway>>,
 }
 
 /// Keeps a bridged session alive, and ends it on drop.
@@ -69,6 +74,8 @@ pub struct BridgedSessionGuard {
     bridges: Arc<Bridges>,
     session: HeaderValue,
     pub state: Option<StateRef>,
+    /// The member sessions, if the session is merged.
+    pub ledger: Option<Arc<Ledger>>,
 }
 
 impl Drop for BridgedSessionGuard {
@@ -87,6 +94,7 @@ impl Upstreams {
             hubs: Hubs::new(&launcher),
             launcher,
             spares: Arc::default(),
+            gateway: OnceLock::new(),
         }
     }
 
@@ -96,7 +104,8 @@ impl Upstreams {
             let state = self.bridges.state(session.to_str().unwrap_or_default());
             let state =
                 state.map(|(id, content)| StateRef::new(id, content, self.states().network().me().name));
-            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.clone(), state }
+            let ledger = self.bridges.ledger(session.to_str().unwrap_or_default());
+            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.clone(), state, ledger }
         })
     }
 
@@ -111,6 +120,7 @@ impl Upstreams {
             (Upstream::Stdio(command), _) => {
                 Box::pin(self.send_to_child(replica, command, request.into_owned_headers())).await
             }
+            (Upstream::Merged, _) => Box::pin(self.send_to_merger(request.into_owned_headers())).await,
             (Upstream::Http(_) | Upstream::HttpSse(_), _) => {
                 Box::pin(self.send_by_sse(replica, request.into_owned_headers())).await
             }

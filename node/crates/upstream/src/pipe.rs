@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proto::wire::{Refusal, StateContent, StateId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_merge::Ledger;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -30,6 +31,8 @@ pub(super) enum PipeState {
     Durable(StateId, StateContent),
     /// Wraps the pipe in a gate, if the server's `initialize` response advertises state.
     IfOffered(Box<dyn FnOnce(Pipe) -> Pipe + Send + Sync>),
+    /// The server is a merger, whose state is the sessions of its members.
+    Merged(Arc<Ledger>),
 }
 
 impl std::fmt::Debug for PipeState {

@@ -2,10 +2,11 @@
 
 use hyper::{Method, header};
 use proto::id::Principal;
-use proto::wire::StateRef;
+use proto::wire::{MemberSession, StateRef};
 use ringway_config::Route;
 use ringway_http::headers::{HeaderOverlay, Headers};
 use ringway_http::payload::RequestBody;
+use std::net::IpAddr;
 
 /// Headers that apply to one connection and are never forwarded (RFC 9110, 7.6.1).
 const HOP_BY_HOP: [header::HeaderName; 9] = [
@@ -54,11 +55,21 @@ pub struct UpstreamRequest<'a, H = HeaderOverlay<'a>> {
     pub caller: Option<Principal>,
     /// The durable state from which a new server for the session continues.
     pub state: Option<&'a StateRef>,
+    /// Set if the request may start a merger.
+    pub merger: Option<&'a MergerStart>,
+}
+
+/// What a merger needs besides the client's `initialize`.
+#[derive(Clone, Debug, Default)]
+pub struct MergerStart {
+    /// The member sessions to continue.
+    pub members: Vec<MemberSession>,
+    pub client_ip: Option<IpAddr>,
 }
 
 impl<'a> UpstreamRequest<'a> {
     pub(super) fn into_owned_headers(self) -> UpstreamRequest<'a, Headers> {
-        let UpstreamRequest { route, method, target, headers, body, caller, state } = self;
-        UpstreamRequest { route, method, target, headers: headers.to_headers(), body, caller, state }
+        let UpstreamRequest { route, method, target, headers, body, caller, state, merger } = self;
+        UpstreamRequest { route, method, target, headers: headers.to_headers(), body, caller, state, merger }
     }
 }

@@ -46,10 +46,16 @@ export function showFound(into, found) {
     ['Epoch', fact('epoch', found.epoch)],
     ['Next on the ring', fact('successors', found.successors?.length ? found.successors.join(' ') : null, list(found.successors ?? []))],
     ['Place on the ring', fact('position', found.position, percent(found.position ?? 0))],
+    ...(found.members ?? []).map(member),
   ];
   const rows = facts.flatMap(([title, value]) => [make('dt', {}, title), make('dd', {}, value)]);
   const history = found.events?.length ? [make('ol', { class: 'history' }, ...found.events.map(entry))] : [];
   into.replaceChildren(make('p', { id: 'why' }, found.why), make('dl', { class: 'facts' }, ...rows), ...history);
+}
+
+/** The title and value for one member of a merged session. */
+function member({ route, state, owner }) {
+  return [`Member ${route}`, make('span', {}, owner === null ? state : `${state} on ${owner}`)];
 }
 
 /** What a node has logged about the session. */

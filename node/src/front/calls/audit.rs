@@ -31,6 +31,8 @@ pub(in crate::front) struct RequestAudit {
     context: Option<Arc<RequestContext>>,
     identity: Option<Arc<CallerIdentity>>,
     trace: Option<String>,
+    /// The merged route through which the call came.
+    via: Option<String>,
     request_len: usize,
     /// The recorded arguments, by their offset in the request. They are copies, so that the request can be released.
     arguments: BTreeMap<usize, Bytes>,
@@ -53,11 +55,17 @@ impl RequestAudit {
             context: request_context::current(),
             identity,
             trace: trace_id(headers),
+            via: None,
             request_len: request.len(),
             arguments: if route.audits_arguments { copy_arguments(request, calls) } else { BTreeMap::new() },
             response_len: 0,
             owner: None,
         })
+    }
+
+    pub(in crate::front) fn via(mut self: Box<Self>, merged: &Route) -> Box<Self> {
+        self.via = Some(merged.path.clone());
+        self
     }
 
     pub(super) fn read_head(&mut self, headers: &Headers) {
@@ -118,6 +126,9 @@ impl RequestAudit {
             line.text("caller", truncate_name(&identity.name));
         }
         line.text("route", &route.path);
+        if let Some(merged) = &self.via {
+            line.text("via", merged);
+        }
         if let Some(context) = &self.context {
             if let Some(client) = context.client {
                 line.address("client", client);

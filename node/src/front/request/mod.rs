@@ -4,6 +4,7 @@ mod ambiguity;
 mod authorize;
 pub(super) mod body;
 pub(crate) mod host;
+mod member;
 pub(crate) mod origin;
 pub(crate) mod read;
 pub(super) mod rejection;

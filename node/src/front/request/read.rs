@@ -298,7 +298,7 @@ impl Front {
         ))
     }
 
-    fn affinity(
+    pub(super) fn affinity(
         &self,
         route: &Arc<Route>,
         target: &str,
@@ -387,7 +387,7 @@ fn allowed_methods(endpoint: Endpoint) -> &'static str {
 
 /// Parses the request's message. A call in a body where no message belongs is still audited, because some servers
 /// ignore the path.
-fn parse(
+pub(super) fn parse(
     headers: &Headers,
     body: &[u8],
     is_message: bool,

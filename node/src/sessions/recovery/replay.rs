@@ -14,7 +14,8 @@ use proto::wire::{Reason, Record, Refusal, StateRef};
 use ringway_config::{Route, Upstream};
 use ringway_http::headers::{self, Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_mcp as mcp;
-use ringway_upstream::Replica;
+use ringway_upstream::request::MergerStart;
+use ringway_upstream::{MERGED_START_TIMEOUT, Replica};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub(super) struct SpareSession {
 
 impl<'a> HandshakeReplay<'a> {
     pub(super) fn new(
-        Prober { backends, route, target, .. }: &'a Prober,
+        Prober { backends, route, target, client_ip, .. }: &'a Prober,
         record: &Record,
         mut headers: Headers,
         state: Option<StateRef>,
@@ -62,6 +63,7 @@ impl<'a> HandshakeReplay<'a> {
         };
         let mut handshake = InitializeRequest::new(route, target, headers, body, record.birth.principal);
         handshake.state = state;
+        handshake.merger = MergerStart { members: record.members(), client_ip: *client_ip };
         Self { backends, handshake: Arc::new(handshake), negotiated }
     }
 
@@ -185,6 +187,7 @@ pub(super) fn replay_timeout(route: &Route) -> Duration {
     let start_times = route.upstreams.iter().map(|upstream| match upstream {
         Upstream::Stdio(command) => command.start_timeout,
         Upstream::Http(_) | Upstream::HttpSse(_) => OPEN_TIMEOUT,
+        Upstream::Merged => MERGED_START_TIMEOUT,
     });
     start_times.max().unwrap_or_default().saturating_add(HANDSHAKE_TIME_MAX)
 }

@@ -60,6 +60,7 @@ impl RepairRun {
             route: live.route(),
             target: request.target.clone(),
             headers,
+            client_ip: request.client_ip,
         };
         let former = live
             .upstream
@@ -274,6 +275,9 @@ impl RepairRun {
     /// Describes what the new server lacks, for the client's notice. A loss of durable state is reported separately, by
     /// failing the next tool call.
     fn loss_description(&self) -> Option<&'static str> {
+        if self.route().is_merged() && !self.record.members().is_empty() {
+            return None; // the members keep their sessions, and report their own losses
+        }
         if !self.record.has_state() {
             return self.record.lives.as_ref().map(|_| "and its state for this session is lost");
         }

@@ -13,6 +13,7 @@ use ringway_http::cookies::Cookies;
 use ringway_http::headers::Headers;
 use ringway_upstream::Replica;
 use serde_json::json;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub(super) struct Prober {
     /// The client's path and query, and its headers. Either may carry credentials.
     pub(super) target: String,
     pub(super) headers: Headers,
+    pub(super) client_ip: Option<IpAddr>,
 }
 
 impl Prober {

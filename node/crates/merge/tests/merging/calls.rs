@@ -14,7 +14,8 @@ async fn member_gets_its_own_names_and_the_clients_id() {
     named.greeting["capabilities"]["completions"] = json!({});
     let world = World::new([Server::with_tools("", &["other"]), named]);
     let mut session = world.connect().await;
-    let params = |name| json!({ "name": name, "arguments": { "name": "gh_x" }, "_meta": { "progressToken": 7 } });
+    let params =
+        |name| json!({ "name": name, "arguments": { "name": "gh_x" }, "_meta": { "progressToken": 7 } });
     for method in ["tools/call", "prompts/get"] {
         let response = session.request(method, params("gh_gh_search")).await;
         assert_eq!(response["result"]["params"], params("gh_search"));
@@ -31,7 +32,10 @@ async fn uris_are_unchanged_and_found_by_list_template_or_order() {
         Server::with_tools("b_", &[]).resources("", &["memo:x"], &["file:///b/{path*}"]),
     ]);
     let mut session = world.connect().await;
-    assert_eq!(session.request("resources/list", json!({})).await["result"]["resources"], json!([{ "uri": "memo:x" }]));
+    assert_eq!(
+        session.request("resources/list", json!({})).await["result"]["resources"],
+        json!([{ "uri": "memo:x" }])
+    );
     for uri in ["memo:x", "file:///b/c/d"] {
         let result = session.read(uri).await["result"].take();
         assert_eq!((&result["member"], &result["params"]["uri"]), (&json!("/b"), &json!(uri)));
@@ -49,8 +53,14 @@ async fn shared_uri_always_leads_to_the_first_member() {
     let world = World::new([server().delay("resources/list", 1), server()]);
     let mut session = world.connect().await;
     assert_eq!(session.read("memo:x").await["result"]["member"], "/a");
-    assert_eq!(session.request("resources/subscribe", json!({ "uri": "memo:x" })).await["result"]["member"], "/a");
-    assert_eq!(session.request("resources/list", json!({})).await["result"]["resources"], json!([{ "uri": "memo:x" }]));
+    assert_eq!(
+        session.request("resources/subscribe", json!({ "uri": "memo:x" })).await["result"]["member"],
+        "/a"
+    );
+    assert_eq!(
+        session.request("resources/list", json!({})).await["result"]["resources"],
+        json!([{ "uri": "memo:x" }])
+    );
     world.server("/a", |server| server.script = Some(Box::new(|_| Some(status(503)))));
     for uri in ["memo:x", "memo:unlisted"] {
         assert_eq!(session.read(uri).await["error"]["data"]["member"], "/a");
@@ -106,7 +116,8 @@ async fn members_requests_with_equal_ids_get_their_own_responses() {
     let of_b = requests.iter().find(|request| request["params"]["from"] == "/b").unwrap();
     assert_eq!(session.messages_after(1).await[0]["params"]["requestId"], of_b["id"]);
     for path in ["/a", "/b"] {
-        let responses: Vec<_> = world.received(path, "POST").into_iter().map(|response| response.json).collect();
+        let responses: Vec<_> =
+            world.received(path, "POST").into_iter().map(|response| response.json).collect();
         assert_eq!(responses, [json!({ "jsonrpc": "2.0", "id": 0, "result": { "to": path } })]);
         assert_eq!(world.received(path, "notifications/progress")[0].json["params"]["progressToken"], "0");
         assert!(world.received(path, "tools/call").is_empty());
@@ -116,10 +127,13 @@ async fn members_requests_with_equal_ids_get_their_own_responses() {
 #[tokio::test(start_paused = true)]
 async fn progress_arrives_and_an_interrupted_stream_is_resumed() {
     let progress = r#"{"jsonrpc":"2.0","method":"notifications/progress","params":{"progressToken":7}}"#;
-    let server = Server::with_tools("", &[]).script(move |request| match request.headers.get(LAST_EVENT_ID) {
-        Some(id) if id == "e1" => Some(events("data: {\"jsonrpc\":\"2.0\",\"id\":2,\"result\":{}}\n\n".into())),
-        _ => (request.method == "tools/call").then(|| events(format!("id: e1\ndata: {progress}\n\n"))),
-    });
+    let server =
+        Server::with_tools("", &[]).script(move |request| match request.headers.get(LAST_EVENT_ID) {
+            Some(id) if id == "e1" => {
+                Some(events("data: {\"jsonrpc\":\"2.0\",\"id\":2,\"result\":{}}\n\n".into()))
+            }
+            _ => (request.method == "tools/call").then(|| events(format!("id: e1\ndata: {progress}\n\n"))),
+        });
     let mut session = World::new([server]).connect().await;
     assert_eq!(session.call("any").await["result"], json!({}));
     assert_eq!(session.messages_after(1).await[0]["params"]["progressToken"], 7);
@@ -127,7 +141,8 @@ async fn progress_arrives_and_an_interrupted_stream_is_resumed() {
 
 #[tokio::test(start_paused = true)]
 async fn cancellation_reaches_only_the_member_with_the_call() {
-    let world = World::new(["a_", "b_"].map(|prefix| Server::with_tools(prefix, &[]).delay("tools/call", 60)));
+    let world =
+        World::new(["a_", "b_"].map(|prefix| Server::with_tools(prefix, &[]).delay("tools/call", 60)));
     let mut session = world.connect().await;
     for (id, name) in [("x", "a_slow"), ("y", "b_slow")] {
         session.send(json!({ "id": id, "method": "tools/call", "params": { "name": name } }));
@@ -143,10 +158,11 @@ async fn cancellation_reaches_only_the_member_with_the_call() {
 #[tokio::test(start_paused = true)]
 async fn each_request_gets_exactly_one_response() {
     let error = |id| format!("data: {}\n\n", json!({ "jsonrpc": "2.0", "id": id, "error": { "code": 1 } }));
-    let server = Server::with_tools("", &[]).script(move |request| match request.json["params"]["name"].as_str()? {
-        "twice" => Some(events([error(99), error(2), error(2)].concat())),
-        _ => Some(events(String::new())),
-    });
+    let server =
+        Server::with_tools("", &[]).script(move |request| match request.json["params"]["name"].as_str()? {
+            "twice" => Some(events([error(99), error(2), error(2)].concat())),
+            _ => Some(events(String::new())),
+        });
     let world = World::new([server]);
     let mut session = world.connect().await;
     assert_eq!(session.call("twice").await["error"]["code"], 1);
@@ -161,11 +177,16 @@ async fn members_get_only_methods_that_they_announce() {
     bare.greeting["capabilities"] = json!({ "tasks": {} });
     let world = World::new([bare, Server::with_tools("b_", &[])]);
     let mut session = world.connect().await;
-    assert_eq!(session.greeting["result"]["capabilities"], json!({ "logging": {}, "tools": { "listChanged": true } }));
+    assert_eq!(
+        session.greeting["result"]["capabilities"],
+        json!({ "logging": {}, "tools": { "listChanged": true } })
+    );
     let params = json!({
         "name": "a_x", "uri": "x:y", "level": "debug", "ref": { "type": "ref/prompt", "name": "a_x" },
     });
-    for method in ["ping", "tools/list", "prompts/list", "resources/list", "logging/setLevel", "completion/complete"] {
+    for method in
+        ["ping", "tools/list", "prompts/list", "resources/list", "logging/setLevel", "completion/complete"]
+    {
         assert!(session.request(method, params.clone()).await["result"].is_object(), "{method}");
     }
     for (method, code) in [("tools/call", -32602), ("resources/read", -32002), ("tasks/list", -32601)] {
@@ -173,11 +194,15 @@ async fn members_get_only_methods_that_they_announce() {
     }
     session.send(json!({ "method": "notifications/roots/list_changed" }));
     session.messages_after(1).await;
-    let methods = |server: &mut Server| server.received.iter().map(|one| one.method.clone()).collect::<Vec<_>>();
+    let methods =
+        |server: &mut Server| server.received.iter().map(|one| one.method.clone()).collect::<Vec<_>>();
     let always = ["initialize", "notifications/initialized", "GET"];
     let roots = "notifications/roots/list_changed";
     assert_eq!(world.server("/a", methods), [&always[..], &[roots]].concat());
-    assert_eq!(world.server("/b", methods), [&always[..], &["tools/list", "logging/setLevel", roots]].concat());
+    assert_eq!(
+        world.server("/b", methods),
+        [&always[..], &["tools/list", "logging/setLevel", roots]].concat()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,8 +220,15 @@ async fn credentials_go_only_to_members_that_ask_for_them() {
     for (path, expected) in [("/a", &[][..]), ("/b", &["authorization"]), ("/c", &["x-key"])] {
         for request in world.server(path, |server| server.received.clone()) {
             let names: BTreeSet<_> = request.headers.names().map(HeaderName::as_str).collect();
-            let secrets: Vec<_> = ["authorization", "x-key", "cookie"].into_iter().filter(|name| names.contains(name)).collect();
-            assert!(secrets == expected && names.contains("user-agent"), "{path} {}: {names:?}", request.method);
+            let secrets: Vec<_> = ["authorization", "x-key", "cookie"]
+                .into_iter()
+                .filter(|name| names.contains(name))
+                .collect();
+            assert!(
+                secrets == expected && names.contains("user-agent"),
+                "{path} {}: {names:?}",
+                request.method
+            );
         }
     }
 }
@@ -214,6 +246,9 @@ async fn refusals_name_their_member() {
     let mut session = World::new([server]).connect().await;
     let error = session.call("private").await["error"].take();
     assert_eq!(error["message"], "Member /a: refused with 401 Unauthorized: log in");
-    assert_eq!(error["data"], json!({ "member": "/a", "reason": "upstream_status", "status": 401, "mayHaveRun": false }));
+    assert_eq!(
+        error["data"],
+        json!({ "member": "/a", "reason": "upstream_status", "status": 401, "mayHaveRun": false })
+    );
     assert_eq!(session.call("down").await["error"]["message"], "Member /a: not delivered");
 }

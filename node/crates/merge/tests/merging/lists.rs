@@ -9,7 +9,8 @@ use tokio::time::Instant;
 #[tokio::test(start_paused = true)]
 async fn names_get_only_configured_prefixes_and_are_never_cut() {
     let long = "x".repeat(62);
-    let world = World::new([Server::with_tools("", &["one", &long]), Server::with_tools("gh_", &["two", &long])]);
+    let world =
+        World::new([Server::with_tools("", &["one", &long]), Server::with_tools("gh_", &["two", &long])]);
     let mut session = world.connect().await;
     for _ in 0..2 {
         assert_eq!(session.tools().await, ["one", &long, "gh_two", &format!("gh_{long}")]);
@@ -84,7 +85,9 @@ async fn only_the_name_of_a_tool_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn members_are_listed_in_parallel() {
-    let world = World::new(["a_", "b_", "c_"].map(|prefix| Server::with_tools(prefix, &["t"]).delay("tools/list", 1)));
+    let world = World::new(
+        ["a_", "b_", "c_"].map(|prefix| Server::with_tools(prefix, &["t"]).delay("tools/list", 1)),
+    );
     let mut session = world.connect().await;
     let began = Instant::now();
     assert_eq!(session.tools().await, ["a_t", "b_t", "c_t"]);

@@ -17,7 +17,10 @@ async fn slow_and_dead_members_fail_no_initialize_and_slow_no_list() {
     let world = World::new([slow, dead(), Server::with_tools("", &["fast"])]);
     let began = Instant::now();
     let mut session = world.connect().await;
-    assert!(session.greeting["result"]["capabilities"]["prompts"].is_object(), "a late member may have prompts");
+    assert!(
+        session.greeting["result"]["capabilities"]["prompts"].is_object(),
+        "a late member may have prompts"
+    );
     for _ in 0..3 {
         assert_eq!(session.tools().await, ["fast"]);
         assert_eq!(session.call("fast").await["result"]["member"], "/c");
@@ -40,7 +43,8 @@ async fn initialize_waits_for_one_member_and_fails_without_any() {
 
 #[tokio::test(start_paused = true)]
 async fn member_that_needs_a_minute_appears_later_with_the_log_level() {
-    let world = World::new([Server::with_tools("", &["slow"]).delay("initialize", 60), Server::with_tools("", &[])]);
+    let world =
+        World::new([Server::with_tools("", &["slow"]).delay("initialize", 60), Server::with_tools("", &[])]);
     let mut session = world.connect().await;
     session.request("logging/setLevel", json!({ "level": "error" })).await;
     assert_eq!(session.notifications_after(60).await, ["tools/list_changed"]);
@@ -74,7 +78,9 @@ async fn failed_member_is_opened_for_its_next_call() {
 
 #[tokio::test(start_paused = true)]
 async fn member_without_a_stream_is_asked_once_and_kept_alive() {
-    let world = World::new([Server::with_tools("", &[]).script(|request| (request.method == "GET").then(|| status(405)))]);
+    let world = World::new([
+        Server::with_tools("", &[]).script(|request| (request.method == "GET").then(|| status(405)))
+    ]);
     world.configure(&["/a"], "idle_timeout = '60s'");
     let mut session = world.connect().await;
     assert!(session.messages_after(70).await.is_empty());
@@ -134,13 +140,15 @@ async fn member_sessions_last_across_calls_and_mergers() {
     let began = Instant::now();
     assert_eq!(world.connect().await.call("page").await["result"]["session"], first);
     assert!(began.elapsed() < SECOND);
-    let counts = ["initialize", "notifications/initialized", "DELETE"].map(|method| world.received("/a", method).len());
+    let counts = ["initialize", "notifications/initialized", "DELETE"]
+        .map(|method| world.received("/a", method).len());
     assert_eq!(counts, [1, 1, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn hanging_member_does_not_delay_a_takeover() {
-    let world = World::new([Server::with_tools("", &[]).resources("", &[], &[]).delay("resources/subscribe", 300)]);
+    let world =
+        World::new([Server::with_tools("", &[]).resources("", &[], &[]).delay("resources/subscribe", 300)]);
     drop(world.connect().await);
     let began = Instant::now();
     let mut session = world.initialize().await;
@@ -152,7 +160,8 @@ async fn hanging_member_does_not_delay_a_takeover() {
 
 #[tokio::test(start_paused = true)]
 async fn unrecorded_sessions_are_deleted_when_the_merger_stops() {
-    let world = World::new([Server::with_tools("", &[]), Server::with_tools("", &[]).delay("initialize", 60)]);
+    let world =
+        World::new([Server::with_tools("", &[]), Server::with_tools("", &[]).delay("initialize", 60)]);
     drop(world.initialize().await);
     sleep(100 * SECOND).await;
     for path in ["/a", "/b"] {
@@ -170,7 +179,10 @@ async fn lost_member_session_is_replaced_with_a_warning() {
     let second = session.call("t").await["result"]["session"].take();
     let ids: Vec<_> = world.record.lock().unwrap().iter().map(|member| json!(member.id)).collect();
     assert_eq!(ids, [second]);
-    assert_eq!(session.notifications_after(1).await, ["message", "tools/list_changed", "resources/list_changed"]);
+    assert_eq!(
+        session.notifications_after(1).await,
+        ["message", "tools/list_changed", "resources/list_changed"]
+    );
     assert_eq!(world.received("/a", "resources/subscribe").len(), 2);
 }
 

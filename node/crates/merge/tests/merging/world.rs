@@ -63,7 +63,8 @@ impl Server {
     pub(crate) fn resources(mut self, readable: &'static str, uris: &[&str], templates: &[&str]) -> Self {
         self.greeting["capabilities"]["resources"] = json!({ "subscribe": true });
         self.lists.insert("resources", uris.iter().map(|uri| json!({ "uri": uri })).collect());
-        self.lists.insert("resourceTemplates", templates.iter().map(|uri| json!({ "uriTemplate": uri })).collect());
+        self.lists
+            .insert("resourceTemplates", templates.iter().map(|uri| json!({ "uriTemplate": uri })).collect());
         Self { readable: Some(readable), ..self }
     }
 
@@ -106,7 +107,9 @@ impl Server {
             "resources/templates/list" => self.page("resourceTemplates", request),
             "resources/read" if !params["uri"].as_str().unwrap().starts_with(self.readable.unwrap()) => {
                 let error = json!({ "code": -32002, "message": format!("not at {path}") });
-                Response::new(full(json!({ "jsonrpc": "2.0", "id": request.json["id"], "error": error }).to_string()))
+                Response::new(full(
+                    json!({ "jsonrpc": "2.0", "id": request.json["id"], "error": error }).to_string(),
+                ))
             }
             _ => result(request, json!({ "member": path, "session": session, "params": params })),
         }
@@ -166,9 +169,14 @@ impl Gateway for World {
         self.route.locked().clone()
     }
 
-    fn send(&self, MemberRequest { member, method, headers, body, .. }: MemberRequest) -> BoxFuture<Response> {
-        let json: Value = if method == Method::POST { serde_json::from_slice(&body).unwrap() } else { Value::Null };
-        let request = Received { method: json["method"].as_str().unwrap_or(method.as_str()).to_owned(), headers, json };
+    fn send(
+        &self,
+        MemberRequest { member, method, headers, body, .. }: MemberRequest,
+    ) -> BoxFuture<Response> {
+        let json: Value =
+            if method == Method::POST { serde_json::from_slice(&body).unwrap() } else { Value::Null };
+        let request =
+            Received { method: json["method"].as_str().unwrap_or(method.as_str()).to_owned(), headers, json };
         let delay = self.server(&member, |server| {
             server.received.push(request.clone());
             server.delays.get(request.method.as_str()).copied()
@@ -214,7 +222,9 @@ impl World {
     }
 
     pub(crate) fn received(&self, path: &str, method: &str) -> Vec<Received> {
-        self.server(path, |server| server.received.iter().filter(|one| one.method == method).cloned().collect())
+        self.server(path, |server| {
+            server.received.iter().filter(|one| one.method == method).cloned().collect()
+        })
     }
 
     pub(crate) fn count(&self, path: &str, event: MemberEvent) -> usize {
@@ -233,10 +243,13 @@ impl World {
         let route = self.route.locked().clone().unwrap();
         let client = Client { gateway: self.clone(), route, principal: Principal::ANYONE, address: None };
         let (merger, output) = Merger::new(client, &self.record.locked());
-        let headers = [("authorization", "Bearer t"), ("x-key", "k"), ("cookie", "c=1"), ("user-agent", "test")];
-        let headers = headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        let headers =
+            [("authorization", "Bearer t"), ("x-key", "k"), ("cookie", "c=1"), ("user-agent", "test")];
+        let headers =
+            headers.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let headers = Arc::new(Headers::from_iter(headers));
-        let mut session = Session { merger, output, headers, inbox: Vec::new(), greeting: Value::Null, last_id: 0 };
+        let mut session =
+            Session { merger, output, headers, inbox: Vec::new(), greeting: Value::Null, last_id: 0 };
         session.greeting = session.request("initialize", json!({ "protocolVersion": "2025-06-18" })).await;
         session
     }
@@ -314,6 +327,9 @@ impl Session {
     /// Like [`Self::messages_after`], but returns only the methods, without `notifications/`.
     pub(crate) async fn notifications_after(&mut self, seconds: u64) -> Vec<String> {
         let messages = self.messages_after(seconds).await;
-        messages.iter().map(|message| message["method"].as_str().unwrap().replace("notifications/", "")).collect()
+        messages
+            .iter()
+            .map(|message| message["method"].as_str().unwrap().replace("notifications/", ""))
+            .collect()
     }
 }

@@ -34,6 +34,7 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::Calls;
+use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use session::{BridgeSendError, BridgedSession, ListenResult, SentCall};
 use start_permits::{PERMIT_HOLD_MAX, StartQueues};
@@ -135,6 +136,11 @@ impl Bridges {
     /// Returns the id and kind of the durable state of a session's server.
     pub(super) fn state(&self, session: &str) -> Option<(StateId, StateContent)> {
         self.sessions.0.locked().get(session)?.durable_state.get().copied()
+    }
+
+    /// Returns the ledger of a session's merger.
+    pub(super) fn ledger(&self, session: &str) -> Option<Arc<Ledger>> {
+        self.sessions.0.locked().get(session)?.ledger.get().cloned()
     }
 
     /// Ends a session with its server and its streams, if it is still open.

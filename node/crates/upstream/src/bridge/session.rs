@@ -9,6 +9,7 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Calls, NotificationTarget, Rpc};
+use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -36,6 +37,7 @@ pub(super) struct BridgedSession {
     sees_clients: bool,
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
+    pub(super) ledger: OnceLock<Arc<Ledger>>,
     ended: CancellationToken,
     /// Notified when reading from the server can resume, or the next deadline has moved earlier.
     changed: Notify,
@@ -93,6 +95,7 @@ impl BridgedSession {
 
             sees_clients,
             durable_state: OnceLock::new(),
+            ledger: OnceLock::new(),
             ended: CancellationToken::new(),
             changed: Notify::new(),
         }
@@ -289,6 +292,7 @@ impl BridgedSession {
                 return self.attach_state(gated.state, response, gated.from);
             }
             PipeState::Durable(id, content) => _ = self.durable_state.set((id, content)),
+            PipeState::Merged(ledger) => _ = self.ledger.set(ledger),
             PipeState::IfOffered(_) | PipeState::None => {}
         }
         from

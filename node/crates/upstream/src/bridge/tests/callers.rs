@@ -54,6 +54,7 @@ async fn post_as(
         body: &RequestBody::Buffered(Bytes::from(message.to_string())),
         caller: Some(caller),
         state: None,
+        merger: None,
     };
     let open = ready(server.ok_or(Refusal::not_run(Reason::UpstreamUnreachable)));
     let exchanged = callers.exchange(open, request);

@@ -166,6 +166,7 @@ impl TestClient {
             body: &RequestBody::Buffered(body),
             caller: None,
             state: None,
+            merger: None,
         };
         let exchanged = self.bridges.exchange(start, request);
         tokio::time::timeout(HANG_TIMEOUT, exchanged).await.expect("an answer in time")

@@ -1,0 +1,74 @@
+//! Serves the requests of mergers to their member routes. They pass through the same stages as a client's, with this
+//! node as their entry node.
+
+use super::response::errors;
+use super::response::stages::{Admitted, RequestRecord};
+use super::state::Front;
+use arc_swap::ArcSwap;
+use hyper::Version;
+use proto::id::RouteId;
+use ringway_config::Route;
+use ringway_http::response::Response;
+use ringway_merge::{BoxFuture, Gateway, MemberEvent, MemberRequest};
+use ringway_runtime::escape_unprintable;
+use ringway_telemetry::{MemberLabels, RequestContext};
+use std::sync::Arc;
+use std::time::Instant;
+
+pub(crate) struct MemberGateway(pub(crate) Arc<ArcSwap<Front>>);
+
+/// Omits the front, which leads back to this value.
+impl std::fmt::Debug for MemberGateway {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("MemberGateway")
+    }
+}
+
+impl Gateway for MemberGateway {
+    fn route(&self, id: RouteId) -> Option<Arc<Route>> {
+        self.0.load().routes.by_id(id).cloned()
+    }
+
+    fn send(&self, request: MemberRequest) -> BoxFuture<Response> {
+        let front = self.0.load_full();
+        let at = front.routes.iter().position(|route| route.path == request.member);
+        let context = RequestContext::new(request.address, front.audit.is_some());
+        let context = context.with_request(at.map(|at| &front.routes[at]), &request.headers);
+        Box::pin(context.scope(Box::pin(front.serve_member(at, request))))
+    }
+
+    fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str) {
+        let route = &merged.path;
+        let labels = MemberLabels { route: route.clone(), member: member.to_owned(), event: event.word() };
+        self.0.load().metrics.member_events.get_or_create(&labels).inc();
+        match event == MemberEvent::Opened {
+            true => tracing::debug!(route, member, "member opened"),
+            false => {
+                tracing::warn!(route, member, event = event.word(), "member: {}", escape_unprintable(detail))
+            }
+        }
+    }
+}
+
+impl Front {
+    async fn serve_member(self: Arc<Self>, at: Option<usize>, request: MemberRequest) -> Response {
+        let mut record = RequestRecord {
+            route_index: at,
+            started: Instant::now(),
+            method: request.method.clone(),
+            version: Version::HTTP_2,
+            origin: None,
+            span: None,
+            trace: None,
+            calls: None,
+        };
+        let admitted = match self.read_member_request(at, request, record.started, &mut record.calls).await {
+            Ok(parsed) => Admitted::Request(parsed),
+            Err(refused) => {
+                let outcome = self.record_rejection(&refused);
+                Admitted::Answered(errors::rejection(refused), outcome)
+            }
+        };
+        self.respond(admitted, &mut record).await
+    }
+}

@@ -1,0 +1,61 @@
+//! Ties the member sessions of a merged session to its record: stores their ids there, and deletes them when the merged
+//! session ends. A handover or a takeover leaves them open.
+
+use super::replication::Replicator;
+use super::table::SessionTable;
+use crate::backends::upstream_session::UpstreamSession;
+use proto::id::Nonce;
+use ringway_merge::{BoxFuture, Client, Gateway, Ledger};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Limit on concurrent DELETE requests for member sessions.
+const CONCURRENT_DELETES_MAX: usize = 64;
+
+/// Makes a merger's ledger save its changes to the session's record, and wait for a backup.
+pub(super) async fn bind_ledger(
+    table: &Arc<SessionTable>,
+    replicator: &Arc<Replicator>,
+    nonce: Nonce,
+    place: &UpstreamSession,
+) {
+    let Some(ledger) = place.ledger() else { return };
+    let table = table.clone();
+    let replicator = replicator.clone();
+    let merger = place.session.clone();
+    let save = move |ledger: Arc<Ledger>| -> BoxFuture<()> {
+        table.change(nonce, |record| {
+            // Another merger may have replaced this one.
+            if record.lives.as_ref().is_some_and(|lives| merger == *lives.session) {
+                record.set_members(&ledger.commit());
+            }
+        });
+        let replicator = replicator.clone();
+        Box::pin(async move { replicator.replicate(nonce).await })
+    };
+    ledger.bind(save).await;
+}
+
+/// Deletes the member sessions of merged sessions as these end. Never returns.
+pub(super) async fn delete_ended(table: Arc<SessionTable>, gateway: Arc<dyn Gateway>) {
+    let mut ended = table.watch_ended_members();
+    let permits = Arc::new(Semaphore::new(CONCURRENT_DELETES_MAX));
+    while let Some(ended) = ended.recv().await {
+        let client = Client {
+            gateway: gateway.clone(),
+            route: ended.route,
+            principal: ended.principal,
+            address: None,
+        };
+        let headers = Arc::new(ended.headers);
+        for member in ended.members {
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
+            let client = client.clone();
+            let headers = headers.clone();
+            tokio::spawn(async move {
+                client.delete(&member, &headers).await;
+                drop(permit);
+            });
+        }
+    }
+}
