@@ -24,6 +24,7 @@ mod hops;
 mod https;
 mod load;
 mod memory;
+mod merged;
 mod mixed;
 mod nodes;
 pub mod observe;
@@ -126,6 +127,11 @@ pub const CASES: &[Case] = &[
         name: state::CASE,
         about: "durable state: latency added to writes and reads, bytes moved for one changed byte in 100 MB",
         measure: |bench, report| Box::pin(state::measure(bench, report)),
+    },
+    Case {
+        name: merged::CASE,
+        about: "a merged route: latency added to a call, and to a list of 20 members",
+        measure: |bench, report| Box::pin(merged::measure(bench, report)),
     },
 ];
 

@@ -21,6 +21,17 @@ impl Route {
         Route::with_backend(format!("command = {}", array(words)))
     }
 
+    /// Creates a route at `/mcp` that merges other routes, each given by its path and prefix.
+    pub fn merge(members: &[(&str, &str)]) -> Route {
+        let member = |(path, prefix): &(&str, &str)| {
+            format!("{{ route = {}, prefix = {} }}", quoted(path), quoted(prefix))
+        };
+        Route::with_backend(format!(
+            "merge = [{}]",
+            members.iter().map(member).collect::<Vec<_>>().join(", ")
+        ))
+    }
+
     fn with_backend(line: String) -> Route {
         Route { path: "/mcp".to_owned(), lines: vec![line] }
     }

@@ -47,6 +47,21 @@ async fn session_suites_pass_with_stdio_upstream() {
 
 #[tokio::test]
 #[ignore = "needs Node.js"]
+async fn session_suites_pass_through_merged_route() {
+    let _cpu = Cost::Core.reserve().await;
+    let tooling = conformance::tooling().unwrap();
+    let server = Upstream::fixture().await.unwrap();
+    let member = Route::upstreams(std::slice::from_ref(&server.url));
+    let merged = Route::merge(&[("/first", ""), ("/second", "second_")]);
+    let routes = [merged, member.clone().at("/first"), member.at("/second")];
+    let cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
+    for suite in [Suite::V0_1_16All, Suite::V0_2Requirements20251125] {
+        assert_matches_baseline(suite, &cluster, &ONLY_OVER_HTTP, &tooling).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Node.js"]
 async fn sessionless_suite_passes_with_stdio_upstream() {
     let _cpu = Cost::Core.reserve().await;
     let tooling = conformance::tooling().unwrap();

@@ -42,6 +42,7 @@ mod lost_and_found;
 mod manual;
 mod many_nodes;
 mod marked_secrets;
+mod merged;
 mod modern;
 mod orphans;
 mod packages;

@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode};
 use proto::wire::{MemberSession, Reason};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, Id, NotificationTarget, Rpc};
+use ringway_mcp::{Id, NotificationTarget, Rpc};
 use ringway_runtime::{Backoff, MutexExt};
 use serde_json::json;
 use std::collections::BTreeSet;

@@ -1,0 +1,94 @@
+//! A member's `auth`, rules and limits apply to calls through a merged route.
+
+use std::slice::from_ref;
+
+use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::mcp::{call, initialize, result_text};
+use cluster_tests::real::route::Route;
+use cluster_tests::real::upstream::Upstream;
+use cluster_tests::real::wait::wait_for;
+use cluster_tests::real::{http, places};
+use serde_json::{Value, json};
+
+use super::TIMEOUT;
+use crate::api_keys::key;
+use crate::principals::headers;
+
+const RULES: &str = r#"[
+    { name = "whoami", caller = "alice", deny = true },
+    { name = "count", calls_per_minute = 1 },
+    { name = ["whoami", "greet"] },
+]"#;
+
+#[tokio::test]
+async fn rules_and_limits_of_a_member_apply() {
+    let server = Upstream::fixture().await.unwrap();
+    let dir = places::scratch("merged").unwrap();
+    let keys = [key("alice").await, key("bob").await];
+    std::fs::write(dir.join("api-keys"), format!("{}{}", keys[0].1, keys[1].1)).unwrap();
+    let audit = dir.join("audit.jsonl");
+    let member = Route::upstreams(from_ref(&server.url));
+    let ruled = member.clone().at("/ruled").toml("tools", RULES).number("max_body_bytes", 500);
+    let full = member.at("/full").number("max_sessions_per_client", 0);
+    let merged = Route::merge(&[("/ruled", "r_"), ("/full", "f_")]);
+    let config = format!(
+        "audit = {audit:?}\nauth = {{ api_keys = {:?} }}\n{merged}{ruled}{full}",
+        dir.join("api-keys")
+    );
+    let cluster = Plan::nodes(2).config(config).start().await.unwrap();
+
+    let post = async |url: &str, bearer: Option<&str>, session: Option<&str>, message: Value| {
+        http::request("POST", url, &headers(bearer, session), message.to_string()).await.unwrap()
+    };
+    assert_eq!(post(&cluster.url("a"), None, None, initialize(1)).await.status, 401);
+    for ((key, _), visible) in
+        keys.iter().zip([&["r_count", "r_greet"][..], &["r_count", "r_greet", "r_whoami"]])
+    {
+        let bearer = format!("Bearer {key}");
+        let opened = post(&cluster.url("a"), Some(&bearer), None, initialize(1)).await;
+        let session = opened.header("mcp-session-id").unwrap();
+        // Enter at the other node, so that the key does not reach the session's owner.
+        let url = cluster.url(if cluster.owner("a", session).await.unwrap() == "a" { "b" } else { "a" });
+        let send = async |message| post(&url, Some(&bearer), Some(session), message).await.reply().unwrap();
+
+        let listed = send(json!({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})).await;
+        let tools = listed["result"]["tools"].as_array().unwrap();
+        let mut names: Vec<_> = tools.iter().map(|tool| tool["name"].as_str().unwrap()).collect();
+        names.sort_unstable();
+        assert_eq!(names, visible);
+        for tool in ["r_whoami", "whoami", "r_slow"] {
+            let reply = send(call(2, tool, json!({}))).await;
+            assert_eq!(reply["error"]["code"] == -32602, !visible.contains(&tool), "{tool}: {reply}");
+        }
+        assert_eq!(result_text(&send(call(3, "r_count", json!({}))).await), Some("1"));
+        assert!(
+            result_text(&send(call(4, "r_count", json!({}))).await).unwrap().starts_with("Too many calls")
+        );
+        let large = send(call(5, "r_greet", json!({"name": "x".repeat(500)}))).await;
+        assert_eq!(large["error"]["data"]["status"], 413, "{large}");
+        let mut ambiguous = call(6, "r_greet", json!({"name": "x"}));
+        ambiguous["params"]["Name"] = "slow".into();
+        assert_eq!(send(ambiguous).await["error"]["code"], -32600);
+        let limited = send(call(7, "f_count", json!({}))).await;
+        assert!(limited["error"]["message"].as_str().unwrap().contains("Session limit"), "{limited}");
+    }
+
+    wait_for("the member's call is in the audit trail", TIMEOUT, async || {
+        let text = std::fs::read_to_string(&audit)?;
+        let mut lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let expected = [
+            ("route", "/ruled"),
+            ("via", "/mcp"),
+            ("caller", "bob"),
+            ("name", "whoami"),
+            ("outcome", "success"),
+        ];
+        anyhow::ensure!(lines.any(|line| expected.iter().all(|(key, value)| line[key] == *value)), "{text}");
+        Ok(())
+    })
+    .await;
+    let labels = [("route", "/ruled"), ("tool", "count"), ("outcome", "success")];
+    assert_eq!(cluster.metric_total("ringway_tool_calls_total", &labels).await.unwrap(), 2.0);
+    let labels = [("route", "/mcp"), ("member", "/full"), ("event", "open_failed")];
+    assert_eq!(cluster.metric_total("ringway_member_events_total", &labels).await.unwrap(), 2.0);
+}
