@@ -117,11 +117,11 @@ impl Caller {
     }
 }
 
-/// Builds a request that accepts only JSON, since the benchmark's client needs a `Content-Length`.
 fn post(node: SocketAddr, path: &str, headers: &str, message: &Value) -> Vec<u8> {
+    // The benchmark's client needs a `Content-Length`. The fixture insists on both types, and responds with JSON.
+    let accept =
+        if path.starts_with("/m") { "application/json, text/event-stream" } else { "application/json" };
     let body = message.to_string();
-    let head = format!(
-        "POST {path} HTTP/1.1\r\nhost: {node}\r\ncontent-type: application/json\r\naccept: application/json\r\n"
-    );
-    format!("{head}{headers}content-length: {}\r\n\r\n{body}", body.len()).into()
+    let head = format!("POST {path} HTTP/1.1\r\nhost: {node}\r\ncontent-type: application/json\r\n");
+    format!("{head}accept: {accept}\r\n{headers}content-length: {}\r\n\r\n{body}", body.len()).into()
 }
