@@ -74,6 +74,9 @@ enum Command {
     Import {
         /// The JSON file of Claude, Cursor, VS Code, Gemini CLI, Windsurf or opencode
         file: PathBuf,
+        /// Add a route at this path, such as /all, that serves all servers as one
+        #[arg(long, value_name = "PATH")]
+        merge: Option<String>,
     },
     /// Exit with 0 if a node is ready; otherwise print the reason and exit with 1
     Ready(AdminArgs),
@@ -177,7 +180,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Secret => secret(),
         Command::ApiKey { name } => api_key(&name),
         Command::Check { file } => check::run(&file),
-        Command::Import { file } => import::run(&file),
+        Command::Import { file, merge } => import::run(&file, merge.as_deref()),
         Command::Ready(args) => query::ready(&args),
         Command::Members(args) => query::members(&args),
         Command::Ring(args) => query::ring(&args),

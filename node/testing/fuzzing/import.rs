@@ -28,7 +28,9 @@ pub(super) const TOKENS: &[&str] = &[
 const LOADED_LEN_MAX: usize = 16 * 1024;
 
 pub fn import(bytes: &[u8]) {
-    let Ok(imported) = ringway_config::import(Path::new("/nowhere-at-all/mcp.json"), bytes) else { return };
+    let Ok(imported) = ringway_config::import(Path::new("/nowhere-at-all/mcp.json"), bytes, None) else {
+        return;
+    };
     let text = &imported.toml;
     // No local file may be read.
     if text.len() > LOADED_LEN_MAX || text.contains("${file:") {

@@ -26,6 +26,9 @@ const DENY_LISTS: [&str; 4] =
 /// Settings that may restrict tools of any server, under names that the client makes up.
 const TOOL_POLICIES: [&str; 5] = ["tools", "excludeTools", "permission", "permissions", "agent"];
 
+/// The most members that a merged route may have.
+const MEMBERS_MAX: usize = 50;
+
 /// A configuration converted from a client's file.
 #[derive(Debug)]
 pub struct Imported {
@@ -34,11 +37,11 @@ pub struct Imported {
     pub warnings: Vec<String>,
 }
 
-/// Converts the content of the file at the absolute `path`.
+/// Converts the content of the file at the absolute `path`. With `merged_path`, adds a route that merges the others.
 ///
 /// # Errors
 /// If the file is not JSON, or has no server that can be converted.
-pub fn import(path: &Path, bytes: &[u8]) -> Result<Imported, String> {
+pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Imported, String> {
     // Extended escapes would silently drop the backslashes of unescaped paths.
     let options = ParseOptions { allow_extended_string_escapes: false, ..ParseOptions::default() };
     let file: Value = jsonc_parser::parse_to_serde_value(text(bytes)?, &options)
@@ -50,7 +53,8 @@ pub fn import(path: &Path, bytes: &[u8]) -> Result<Imported, String> {
 
     let mut routes = String::new();
     let mut warnings = Vec::new();
-    let mut ids = BTreeSet::new();
+    let mut ids = BTreeSet::from_iter(merged_path.map(RouteId::from_path));
+    let mut paths = Vec::new();
     for (folder, scope) in scopes {
         for key in TOOL_POLICIES.iter().filter(|key| !scope[key].is_null()) {
             warnings.push(format!(
@@ -62,12 +66,16 @@ pub fn import(path: &Path, bytes: &[u8]) -> Result<Imported, String> {
             match check_enabled(scope, name).and_then(|()| server::convert(entry, &mut converter)) {
                 Ok(settings) => {
                     let path = claim_path(name, &mut ids);
+                    paths.push((path.clone(), converter.logs_users_in));
                     let notes: String = converter.into_notes().iter().map(|note| comment(note)).collect();
                     routes += &format!("\n{}{notes}[[route]]\npath = \"{path}\"\n{settings}", comment(name));
                 }
                 Err(reason) => warnings.push(format!("left out {name:?}: {reason}")),
             }
         }
+    }
+    if let Some(merged_path) = merged_path.filter(|_| !paths.is_empty()) {
+        routes += &merged_route(merged_path, &paths, &mut warnings)?;
     }
     match (routes.is_empty(), warnings.is_empty()) {
         (true, true) => Err("found no servers under mcpServers, servers, mcp or context_servers".to_owned()),
@@ -78,6 +86,28 @@ pub fn import(path: &Path, bytes: &[u8]) -> Result<Imported, String> {
             Ok(Imported { toml: format!("{PREAMBLE}{comments}{routes}"), warnings })
         }
     }
+}
+
+/// Writes a route at `path` that merges `routes`: their paths, and whether their servers log users in.
+fn merged_route(path: &str, routes: &[(String, bool)], warnings: &mut Vec<String>) -> Result<String, String> {
+    let mut members = String::new();
+    for (member, logs_users_in) in routes {
+        if *logs_users_in {
+            warnings.push(format!("{member} is not merged, because its server logs users in"));
+        } else {
+            members += &format!("  {{ route = \"{member}\" }},\n");
+        }
+    }
+    if !(1..=MEMBERS_MAX).contains(&members.lines().count()) {
+        return Err(format!("--merge needs 1 to {MEMBERS_MAX} servers that don't log users in"));
+    }
+    // Validate the paths without the servers, whose references must not be read.
+    let header = |path: &str| format!("\n[[route]]\npath = {}\n", toml::Value::from(path));
+    let paths = routes.iter().map(|(path, _)| path.as_str()).chain([path]);
+    let outline: String = paths.map(|path| header(path) + "upstream = 'http://localhost'").collect();
+    crate::load(Some((Path::new(""), &outline)), Default::default())
+        .map_err(|errors| format!("--merge: {}", errors.0[0].message))?;
+    Ok(format!("{}merge = [\n{members}]\n", header(path)))
 }
 
 /// Returns each server's name and entry, and whether the entry is in opencode's syntax.

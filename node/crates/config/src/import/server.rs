@@ -42,6 +42,7 @@ pub(super) fn convert(entry: &Value, converter: &mut Converter<'_>) -> Result<St
         converter.note("envFile is not read: add its variables to env.");
     }
     if entry.0.remove("oauth").is_some_and(|oauth| oauth != false && oauth["enabled"] != false) {
+        converter.logs_users_in = true;
         converter.note("This server logs users in: keep the oauth settings in the client.");
     }
     if !entry.0.is_empty() {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// Imports a file, and asserts that the result is valid apart from missing variables and files.
 fn convert(file: &str) -> Imported {
-    let imported = import(Path::new("/project/.editor/mcp.json"), file.as_bytes()).expect(file);
+    let imported = import(Path::new("/project/.editor/mcp.json"), file.as_bytes(), None).expect(file);
     let errors = load(Some((Path::new("/node.toml"), &imported.toml)), Flags::default()).err();
     for error in errors.unwrap_or_default().0 {
         let message = error.message.to_lowercase();
@@ -162,6 +162,20 @@ fn names_become_distinct_paths() {
 }
 
 #[test]
+fn merged_route_lists_servers_without_login() {
+    let server = json!({ "command": "x" });
+    let file = json!({ "servers": { "all": server, "b": { "url": "http://h", "oauth": {} }, "c": server } });
+    let merge = |path| import(Path::new("/mcp.json"), file.to_string().as_bytes(), Some(path));
+    let imported = merge("/all").expect("a free path");
+    let expected = json!({ "path": "/all", "merge": [{ "route": "/all-2" }, { "route": "/c" }] });
+    assert_eq!(routes(&imported)[3], expected);
+    assert!(imported.warnings[0].starts_with("/b is not merged"));
+    for path in ["all", "/a b", "/c/sse"] {
+        assert!(merge(path).expect_err(path).contains(path));
+    }
+}
+
+#[test]
 fn errors_name_the_cause() {
     for (file, cause) in [
         ("{\n\"mcpServers\": ]", "line 2"),
@@ -169,7 +183,7 @@ fn errors_name_the_cause() {
         ("", "no servers"),
         (r#"{ "servers": { "a": 1 } }"#, "not an object"),
     ] {
-        let error = import(Path::new("/mcp.json"), file.as_bytes()).expect_err(file);
+        let error = import(Path::new("/mcp.json"), file.as_bytes(), None).expect_err(file);
         assert!(error.contains(cause), "{error}");
     }
 }

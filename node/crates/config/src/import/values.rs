@@ -20,6 +20,7 @@ pub(super) struct Converter<'a> {
     /// Variables that the node must have.
     required: BTreeSet<String>,
     notes: BTreeSet<String>,
+    pub(super) logs_users_in: bool,
 }
 
 impl<'a> Converter<'a> {
