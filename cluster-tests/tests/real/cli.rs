@@ -86,6 +86,22 @@ async fn reports_all_config_errors_with_line_numbers() {
 }
 
 #[tokio::test]
+async fn mcp_servers_file_is_recognized_and_imported() {
+    let servers = r#"{ "mcpServers": { "My Notes": { "command": "cat" }, "off": { "disabled": true } } }"#;
+    let path = write_config(servers).await;
+    let file = path.to_str().unwrap();
+    for args in [["check", file].as_slice(), &["node", "--config", file]] {
+        let said = run_ringway(args).await.unwrap();
+        assert!(said.code == Some(2) && said.stderr.contains("ringway import"), "{}", said.stderr);
+    }
+    let said = run_ringway(&["import", file]).await.unwrap();
+    assert!(said.code == Some(0) && said.stderr.contains("left out \"off\""), "{}", said.stderr);
+    std::fs::write(&path, said.stdout).unwrap();
+    let said = run_ringway(&["check", file]).await.unwrap();
+    assert!(said.code == Some(0) && said.stdout.contains("/my-notes -> "), "{}{}", said.stdout, said.stderr);
+}
+
+#[tokio::test]
 async fn non_loopback_node_requires_secret() {
     let loopback = ["--listen", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
     for (flag, seeds) in [("--peer", &[][..]), ("--listen", &["--seed", "127.0.0.1:9"])] {
@@ -161,6 +177,29 @@ async fn every_command_has_help() {
             said.stderr
         );
     }
+}
+
+#[tokio::test]
+async fn completions_omit_hidden_commands() {
+    for shell in ["bash", "fish", "zsh"] {
+        let script = run_ringway(&["completions", shell]).await.unwrap().stdout;
+        assert!(script.contains("upstreams") && script.contains("secret-file"), "{shell}: {script}");
+        assert!(!script.contains("guardian") && !script.contains("exit-with-stdin"), "{shell}: {script}");
+    }
+}
+
+#[tokio::test]
+async fn man_writes_a_page_per_command() {
+    let dir = places::scratch("man").unwrap().join("man1");
+    let output = run_ringway(&["man", dir.to_str().unwrap()]).await.unwrap();
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    let page = |name: &str| std::fs::read_to_string(dir.join(name));
+    assert!(page("ringway.1").unwrap().contains(r"ringway\-node(1)"));
+    assert!(page("ringway-node.1").unwrap().contains(r"secret\-file"));
+    assert!(page("ringway-state-export.1").is_ok() && page("ringway-guardian.1").is_err());
+
+    let output = run_ringway(&["man", dir.join("ringway.1").to_str().unwrap()]).await.unwrap();
+    assert!(output.code == Some(1) && output.stderr.contains("ringway.1"), "{}", output.stderr);
 }
 
 #[tokio::test]

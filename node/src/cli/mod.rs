@@ -9,6 +9,8 @@ mod demo;
 mod drain;
 mod events;
 mod forget;
+mod generate;
+mod import;
 mod mcp_demo;
 mod memory;
 mod node;
@@ -23,7 +25,7 @@ mod upstreams;
 
 use crate::membership::name_check::NameTaken;
 use args::{AdminArgs, DemoArgs, NodeArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use ringway_auth::api_keys::new_key;
 use ringway_runtime::{random, sys};
 use ringway_telemetry as telemetry;
@@ -67,6 +69,14 @@ enum Command {
     Check {
         /// The TOML configuration file
         file: PathBuf,
+    },
+    /// Print a configuration for the servers in an MCP client's file (mcpServers)
+    Import {
+        /// The JSON file of Claude, Cursor, VS Code, Gemini CLI, Windsurf or opencode
+        file: PathBuf,
+        /// Add a route at this path, such as /all, that serves all servers as one
+        #[arg(long, value_name = "PATH")]
+        merge: Option<String>,
     },
     /// Exit with 0 if a node is ready; otherwise print the reason and exit with 1
     Ready(AdminArgs),
@@ -126,6 +136,16 @@ enum Command {
         #[command(flatten)]
         admin: AdminArgs,
     },
+    /// Print the completion script for a shell
+    Completions {
+        /// The shell that will load the script
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages, one for each command
+    Man {
+        /// The directory for the pages; created if it is missing
+        dir: PathBuf,
+    },
 }
 
 #[expect(unsafe_code, reason = "changes the environment")]
@@ -160,6 +180,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Secret => secret(),
         Command::ApiKey { name } => api_key(&name),
         Command::Check { file } => check::run(&file),
+        Command::Import { file, merge } => import::run(&file, merge.as_deref()),
         Command::Ready(args) => query::ready(&args),
         Command::Members(args) => query::members(&args),
         Command::Ring(args) => query::ring(&args),
@@ -174,6 +195,8 @@ fn run(cli: Cli) -> ExitCode {
         Command::State(args) => state::run(args),
         Command::Guardian => upstream::run_guardian().map_err(|error| CliError::Running(error.into())),
         Command::Drain { deadline, admin } => drain::run(&admin, deadline),
+        Command::Completions { shell } => generate::completions(Cli::command(), shell),
+        Command::Man { dir } => generate::man_pages(Cli::command(), &dir),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

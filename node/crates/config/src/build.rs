@@ -1,7 +1,6 @@
 //! Builds a node's [`Config`] from its flags and file, with all checks and defaults.
 
 use super::addresses::{Addresses, Exposure};
-use super::keys::{self, Scope};
 use super::raw::{ConfigError, ConfigErrors, ConfigTable, Located, Location};
 use super::route::Route;
 use super::routes::RouteShorthand;
@@ -37,6 +36,13 @@ pub fn load_file(file: Option<(&Path, &[u8])>, flags: Flags) -> Result<Config, C
 /// Returns all errors found, in file order.
 pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigErrors> {
     let mut errs = ConfigErrors::default();
+    // No TOML starts like this.
+    if file
+        .is_some_and(|(_, text)| ["{", "//", "/*"].iter().any(|start| text.trim_start().starts_with(start)))
+    {
+        errs.add(None, "this is JSON, not TOML: to convert an mcpServers file, run `ringway import FILE`");
+        return Err(errs);
+    }
     let m = &mut errs;
     let mut table = ConfigTable::parse(file.map_or("", |(_, text)| text), &flags.variables, m);
     if !m.0.is_empty() {
@@ -90,10 +96,11 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
     let trusted_proxies = auth::proxies(table.strings("trusted_proxies", m), m);
     let peers_behind_proxy = table.boolean("peers_behind_proxy", m).is_some_and(|at| at.value);
     let isolated = table.boolean("isolated", m).filter(|at| at.value);
+    let threads = limits::read_positive(&mut table, "threads", m);
     let mut routes = routes::read(table.tables("route", "a route", m), short, (auth, beside), m);
     routes::attach_hidden(&mut routes, &flags.private, &state_folders.parent, m);
     let buffered_len_max = limits::buffered_len_max(&mut table, &routes, m);
-    table.finish(&keys::names(Scope::Node), m);
+    table.finish(m);
 
     let name = name.unwrap_or_else(|| Located { value: host_name(), place: None });
     let name = name.value.parse::<NodeName>().map_err(|error| m.add(name.place, error.to_string())).ok();
@@ -134,6 +141,7 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
             trusted_proxies,
             peers_behind_proxy,
             isolated: isolated.is_some(),
+            threads,
             log,
             log_format,
             audit,

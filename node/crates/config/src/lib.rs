@@ -11,6 +11,7 @@ mod collector;
 mod command;
 mod confidential;
 mod dns;
+mod import;
 mod isolated;
 mod keys;
 mod launch;
@@ -44,6 +45,7 @@ pub use cluster_name::ClusterName;
 pub use collector::Collector;
 pub use command::SAVED_PLACEHOLDER;
 pub use dns::Dns;
+pub use import::{Imported, import};
 pub use keys::FixedSetting;
 pub use launch::Launch;
 pub use limits::{Limits, SessionLimits, StateFolders};
@@ -118,6 +120,8 @@ pub struct Config {
     pub peers_behind_proxy: bool,
     /// Whether nodes can't reach each other at all.
     pub isolated: bool,
+    /// The maximum number of runtime threads. Without it, there is one per core.
+    pub threads: Option<usize>,
     /// Log filter, in `tracing`'s syntax.
     pub log: String,
     pub log_format: LogFormat,

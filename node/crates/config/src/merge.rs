@@ -53,7 +53,7 @@ fn read_member(
 ) -> Option<MergedMember> {
     let route = table.string("route", m);
     let prefix = table.string("prefix", m).map(|at| at.value).unwrap_or_default();
-    table.finish(&["route", "prefix"], m);
+    table.finish(m);
     if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)) {
         m.add(
             place,

@@ -273,10 +273,18 @@ fn limits_are_parsed_and_validated() {
     );
     let at: Vec<_> = found.iter().map(|(place, _)| *place).collect();
     assert_eq!(at, (2..=8).map(Some).collect::<Vec<_>>(), "{found:#?}");
-    let limits = keys::names(Scope::Node).into_iter().skip_while(|key| *key != "max_connections");
+    let limits = crate::keys::KEYS.iter().map(|key| key.name).skip_while(|key| *key != "max_connections");
     for ((_, what), key) in found.iter().zip(limits) {
         assert!(what.contains(key), "{what:?} does not name {key}");
     }
+}
+
+#[test]
+fn threads_must_be_positive() {
+    assert_eq!(read("").expect("valid").threads, None);
+    assert_eq!(read("threads = 4").expect("valid").threads, Some(4));
+    let found = errors_by_line("threads = 0");
+    assert!(matches!(&found[..], [(Some(1), what)] if what.contains("at least 1")), "{found:?}");
 }
 
 #[test]
