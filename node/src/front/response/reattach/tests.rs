@@ -347,6 +347,7 @@ fn resume_request_is_get_with_last_event_id() {
         protocol: Protocol::Mcp,
         key: None,
         upstreams: Vec::new(),
+        members: Vec::new(),
         listens_to_all: false,
         on_loss: OnLoss::Expire,
         idle_timeout: LONG,

@@ -245,6 +245,7 @@ pub(super) fn route() -> Route {
         protocol: Protocol::Mcp,
         key: None,
         upstreams: Vec::new(),
+        members: Vec::new(),
         listens_to_all: false,
         on_loss: OnLoss::Expire,
         idle_timeout: Duration::from_secs(60),
