@@ -1,7 +1,6 @@
 //! The cost of a merged route on one node: latency added to a call, and to a list of 20 members.
 
 use std::net::SocketAddr;
-use std::slice::from_ref;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
@@ -30,11 +29,11 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     let names: Vec<_> = (0..MEMBERS).map(|number| (format!("/m{number}"), format!("m{number}_"))).collect();
     let members: Vec<_> = names.iter().map(|(path, prefix)| (path.as_str(), prefix.as_str())).collect();
     let mut routes = vec![
-        Route::upstreams(from_ref(&backend.url)).at("/backend"),
+        Route::upstream(&backend.url).at("/backend"),
         Route::merge(&[("/backend", "b_")]).at("/one"),
         Route::merge(&members).at("/all"),
     ];
-    routes.extend(members.iter().map(|(path, _)| Route::upstreams(from_ref(&fixture.url)).at(path)));
+    routes.extend(members.iter().map(|(path, _)| Route::upstream(&fixture.url).at(path)));
     let cluster = Plan::nodes(1).routes(&routes).start().await?;
     let node = cluster.listen("a");
 

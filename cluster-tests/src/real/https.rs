@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use hyper::Request;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -49,8 +49,13 @@ impl Authority {
 
     /// Issues a localhost certificate and returns it with its key, both as PEM.
     pub fn issue(&self) -> (String, String) {
-        let names = ["localhost", "127.0.0.1"].map(str::to_owned);
-        let mut params = CertificateParams::new(names).expect("names of this machine");
+        self.issue_for(&["localhost", "127.0.0.1"])
+    }
+
+    /// Like [`Authority::issue`], for other names.
+    pub fn issue_for(&self, names: &[&str]) -> (String, String) {
+        let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(names).expect("valid names");
         params.distinguished_name.push(DnType::CommonName, "a node");
         params.use_authority_key_identifier_extension = true; // required by Python
         let key = KeyPair::generate().expect("a key");
@@ -150,9 +155,7 @@ impl Client {
             tokio::spawn(driver);
             sender.send_request(request).await?
         };
-        let (head, body) = response.into_parts();
-        let body = body.collect().await?.to_bytes();
-        Ok(HttpResponse { status: head.status.as_u16(), headers: head.headers, body })
+        HttpResponse::read(response).await
     }
 }
 

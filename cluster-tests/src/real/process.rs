@@ -230,7 +230,8 @@ impl Drop for Process {
 pub fn isolate_env(command: &mut Command) {
     let is_own = |name: &OsString| command.as_std().get_envs().any(|(own, _)| own == name);
     let inherited = std::env::vars_os().map(|(name, _)| name);
-    let inherited = inherited.filter(|name| name.as_encoded_bytes().starts_with(b"RINGWAY_"));
+    let inherited = inherited
+        .filter(|name| ["RINGWAY_", "OTEL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)));
     let foreign: Vec<OsString> = inherited.filter(|name| !is_own(name) && name != system::VARIABLE).collect();
     if !is_own(&STATE_HOME.into()) {
         command.env(STATE_HOME, places::scratch_path("state").expect("the target directory is writable"));
@@ -239,6 +240,14 @@ pub fn isolate_env(command: &mut Command) {
     for name in foreign {
         command.env_remove(name);
     }
+}
+
+/// Builds a command that runs `program` through the prefix `wrapper`, such as `taskset` or `nsenter`.
+pub fn wrapped_command(wrapper: &[String], program: &Path) -> Command {
+    let Some((first, rest)) = wrapper.split_first() else { return Command::new(program) };
+    let mut command = Command::new(first);
+    command.args(rest).arg(program);
+    command
 }
 
 /// Kills the child when the spawning thread exits or the handle is dropped.
@@ -312,10 +321,9 @@ mod tests {
     #[tokio::test]
     async fn early_exit_error_includes_log() {
         let dir = places::scratch("early").unwrap();
+        let command = shell("echo no port >&2; exit 3");
         let error =
-            Process::spawn("child", shell("echo no port >&2; exit 3"), &dir, Ready::Stderr("ready"), TIMEOUT)
-                .await
-                .unwrap_err();
+            Process::spawn("child", command, &dir, Ready::Stderr("ready"), TIMEOUT).await.unwrap_err();
         assert!(error.to_string().contains("no port"), "{error:#}");
     }
 

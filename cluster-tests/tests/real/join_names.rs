@@ -3,12 +3,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use cluster_tests::real::cluster::{Plan, names_in_phase};
-use cluster_tests::real::http;
-use cluster_tests::real::mcp::Session;
+use cluster_tests::real::cluster::names_in_phase;
 use cluster_tests::real::name_server::{DnsResponse, NameServer};
-use cluster_tests::real::upstream::{self, Upstream};
-use cluster_tests::real::wait::wait_for;
+use cluster_tests::real::{Plan, Session, Upstream, http, upstream, wait_for};
 
 /// A node waits 10 s for its seeds to resolve. The rest is margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -43,10 +40,8 @@ async fn silent_dns_does_not_block_ip_seed_as_root() {
     wait_for("it says why it has not joined", TIMEOUT, async || {
         let ready = http::get(&lost.admin_url("/readyz")).await?;
         let text = ready.text();
-        anyhow::ensure!(
-            ready.status == 503 && text.contains("no name server answers for one.test"),
-            "{text}"
-        );
+        anyhow::ensure!(ready.status == 503, "{text}");
+        anyhow::ensure!(text.contains("no name server answers for one.test"), "{text}");
         Ok(())
     })
     .await;
@@ -89,7 +84,5 @@ async fn nodes_merge_once_seed_name_resolves_as_root() {
         Ok(())
     })
     .await;
-    for (call, node) in (1..).zip(&nodes) {
-        assert_eq!(session.count(&node.url("/mcp"), call).await.unwrap(), call);
-    }
+    session.assert_counts(&nodes.iter().map(|node| node.url("/mcp")).collect::<Vec<_>>(), 1).await;
 }

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_tests::real::cluster::{Node, Plan};
-use cluster_tests::real::mcp::{Session, call};
-use cluster_tests::real::wait::wait_for;
-use cluster_tests::real::{binaries, http, prepared};
+use cluster_tests::real::mcp::call;
+use cluster_tests::real::{Node, Plan, Session, binaries, http, prepared, wait_for};
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -49,13 +47,10 @@ async fn clusters_with_different_names_stay_separate() {
     assert_eq!(answer.status, 404, "an id of another cluster is read: {}", answer.text());
 
     // Cluster names ignore case and surrounding whitespace.
-    let flags = ["--cluster", " STAGING", "--seed", &alone.peer.to_string()].map(str::to_owned);
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let flags = ["--cluster", " STAGING", "--seed", &alone.peer.to_string()];
     let second = cluster.start_unseeded("e", &flags).await.unwrap();
-    wait_for("the session is served over the second one", TIMEOUT, async || {
-        session.count(&second.url("/mcp"), 1).await
-    })
-    .await;
+    let counting = async || session.count(&second.url("/mcp"), 1).await;
+    wait_for("the second node serves the session", TIMEOUT, counting).await;
     cluster.settled().await.unwrap();
 }
 

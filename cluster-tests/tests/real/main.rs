@@ -45,6 +45,7 @@ mod marked_secrets;
 mod merged;
 mod modern;
 mod orphans;
+mod outgoing_proxy;
 mod packages;
 mod plain_routes;
 mod prepare;

@@ -4,10 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_tests::real::cluster::{Cluster, Plan};
-use cluster_tests::real::mcp::Session;
-use cluster_tests::real::wait::wait_until;
-use cluster_tests::real::{binaries, places, system};
+use cluster_tests::real::{Cluster, Plan, Session, binaries, places, system, wait_until};
 use serde_json::json;
 
 /// A server that runs the name of a tool as a shell command. Commands and their output have no double quotes.
@@ -122,8 +119,8 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
 
 #[tokio::test]
 async fn sandbox_is_config_error_where_unsupported() {
-    let file = places::scratch("no-sandbox").unwrap().join("node.toml");
-    fs::write(&file, "[[route]]\npath = '/mcp'\ncommand = 'cat'\nsandbox = true").unwrap();
+    let config = "[[route]]\npath = '/mcp'\ncommand = 'cat'\nsandbox = true";
+    let file = places::scratch_file("node.toml", config).unwrap();
     let mut command = tokio::process::Command::new(binaries::ringway().await.unwrap());
     let output = command.arg("check").arg(&file).env(system::VARIABLE, "portable").output().await.unwrap();
     assert_eq!(output.status.code(), Some(2));

@@ -1,8 +1,9 @@
 //! Serves the requests of mergers to their member routes. They pass through the same stages as a client's, with this
 //! node as their entry node.
 
+use super::record::RequestRecord;
 use super::response::errors;
-use super::response::stages::{Admitted, RequestRecord};
+use super::response::stages::Admitted;
 use super::state::Front;
 use arc_swap::ArcSwap;
 use hyper::Version;
@@ -54,6 +55,7 @@ impl Front {
     async fn serve_member(self: Arc<Self>, at: Option<usize>, request: MemberRequest) -> Response {
         let mut record = RequestRecord {
             route_index: at,
+            client_ip: request.address,
             started: Instant::now(),
             method: request.method.clone(),
             version: Version::HTTP_2,
@@ -62,7 +64,7 @@ impl Front {
             trace: None,
             calls: None,
         };
-        let admitted = match self.read_member_request(at, request, record.started, &mut record.calls).await {
+        let admitted = match self.read_member_request(request, &mut record).await {
             Ok(parsed) => Admitted::Request(parsed),
             Err(refused) => {
                 let outcome = self.record_rejection(&refused);

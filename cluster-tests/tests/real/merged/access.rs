@@ -1,17 +1,14 @@
 //! A member's `auth`, rules and limits apply to calls through a merged route.
 
-use std::slice::from_ref;
-
 use cluster_tests::real::cluster::Plan;
 use cluster_tests::real::mcp::{call, initialize, result_text};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::wait_for;
-use cluster_tests::real::{http, places};
+use cluster_tests::real::{http, issuer, places};
 use serde_json::{Value, json};
 
 use super::TIMEOUT;
-use crate::api_keys::key;
 use crate::principals::headers;
 
 const RULES: &str = r#"[
@@ -24,10 +21,10 @@ const RULES: &str = r#"[
 async fn rules_and_limits_of_a_member_apply() {
     let server = Upstream::fixture().await.unwrap();
     let dir = places::scratch("merged").unwrap();
-    let keys = [key("alice").await, key("bob").await];
+    let keys = [issuer::api_key("alice").await.unwrap(), issuer::api_key("bob").await.unwrap()];
     std::fs::write(dir.join("api-keys"), format!("{}{}", keys[0].1, keys[1].1)).unwrap();
     let audit = dir.join("audit.jsonl");
-    let member = Route::upstreams(from_ref(&server.url));
+    let member = Route::upstream(&server.url);
     let ruled = member.clone().at("/ruled").toml("tools", RULES).number("max_body_bytes", 500);
     let full = member.at("/full").number("max_sessions_per_client", 0);
     let merged = Route::merge(&[("/ruled", "r_"), ("/full", "f_")]);

@@ -3,7 +3,6 @@
 mod access;
 mod sdks;
 
-use std::slice::from_ref;
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Scope, Server};
@@ -15,7 +14,7 @@ use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{self, Upstream};
 use cluster_tests::real::wait::wait_until;
 use cluster_tests::real::{http, marked};
-use serde_json::{Value, json};
+use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,10 +27,6 @@ async fn replace_node(cluster: &mut Cluster, name: &str, drains: bool) {
         cluster.kill_and_detect(name).await.unwrap();
     }
     cluster.settled().await.unwrap();
-}
-
-async fn locate(cluster: &Cluster, id: &str) -> Value {
-    cluster.admin_json(&cluster.names()[0], &format!("/v1/ring/lookup?session={id}")).await.unwrap()
 }
 
 async fn wait_for_no_sessions(cluster: &Cluster, mark: &str) {
@@ -50,8 +45,8 @@ async fn members_keep_their_state_while_all_nodes_are_replaced() {
         Route::merge(&[("/file", "file_"), ("/dead", "dead_"), ("/saved", "saved_"), ("/http", "")]),
         Server::File.route(Scope::Session, &env).await.unwrap().at("/file"),
         Server::Capability.route(Scope::Session, &env).await.unwrap().at("/saved"),
-        Route::upstreams(from_ref(&server.url)).at("/http"),
-        Route::upstreams(&[dead]).at("/dead"),
+        Route::upstream(&server.url).at("/http"),
+        Route::upstream(&dead).at("/dead"),
     ];
     let mut cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
@@ -72,8 +67,8 @@ async fn members_keep_their_state_while_all_nodes_are_replaced() {
     let mut old = vec!["a".to_owned(), "b".to_owned(), "c".to_owned()];
     for drains in [false, true, false] {
         // Prefer the merged session's owner.
-        let owner = locate(&cluster, &session.id).await["owner"].take();
-        let name = old.remove(old.iter().position(|name| owner == **name).unwrap_or(0));
+        let owner = cluster.owner(&cluster.names()[0], &session.id).await.unwrap();
+        let name = old.remove(old.iter().position(|name| owner == *name).unwrap_or(0));
         replace_node(&mut cluster, &name, drains).await;
         check(&cluster).await;
     }
@@ -122,7 +117,7 @@ async fn members_live_exactly_as_long_as_the_merged_session() {
 #[tokio::test]
 async fn clients_of_other_transports_get_a_merged_session() {
     let server = Upstream::fixture().await.unwrap();
-    let routes = [Route::merge(&[("/http", "a_")]), Route::upstreams(from_ref(&server.url)).at("/http")];
+    let routes = [Route::merge(&[("/http", "a_")]), Route::upstream(&server.url).at("/http")];
     let cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
     let discover = json!({"jsonrpc": "2.0", "id": 1, "method": "server/discover"}).to_string();
     let headers = [("content-type", "application/json"), ("mcp-protocol-version", "2026-07-28")];

@@ -1,7 +1,6 @@
 //! Merges real servers for real SDK clients.
 
 use std::process::Stdio;
-use std::slice::from_ref;
 
 use cluster_tests::chaos::state::{Scope, Server};
 use cluster_tests::real::balancer::Balancer;
@@ -26,7 +25,7 @@ async fn start(nodes: usize, prefixes: [&str; 3], fastmcp: &Upstream, mark: &str
         Route::merge(&members),
         Route::command(&upstream::everything_stdio().unwrap()).env(&env).at("/everything"),
         Server::Memory.route(Scope::Session, &env).await.unwrap().at("/memory"),
-        Route::upstreams(from_ref(&fastmcp.url)).at("/fastmcp"),
+        Route::upstream(&fastmcp.url).at("/fastmcp"),
     ];
     Plan::nodes(nodes).routes(&routes).start().await.unwrap()
 }

@@ -1,9 +1,6 @@
 //! Collects the admin API's paths and JSON fields, and the CLI's exit codes.
 
-use cluster_tests::real::binaries::run_ringway;
-use cluster_tests::real::cluster::Cluster;
-use cluster_tests::real::http;
-use cluster_tests::real::mcp::Session;
+use cluster_tests::real::{Cluster, Session, http, run_ringway};
 use serde_json::Value;
 
 use super::shape::Shape;
@@ -63,8 +60,6 @@ async fn exit_codes(cluster: &Cluster) -> Vec<String> {
 
 /// Runs a CLI command against a node and parses its output as JSON lines.
 pub(super) async fn run(cluster: &Cluster, name: &str, command: &[&str]) -> Vec<Value> {
-    let admin = cluster.node(name).admin_url("");
-    let said = run_ringway(&[command, &["--admin", &admin]].concat()).await.unwrap();
-    assert_eq!(said.code, Some(0), "{command:?}: {}", said.stderr);
+    let said = cluster.run_cli(name, command).await.assert_code(0);
     said.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

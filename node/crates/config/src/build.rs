@@ -87,6 +87,7 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
     let log = log(setting(&mut table, "log", flags.log, m), m);
     let log_format = log_format(setting(&mut table, "log_format", None, m), flags.log_format, m);
 
+    let outgoing_proxy = crate::outgoing_proxy::read(&mut table, m);
     let (otlp, otlp_sample) = otlp(&mut table, flags.otlp, m);
 
     let short = shorthand(string_list(&mut table, "upstream", m), flags.upstreams, flags.command, m);
@@ -145,6 +146,7 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
             log,
             log_format,
             audit,
+            outgoing_proxy,
             otlp,
             otlp_sample,
         })
@@ -265,7 +267,9 @@ fn otlp(table: &mut ConfigTable<'_>, flag: Option<String>, m: &mut ConfigErrors)
         let collector = Collector::parse(&at.value);
         collector.map_err(|what| m.add(at.place, what)).ok()
     });
-    let Some(sample) = table.number("otlp_sample", m) else { return (collector, OTLP_SAMPLE_DEFAULT) };
+    let Some(sample) = table.number("otlp_sample", m) else {
+        return (collector, crate::collector::sample_from_env().unwrap_or(OTLP_SAMPLE_DEFAULT));
+    };
     if !(0.0..=1.0).contains(&sample.value) {
         let what = format!("otlp_sample {} is not a fraction from 0 to 1, such as 0.01", sample.value);
         m.add(sample.place, what);

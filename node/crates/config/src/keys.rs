@@ -24,6 +24,8 @@ pub(super) const KEYS: &[Key] = &[
     restart("isolated", |c| c.isolated.to_string()),
     restart("threads", |c| list(c.threads)),
     restart("audit", |c| list(&c.audit)),
+    restart("outgoing_proxy", |c| list(&c.outgoing_proxy)).confidential(),
+    restart("no_proxy", |c| list(c.outgoing_proxy.iter().map(|proxies| proxies.no_proxy()))),
     restart("otlp", |c| list(&c.otlp)).confidential(),
     restart("otlp_sample", |c| c.otlp_sample.to_string()),
     restart("state_dir", |c| c.state_folders.parent.display().to_string()),

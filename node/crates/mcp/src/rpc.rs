@@ -51,7 +51,7 @@ pub enum NotificationTarget {
     /// The progress of the request with this token.
     Progress(Id),
     /// The cancellation of this request.
-    CancelledParams(Id),
+    Cancelled(Id),
 }
 
 #[derive(Default, Deserialize)]
@@ -106,7 +106,7 @@ fn about(method: &str, params: &RawValue) -> NotificationTarget {
         "notifications/cancelled" => read_params::<CancelledParams<'_>>(params)
             .and_then(|params| params.request_id)
             .map(Id::from_raw)
-            .map(NotificationTarget::CancelledParams),
+            .map(NotificationTarget::Cancelled),
         _ => None,
     };
     found.unwrap_or(NotificationTarget::Nothing)

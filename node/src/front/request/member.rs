@@ -6,6 +6,7 @@ use super::ambiguity;
 use super::read::{ParsedRequest, parse};
 use super::rejection::Rejection;
 use crate::front::calls::{CallTracker, RequestAudit};
+use crate::front::record::RequestRecord;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest, client_principal};
 use hyper::Method;
@@ -16,18 +17,15 @@ use ringway_config::Route;
 use ringway_http::payload::RequestBody;
 use ringway_merge::MemberRequest;
 use ringway_telemetry::request_context;
-use std::time::Instant;
 
 impl Front {
-    /// `at` is the index of the member's route.
     pub(in crate::front) async fn read_member_request(
         &self,
-        at: Option<usize>,
         request: MemberRequest,
-        started: Instant,
-        tracker: &mut Option<CallTracker>,
+        record: &mut RequestRecord,
     ) -> Result<ParsedRequest, Rejection> {
-        let at = at.filter(|at| may_serve(&self.routes[*at], &request));
+        let &mut RequestRecord { route_index, started, calls: ref mut tracker, .. } = record;
+        let at = route_index.filter(|at| may_serve(&self.routes[*at], &request));
         let at = at.ok_or_else(|| denied("The route is not open to this session"))?;
         let route = &self.routes[at];
         let MemberRequest { merged, principal, address, client_headers, method, headers, body, .. } = request;

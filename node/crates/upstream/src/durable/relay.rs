@@ -176,7 +176,7 @@ impl Relay {
     fn complete_pending(&mut self, message: &Bytes) -> bool {
         match Rpc::read(message) {
             Ok(Rpc::Response { id }) => self.remove_pending(&Id::from_raw(id)),
-            Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(id), .. })
+            Ok(Rpc::Notification { about: NotificationTarget::Cancelled(id), .. })
                 if self.initialize.is_none() =>
             {
                 self.remove_pending(&id)
@@ -200,7 +200,7 @@ impl Relay {
                 });
                 method
             }
-            Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(id), .. }) => {
+            Ok(Rpc::Notification { about: NotificationTarget::Cancelled(id), .. }) => {
                 self.remove_pending(&id);
                 return;
             }

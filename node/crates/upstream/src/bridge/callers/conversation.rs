@@ -153,7 +153,7 @@ impl CallerServer {
     /// Sends a client's notification. Cancellations are dropped: their ids were renumbered, and clients cancel by
     /// disconnecting.
     pub(super) async fn notify(&self, body: &Bytes) -> Result<(), Refusal> {
-        if let Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(_), .. }) = Rpc::read(body) {
+        if let Ok(Rpc::Notification { about: NotificationTarget::Cancelled(_), .. }) = Rpc::read(body) {
             return Ok(());
         }
         let room = tokio::time::timeout(NOTIFY_TIMEOUT, self.reserve()).await;
