@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::children::Child;
+use super::children;
 use super::client::Client;
 use super::context::Bench;
 use super::report::{Figure, Goal, Report, Spread};
@@ -24,7 +24,7 @@ const MERGED: &str = "merged route";
 const DIRECT: &str = "members' own routes";
 
 pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
-    let backend = Child::backend().await?;
+    let backend = children::backend().await?;
     let fixture = Upstream::fixture_with_json().await?;
     let names: Vec<_> = (0..MEMBERS).map(|number| (format!("/m{number}"), format!("m{number}_"))).collect();
     let members: Vec<_> = names.iter().map(|(path, prefix)| (path.as_str(), prefix.as_str())).collect();

@@ -218,9 +218,7 @@ impl Member {
     pub(crate) async fn relay(&self, json: Bytes) {
         let wrapped: &[&[&str]] = match Rpc::read(&json) {
             Ok(Rpc::Request { .. }) => &[json::ID, json::REQUEST_TOKEN],
-            Ok(Rpc::Notification { about: NotificationTarget::CancelledParams(_), .. }) => {
-                &[json::CANCELLED_ID]
-            }
+            Ok(Rpc::Notification { about: NotificationTarget::Cancelled(_), .. }) => &[json::CANCELLED_ID],
             Ok(Rpc::Notification { method, .. }) => {
                 let changed = ListKind::ALL.into_iter().filter(|kind| kind.changed() == method);
                 changed.for_each(|kind| self.invalidate(kind));

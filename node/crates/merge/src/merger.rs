@@ -85,7 +85,7 @@ impl Merger {
             Rpc::Notification { about: NotificationTarget::Progress(_), .. } => {
                 self.return_to_member(message, json::PROGRESS_TOKEN);
             }
-            Rpc::Notification { about: NotificationTarget::CancelledParams(id), .. } => {
+            Rpc::Notification { about: NotificationTarget::Cancelled(id), .. } => {
                 if let Some(cancellation) = self.cancellations.remove(&id) {
                     let _ = cancellation.send(message);
                 }
