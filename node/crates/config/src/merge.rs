@@ -19,14 +19,14 @@ pub(super) fn read(
         return None;
     }
     for key in ["upstream", "command"] {
-        if let Some(at) = table.strings(key, m) {
+        if let Some(at) = table.take_strings(key, m) {
             m.add(
                 at.place,
                 format!("a merged route has no {key}: give that server a route, and merge the route"),
             );
         }
     }
-    let tables = table.tables("merge", "a member", m);
+    let tables = table.take_tables("merge", "a member", m);
     if !(1..=MEMBERS_MAX).contains(&tables.len()) {
         m.add(place, format!("merge: expected 1 to {MEMBERS_MAX} members such as {{ route = \"/github\" }}"));
     }
@@ -51,8 +51,8 @@ fn read_member(
     Located { value: mut table, place }: Located<ConfigTable<'_>>,
     m: &mut ConfigErrors,
 ) -> Option<MergedMember> {
-    let route = table.string("route", m);
-    let prefix = table.string("prefix", m).map(|at| at.value).unwrap_or_default();
+    let route = table.take_string("route", m);
+    let prefix = table.take_string("prefix", m).map(|at| at.value).unwrap_or_default();
     table.finish(m);
     if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)) {
         m.add(
