@@ -87,11 +87,11 @@ pub(super) fn locate(args: &AdminArgs, id: &str) -> Result<(), CliError> {
     if let Some(members) = response["members"].as_array() {
         let mut rows = vec![["MEMBER", "STATE", "OWNER", "SESSION"].map(str::to_owned).to_vec()];
         rows.extend(
-            members
-                .iter()
-                .map(|member| ["route", "state", "owner", "id"].map(|key| word(&member[key])).to_vec()),
+            members.iter().map(|member| {
+                ["route", "state", "owner", "id"].map(|key| format_cell(&member[key])).to_vec()
+            }),
         );
-        table::line("");
+        table::print_line("");
         table::print(&rows);
     }
     Ok(())

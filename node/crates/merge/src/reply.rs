@@ -92,7 +92,7 @@ impl Messages {
             let chunk = body.frame().await?.ok()?.into_data().unwrap_or_default();
             let complete = assembler.push(&chunk).ok()?;
             self.body = Some(body);
-            for event in mcp::events(&complete) {
+            for event in mcp::split_events(&complete) {
                 if let Some(id) = event.id {
                     self.last_event_id = HeaderValue::from_bytes(id).ok().filter(|id| !id.is_empty());
                 }

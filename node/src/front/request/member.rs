@@ -45,7 +45,8 @@ impl Front {
         {
             return Err(denied("The caller's credentials are no longer valid"));
         }
-        let checked = is_ruled.then(|| ambiguity::check(&headers, &body, &intent, message.is_some()));
+        let checked =
+            is_ruled.then(|| ambiguity::reject_ambiguous(&headers, &body, &intent, message.is_some()));
         if !intent.calls.is_empty() {
             request_context::set_message(&body);
             let audit = self.audit.as_ref().map(|trail| {
