@@ -6,6 +6,7 @@ mod calls;
 mod connection;
 mod http_sse;
 mod login;
+mod members;
 mod record;
 pub(crate) mod request;
 pub(crate) mod response;
@@ -17,6 +18,7 @@ pub(crate) use crate::front::state::Front;
 #[cfg(feature = "test-util")]
 pub(crate) use connection::fast_path::take_request;
 pub(crate) use connection::listener::{Listener, bind};
+pub(crate) use members::MemberGateway;
 pub(crate) use request::host::AllowedHosts;
 use ringway_http::request::Request;
 

@@ -15,6 +15,7 @@ mod history;
 mod kinds;
 mod listing;
 mod manifest;
+mod members;
 mod phase;
 #[cfg(test)]
 mod properties;
@@ -44,6 +45,7 @@ pub use listing::{
     SessionOrigin, SessionReport, SessionRole, SessionState, SessionsListed,
 };
 pub use manifest::{Extent, FileEntry, FileKind, Manifest};
+pub use members::MemberSession;
 pub use phase::Phase;
 pub use record::{
     FetchRecord, HandOverSession, INITIALIZE_LEN_MAX, ON_RECORD_LEN_MAX, RECORDS_LEN_MAX,

@@ -41,6 +41,7 @@ pub(super) struct Converter<'a> {
     /// Variables that the node must have.
     required: BTreeSet<String>,
     notes: BTreeSet<String>,
+    pub(super) logs_users_in: bool,
 }
 
 impl<'a> Converter<'a> {
@@ -56,6 +57,7 @@ impl<'a> Converter<'a> {
             literal: BTreeSet::new(),
             required: BTreeSet::new(),
             notes: BTreeSet::new(),
+            logs_users_in: false,
         }
     }
 
