@@ -444,7 +444,7 @@ fn start_membership(
 
 fn serve_clients(port: ClientPort, front: Arc<ArcSwap<Front>>) -> RunningListener {
     // `load_full` costs no more than cloning the `Arc`.
-    let answer = move |from, guard, request| Box::pin(front.load_full().handle(from, guard, request));
+    let answer = move |from, guard, request| front.load_full().handle(from, guard, request);
     RunningListener::spawn(|stop| port.run(answer, stop))
 }
 

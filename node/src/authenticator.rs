@@ -12,8 +12,8 @@ use ringway_auth::metadata::TokenError;
 use ringway_auth::{LentClient, api_keys, bearer, metadata, signatures};
 use ringway_config as config;
 use ringway_config::{Route, Upstream};
-use ringway_http::forwarded;
-use ringway_http::headers::Headers;
+use ringway_http::forwarded::{self, PROXY_HEADERS};
+use ringway_http::headers::{FieldName, Headers};
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -90,8 +90,11 @@ impl Authenticator {
 
     /// Removes headers that only trusted proxies may set. Must be called before anything else reads the headers.
     pub(crate) fn strip_proxy_headers(&self, headers: &mut Headers, from: IpAddr) {
-        if !self.is_trusted_proxy(from) {
-            headers.retain(|name| !forwarded::is_proxy_header(name) && !self.caller_headers.contains(name));
+        let has_any = headers.contains_any(&PROXY_HEADERS)
+            || self.caller_headers.iter().any(|name| headers.contains_key(name));
+        if has_any && !self.is_trusted_proxy(from) {
+            let names_caller = |name: &FieldName| self.caller_headers.iter().any(|own| name == own);
+            headers.retain(|name| !PROXY_HEADERS.contains(name) && !names_caller(name));
         }
     }
 

@@ -5,11 +5,12 @@
 
 use crate::events::{Event, Events};
 use hyper::Method;
-use hyper::header::{self, HeaderValue};
+use hyper::header::{self};
 use hyper::http::uri::{Authority, Uri};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ringway_config::parse_admin_token;
+use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
 use ringway_runtime::file_watch::WatchedFiles;
 use std::net::IpAddr;
@@ -78,7 +79,7 @@ impl BearerToken {
     }
 
     fn is_presented(&self, headers: &Headers) -> bool {
-        let shown = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+        let shown = headers.get(header::AUTHORIZATION).map(FieldValue::as_bytes);
         let Some((scheme, token)) = shown.and_then(|shown| shown.split_at_checked("Bearer ".len())) else {
             return false;
         };
@@ -145,7 +146,7 @@ fn is_ip_or_localhost(host: &Authority) -> bool {
     number.parse::<IpAddr>().is_ok() || name.eq_ignore_ascii_case("localhost")
 }
 
-fn is_same_origin(origin: &HeaderValue, host: Option<&Authority>) -> bool {
+fn is_same_origin(origin: &FieldValue, host: Option<&Authority>) -> bool {
     let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
     // Both schemes, since a proxy in front of this node may terminate TLS.
     let origin = origin.filter(|(scheme, _)| matches!(*scheme, "http" | "https"));
@@ -161,7 +162,7 @@ mod tests {
         let mut headers = Headers::new();
         for (name, value) in pairs {
             let name: header::HeaderName = name.parse().expect("a header's name");
-            headers.insert(name, value.parse().expect("a header's value"));
+            headers.insert(name, value.parse::<HeaderValue>().expect("a header's value"));
         }
         guard.check(&method, &Uri::from_static("/v1/drain"), &headers)
     }

@@ -18,8 +18,8 @@ use proto::id::Principal;
 use proto::wire::{Reason, Refusal, StateRef};
 use ringway_config::Route;
 use ringway_http::body::{full, with_prefix};
-use ringway_http::headers;
-use ringway_http::headers::{HeaderOverlay, Headers, SESSION_ID};
+use ringway_http::headers::FieldValue;
+use ringway_http::headers::{Headers, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -254,7 +254,7 @@ impl Backends {
             route,
             method: Method::POST,
             target,
-            headers: HeaderOverlay::new(headers),
+            headers: headers.clone_to_extend(),
             body: &RequestBody::Buffered(body.clone()),
             caller: Some(*caller),
             state: state.as_ref(),
@@ -273,13 +273,13 @@ impl Backends {
             return Err(Refusal::not_run(Reason::UpstreamStatus(status.as_u16())));
         }
         let session =
-            response.headers().get(SESSION_ID).filter(|_| status.is_success()).map(headers::detached_copy);
+            response.headers().get(SESSION_ID).filter(|_| status.is_success()).map(FieldValue::to_value);
         let session = session.map(|session| {
             let cookies = response_cookies(&at.0, response.headers());
             let place = UpstreamSession::new(at.0.clone(), session, cookies, None);
             place.at.release();
             let credentials =
-                headers.get(header::AUTHORIZATION).map(|value| (header::AUTHORIZATION, value.clone()));
+                headers.get_owned(header::AUTHORIZATION).map(|value| (header::AUTHORIZATION, value));
             SessionToDelete { route: route.clone(), place, headers: credentials.into_iter().collect() }
         });
         let claim = SessionCleanup { backends: self.clone(), session };

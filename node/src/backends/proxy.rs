@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::routed_request::{Affinity, RoutedRequest};
 use hyper::StatusCode;
 use proto::wire::{Reason, Refusal, RequestKind};
-use ringway_http::headers::{HeaderOverlay, REPLICA, SESSION_ID};
+use ringway_http::headers::{REPLICA, SESSION_ID};
 use ringway_http::response::Response;
 use ringway_runtime::clock;
 use ringway_upstream::Replica;
@@ -68,7 +68,7 @@ impl Proxy {
         backend: &Backend,
     ) -> Result<Response, Refusal> {
         let mut request = request.copy(Affinity::Anyone, request.uid);
-        let tag = request.headers.remove(REPLICA).and_then(|tag| tag.to_str().ok()?.parse().ok());
+        let tag = request.headers.take(REPLICA).and_then(|tag| tag.to_str().ok()?.parse().ok());
         let replica = backend.active_http_replicas().find(|replica| Some(replica.tag().0) == tag);
         let replica = replica.ok_or(Refusal::not_run(Reason::NoUpstream))?;
         let (replica, response) = self.send_with_failover(&request, vec![replica]).await?;
@@ -81,7 +81,7 @@ impl Proxy {
         request: &RoutedRequest,
         order: Vec<Arc<Replica>>,
     ) -> Result<(Arc<Replica>, Response), Refusal> {
-        let mut headers = HeaderOverlay::new(&request.headers);
+        let mut headers = request.headers.clone_to_extend();
         if request.route.speaks_mcp() {
             headers.remove(SESSION_ID); // any session id is meaningless to this upstream
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::{Method, header};
 use proto::wire::Refusal;
 use ringway_config::{Route, redacted};
-use ringway_http::headers::{HeaderOverlay, Headers, PROTOCOL_VERSION};
+use ringway_http::headers::{Headers, PROTOCOL_VERSION};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_telemetry::{ErrorLabels, SpanKind, TRACEPARENT, request_context};
@@ -48,9 +48,8 @@ impl Backends {
             }
             span.set_attribute("ringway.upstream", replica.to_string());
         }
-        // Boxed to keep the enclosing futures small.
         let began = Instant::now();
-        let mut answered = Box::pin(self.upstreams.send(replica, request)).await;
+        let mut answered = self.upstreams.send(replica, request).await;
         if let Ok(response) = &answered {
             if response.status().is_redirection() && route.speaks_mcp() && !is_login_path(route, target) {
                 diagnose_redirect(replica, response);
@@ -119,7 +118,7 @@ impl Backends {
         headers: &Headers,
         body: Bytes,
     ) -> Result<Response, Refusal> {
-        let mut headers = HeaderOverlay::new(headers);
+        let mut headers = headers.clone_to_extend();
         place.apply_headers(&mut headers);
         let body = &RequestBody::Buffered(body);
         let request =
@@ -132,7 +131,7 @@ impl Backends {
         &self,
         request: &RoutedRequest,
         replica: &Arc<Replica>,
-        headers: HeaderOverlay<'_>,
+        headers: Headers,
     ) -> Result<Response, Refusal> {
         let request = UpstreamRequest {
             route: &request.route,

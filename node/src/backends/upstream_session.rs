@@ -6,7 +6,7 @@ use hyper::header::{HeaderValue, SET_COOKIE};
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::{Record, StateRef};
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::{HeaderOverlay, Headers, SESSION_ID};
+use ringway_http::headers::{Headers, SESSION_ID};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{BridgedSessionGuard, Replica, UNREACHABLE_ADDRESS};
@@ -65,8 +65,8 @@ impl UpstreamSession {
     }
 
     /// Sets the upstream's session id and cookies in a request, overriding the client's.
-    pub(crate) fn apply_headers(&self, headers: &mut HeaderOverlay<'_>) {
-        headers.insert(SESSION_ID, self.session.clone());
+    pub(crate) fn apply_headers(&self, headers: &mut Headers) {
+        headers.insert(SESSION_ID, &self.session);
         if let Some(cookies) = self.cookies.get() {
             cookies.locked().add_to_request(headers);
         }

@@ -12,7 +12,7 @@ use proto::wire::{Reason, Refusal, WireVersion};
 use ringway_config::Route;
 use ringway_http::body::{full, with_prefix};
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::{HeaderOverlay, Headers};
+use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::modern::{ExpectedIds, IdSpan, RequestIds};
@@ -47,9 +47,8 @@ impl Proxy {
     }
 
     fn unwrap_request(&self, request: &RoutedRequest, pin: &PinnedTo) -> RoutedRequest {
-        let mut headers = HeaderOverlay::new(&request.headers);
+        let mut headers = request.headers.clone_to_extend();
         carried_cookies(request).add_to_request(&mut headers);
-        let mut headers = headers.to_headers();
         self.unwrap_name(&mut headers, request, pin.upstream);
         let body = match &request.body {
             RequestBody::Buffered(body) => {
@@ -214,8 +213,8 @@ async fn wrap_json_response(
                 let Some(renamed) = names.rewrite(&held) else {
                     return Ok(Response::from_parts(head, full(permit.attach(held.freeze()))));
                 };
-                if let Some(len) = head.headers.get_mut(header::CONTENT_LENGTH) {
-                    *len = renamed.len().into();
+                if head.headers.contains_key(header::CONTENT_LENGTH) {
+                    head.headers.insert(header::CONTENT_LENGTH, header::HeaderValue::from(renamed.len()));
                 }
                 return Ok(Response::from_parts(head, full(permit.attach(renamed.into()))));
             }

@@ -12,7 +12,7 @@ use outcomes::Outcomes;
 use ringway_config::Route;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, CallKind, ParsedCall};
+use ringway_mcp::{self as mcp, CallKind, ParsedCalls};
 use ringway_telemetry::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ impl CallTracker {
         metrics: Option<Arc<Metrics>>,
         audit: Option<Box<RequestAudit>>,
         route: &Arc<Route>,
-        called: Vec<ParsedCall>,
+        called: ParsedCalls,
         began: Instant,
     ) -> Self {
         let outcomes = Outcomes::new(called);
@@ -72,12 +72,12 @@ impl CallTracker {
         self.outcomes.read_all(json);
     }
 
-    /// Wraps the response body to record the calls' outcomes. `took` is the time until the response head.
+    /// Records the calls' outcomes, at once or as the body streams. `took` is the time until the response head.
     pub(super) fn track_response(
         mut self,
         response: Response,
         took: Duration,
-        open: OpenStreamGuard,
+        open: impl FnOnce() -> OpenStreamGuard,
     ) -> Response {
         self.outcomes.read_head(response.status(), response.headers());
         self.is_event_stream = mcp::is_event_stream(response.headers());
@@ -86,8 +86,21 @@ impl CallTracker {
         if let Some(audit) = &mut self.audit {
             audit.read_head(response.headers());
         }
-        self.open = Some(open);
+        if let Some(body) = response.body().as_full() {
+            self.read_chunk(body);
+            return response;
+        }
+        self.open = Some(open());
         response.map(|body| body.through(self))
+    }
+
+    fn read_chunk(&mut self, chunk: &[u8]) {
+        if let Some(audit) = &mut self.audit {
+            audit.response_len += chunk.len() as u64;
+        }
+        if self.outcomes.read_chunk(chunk) && self.is_event_stream {
+            self.responded_at = Some(Instant::now());
+        }
     }
 }
 
@@ -95,12 +108,7 @@ impl Stage for CallTracker {
     const EFFECT: StageEffect = StageEffect::Observes;
 
     fn on_chunk(&mut self, chunk: Bytes, _: &mut BodyStream) -> Result<Bytes, BodyError> {
-        if let Some(audit) = &mut self.audit {
-            audit.response_len += chunk.len() as u64;
-        }
-        if self.outcomes.read_chunk(&chunk) && self.is_event_stream {
-            self.responded_at = Some(Instant::now());
-        }
+        self.read_chunk(&chunk);
         Ok(chunk)
     }
 }

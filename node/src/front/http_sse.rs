@@ -20,7 +20,7 @@ use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::{RouteError, Router};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::{self, HeaderValue};
+use hyper::header::{self};
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::core::view::Member;
@@ -28,7 +28,8 @@ use proto::id::NodeRef;
 use proto::wire::{Reason, Refusal, RequestKind};
 use replies::ExpectedReplies;
 use ringway_http::body::{BodyError, BodyStream, with_guard, with_prefix};
-use ringway_http::headers::{HOPS, Headers, JSON, NODE, SESSION_ID, detached_copy};
+use ringway_http::headers::FieldValue;
+use ringway_http::headers::{HOPS, Headers, JSON, NODE, SESSION_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::Calls;
@@ -47,12 +48,11 @@ const POST_WAIT: Duration = Duration::from_secs(1);
 impl Front {
     /// Prepends the `endpoint` event to the stream, and reattaches the stream if the session's owner is lost.
     pub(super) fn wrap_sse_stream(&self, mut response: Response, mut request: RoutedRequest) -> Response {
-        let sealed = response.headers_mut().remove(SESSION_ID);
+        let sealed = response.headers_mut().take(SESSION_ID);
         let Some(sealed) = sealed.filter(|_| mcp::is_event_stream(response.headers())) else {
             return response;
         };
-        let sealed = detached_copy(&sealed); // don't pin the request's buffer for the life of the stream
-        request.headers.insert(SESSION_ID, sealed.clone());
+        request.headers.insert(SESSION_ID, &sealed);
         let Ok(id) = routed_request::verify_session(
             &request.route,
             &request.headers,
@@ -65,10 +65,10 @@ impl Front {
         let endpoint =
             format!("event: endpoint\ndata: {}?sessionId={sealed}\n\n", request.route.messages_path());
         let session = id.nonce;
-        request.affinity = Affinity::Session(Box::new(id.clone()));
+        request.affinity = Affinity::Session(id.clone());
         let end = EndSessionOnDrop::new(
             &self.router,
-            session_request(&request, Method::DELETE, Affinity::Session(Box::new(id)), Bytes::new()),
+            session_request(&request, Method::DELETE, Affinity::Session(id), Bytes::new()),
         );
         let events = EventTracker::new(StreamRole::Standalone, Calls::None);
         response.map(|body| {
@@ -129,7 +129,7 @@ fn session_request(
     affinity: Affinity,
     body: Bytes,
 ) -> RoutedRequest {
-    let session = request.headers.get(SESSION_ID).cloned();
+    let session = request.headers.get_owned(SESSION_ID);
     let mut headers: Headers = session.into_iter().map(|id| (SESSION_ID, id)).collect();
     headers.insert(header::CONTENT_TYPE, JSON);
     let derived = request.derive(affinity, request.route.messages_path(), headers, body);
@@ -202,7 +202,7 @@ impl PendingPost {
             let mut accepted = errors::accepted();
             for name in [NODE, HOPS] {
                 if let Some(value) = head.headers.get(&name) {
-                    accepted.headers_mut().append(name, value.clone());
+                    accepted.headers_mut().append(name, value);
                 }
             }
             self.respond_to_post(accepted, "answered");
@@ -253,7 +253,7 @@ impl PendingPost {
         Err(RouteError::Refused(Refusal::maybe_run(Reason::UpstreamStatus(status.as_u16()))))
     }
 
-    fn node_by_name(&self, name: &HeaderValue) -> Option<NodeRef> {
+    fn node_by_name(&self, name: &FieldValue) -> Option<NodeRef> {
         let world = self.cluster.topology();
         let named = |member: &&Member| member.name.as_str().as_bytes() == name.as_bytes();
         world.view.members().iter().find(named).map(|member| member.node)

@@ -30,6 +30,7 @@ use request::rejection::Rejection;
 use response::stages::Admitted;
 use ringway_config::find_route;
 use ringway_http::response::Response;
+use ringway_runtime::pin_in_place;
 use ringway_telemetry::{RequestContext, trace_id};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ impl Front {
         let at = self.route_index(&request);
         let context = RequestContext::new(client_ip, self.audit.is_some());
         let context = context.with_request(at.map(|at| &self.routes[at]), &request.headers);
-        context.scope(Box::pin(self.handle_in_context(at, from, client_ip, guard, request))) // boxed, so that it is moved only once
+        context.scope(pin_in_place(|| self.handle_in_context(at, from, client_ip, guard, request)))
     }
 
     async fn handle_in_context(
@@ -73,7 +74,7 @@ impl Front {
         let is_mcp = document.is_some() || login.is_some() || route.is_some_and(|route| route.speaks_mcp());
         let is_foreign =
             is_mcp && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
-        let origin = request.headers.get(header::ORIGIN).filter(|_| is_mcp && !is_foreign).cloned();
+        let origin = request.headers.get_owned(header::ORIGIN).filter(|_| is_mcp && !is_foreign);
         let mut record = RequestRecord {
             route_index: at,
             client_ip,

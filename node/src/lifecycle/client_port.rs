@@ -38,7 +38,7 @@ impl ClientPort {
     pub(crate) async fn run<F, Fut>(mut self, handler: F, stop: CancellationToken)
     where
         F: Fn(IpAddr, RequestGuard, Request) -> Fut + Clone + Send + Sync + 'static,
-        Fut: Future<Output = Response> + Send + Unpin + 'static,
+        Fut: Future<Output = Response> + Send + 'static,
     {
         let closing = TaskTracker::new();
         while !stop.is_cancelled() {

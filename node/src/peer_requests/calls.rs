@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use ringway_runtime::MutexExt;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -35,7 +36,7 @@ pub(crate) struct CallDedup {
 
 #[derive(Debug, Default)]
 struct DedupEntries {
-    by_uid: HashMap<u64, watch::Receiver<SharedOutcome>>,
+    by_uid: HashMap<u64, OutcomeSlot>,
     retained: VecDeque<RetainedCall>,
     /// Number of oldest entries whose response has been dropped.
     stripped: usize,
@@ -45,7 +46,16 @@ struct DedupEntries {
 struct RetainedCall {
     since: Instant,
     uid: u64,
-    outcome_tx: watch::Sender<SharedOutcome>,
+}
+
+/// Shares a call's outcome with its duplicates. Few calls have any, so the channel is created on demand.
+#[derive(Debug, Default)]
+struct OutcomeSlot(Option<watch::Sender<SharedOutcome>>);
+
+impl OutcomeSlot {
+    fn sender(&mut self) -> &watch::Sender<SharedOutcome> {
+        self.0.get_or_insert_default()
+    }
 }
 
 pub(super) enum CallStart {
@@ -62,27 +72,27 @@ impl CallDedup {
     pub(super) fn begin(self: &Arc<Self>, uid: u64, copies: u8) -> CallStart {
         let mut entries = self.entries.locked();
         entries.expire_old();
-        match entries.by_uid.get(&uid) {
-            Some(_) if copies == 0 => CallStart::Late,
-            Some(outcome) => CallStart::Duplicate(outcome.clone()),
-            None => {
-                let (outcome_tx, outcome) = watch::channel(None);
-                entries.by_uid.insert(uid, outcome);
-                CallStart::New(CallGuard {
-                    calls: self.clone(),
-                    uid,
-                    outcome_tx: Some(outcome_tx),
-                    is_retry: copies > 0,
-                })
+        match entries.by_uid.entry(uid) {
+            Entry::Occupied(_) if copies == 0 => CallStart::Late,
+            Entry::Occupied(slot) => CallStart::Duplicate(slot.into_mut().sender().subscribe()),
+            Entry::Vacant(slot) => {
+                slot.insert(OutcomeSlot::default());
+                CallStart::New(CallGuard { calls: self.clone(), uid, is_retry: copies > 0, outcome: None })
             }
         }
     }
 }
 
 impl DedupEntries {
+    fn set_outcome(&mut self, uid: u64, outcome: UndeliveredCall) {
+        if let Some(slot) = self.by_uid.get_mut(&uid) {
+            slot.sender().send_replace(Some(Arc::new(outcome)));
+        }
+    }
+
     fn expire_old(&mut self) {
         while self.retained.len() - self.stripped > RETAINED_MAX {
-            self.retained[self.stripped].outcome_tx.send_replace(Some(Arc::new(UndeliveredCall::Lost)));
+            self.set_outcome(self.retained[self.stripped].uid, UndeliveredCall::Lost);
             self.stripped += 1;
         }
         while let Some(oldest) = self.retained.front() {
@@ -101,7 +111,7 @@ impl DedupEntries {
 pub(super) struct CallGuard {
     calls: Arc<CallDedup>,
     uid: u64,
-    outcome_tx: Option<watch::Sender<SharedOutcome>>,
+    outcome: Option<UndeliveredCall>,
     /// Whether this is a retry, so that an earlier copy may still arrive.
     is_retry: bool,
 }
@@ -109,32 +119,25 @@ pub(super) struct CallGuard {
 impl CallGuard {
     /// Retains an undelivered response until it is requested again.
     pub(super) fn retain_undelivered(mut self, done: UndeliveredCall) {
-        self.retain(done);
+        self.outcome = Some(done);
     }
 
     /// Records that the call certainly did not run, so the next copy may.
     pub(super) fn mark_not_run(mut self) {
         self.is_retry = false;
     }
-
-    fn retain(&mut self, done: UndeliveredCall) {
-        let Some(outcome_tx) = self.outcome_tx.take() else { return };
-        outcome_tx.send_replace(Some(Arc::new(done)));
-        self.calls.entries.locked().retained.push_back(RetainedCall {
-            since: Instant::now(),
-            uid: self.uid,
-            outcome_tx,
-        });
-    }
 }
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        if self.is_retry {
-            // Remembered, so that an earlier copy does not run if it arrives later.
-            self.retain(UndeliveredCall::Lost);
-        } else if self.outcome_tx.is_some() {
-            self.calls.entries.locked().by_uid.remove(&self.uid);
+        let mut entries = self.calls.entries.locked();
+        // A retry is remembered, so that an earlier copy does not run if it arrives later.
+        match self.outcome.take().or(self.is_retry.then_some(UndeliveredCall::Lost)) {
+            Some(outcome) => {
+                entries.set_outcome(self.uid, outcome);
+                entries.retained.push_back(RetainedCall { since: Instant::now(), uid: self.uid });
+            }
+            None => drop(entries.by_uid.remove(&self.uid)),
         }
     }
 }

@@ -7,17 +7,18 @@ use crate::router::RouteError;
 use crate::{newer_version, routed_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use hyper::body::Body;
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{self, CodecError, NotHere, NotHereReason, Reason, Refusal, RequestKind, StreamCode};
 use ringway_config::Protocol;
 use ringway_http::body::BodyStream;
-use ringway_http::headers::detach;
+use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
 use ringway_mcp as mcp;
-use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, decode_headers};
+use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
 use ringway_runtime::budget::pace;
 use ringway_telemetry::{RequestContext, SpanKind, TRACEPARENT, request_context};
 use std::pin::{Pin, pin};
@@ -36,17 +37,11 @@ impl PeerRequests {
             }
         };
         let context = RequestContext::new(forward.client, forward.wants_upstream);
-        context.scope(self.serve_forward(&forward, frame, reader, writer)).await;
+        context.scope(pin!(self.serve_forward(&forward, reader, writer))).await; // pinned, so that it is not moved
     }
 
-    async fn serve_forward(
-        &self,
-        forward: &wire::ForwardHead<'_>,
-        frame: &Frame,
-        reader: FrameReader,
-        writer: FrameWriter,
-    ) {
-        match self.decode_request(forward, frame, reader).await {
+    async fn serve_forward(&self, forward: &wire::ForwardHead<'_>, reader: FrameReader, writer: FrameWriter) {
+        match self.decode_request(forward, reader).await {
             Ok(Ok((mut request, hop, copies))) => {
                 let span = self.metrics.traces.child(
                     request.headers.get_all(TRACEPARENT),
@@ -71,7 +66,6 @@ impl PeerRequests {
     async fn decode_request(
         &self,
         forward: &wire::ForwardHead<'_>,
-        frame: &Frame,
         mut reader: FrameReader,
     ) -> Result<Result<(RoutedRequest, Hop, u8), RouteError>, FrameError> {
         let sessions = &self.sessions;
@@ -91,11 +85,8 @@ impl PeerRequests {
             return Ok(Err(RouteError::NotHere(NotHere { hint: None, why: NotHereReason::NoRoute })));
         }
         let cluster = &self.cluster;
-        let mut headers = decode_headers(&forward.headers, frame);
-        if forward.method == Method::GET.as_str() || forward.kind == RequestKind::Listens {
-            detach(&mut headers); // a long-lived request must not keep whole packets in memory
-        }
-        let is_upgrade = upgrade::is_upgrade_request(headers.iter());
+        let headers = Headers::from_unchecked(&forward.headers);
+        let is_upgrade = upgrade::is_upgrade_request(&headers);
         let body = match route.protocol {
             Protocol::Mcp => {
                 let Some(body) = reader.read_to_end(route.body_len_max).await? else {
@@ -121,7 +112,7 @@ impl PeerRequests {
             wire::ForwardAffinity::Open => Affinity::Open,
             wire::ForwardAffinity::Session => {
                 match routed_request::verify_session(&route, &headers, &cluster.seal(), forward.caller) {
-                    Ok(id) => Affinity::Session(Box::new(id)),
+                    Ok(id) => Affinity::Session(id),
                     Err(AffinityError::Gone(why)) => return Ok(Err(RouteError::Refused(Refusal::Gone(why)))),
                     Err(AffinityError::NeedsNewerVersion | AffinityError::NoSession) => {
                         newer_version::warn_newer_version(&cluster.topology(), "a session id");
@@ -226,15 +217,14 @@ impl PeerRequests {
     ) {
         let is_resumable = mcp::is_event_stream(response.headers());
         let (head, mut body) = response.into_parts();
-        let Ok(frame) = self.head_frame(&head, &writer) else {
+        let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
             call.retain_undelivered(UndeliveredCall::Lost);
             return writer.reset(StreamCode::Malformed);
         };
-        drop(head);
         entry.is_lost |= writer.write_chunk(frame.clone()).await.is_err();
         let mut kept = Vec::new();
         let mut kept_len = 0;
-        loop {
+        while !body.is_end_stream() {
             if entry.is_lost && is_resumable && kept_len > 0 {
                 // The entry node resumes the stream after the last event id, and some upstreams would make the new
                 // reader wait for this one.
@@ -266,17 +256,23 @@ impl PeerRequests {
         }
     }
 
-    fn head_frame(&self, head: &ResponseHead, writer: &FrameWriter) -> Result<Bytes, CodecError> {
+    /// Encodes a response head. A small `body` is moved behind it.
+    fn head_frame(
+        &self,
+        head: ResponseHead,
+        body: &mut BodyStream,
+        writer: &FrameWriter,
+    ) -> Result<Bytes, CodecError> {
         let cluster = &self.cluster;
         let context = request_context::current().filter(|context| context.wants_upstream);
         let head = wire::ForwardResponseHead {
             view: cluster.topology().view.fingerprint(),
             sessions: cluster.sessions().load(Ordering::Relaxed),
             status: head.status.as_u16(),
-            headers: head.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect(),
+            headers: encode_headers(&head.headers),
             upstream: context.and_then(|context| context.upstream()),
         };
-        writer.encode(&head).map(Bytes::from)
+        writer.encode_with_body(&head, body)
     }
 
     async fn write_response(&self, response: Response, request: &RoutedRequest, mut writer: FrameWriter) {
@@ -285,9 +281,10 @@ impl PeerRequests {
             && request.route.speaks_mcp()
             && mcp::is_event_stream(response.headers());
         let endless = is_own || response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        let (head, body) = response.into_parts();
-        let Ok(frame) = self.head_frame(&head, &writer) else { return writer.reset(StreamCode::Malformed) };
-        drop(head); // its values pin a whole read buffer, and the stream may last for hours
+        let (head, mut body) = response.into_parts();
+        let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
+            return writer.reset(StreamCode::Malformed);
+        };
         if writer.write_chunk(frame).await.is_err() {
             return;
         }

@@ -18,6 +18,7 @@ use proto::wire::{
 };
 use ringway_http::file_body::file_body;
 use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, Handler, relay_frames};
+use ringway_runtime::pin_in_place;
 use ringway_state::FrameLink;
 use ringway_telemetry::{Metrics, session_history};
 use serde::Serialize;
@@ -150,7 +151,7 @@ impl Handler for PeerRequests {
         };
         if frame.kind == FrameKind::Forward {
             // Boxed, since a task's future is moved as a whole when it starts and ends.
-            return Box::pin(self.handle_forward(&frame, reader, writer)).await;
+            return pin_in_place(|| self.handle_forward(&frame, reader, writer)).await;
         }
         if let Ok(stream) = frame.read::<StateStream>() {
             return self.serve_state_stream(stream, reader, writer);

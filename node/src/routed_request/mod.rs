@@ -12,7 +12,7 @@ use proto::core::ring::Position;
 use proto::id::{NodeRef, OpenError, Principal, SealKeys, SessionId, UpstreamTag, WrappedValue};
 use proto::wire::{self, Caller, GoneReason, RequestKind};
 use ringway_config::{Endpoint, Route};
-use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID, detach};
+use ringway_http::headers::{Headers, LAST_EVENT_ID, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_mcp as mcp;
 use ringway_mcp::{MessageInfo, modern};
@@ -53,14 +53,12 @@ impl RoutedRequest {
 
     /// Copies a buffered request to send it as a new one. The copy does not keep the connection's read buffer alive.
     pub(crate) fn copy(&self, affinity: Affinity, uid: u64) -> Self {
-        let mut headers = self.headers.clone();
-        detach(&mut headers);
         let body = match &self.body {
             RequestBody::Buffered(body) if body.len() > LARGE_LEN => body.clone(), // still counted in the memory budget
             RequestBody::Buffered(body) => Bytes::copy_from_slice(body),
             RequestBody::Streaming(_) => Bytes::new(),
         };
-        Self { uid, ..self.derive(affinity, self.target.clone(), headers, body) }
+        Self { uid, ..self.derive(affinity, self.target.clone(), self.headers.clone(), body) }
     }
 
     /// Builds a request on behalf of the same client, with this request's route, method, kind and `uid`.
@@ -104,7 +102,8 @@ impl RoutedRequest {
 
     /// Returns the endpoint of the MCP route that the request targets.
     pub(crate) fn endpoint(&self) -> Endpoint {
-        let path = self.target.split('?').next().unwrap_or_default();
+        let path_len = self.target.bytes().position(|byte| byte == b'?');
+        let path = &self.target[..path_len.unwrap_or(self.target.len())];
         self.route.endpoint(path).unwrap_or(Endpoint::Mcp)
     }
 }
@@ -157,7 +156,7 @@ impl ForwardHistory {
 #[derive(Debug)]
 pub(crate) enum Affinity {
     Open,
-    Session(Box<SessionId>),
+    Session(Arc<SessionId>),
     Key(Position),
     Pinned(Box<StatePin>),
     Anyone,
@@ -227,7 +226,7 @@ pub(crate) fn mcp_affinity(
     match headers.get(SESSION_ID) {
         Some(_) => {
             let id = verify_session(route, headers, seal, caller)?;
-            Ok(Affinity::Session(Box::new(id)))
+            Ok(Affinity::Session(id))
         }
         None => Err(AffinityError::NoSession),
     }
@@ -278,11 +277,7 @@ pub(crate) fn messages_affinity(
     let id = verify_session(route, headers, seal, caller)?;
     // An HTTP+SSE session's id is minted before its upstream is chosen, so only such ids lack an upstream.
     let is_http_sse = id.birth.upstream.is_none();
-    if is_http_sse {
-        Ok(Affinity::Session(Box::new(id)))
-    } else {
-        Err(AffinityError::Gone(GoneReason::OtherRoute))
-    }
+    if is_http_sse { Ok(Affinity::Session(id)) } else { Err(AffinityError::Gone(GoneReason::OtherRoute)) }
 }
 
 /// Unseals the request's session id and checks its route and caller. Runs at the entry node and again after each hop.
@@ -291,8 +286,8 @@ pub(crate) fn verify_session(
     headers: &Headers,
     seal: &Arc<SealKeys>,
     caller: Caller,
-) -> Result<SessionId, AffinityError> {
-    let text = headers.get(SESSION_ID).and_then(|value| value.to_str().ok());
+) -> Result<Arc<SessionId>, AffinityError> {
+    let text = headers.get(SESSION_ID).map(|value| value.as_bytes());
     let id = session_id_cache::open(seal, text.unwrap_or_default()).map_err(|error| match error {
         OpenError::Malformed | OpenError::Forged => AffinityError::Gone(GoneReason::Forged),
         OpenError::Newer => AffinityError::NeedsNewerVersion,

@@ -16,8 +16,8 @@ const WAYS: usize = 4;
 
 struct CachedId {
     digest: u64,
-    text: Box<str>,
-    id: SessionId,
+    text: Box<[u8]>,
+    id: Arc<SessionId>,
 }
 
 #[derive(Default)]
@@ -32,8 +32,8 @@ thread_local! {
 }
 
 /// Unseals `text`, or finds it in the cache.
-pub(crate) fn open(keys: &Arc<SealKeys>, text: &str) -> Result<SessionId, OpenError> {
-    let digest = xxh3_64(text.as_bytes());
+pub(crate) fn open(keys: &Arc<SealKeys>, text: &[u8]) -> Result<Arc<SessionId>, OpenError> {
+    let digest = xxh3_64(text);
     let at = digest as usize % (SLOTS / WAYS) * WAYS;
     CACHE.with_borrow_mut(|cache| {
         if !std::ptr::eq(cache.keys.as_ptr(), Arc::as_ptr(keys)) {
@@ -46,7 +46,9 @@ pub(crate) fn open(keys: &Arc<SealKeys>, text: &str) -> Result<SessionId, OpenEr
         if let Some(known) = known.find(|known| known.digest == digest && *known.text == *text) {
             return Ok(known.id.clone());
         }
-        let (id, secret) = keys.open_with_index(text)?;
+        let ascii = str::from_utf8(text).ok().filter(|text| text.is_ascii());
+        let (id, secret) = keys.open_with_index(ascii.ok_or(OpenError::Malformed)?)?;
+        let id = Arc::new(id);
         // Don't cache ids sealed by another secret, since each of their uses must be counted.
         if secret == 0 {
             let free = slots.iter().position(Option::is_none);
@@ -61,6 +63,10 @@ pub(crate) fn open(keys: &Arc<SealKeys>, text: &str) -> Result<SessionId, OpenEr
 mod tests {
     use super::*;
     use proto::id::{Birth, ClusterSecret, Incarnation, NodeRef, Nonce, RouteId, Tag, UpstreamBirth};
+
+    fn open(keys: &Arc<SealKeys>, text: &str) -> Result<SessionId, OpenError> {
+        super::open(keys, text.as_bytes()).map(Arc::unwrap_or_clone)
+    }
 
     fn keys(secrets: &[u8]) -> Arc<SealKeys> {
         let secrets: Vec<_> = secrets.iter().map(|byte| ClusterSecret::from_entropy([*byte; 32])).collect();

@@ -70,8 +70,8 @@ impl Router {
         peers: Arc<Peers>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        // Leaked to avoid a reference count, which all cores would write to on each response.
-        let name = HeaderValue::from_static(Box::leak(cluster.name().as_str().into()));
+        let name =
+            HeaderValue::from_str(cluster.name().as_str()).expect("node names are valid header values");
         Self {
             name,
             cluster,
@@ -257,7 +257,7 @@ impl Router {
         {
             response.headers_mut().insert(TOOK_OVER, HeaderValue::from_static("1"));
         }
-        response.headers_mut().insert(NODE, self.name.clone());
+        response.headers_mut().insert(NODE, &self.name);
         response.headers_mut().insert(HOPS, HeaderValue::from_static("0"));
         Ok(response)
     }

@@ -14,6 +14,7 @@ use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
+use ringway_runtime::pin_in_place;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -93,7 +94,7 @@ impl<'a> OwnerSearch<'a> {
                     continue;
                 }
                 RoutingDecision::There(node) if self.round.forwards < FORWARDS_MAX => {
-                    match Box::pin(self.forward(node)).await {
+                    match pin_in_place(|| self.forward(node)).await {
                         Some(answered) => (node, answered),
                         None => continue,
                     }
@@ -230,7 +231,7 @@ fn may_resend(request: &RoutedRequest) -> bool {
 
 /// Marks a response as forwarded. `waited` is true if the request waited for a new owner.
 fn mark_forwarded(mut response: Response, waited: bool) -> Response {
-    if response.headers_mut().remove(TOOK_OVER).is_some() || waited {
+    if response.headers_mut().remove(TOOK_OVER) || waited {
         response.extensions_mut().insert(DelayedByTakeover);
     }
     response.headers_mut().insert(HOPS, HeaderValue::from_static("1"));

@@ -23,7 +23,7 @@ use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, Upstream
 use proto::wire::{INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal, WireVersion};
 use ringway_config::Route;
 use ringway_http::body::with_guard;
-use ringway_http::headers::{self, Headers, SESSION_ID};
+use ringway_http::headers::{Headers, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_telemetry::{Metrics, RouteLabels, SESSION, request_context};
@@ -148,8 +148,8 @@ impl SessionCreator {
     ) -> Result<(Response, bool), Refusal> {
         // This node already owns the session, so no other node is tried.
         let OpenResponse { mut response, at, claim } = self.initialize(request, Candidates::All).await?;
-        let shown = response.headers_mut().remove(SESSION_ID).filter(|_| response.status().is_success());
-        let Some(session) = shown.as_ref().map(headers::detached_copy) else { return Ok((response, false)) };
+        let shown = response.headers_mut().take(SESSION_ID).filter(|_| response.status().is_success());
+        let Some(session) = shown else { return Ok((response, false)) };
         if session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?.len()
             > UPSTREAM_SESSION_LEN_MAX
         {
@@ -179,12 +179,11 @@ impl SessionCreator {
         OpenResponse { mut response, at, claim }: OpenResponse,
         SessionPermits { opening, client_permit }: SessionPermits,
     ) -> Result<Response, Refusal> {
-        let Some(shown) = response.headers_mut().remove(SESSION_ID) else { return Ok(response) };
+        let Some(upstream_session) = response.headers_mut().take(SESSION_ID) else { return Ok(response) };
         if !response.status().is_success() {
             return Ok(response); // no session was opened, whatever the header says
         }
         let replica = at.0.clone();
-        let upstream_session = headers::detached_copy(&shown);
         let cookies = response_cookies(&replica, response.headers());
         let lives = UpstreamBirth {
             url: replica.upstream.name(),

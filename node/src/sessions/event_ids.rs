@@ -12,7 +12,7 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_http::body::IntoBodyStream;
-use ringway_http::headers::{HeaderOverlay, LAST_EVENT_ID};
+use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::IdPrefixer;
@@ -24,7 +24,7 @@ use std::str::FromStr;
 pub(super) fn requested_stream(
     live: &LiveSession,
     request: &RoutedRequest,
-    headers: &mut HeaderOverlay<'_>,
+    headers: &mut Headers,
 ) -> Result<Option<SessionStream>, Refusal> {
     if request.method != Method::GET {
         headers.remove(LAST_EVENT_ID); // a new stream has no last event

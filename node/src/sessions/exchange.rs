@@ -20,8 +20,8 @@ use hyper::{Method, StatusCode};
 use proto::core::link::{AfterAttempt, AfterRepair, CallRetry, LinkRules, Observation};
 use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneReason, Reason, Refusal, RequestKind};
-use ringway_http::body::{full, with_guard};
-use ringway_http::headers::{ACCEPTS_PRIMING, HeaderOverlay};
+use ringway_http::body::{full, while_streaming};
+use ringway_http::headers::{ACCEPTS_PRIMING, Headers};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_mcp as mcp;
 use ringway_runtime::MutexExt;
@@ -164,7 +164,7 @@ impl Exchange {
             Box::pin(members::bind_ledger(&self.table, &self.replicator, id.nonce, place)).await;
         }
         let replica = place.at.replica();
-        let mut headers = HeaderOverlay::new(&request.headers);
+        let mut headers = request.headers.clone_to_extend();
         place.apply_headers(&mut headers);
         let stream = event_ids::requested_stream(live, request, &mut headers)?;
         let mut reading = match request.method {
@@ -220,7 +220,7 @@ impl Exchange {
                 let is_compressed = mcp::is_compressed(response.headers());
                 response.map(|body| sole_reader::exclusive_body(reading, body, in_use, is_compressed))
             }
-            Some(_) | None => response.map(|body| with_guard(body, in_use)),
+            Some(_) | None => response.map(|body| while_streaming(body, || in_use)),
         }))
     }
 
@@ -236,12 +236,7 @@ impl Exchange {
     }
 
     /// Sends a request after rechecking the lease, because this process may have been paused.
-    async fn send(
-        &self,
-        request: &RoutedRequest,
-        replica: &Arc<Replica>,
-        headers: HeaderOverlay<'_>,
-    ) -> SendResult {
+    async fn send(&self, request: &RoutedRequest, replica: &Arc<Replica>, headers: Headers) -> SendResult {
         if !self.cluster.is_leased() {
             return Err(MOVED);
         }

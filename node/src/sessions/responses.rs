@@ -24,7 +24,7 @@ pub(super) fn with_client_session_id(request: &RoutedRequest, mut response: Resp
     if response.headers().contains_key(SESSION_ID)
         && let Some(own) = request.headers.get(SESSION_ID)
     {
-        response.headers_mut().insert(SESSION_ID, own.clone());
+        response.headers_mut().insert(SESSION_ID, own);
     }
     response
 }

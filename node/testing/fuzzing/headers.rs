@@ -7,7 +7,8 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
 use ringway_http::cookies::Cookies;
 use ringway_http::forwarded;
-use ringway_http::headers::{HeaderOverlay, Headers};
+use ringway_http::headers::AsFieldValue;
+use ringway_http::headers::Headers;
 use ringway_http::request::Request;
 use ringway_http::via::Via;
 use ringway_telemetry::{MetricsFormat, trace_id};
@@ -73,11 +74,11 @@ fn check_cookies(values: &[HeaderValue]) {
     assert!(lines.len() <= 50 && lines.concat().len() <= 20 * 1024, "a record stays small");
     assert_eq!(Cookies::from_lines(&lines).to_lines(), lines);
     let none = Headers::new();
-    let mut request = HeaderOverlay::new(&none);
+    let mut request = none.clone_to_extend();
     jar.add_to_request(&mut request);
     assert_eq!(request.get("cookie").is_none(), jar.is_empty(), "the cookies make a valid header");
-    if let Some(others) = jar.without_overridden(&values[0]) {
-        assert_eq!(jar.without_overridden(&others), Some(others));
+    if let Some(others) = jar.without_overridden(values[0].as_field_value()) {
+        assert_eq!(jar.without_overridden(others.as_field_value()), Some(others));
     }
     assert!(
         key::cookie_value(&headers_named("cookie", values), "sid").is_none_or(|value| !value.contains(&b';'))

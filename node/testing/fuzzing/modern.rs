@@ -5,6 +5,7 @@ use super::reference::{FullParse, parse_fully};
 use bytes::Bytes;
 use proto::id::WrapKind;
 use ringway_http::body::{Stage, full};
+use ringway_http::headers::AsFieldValue;
 use ringway_http::headers::Headers;
 use ringway_mcp::EventAdapter;
 use ringway_mcp::modern::{
@@ -144,7 +145,7 @@ fn check_mirrored_headers(body: &[u8]) {
     params.update(body);
     let _ = header_mismatch(&Headers::new(), body, &params);
     let text = String::from_utf8_lossy(body);
-    assert_eq!(decode_header(&encode_value(&text)), text.as_bytes());
+    assert_eq!(decode_header(encode_value(&text).as_field_value()), text.as_bytes());
 }
 
 /// Passes the chunks through an `EventAdapter` and returns its output.

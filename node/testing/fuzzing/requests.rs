@@ -82,7 +82,7 @@ fn parse_with_hyper(bytes: &[u8]) -> Vec<ParsedRequest> {
 
 async fn collect_request(Request { method, uri, version, headers, body, .. }: Request) -> ParsedRequest {
     let body = body.collect().await.ok().map(|body| body.to_bytes());
-    ParsedRequest { line: (method, uri.to_string(), version), headers: headers.into(), body }
+    ParsedRequest { line: (method, uri.to_string(), version), headers: (&headers).into(), body }
 }
 
 /// Polls a future that does only in-memory IO to completion.

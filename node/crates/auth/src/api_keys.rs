@@ -114,7 +114,7 @@ impl ApiKeys {
 /// Strips an API key from a request, so that the MCP server can't use it to impersonate the caller.
 pub fn strip_key(headers: &mut Headers) -> Option<hyper::header::HeaderValue> {
     let has_key = bearer::extract_token(headers).is_ok_and(|token| token.starts_with(PREFIX));
-    has_key.then(|| headers.remove(AUTHORIZATION))?
+    has_key.then(|| headers.take(AUTHORIZATION))?
 }
 
 #[cfg(test)]

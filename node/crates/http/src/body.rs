@@ -101,6 +101,14 @@ pub fn full(bytes: impl Into<Bytes>) -> BodyStream {
 }
 
 impl BodyStream {
+    /// Returns the whole body if it is in memory.
+    pub fn as_full(&self) -> Option<&Bytes> {
+        match self {
+            Self::Full(bytes) => Some(bytes),
+            Self::Boxed(_) => None,
+        }
+    }
+
     /// Polls for the next chunk, skipping trailers.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
         loop {
@@ -238,6 +246,11 @@ pub fn with_guard<T: Send + Unpin + 'static>(body: BodyStream, held: T) -> BodyS
         const EFFECT: StageEffect = StageEffect::Observes;
     }
     body.through(Guard(held))
+}
+
+/// Like [`with_guard`], but a body that is already in memory gets no guard.
+pub fn while_streaming<T: Send + Unpin + 'static>(body: BodyStream, held: impl FnOnce() -> T) -> BodyStream {
+    if body.as_full().is_some() { body } else { with_guard(body, held()) }
 }
 
 /// Returns a body that yields the already read bytes `first`, then `rest`.

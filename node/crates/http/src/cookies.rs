@@ -4,7 +4,7 @@
 //! address that Ringway does not use, and a session may outlive `Max-Age`. So attributes only matter when they delete a
 //! cookie.
 
-use super::headers::{HeaderOverlay, Headers};
+use super::headers::{FieldValue, Headers};
 use cookie::Cookie;
 use cookie::time::OffsetDateTime;
 use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
@@ -81,7 +81,7 @@ impl Cookies {
     }
 
     /// Adds these cookies to a request, in place of the client's cookies with the same names.
-    pub fn add_to_request(&self, request: &mut HeaderOverlay<'_>) {
+    pub fn add_to_request(&self, request: &mut Headers) {
         if self.is_empty() {
             return;
         }
@@ -96,7 +96,7 @@ impl Cookies {
     }
 
     /// Returns the client's `Cookie` header without the cookies that this jar overrides.
-    pub fn without_overridden(&self, own: &HeaderValue) -> Option<HeaderValue> {
+    pub fn without_overridden(&self, own: &FieldValue) -> Option<HeaderValue> {
         let pairs = own.as_bytes().split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let others = pairs.filter(|pair| {
             let name = pair.split(|byte| *byte == b'=').next().unwrap_or_default().trim_ascii_end();
@@ -184,9 +184,9 @@ mod tests {
         let mut cookies = Cookies::default();
         cookies.update(&response(&["a=\"1=2\"; Secure", "b=ä; Domain=public.test", "c=3; Path=/public"]), 0);
         let own = Headers::from_iter([(COOKIE, HeaderValue::from_static("theme=dark; a=0;; odd"))]);
-        let mut request = HeaderOverlay::new(&own);
+        let mut request = own.clone_to_extend();
         cookies.add_to_request(&mut request);
-        assert_eq!(request.to_headers()[COOKIE], "a=\"1=2\"; b=ä; c=3; theme=dark; odd");
+        assert_eq!(request[COOKIE], "a=\"1=2\"; b=ä; c=3; theme=dark; odd");
     }
 
     #[test]

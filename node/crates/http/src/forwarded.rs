@@ -1,21 +1,21 @@
 //! `X-Forwarded-*` headers: the client's address, and the host and scheme that it called. They can be trusted here,
 //! since the node's `Authenticator` removes them unless they come from a trusted proxy.
 
-use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, Headers};
+use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, FieldValue, Headers, NameSet};
+use arrayvec::ArrayString;
 use hyper::Uri;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header::{self, HeaderName};
+use smallvec::SmallVec;
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-const PROXY_HEADERS: [HeaderName; 5] =
-    [FORWARDED_FOR, header::FORWARDED, REAL_IP, FORWARDED_HOST, FORWARDED_PROTO];
+/// The headers that only a trusted proxy may set.
+pub const PROXY_HEADERS: NameSet =
+    NameSet::new(&["x-forwarded-for", "forwarded", "x-real-ip", "x-forwarded-host", "x-forwarded-proto"]);
 
-/// Whether only a trusted proxy may set this header.
-pub fn is_proxy_header(name: &HeaderName) -> bool {
-    matches!(name.as_str().len(), 9 | 15 | 16 | 17) && PROXY_HEADERS.contains(name)
-}
+/// The length of the longest IPv6 address.
+const ADDRESS_LEN_MAX: usize = 45;
 
 /// Returns the host that the client called, if a proxy reported it.
 pub fn client_host(headers: &Headers) -> Option<&str> {
@@ -38,32 +38,38 @@ fn first_value<'a>(headers: &'a Headers, name: &HeaderName) -> Option<&'a str> {
 pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr) {
     let mut proxy_host = None;
     let mut proxy_scheme = None;
-    let mut path = String::with_capacity(40);
+    let mut path = String::new();
     // Most clients connect without a proxy.
-    if headers.names().any(is_proxy_header) {
-        proxy_host = client_host(headers).and_then(|host| HeaderValue::from_str(host).ok());
+    if headers.contains_any(&PROXY_HEADERS) {
+        proxy_host = client_host(headers).map(str::to_owned);
         // A proxy may have terminated TLS.
-        let scheme = first_value(headers, &FORWARDED_PROTO).filter(|_| !is_tls);
-        proxy_scheme = scheme.and_then(|scheme| HeaderValue::from_str(scheme).ok());
-        for proxies in headers.get_all(FORWARDED_FOR).map(ascii_suffix) {
-            path.push_str(proxies);
-            path.push_str(", ");
-        }
-        headers.retain(|name| ![FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR].contains(name));
+        proxy_scheme = first_value(headers, &FORWARDED_PROTO).filter(|_| !is_tls).map(str::to_owned);
+        path = headers.get_all(FORWARDED_FOR).flat_map(|line| [ascii_suffix(line), ", "]).collect();
+        headers
+            .retain(|name| ![FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR].iter().any(|own| name == own));
     }
-    let own = headers.remove(header::HOST);
-    let authority = || uri.authority().and_then(|authority| authority.as_str().parse().ok()); // HTTP/2
-    if let Some(host) = proxy_host.or(own).or_else(authority) {
-        headers.append(FORWARDED_HOST, host);
+    let own_host = || headers.get(header::HOST).map(FieldValue::as_bytes);
+    let authority = || uri.authority().map(|authority| authority.as_str().as_bytes()); // HTTP/2
+    let host = proxy_host.as_ref().map(String::as_bytes).or_else(own_host).or_else(authority);
+    let host = host.map(SmallVec::<[u8; 64]>::from_slice);
+    headers.remove(header::HOST);
+    if let Some(host) = host {
+        headers.append(FORWARDED_HOST, valid(&host));
     }
-    let scheme = HeaderValue::from_static(if is_tls { "https" } else { "http" });
-    headers.append(FORWARDED_PROTO, proxy_scheme.unwrap_or(scheme));
-    write_address(peer, &mut path);
-    headers.append(FORWARDED_FOR, HeaderValue::from_str(&path).expect("headers and an address are text"));
+    let scheme = proxy_scheme.as_deref().unwrap_or(if is_tls { "https" } else { "http" });
+    headers.append(FORWARDED_PROTO, valid(scheme.as_bytes()));
+    let address = format_address(peer);
+    let path = if path.is_empty() { address.as_str() } else { &(path + &address) };
+    headers.append(FORWARDED_FOR, valid(path.as_bytes()));
 }
 
-/// Formats an address. Avoids `fmt` for IPv4, which would cost a tenth of a call's total time.
-fn write_address(address: IpAddr, text: &mut String) {
+fn valid(bytes: &[u8]) -> &FieldValue {
+    FieldValue::new(bytes).expect("made of header values, an authority or an address")
+}
+
+/// Formats an address. Avoids the slow `fmt` for IPv4.
+fn format_address(address: IpAddr) -> ArrayString<ADDRESS_LEN_MAX> {
+    let mut text = ArrayString::new();
     match address.to_canonical() {
         IpAddr::V4(address) => {
             let mut number = itoa::Buffer::new();
@@ -74,16 +80,17 @@ fn write_address(address: IpAddr, text: &mut String) {
                 text.push_str(number.format(octet));
             }
         }
-        IpAddr::V6(address) => write!(text, "{address}").expect("writing to memory can't fail"),
+        IpAddr::V6(address) => write!(text, "{address}").expect("every address fits"),
     }
+    text
 }
 
 /// Returns the client's address after [`set_headers`]: the last entry that is not a trusted proxy. Earlier entries may
 /// be forged.
 pub fn client_address(headers: &Headers, peer: IpAddr, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
-    let lines = headers.get_all(FORWARDED_FOR).map(ascii_suffix);
+    let lines: Vec<_> = headers.get_all(FORWARDED_FOR).map(ascii_suffix).collect();
     let mut client_address = peer;
-    for value in lines.rev().flat_map(|line| line.rsplit(',')) {
+    for value in lines.iter().rev().flat_map(|line| line.rsplit(',')) {
         let Some(address) = parse_address(value.trim()) else { break };
         client_address = address;
         if !is_proxy(address) {
@@ -95,7 +102,7 @@ pub fn client_address(headers: &Headers, peer: IpAddr, is_proxy: impl Fn(IpAddr)
 
 /// Returns the entries after the last non-ASCII one. A proxy appends to the client's line, so skipping the whole line
 /// would let the client hide its address.
-fn ascii_suffix(line: &HeaderValue) -> &str {
+fn ascii_suffix(line: &FieldValue) -> &str {
     let line = line.as_bytes();
     let end = match line.iter().rposition(|byte| !byte.is_ascii()) {
         Some(at) => line[at..].splitn(2, |byte| *byte == b',').nth(1).unwrap_or(b"unknown").trim_ascii(),
@@ -142,12 +149,17 @@ mod tests {
     }
 
     #[test]
-    fn write_address_matches_display() {
-        for address in ["0.0.0.0", "127.0.0.1", "10.20.255.9", "2001:db8::1", "::1"] {
-            let mut text = String::new();
+    fn formatted_address_matches_display() {
+        for address in [
+            "0.0.0.0",
+            "127.0.0.1",
+            "10.20.255.9",
+            "2001:db8::1",
+            "::1",
+            "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff",
+        ] {
             let parsed = address.parse().expect("an address");
-            write_address(parsed, &mut text);
-            assert_eq!(text, address);
+            assert_eq!(format_address(parsed).as_str(), address);
         }
     }
 
@@ -167,11 +179,5 @@ mod tests {
             let address = client_address(&headers, [10, 0, 0, 1].into(), is_proxy);
             assert_eq!(address.to_string(), expected, "{value}");
         }
-    }
-
-    #[test]
-    fn recognizes_all_proxy_headers() {
-        assert!(PROXY_HEADERS.iter().all(is_proxy_header));
-        assert!(!is_proxy_header(&header::HOST) && !is_proxy_header(&header::ACCEPT_ENCODING));
     }
 }

@@ -1,13 +1,12 @@
 //! Coalesces a head and a small body into one write.
 
-use bytes::Bytes;
-
 /// Up to this size, copying is cheaper than writing a second buffer.
-pub const JOINED_LEN_MAX: usize = 2 * 1024;
+const JOINED_LEN_MAX: usize = 2 * 1024;
 
-/// Moves `body` to the end of `head` if it is small.
-pub fn append_small_body(head: &mut Vec<u8>, body: &mut Bytes) {
-    if body.len() <= JOINED_LEN_MAX {
-        head.extend_from_slice(&std::mem::take(body));
-    }
+/// Room in a head for the first line, without a target, and for the framing header.
+pub const FIXED_LINES_LEN: usize = 48;
+
+/// Returns the bytes to append to the head, and the bytes to write separately. One of the two is empty.
+pub fn split_small_body(body: &[u8]) -> (&[u8], &[u8]) {
+    body.split_at(if body.len() <= JOINED_LEN_MAX { body.len() } else { 0 })
 }

@@ -92,7 +92,7 @@ impl From<Response> for hyper::Response<BodyStream> {
         let mut response = Self::new(body);
         *response.status_mut() = status;
         *response.version_mut() = version;
-        *response.headers_mut() = headers.into();
+        *response.headers_mut() = (&headers).into();
         *response.extensions_mut() = extensions;
         response
     }

@@ -7,7 +7,7 @@ use super::body::{BodyError, BodyStream, NextChunk, poll_body};
 use super::headers::Headers;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header::{self, HeaderValue};
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::Pin;
@@ -20,8 +20,8 @@ use tokio::sync::{mpsc, oneshot};
 const CHUNK_LEN_MAX: usize = 16 * 1024;
 
 /// Returns whether the `Upgrade` header is present. It is stripped from incoming messages that are not upgrades.
-pub fn is_upgrade_request<'a>(mut headers: impl Iterator<Item = (&'a HeaderName, &'a HeaderValue)>) -> bool {
-    headers.any(|(name, _)| *name == header::UPGRADE)
+pub fn is_upgrade_request(headers: &Headers) -> bool {
+    headers.contains_key(header::UPGRADE)
 }
 
 /// Sets the headers that request or accept an upgrade.

@@ -31,7 +31,7 @@ impl Via {
             Version::HTTP_10 => &self.http_1_0,
             _ => &self.http_1_1,
         };
-        headers.append(header::VIA, line.clone());
+        headers.append(header::VIA, line);
     }
 
     /// Returns whether a request has already passed through this cluster.

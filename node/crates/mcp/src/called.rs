@@ -3,8 +3,10 @@
 use super::id_hash::IdHash;
 use super::limits::{DEPTH_MAX, ExceededLimit, LIST_LEN_MAX, NAME_LEN_MAX, is_deeper_than};
 use super::object::{BoundedVec, for_each_member, is_lookalike, range_of, unquote, value_at};
+use super::params::{CallParams, Target};
 use super::peek::{self, Envelope, MessageInfo, RpcParseError};
 use serde::de::IgnoredAny;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// The methods that the audit trail records.
@@ -33,12 +35,12 @@ impl CallKind {
         }
     }
 
-    /// Returns the name of the parameter that holds the call's target.
-    fn target_param(self) -> &'static str {
+    /// Returns the parameter that holds the call's target.
+    fn target<'a>(self, params: &CallParams<'a>) -> Target<'a> {
         match self {
-            Self::Tool | Self::Prompt => "name",
-            Self::Resource => "uri",
-            Self::TaskResult | Self::TaskStatus | Self::TaskCancel => "taskId",
+            Self::Tool | Self::Prompt => params.name,
+            Self::Resource => params.uri,
+            Self::TaskResult | Self::TaskStatus | Self::TaskCancel => params.task_id,
         }
     }
 }
@@ -57,10 +59,13 @@ pub struct ParsedCall {
     pub arguments: Option<Range<usize>>,
 }
 
+/// The calls of a request. Only a batch has more than one.
+pub type ParsedCalls = SmallVec<[ParsedCall; 1]>;
+
 /// The operations that a request body contains.
 #[derive(Debug, Default)]
 pub struct RequestIntent {
-    pub calls: Vec<ParsedCall>,
+    pub calls: ParsedCalls,
     pub lists_tools: bool,
     /// Whether a lenient server might parse a different method from the body.
     pub has_ambiguous_method: bool,
@@ -97,14 +102,15 @@ pub fn is_login_body(body: &[u8]) -> bool {
 }
 
 impl RequestIntent {
-    fn add(&mut self, envelope: &Envelope<'_>, body: &[u8]) -> Result<(), ExceededLimit> {
+    fn add(&mut self, envelope: &Envelope<'_, CallParams<'_>>, body: &[u8]) -> Result<(), ExceededLimit> {
         self.has_ambiguous_method |= envelope.has_lookalike_key;
         let Some(method) = envelope.method.as_deref() else { return Ok(()) };
         let id = envelope.id.map(|id| id.get().as_bytes());
         if method.len().max(id.map_or(0, <[u8]>::len)) > NAME_LEN_MAX {
             return Err(ExceededLimit::Name);
         }
-        let params = envelope.params.map_or("", |params| params.get());
+        let no_params = CallParams::default();
+        let params = envelope.params.as_ref().unwrap_or(&no_params);
         if let Some(feature) = CallKind::ALL.into_iter().find(|feature| feature.method() == method) {
             let mut called = ParsedCall::read(feature, params, body)?;
             called.id = id.map(IdHash::from_json);
@@ -115,7 +121,8 @@ impl RequestIntent {
         } else if is_lookalike(method.trim().as_bytes(), "tools/call") {
             self.has_ambiguous_method = true;
         } else if method == "subscriptions/listen"
-            && let Some(ids) = value_at(params.as_bytes(), &["notifications", "taskIds"])
+            && let Some(notifications) = params.notifications
+            && let Some(ids) = value_at(notifications.get().as_bytes(), &["taskIds"])
             && let Ok(BoundedVec::<IgnoredAny, LIST_LEN_MAX>(None)) = serde_json::from_str(ids)
         {
             return Err(ExceededLimit::TaskIds);
@@ -125,29 +132,21 @@ impl RequestIntent {
 }
 
 impl ParsedCall {
-    fn read(feature: CallKind, params: &str, body: &[u8]) -> Result<Self, ExceededLimit> {
-        let mut called = Self { feature, name: "".into(), is_ambiguous: false, id: None, arguments: None };
-        let mut name = None;
-        // Parameters that are not an object have no name.
-        let _ = for_each_member(params, |key, value| {
-            if key == b"arguments" {
-                called.arguments = Some(range_of(value, body));
-            } else if is_lookalike(key, feature.target_param()) {
-                let is_exact = key == feature.target_param().as_bytes();
-                called.is_ambiguous |= !is_exact || name.is_some_and(|name| name != value.get());
-                if is_exact || name.is_none() {
-                    name = Some(value.get());
-                }
-            }
-        });
-        let name = name.and_then(|name| unquote(name.as_bytes())).unwrap_or_default();
+    fn read(feature: CallKind, params: &CallParams<'_>, body: &[u8]) -> Result<Self, ExceededLimit> {
+        let target = feature.target(params);
+        let name = target.json.and_then(|name| unquote(name.as_bytes())).unwrap_or_default();
         if name.len() > NAME_LEN_MAX && matches!(feature, CallKind::Tool | CallKind::Prompt) {
             return Err(ExceededLimit::Name);
         }
-        // URIs have no length limit, but only a prefix is reported.
-        called.name = String::from_utf8_lossy(&name[..name.len().min(8 * NAME_LEN_MAX)]).into();
-        called.is_ambiguous |= name.is_empty() || name.contains(&0) || std::str::from_utf8(&name).is_err();
-        Ok(called)
+        let is_text = name.is_ascii() || str::from_utf8(&name).is_ok();
+        Ok(Self {
+            feature,
+            // URIs have no length limit, but only a prefix is reported.
+            name: String::from_utf8_lossy(&name[..name.len().min(8 * NAME_LEN_MAX)]).into(),
+            is_ambiguous: target.is_ambiguous || name.is_empty() || name.contains(&0) || !is_text,
+            id: None,
+            arguments: params.arguments.map(|arguments| range_of(arguments, body)),
+        })
     }
 }
 

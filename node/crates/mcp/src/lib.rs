@@ -10,6 +10,7 @@ mod id_hash;
 mod limits;
 pub mod modern;
 mod object;
+mod params;
 mod peek;
 mod rpc;
 mod scan;
@@ -19,7 +20,7 @@ mod tool_list;
 mod tools;
 
 pub use buffer::{MessageBuffer, budget_exceeded_error, collect_response};
-pub use called::{CallKind, ParsedCall, RequestIntent, called_tool, is_login_body, read_calls};
+pub use called::{CallKind, ParsedCall, ParsedCalls, RequestIntent, called_tool, is_login_body, read_calls};
 pub use damaged::error_for_malformed;
 pub use errors::{
     HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND,
@@ -72,12 +73,13 @@ impl Revision {
 /// not count, so that the session's server gets to reject it.
 pub fn is_modern(headers: &Headers) -> bool {
     let may_be = |version| is_date(version) || !headers.contains_key(SESSION_ID);
-    protocol_version(headers).is_some_and(|version| version >= FIRST_MODERN_REVISION && may_be(version))
+    protocol_version(headers)
+        .is_some_and(|version| version >= FIRST_MODERN_REVISION.as_bytes() && may_be(version))
 }
 
-fn is_date(version: &str) -> bool {
+fn is_date(version: &[u8]) -> bool {
     version.len() == FIRST_MODERN_REVISION.len()
-        && version.bytes().zip(FIRST_MODERN_REVISION.bytes()).all(|(byte, like)| match like {
+        && version.iter().copied().zip(FIRST_MODERN_REVISION.bytes()).all(|(byte, like)| match like {
             b'-' => byte == b'-',
             _ => byte.is_ascii_digit(),
         })
@@ -85,7 +87,7 @@ fn is_date(version: &str) -> bool {
 
 /// Whether the request's revision has JSON-RPC batches.
 pub fn allows_batches(headers: &Headers) -> bool {
-    protocol_version(headers).is_none_or(|version| version < BATCHES_UNTIL)
+    protocol_version(headers).is_none_or(|version| version < BATCHES_UNTIL.as_bytes())
 }
 
 /// Whether the request's revision has priming events, which have an id and no data.
@@ -96,15 +98,15 @@ pub fn has_priming_events(headers: &Headers) -> bool {
 /// Returns whether a client's `initialize` requests a revision with priming events. The server may choose an older one.
 pub fn offers_priming_events(initialize: &[u8]) -> bool {
     value_at(initialize, &["params", "protocolVersion"])
-        .is_some_and(|json| allows_priming(json.trim_matches('"')))
+        .is_some_and(|json| allows_priming(json.trim_matches('"').as_bytes()))
 }
 
-fn allows_priming(revision: &str) -> bool {
-    is_date(revision) && revision >= PRIMING_FROM
+fn allows_priming(revision: &[u8]) -> bool {
+    is_date(revision) && revision >= PRIMING_FROM.as_bytes()
 }
 
-fn protocol_version(headers: &Headers) -> Option<&str> {
-    headers.get(PROTOCOL_VERSION)?.to_str().ok()
+fn protocol_version(headers: &Headers) -> Option<&[u8]> {
+    Some(headers.get(PROTOCOL_VERSION)?.as_bytes()).filter(|version| version.is_ascii())
 }
 
 /// Returns whether a server compressed its response, even though Ringway requested no compression.

@@ -3,6 +3,7 @@
 use super::id_hash::IdHash;
 use super::limits::{BATCH_LEN_MAX, ExceededLimit};
 use super::object::{BorrowedText, BoundedVec, is_lookalike};
+use super::params::CallParams;
 use super::summary::summarize;
 use proto::wire::RequestKind;
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
@@ -98,23 +99,28 @@ impl fmt::Display for RpcParseError {
     }
 }
 
-#[derive(Default)]
-pub(super) struct Envelope<'a> {
+pub(super) struct Envelope<'a, P = &'a RawValue> {
     pub(super) jsonrpc: Option<BorrowedText<'a>>,
     pub(super) id: Option<&'a RawValue>,
     pub(super) method: Option<BorrowedText<'a>>,
-    pub(super) params: Option<&'a RawValue>,
+    pub(super) params: Option<P>,
     /// Whether the message has a key that some servers would treat as `method` or `params`.
     pub(super) has_lookalike_key: bool,
 }
 
-impl<'de> Deserialize<'de> for Envelope<'de> {
+impl<'de, P: Deserialize<'de>> Deserialize<'de> for Envelope<'de, P> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Self::default())
+        deserializer.deserialize_map(Self {
+            jsonrpc: None,
+            id: None,
+            method: None,
+            params: None,
+            has_lookalike_key: false,
+        })
     }
 }
 
-impl<'de> Visitor<'de> for Envelope<'de> {
+impl<'de, P: Deserialize<'de>> Visitor<'de> for Envelope<'de, P> {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -154,7 +160,7 @@ pub fn peek(body: &[u8], batches: bool) -> Result<MessageInfo, RpcParseError> {
 pub(super) fn read(
     body: &[u8],
     batches: bool,
-    mut each: impl FnMut(&Envelope<'_>) -> Result<(), ExceededLimit>,
+    mut each: impl FnMut(&Envelope<'_, CallParams<'_>>) -> Result<(), ExceededLimit>,
 ) -> Result<MessageInfo, RpcParseError> {
     let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
     if first != Some(&b'[') {
@@ -163,7 +169,7 @@ pub(super) fn read(
         each(&envelope).map_err(RpcParseError::Exceeds)?;
         return Ok(message);
     }
-    let BoundedVec::<Envelope<'_>, BATCH_LEN_MAX>(envelopes) = parse(body)?;
+    let BoundedVec::<Envelope<'_, CallParams<'_>>, BATCH_LEN_MAX>(envelopes) = parse(body)?;
     if !batches {
         return Err(RpcParseError::Invalid(
             "this protocol version has no batches: send one message per request",
@@ -255,7 +261,7 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, RpcPars
     })
 }
 
-fn parse_message(envelope: &Envelope<'_>) -> Result<MessageInfo, RpcParseError> {
+fn parse_message(envelope: &Envelope<'_, CallParams<'_>>) -> Result<MessageInfo, RpcParseError> {
     if envelope.jsonrpc.as_deref() != Some("2.0") {
         return Err(RpcParseError::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
     }

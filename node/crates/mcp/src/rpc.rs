@@ -77,7 +77,7 @@ struct CancelledParams<'a> {
 impl<'a> Rpc<'a> {
     /// Parses one message.
     pub fn read(json: &'a [u8]) -> Result<Self, RpcParseError> {
-        let Envelope { jsonrpc, id, method, params, .. } = parse(json)?;
+        let Envelope { jsonrpc, id, method, params, .. } = parse::<Envelope<'_>>(json)?;
         if jsonrpc.as_deref() != Some("2.0") {
             return Err(RpcParseError::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
         }

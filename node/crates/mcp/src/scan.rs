@@ -130,16 +130,28 @@ enum TokenKind {
 impl Scanner {
     pub(super) fn feed(&mut self, chunk: &[u8], visitor: &mut impl Visitor) {
         let mut at = 0;
-        while at < chunk.len() && self.state != ScanState::Invalid {
-            if let ScanState::Inside(token) = self.state {
-                at += self.read_token(token, &chunk[at..], self.offset + at, visitor);
-                continue;
+        while let Some(&byte) = chunk.get(at) {
+            match self.state {
+                ScanState::Invalid => break,
+                ScanState::Inside(token) => {
+                    at += self.read_token(token, &chunk[at..], self.offset + at, visitor)
+                }
+                ScanState::BeforeColon if byte == b':' => {
+                    self.state = ScanState::BeforeValue;
+                    at += 1;
+                }
+                _ if byte.is_ascii_whitespace() => at += 1,
+                ScanState::Start
+                | ScanState::BeforeKey
+                | ScanState::BeforeColon
+                | ScanState::BeforeValue
+                | ScanState::AfterValue
+                | ScanState::Complete => {
+                    self.state = self.step(byte, self.offset + at, visitor);
+                    // A token includes its first byte.
+                    at += usize::from(!matches!(self.state, ScanState::Inside(_)));
+                }
             }
-            if !chunk[at].is_ascii_whitespace() {
-                self.state = self.step(chunk[at], self.offset + at, visitor);
-            }
-            // A token includes its first byte.
-            at += usize::from(!matches!(self.state, ScanState::Inside(_)));
         }
         self.offset += chunk.len();
     }
@@ -163,13 +175,12 @@ impl Scanner {
     }
 
     fn parent(&self) -> JsonField {
-        self.path[..self.depth].last().map_or(JsonField::Other, |(field, _)| *field)
+        self.path.get(self.depth.wrapping_sub(1)).map_or(JsonField::Other, |(field, _)| *field)
     }
 
     /// Handles a byte between tokens.
     fn step(&mut self, byte: u8, at: usize, visitor: &mut impl Visitor) -> ScanState {
         self.start = at;
-        let parent = self.parent();
         match (self.state, byte) {
             (ScanState::Start, b'[') => {
                 self.field = JsonField::Batch;
@@ -177,12 +188,11 @@ impl Scanner {
             }
             (ScanState::Start, _) if BYTE_ORDER_MARK.contains(&byte) => ScanState::Start,
             (ScanState::BeforeKey, b'"') => ScanState::Inside(TokenKind::Key),
-            (ScanState::BeforeColon, b':') => ScanState::BeforeValue,
             (ScanState::AfterValue, b',') => self.next_entry(),
-            (ScanState::BeforeKey | ScanState::AfterValue, b'}') if parent.has_members() => {
+            (ScanState::BeforeKey | ScanState::AfterValue, b'}') if self.parent().has_members() => {
                 self.close(visitor)
             }
-            (ScanState::BeforeValue | ScanState::AfterValue, b']') if !parent.has_members() => {
+            (ScanState::BeforeValue | ScanState::AfterValue, b']') if !self.parent().has_members() => {
                 self.close(visitor)
             }
             (ScanState::Start, b'{') | (ScanState::BeforeValue, _) => self.begin_value(byte, visitor),
@@ -242,7 +252,11 @@ impl Scanner {
             return len;
         }
         if token == TokenKind::Key {
-            self.field = self.parent().member(&unquote(text).unwrap_or_default());
+            let key = match text {
+                [b'"', key @ .., b'"'] if !self.nesting.has_escape => key.into(),
+                _ => unquote(text).unwrap_or_default(),
+            };
+            self.field = self.parent().member(&key);
             self.state = ScanState::BeforeColon;
         } else {
             visitor.end(self.field, range, text);
@@ -264,35 +278,56 @@ pub(super) struct Nesting {
     pub(super) deepest: usize,
     in_string: bool,
     after_backslash: bool,
+    /// Whether the latest string has an escape sequence.
+    has_escape: bool,
 }
 
 impl Nesting {
     /// Returns the offset after the value, if the value ends in this chunk.
+    #[inline]
     pub(super) fn find_end(&mut self, chunk: &[u8]) -> Option<usize> {
         let mut at = 0;
-        while at < chunk.len() {
-            if std::mem::take(&mut self.after_backslash) {
-                at += 1;
-                continue;
-            }
+        loop {
             if self.in_string {
-                at += memchr::memchr2(b'"', b'\\', &chunk[at..])?;
-            }
-            at += 1;
-            match chunk[at - 1] {
-                b'"' => self.in_string = !self.in_string,
-                b'\\' if self.in_string => self.after_backslash = true,
-                b'{' | b'[' => {
-                    self.depth += 1;
-                    self.deepest = self.deepest.max(self.depth);
+                at += self.find_string_end(&chunk[at..])?;
+            } else {
+                at +=
+                    chunk[at..].iter().position(|byte| matches!(byte, b'"' | b'{' | b'[' | b'}' | b']'))? + 1;
+                match chunk[at - 1] {
+                    b'"' => {
+                        self.in_string = true;
+                        self.has_escape = false;
+                        continue;
+                    }
+                    b'{' | b'[' => {
+                        self.depth += 1;
+                        self.deepest = self.deepest.max(self.depth);
+                    }
+                    _ => self.depth = self.depth.saturating_sub(1),
                 }
-                b'}' | b']' => self.depth = self.depth.saturating_sub(1),
-                _ => continue,
             }
-            if self.depth == 0 && !self.in_string {
+            if self.depth == 0 {
                 return Some(at);
             }
         }
-        None
+    }
+
+    /// Returns the offset after the closing quote, if the current string ends in this chunk.
+    fn find_string_end(&mut self, chunk: &[u8]) -> Option<usize> {
+        let mut at = 0;
+        loop {
+            if self.after_backslash {
+                chunk.get(at)?;
+                self.after_backslash = false;
+                at += 1;
+            }
+            at += memchr::memchr2(b'"', b'\\', &chunk[at..])? + 1;
+            if chunk[at - 1] == b'"' {
+                self.in_string = false;
+                return Some(at);
+            }
+            self.after_backslash = true;
+            self.has_escape = true;
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::sse::{DataChunk, DataLines, is_event_stream};
 use ringway_http::headers::Headers;
 use serde_json::json;
 use serde_json::value::RawValue;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// How a call ended.
@@ -41,7 +42,7 @@ impl BodyFormat {
 #[derive(Debug, Default, PartialEq)]
 pub struct MessageSummary {
     /// The id as JSON; `None` if missing or null.
-    id: Option<Vec<u8>>,
+    id: Option<SmallVec<[u8; 16]>>,
     has_method: bool,
     has_error: bool,
     error_code: Option<i64>,
@@ -158,13 +159,14 @@ impl Summarizer {
     pub fn feed(&mut self, chunk: &[u8], mut each: impl FnMut(&MessageSummary)) {
         let Self { lines, scanner, summary, pending, had_invalid_event } = self;
         let Some(lines) = lines else {
-            return scanner.feed(chunk, &mut SummaryBuilder { summary, each: |summary| each(&summary) });
+            return scanner
+                .feed(chunk, &mut SummaryBuilder { summary, each: |summary: &mut _| each(summary) });
         };
         lines.feed(chunk, |piece| match piece {
             DataChunk::Data(data) => {
-                let keep = |summary| {
+                let keep = |summary: &mut _| {
                     if pending.len() < LIST_LEN_MAX {
-                        pending.push(summary);
+                        pending.push(std::mem::take(summary));
                     }
                 };
                 scanner.feed(data, &mut SummaryBuilder { summary, each: keep });
@@ -200,11 +202,10 @@ struct SummaryBuilder<'a, F> {
     each: F,
 }
 
-impl<F: FnMut(MessageSummary)> Visitor for SummaryBuilder<'_, F> {
+impl<F: FnMut(&mut MessageSummary)> Visitor for SummaryBuilder<'_, F> {
     fn begin(&mut self, field: JsonField, first: u8) {
         let summary = &mut *self.summary;
         match (field, first) {
-            (JsonField::Message, _) => *summary = MessageSummary::default(),
             (_, b'n' | b'f') => {} // null and false count as missing
             (JsonField::Method, _) => summary.has_method = true,
             (JsonField::Error, _) => summary.has_error = true,
@@ -223,9 +224,12 @@ impl<F: FnMut(MessageSummary)> Visitor for SummaryBuilder<'_, F> {
         let summary = &mut *self.summary;
         let string = || unquote(text).unwrap_or_default();
         match (field, text) {
-            (JsonField::Message, _) => (self.each)(std::mem::take(summary)),
+            (JsonField::Message, _) => {
+                (self.each)(summary);
+                *summary = MessageSummary::default();
+            }
             (_, b"null") => {}
-            (JsonField::Id, _) => summary.id = Some(text.to_vec()),
+            (JsonField::Id, _) => summary.id = Some(SmallVec::from_slice(text)),
             (JsonField::ErrorCode, _) => summary.error_code = serde_json::from_slice(text).ok(),
             (JsonField::TaskId, _) => summary.task_id = serde_json::from_slice(text).ok(),
             (JsonField::TaskStatus, _) => {

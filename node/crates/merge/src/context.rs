@@ -4,7 +4,7 @@ use crate::gateway::{Client, MemberEvent};
 use crate::json;
 use crate::ledger::Ledger;
 use bytes::Bytes;
-use ringway_http::headers::{Headers, detach};
+use ringway_http::headers::Headers;
 use ringway_runtime::{MutexExt, random};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -67,7 +67,7 @@ impl Context {
     pub(crate) fn set_latest_headers(&self, headers: &Headers) {
         let mut headers = headers.clone();
         headers.retain(|name| !matches!(name.as_str(), "traceparent" | "tracestate"));
-        detach(&mut headers);
+        headers.shrink_to_fit();
         *self.latest_headers.locked() = Arc::new(headers);
     }
 

@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use hyper::Method;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header::{self, HeaderValue};
 use proto::id::{Principal, RouteId};
 use proto::wire::MemberSession;
 use ringway_config::Route;
-use ringway_http::forwarded::is_proxy_header;
-use ringway_http::headers::{EVENT_STREAM, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::forwarded::PROXY_HEADERS;
+use ringway_http::headers::{
+    EVENT_STREAM, FieldName, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID,
+};
 use ringway_http::response::Response;
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -104,13 +106,14 @@ impl Client {
     ) -> MemberRequest {
         let merged = self.current_route();
         let settings = merged.members.iter().find(|settings| settings.route == member);
-        let is_passed = |name: &HeaderName| {
+        let is_passed = |name: &FieldName| {
             COMMON_HEADERS.contains(&name.as_str())
-                || is_proxy_header(name)
-                || settings.is_some_and(|settings| settings.passed_headers.contains(name))
+                || PROXY_HEADERS.contains(name)
+                || settings
+                    .is_some_and(|settings| settings.passed_headers.iter().any(|passed| name == passed))
         };
-        let passed = client_headers.iter().filter(|(name, _)| is_passed(name));
-        let mut headers: Headers = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let mut headers = client_headers.clone_to_extend();
+        headers.retain(is_passed);
         headers.insert(header::ACCEPT, if method == Method::GET { EVENT_STREAM } else { JSON_OR_EVENTS });
         if method == Method::POST {
             headers.insert(header::CONTENT_TYPE, JSON);

@@ -2,7 +2,7 @@
 
 use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
 use super::link::{PeerStreamPermit, Peers};
-use crate::frames::decode_headers;
+use crate::frames::encode_headers;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use proto::id::{Fingerprint, NodeRef, RouteId};
@@ -65,7 +65,7 @@ impl Peers {
         }
         // Streams that may stay open for hours, and upgraded connections, use connections of their own.
         let listens = outgoing.method == Method::GET || outgoing.kind == RequestKind::Listens;
-        let is_upgrade = upgrade::is_upgrade_request(outgoing.headers.iter());
+        let is_upgrade = upgrade::is_upgrade_request(outgoing.headers);
         let lane = if listens || is_upgrade { Lane::Streams } else { Lane::Calls };
         let slot = match tokio::time::timeout_at(deadline, self.reserve_stream(outgoing.at, lane)).await {
             Ok(Ok(slot)) if slot.node() == outgoing.to => Arc::new(slot),
@@ -93,7 +93,7 @@ impl Peers {
             caller: outgoing.caller,
             method: outgoing.method.as_str(),
             target: outgoing.target,
-            headers: outgoing.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect(),
+            headers: encode_headers(outgoing.headers),
             client: outgoing.client,
             wants_upstream: outgoing.wants_upstream,
         };
@@ -159,7 +159,7 @@ async fn send(
         return Ok(Some(writer));
     }
     match payload {
-        RequestBody::Buffered(bytes) => write_buffered(writer, forward, bytes.clone()).await?,
+        RequestBody::Buffered(bytes) => write_buffered(writer, forward, bytes).await?,
         RequestBody::Streaming(_) => {
             let body = payload.take().ok_or(ForwardSendError::BodyConsumed)?;
             if let Err(error) = writer.write_message(forward).await {
@@ -203,17 +203,21 @@ fn read_response(
     }
     let mut response = Response::new(with_guard(reader.into_body(), slot));
     *response.status_mut() = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    *response.headers_mut() = decode_headers(&head.headers, frame);
+    *response.headers_mut() = Headers::from_unchecked(&head.headers);
     Ok(ForwardOutcome::Response { response, sessions: head.sessions })
 }
 
 async fn write_buffered(
     mut writer: FrameWriter,
     forward: &wire::ForwardHead<'_>,
-    body: Bytes,
+    body: &Bytes,
 ) -> Result<(), FrameError> {
-    writer.write_message(forward).await?;
-    writer.write_chunk(body).await?;
+    let mut body = BodyStream::Full(body.clone());
+    let frame = writer.encode_with_body(forward, &mut body).map_err(FrameError::Codec)?;
+    writer.write_chunk(frame).await?;
+    if let Some(large) = body.as_full().filter(|body| !body.is_empty()) {
+        writer.write_chunk(large.clone()).await?;
+    }
     writer.finish();
     Ok(())
 }

@@ -2,13 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use hyper::header::HeaderValue;
 use proto::wire::{
     CodecError, FRAME_HEAD_LEN, FrameHead, FrameKind, StreamCode, WireMessage, WireVersion, codec,
 };
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
 use ringway_http::body::{BodyError, BodyStream, poll_body};
 use ringway_http::headers::Headers;
+use ringway_http::join::split_small_body;
 use ringway_http::payload::RequestBody;
 use ringway_runtime::budget::{BUDGET, BudgetPriority};
 use serde::{Deserialize, Serialize};
@@ -51,11 +51,6 @@ impl Frame {
         codec::decode_payload(self.kind, &self.payload).map_err(FrameError::Codec)
     }
 
-    /// Converts a slice of the payload to `Bytes` without copying.
-    pub(crate) fn slice_ref(&self, borrowed: &[u8]) -> Bytes {
-        self.payload.slice_ref(borrowed)
-    }
-
     /// Returns the payload if this is a gossip message.
     pub(crate) fn into_gossip(self) -> Result<Bytes, FrameError> {
         if self.kind == FrameKind::Gossip {
@@ -66,18 +61,11 @@ impl Frame {
     }
 }
 
-/// Converts the headers of a received message, skipping invalid ones.
-pub fn decode_headers(listed: &proto::wire::Headers<'_>, frame: &Frame) -> Headers {
-    let mut headers = Headers::with_spare_capacity(listed.len());
-    for (name, value) in listed {
-        if let (Ok(name), Ok(value)) = (
-            ringway_http::headers::parse_name(name.as_bytes()),
-            HeaderValue::from_maybe_shared(frame.slice_ref(value)),
-        ) {
-            headers.append(name, value);
-        }
-    }
-    headers
+/// Returns the wire form of `headers`.
+pub fn encode_headers(headers: &Headers) -> proto::wire::Headers<'_> {
+    let mut pairs = Vec::with_capacity(16); // enough for most messages
+    pairs.extend(headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
+    pairs
 }
 
 /// The reason why the peer has stopped reading a stream.
@@ -112,6 +100,20 @@ impl FrameWriter {
     /// Encodes a message in the peer's wire version, without sending it.
     pub fn encode<M: WireMessage + Serialize>(&self, message: &M) -> Result<Vec<u8>, CodecError> {
         codec::encode_frame(message, self.version)
+    }
+
+    /// Like [`encode`](Self::encode), but moves a small `body` behind the message, which saves a write.
+    pub fn encode_with_body<M: WireMessage + Serialize>(
+        &self,
+        message: &M,
+        body: &mut BodyStream,
+    ) -> Result<Bytes, CodecError> {
+        let mut frame = self.encode(message)?;
+        if let Some((joined, [])) = body.as_full().map(|body| split_small_body(body)) {
+            frame.extend_from_slice(joined);
+            *body = BodyStream::Full(Bytes::new());
+        }
+        Ok(frame.into())
     }
 
     pub async fn write_chunk(&mut self, bytes: Bytes) -> Result<(), FrameError> {
@@ -251,6 +253,10 @@ impl FrameReader {
     }
 
     pub(super) async fn read_exact(&mut self, len: usize) -> Result<Bytes, FrameError> {
+        if self.buffered.is_empty() && len > 0 {
+            self.buffered =
+                self.read_chunk().await.map_err(FrameError::Read)?.ok_or(FrameError::Truncated)?;
+        }
         if self.buffered.len() < len {
             let mut gathered = BytesMut::from(std::mem::take(&mut self.buffered));
             while gathered.len() < len {

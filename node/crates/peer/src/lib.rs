@@ -39,7 +39,7 @@ pub use datagrams::ControlInbox;
 pub use duplex::relay_frames;
 pub use endpoint::{Greeting, PeerEndpoint};
 pub use forward::{ForwardOutcome, ForwardRequest};
-pub use frames::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, decode_headers};
+pub use frames::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
 pub use lifeline::{ConnectResult, LifelineEvent, Lifelines};
 pub use link::Peers;
 pub use probe::PeerProbeResult;

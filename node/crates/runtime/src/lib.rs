@@ -9,6 +9,7 @@ pub mod cores;
 mod counts;
 pub mod file_watch;
 mod locked;
+mod pin_in_place;
 mod poll_on_wake;
 mod random;
 pub mod resolver;
@@ -21,6 +22,7 @@ pub use backoff::Backoff;
 pub use client_network::client_network;
 pub use counts::CountMap;
 pub use locked::MutexExt;
+pub use pin_in_place::pin_in_place;
 pub use poll_on_wake::PollOnWake;
 pub use random::random;
 pub use text::{

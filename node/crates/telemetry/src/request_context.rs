@@ -1,8 +1,8 @@
 //! The task-local context of a request. It adds fields to every log line ([`logging`](super::logging)) and to the audit
 //! trail, on both the entry node and the session's owner.
 
+use arrayvec::ArrayVec;
 use bytes::Bytes;
-use hyper::header::HeaderValue;
 use proto::id::short_id;
 use ringway_config::Route;
 use ringway_http::headers::{Headers, SESSION_ID};
@@ -37,8 +37,8 @@ pub struct RequestContext {
 #[derive(Default)]
 struct RequestFields {
     route: Option<Arc<Route>>,
-    /// The full session id. Only its short form is ever shown.
-    session: Option<HeaderValue>,
+    /// The beginning of the session id. Only its short form is ever shown.
+    session: Option<ArrayVec<u8, SESSION_SHOWN_MAX>>,
     message: Bytes,
     /// Parsed from `message` for the first log line.
     tool: OnceCell<Option<String>>,
@@ -60,7 +60,7 @@ impl RequestContext {
     /// Sets the request's route, and the session id from its headers.
     pub fn with_request(self, route: Option<&Arc<Route>>, headers: &Headers) -> Self {
         let route = route.cloned();
-        let session = headers.get(SESSION_ID).cloned();
+        let session = session_prefix(headers);
         Self { known: Mutex::new(RequestFields { route, session, ..RequestFields::default() }), ..self }
     }
 
@@ -95,10 +95,13 @@ impl RequestContext {
 
 impl RequestFields {
     fn session(&self) -> Option<String> {
-        let whole = self.session.as_ref()?.as_bytes();
-        let beginning = whole.get(..SESSION_SHOWN_MAX).unwrap_or(whole);
-        Some(short_id(std::str::from_utf8(beginning).ok()?).to_owned())
+        Some(short_id(str::from_utf8(self.session.as_ref()?).ok()?).to_owned())
     }
+}
+
+fn session_prefix(headers: &Headers) -> Option<ArrayVec<u8, SESSION_SHOWN_MAX>> {
+    let id = headers.get(SESSION_ID)?.as_bytes();
+    Some(id.first_chunk().map_or_else(|| id.iter().copied().collect(), |prefix| ArrayVec::from(*prefix)))
 }
 
 /// Returns the context of the request that this task serves, if any.
@@ -129,7 +132,7 @@ pub fn set_route(route: &Arc<Route>) {
 pub fn set_session(headers: &Headers) {
     update(|known| {
         if known.session.is_none() {
-            known.session = headers.get(SESSION_ID).cloned();
+            known.session = session_prefix(headers);
         }
     });
 }

@@ -13,6 +13,7 @@ use opentelemetry::trace::{Link, SpanKind, Status};
 use opentelemetry::{InstrumentationScope, KeyValue, Value};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
+use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, BodyFormat, IdHash, ResponseOutcome, Summarizer};
@@ -105,7 +106,7 @@ impl Span {
     }
 
     /// Records the MCP request or notification in `body`, if there is exactly one.
-    pub fn set_message(&mut self, body: &[u8], protocol_version: Option<&HeaderValue>) {
+    pub fn set_message(&mut self, body: &[u8], protocol_version: Option<&FieldValue>) {
         let Some(method) = string_at(body, &["method"]) else { return };
         let target_key = match method.as_str() {
             "tools/call" => {
@@ -123,7 +124,7 @@ impl Span {
             self.set_attribute(key, target);
         }
         self.set_attribute("mcp.method.name", method);
-        if let Some(Ok(version)) = protocol_version.map(HeaderValue::to_str) {
+        if let Some(Ok(version)) = protocol_version.map(FieldValue::to_str) {
             self.set_attribute("mcp.protocol.version", truncated(version));
         }
         self.0.progress = Progress::Untracked;

@@ -4,6 +4,7 @@
 
 use hyper::header::{HeaderName, HeaderValue};
 use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
+use ringway_http::headers::FieldValue;
 
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 pub(super) const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -29,7 +30,7 @@ impl TraceContext {
     }
 
     /// Parses the header's values. Returns `None` unless there is exactly one and it is valid.
-    pub(super) fn from_values<'a>(mut lines: impl Iterator<Item = &'a HeaderValue>) -> Option<Self> {
+    pub(super) fn from_values<'a>(mut lines: impl Iterator<Item = &'a FieldValue>) -> Option<Self> {
         match (lines.next(), lines.next()) {
             (Some(line), None) => Self::parse(line.as_bytes()),
             _ => None,
@@ -83,12 +84,13 @@ impl From<TraceContext> for SpanContext {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringway_http::headers::AsFieldValue;
 
     const GIVEN: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     fn of(lines: &[&str]) -> Option<TraceContext> {
         let values: Vec<_> = lines.iter().map(|line| HeaderValue::from_str(line).expect("plain")).collect();
-        TraceContext::from_values(values.iter())
+        TraceContext::from_values(values.iter().map(AsFieldValue::as_field_value))
     }
 
     #[test]

@@ -12,6 +12,7 @@ use hyper::header::HeaderValue;
 use memchr::memmem::Finder;
 use opentelemetry::trace::SpanKind;
 use ring::rand::{SecureRandom, SystemRandom};
+use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION};
 use ringway_mcp as mcp;
 use std::borrow::Cow;
@@ -77,7 +78,7 @@ impl Traces {
     /// Starts a child span, if the request is sampled. `lines` are its [`TRACEPARENT`] headers.
     pub fn child<'a>(
         &self,
-        lines: impl Iterator<Item = &'a HeaderValue>,
+        lines: impl Iterator<Item = &'a FieldValue>,
         kind: SpanKind,
         name: &'static str,
     ) -> Option<Span> {
@@ -118,7 +119,7 @@ impl ActiveTracer {
                     span.0.link = header_parent.filter(|link| *link != parent);
                     span.inject(headers);
                     if let Some(state) =
-                        meta_field(body, "tracestate").and_then(|state| state.try_into().ok())
+                        meta_field(body, "tracestate").and_then(|state| HeaderValue::try_from(state).ok())
                     {
                         headers.insert(TRACESTATE, state);
                     } else if header_parent.is_none_or(|link| link.trace != parent.trace) {

@@ -12,7 +12,6 @@ use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use receiver::listen;
 use replies::PendingPosts;
-use ringway_http::headers;
 use ringway_http::headers::{Headers, JSON, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID};
 use sender::SseSender;
 use std::sync::Arc;
@@ -34,7 +33,7 @@ pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe
         return Err(Refusal::not_run(Reason::UpstreamUnreachable).into());
     };
     let (listening, endpoint, cookies) = opened?;
-    headers::detach(&mut headers); // retained for the whole session, which may last hours
+    headers.shrink_to_fit(); // retained for the whole session, which may last hours
     let replies = Arc::new(PendingPosts::default());
     let speaking = SseSender::new(replica, endpoint, headers, cookies, replies.clone());
     let (to, messages) = mpsc::channel(CHANNEL_CAPACITY);
@@ -62,7 +61,7 @@ fn session_headers(sent: &Headers) -> Headers {
         header::ACCEPT,
     ];
     let mut headers = sent.clone();
-    headers.retain(|name| !PER_REQUEST_HEADERS.contains(name));
+    headers.retain(|name| PER_REQUEST_HEADERS.iter().all(|own| name != own));
     headers.insert(header::CONTENT_TYPE, JSON);
     headers
 }

@@ -41,7 +41,7 @@ use pipe::{OpenPipeError, Pipe, PipeState};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal, StateContent, StateId, StateRef};
 use ringway_config::{ChildCommand, ServedRoutes, Upstream};
-use ringway_http::headers::{Headers, SESSION_ID};
+use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_merge::{Gateway, Ledger};
@@ -117,12 +117,10 @@ impl Upstreams {
     ) -> Result<Response, Refusal> {
         match (&replica.upstream, replica.http()) {
             (Upstream::Http(_), Some(http)) => http.send(request).await,
-            (Upstream::Stdio(command), _) => {
-                Box::pin(self.send_to_child(replica, command, request.into_owned_headers())).await
-            }
-            (Upstream::Merged, _) => Box::pin(self.send_to_merger(request.into_owned_headers())).await,
+            (Upstream::Stdio(command), _) => Box::pin(self.send_to_child(replica, command, request)).await,
+            (Upstream::Merged, _) => Box::pin(self.send_to_merger(request)).await,
             (Upstream::Http(_) | Upstream::HttpSse(_), _) => {
-                Box::pin(self.send_by_sse(replica, request.into_owned_headers())).await
+                Box::pin(self.send_by_sse(replica, request)).await
             }
         }
     }
@@ -130,7 +128,7 @@ impl Upstreams {
     async fn send_by_sse(
         &self,
         replica: &Arc<Replica>,
-        request: UpstreamRequest<'_, Headers>,
+        request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
         if mcp::is_modern(&request.headers) {
             return Ok(bridge::reject_sessionless(request.body));
@@ -147,7 +145,7 @@ impl Upstreams {
         &self,
         replica: &Replica,
         command: &Arc<ChildCommand>,
-        mut request: UpstreamRequest<'_, Headers>,
+        mut request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
         let launch = LaunchSpec {
             route: request.route.path.clone(),
@@ -206,7 +204,7 @@ impl Upstreams {
     async fn detect_session_support(
         &self,
         launch: &LaunchSpec,
-        request: &UpstreamRequest<'_, Headers>,
+        request: &UpstreamRequest<'_>,
     ) -> SessionSupport {
         if request.route.keeps_state() {
             return SessionSupport::Unknown; // a probe would leave a saved state behind

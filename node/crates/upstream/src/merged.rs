@@ -6,7 +6,6 @@ use super::pipe::{Pipe, PipeState, ServerBoundMessage};
 use super::request::UpstreamRequest;
 use proto::id::Principal;
 use proto::wire::{MemberSession, Reason, Refusal};
-use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_merge::{Client, Merger};
@@ -19,10 +18,7 @@ pub const MERGED_START_TIMEOUT: Duration = Duration::from_secs(120);
 const CHANNEL_CAPACITY: usize = 16;
 
 impl Upstreams {
-    pub(super) async fn send_to_merger(
-        &self,
-        request: UpstreamRequest<'_, Headers>,
-    ) -> Result<Response, Refusal> {
+    pub(super) async fn send_to_merger(&self, request: UpstreamRequest<'_>) -> Result<Response, Refusal> {
         if mcp::is_modern(&request.headers) {
             return Ok(bridge::reject_sessionless(request.body));
         }

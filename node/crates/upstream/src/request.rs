@@ -4,31 +4,27 @@ use hyper::{Method, header};
 use proto::id::Principal;
 use proto::wire::{MemberSession, StateRef};
 use ringway_config::Route;
-use ringway_http::headers::{HeaderOverlay, Headers};
+use ringway_http::headers::{Headers, NameSet};
 use ringway_http::payload::RequestBody;
 use std::net::IpAddr;
 
 /// Headers that apply to one connection and are never forwarded (RFC 9110, 7.6.1).
-const HOP_BY_HOP: [header::HeaderName; 9] = [
-    header::CONNECTION,
-    header::HeaderName::from_static("keep-alive"),
-    header::PROXY_AUTHENTICATE,
-    header::PROXY_AUTHORIZATION,
-    header::HeaderName::from_static("proxy-connection"),
-    header::TE,
-    header::TRAILER,
-    header::TRANSFER_ENCODING,
-    header::UPGRADE,
-];
-
-fn is_hop_by_hop(name: &header::HeaderName) -> bool {
-    matches!(name.as_str().len(), 2 | 7 | 10 | 16 | 17 | 18 | 19) && HOP_BY_HOP.contains(name)
-}
+const HOP_BY_HOP: NameSet = NameSet::new(&[
+    "connection",
+    "keep-alive",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+]);
 
 /// Removes hop-by-hop headers, including those that `Connection` lists.
 pub fn strip_hop_by_hop(headers: &mut Headers) {
     // Most messages have none.
-    if !headers.names().any(is_hop_by_hop) {
+    if !headers.contains_any(&HOP_BY_HOP) {
         return;
     }
     let lists = headers.get_all(header::CONNECTION).filter_map(|value| value.to_str().ok());
@@ -38,18 +34,19 @@ pub fn strip_hop_by_hop(headers: &mut Headers) {
     let mut listed: Vec<_> = names.map(str::to_ascii_lowercase).collect();
     listed.sort_unstable(); // there may be thousands
     headers.retain(|name| {
-        !is_hop_by_hop(name) && listed.binary_search_by(|one| one.as_str().cmp(name.as_str())).is_err()
+        !HOP_BY_HOP.contains(name)
+            && listed.binary_search_by(|one| one.as_bytes().cmp(name.as_bytes())).is_err()
     });
 }
 
-/// A request to an upstream. `H` is an overlay on the client's headers, or an owned list.
+/// A request to an upstream.
 #[derive(Debug)]
-pub struct UpstreamRequest<'a, H = HeaderOverlay<'a>> {
+pub struct UpstreamRequest<'a> {
     pub route: &'a Route,
     pub method: Method,
     /// Path and query as a client would send them to the route.
     pub target: &'a str,
-    pub headers: H,
+    pub headers: Headers,
     pub body: &'a RequestBody,
     /// The caller, if each caller has its own server.
     pub caller: Option<Principal>,
@@ -65,11 +62,4 @@ pub struct MergerStart {
     /// The member sessions to continue.
     pub members: Vec<MemberSession>,
     pub client_ip: Option<IpAddr>,
-}
-
-impl<'a> UpstreamRequest<'a> {
-    pub(super) fn into_owned_headers(self) -> UpstreamRequest<'a, Headers> {
-        let UpstreamRequest { route, method, target, headers, body, caller, state, merger } = self;
-        UpstreamRequest { route, method, target, headers: headers.to_headers(), body, caller, state, merger }
-    }
 }

@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use ringway_http::headers::Headers;
 use ringway_mcp::{
-    self as mcp, BodyFormat, CallKind, MessageSummary, ParsedCall, ResponseOutcome, Summarizer,
+    self as mcp, BodyFormat, CallKind, MessageSummary, ParsedCall, ParsedCalls, ResponseOutcome, Summarizer,
 };
 use ringway_telemetry::CallOutcome;
 
@@ -32,7 +32,7 @@ impl TrackedCall {
 }
 
 impl Outcomes {
-    pub(super) fn new(called: Vec<ParsedCall>) -> Self {
+    pub(super) fn new(called: ParsedCalls) -> Self {
         let calls =
             called.into_iter().map(|called| TrackedCall { called, ended: None, task: None }).collect();
         Self { calls, status: None, summarizer: None, is_unreadable: false }

@@ -12,10 +12,10 @@ use hyper::body::Body;
 use hyper::header::{self, HeaderValue};
 use hyper::http::Extensions;
 use hyper::{Method, StatusCode, Uri, Version};
-use ringway_http::body::BodyStream;
+use ringway_http::body::{BodyStream, with_guard};
 use ringway_http::headers;
-use ringway_http::headers::Headers;
-use ringway_http::join::{JOINED_LEN_MAX, append_small_body};
+use ringway_http::headers::{FieldValue, Headers, NameSet};
+use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::read_more::poll_read_more;
 use ringway_http::request::{IncomingBody, Request};
 use ringway_http::response::{Response, ResponseHead};
@@ -47,15 +47,17 @@ pub(in crate::front) enum FastPathExit {
 }
 
 /// Serves requests in sequence until `shutdown` completes and the request in flight is finished. Waits at most
-/// `read_timeout` for the rest of a partial request.
-pub(in crate::front) async fn serve<Fut>(
+/// `read_timeout` for the rest of a partial request. The handler returns a response, and a guard that is held until the
+/// response has been sent.
+pub(in crate::front) async fn serve<Fut, Guard>(
     socket: &mut Socket,
     handler: impl Fn(Request) -> Fut,
     read_timeout: Duration,
     mut shutdown: impl Future<Output = ()> + Unpin,
 ) -> FastPathExit
 where
-    Fut: Future<Output = Response>,
+    Fut: Future<Output = (Response, Guard)>,
+    Guard: Send + Unpin + 'static,
 {
     let mut buffer = BytesMut::new();
     loop {
@@ -91,7 +93,7 @@ where
                 Err(_) => return FastPathExit::Closed,
             }
         };
-        let answered = {
+        let (answered, guard) = {
             let mut answering = pin!(handler(request));
             tokio::select! {
                 biased;
@@ -100,10 +102,12 @@ where
             }
         };
         if answered.extensions().get::<LongLived>().is_some() {
-            return FastPathExit::LongLived(answered);
+            return FastPathExit::LongLived(answered.map(|body| with_guard(body, guard)));
         }
         let is_over = poll_fn(|cx| Poll::Ready(Pin::new(&mut shutdown).poll(cx).is_ready())).await;
-        match write_response(socket, &mut buffer, answered, is_over).await {
+        let written = write_response(socket, &mut buffer, answered, is_over).await;
+        drop(guard);
+        match written {
             Ok(true) => {}
             Ok(false) => return close(socket).await,
             Err(_) => return FastPathExit::Closed,
@@ -136,8 +140,7 @@ pub(crate) fn take_request(buffer: &mut BytesMut) -> Result<Option<Request>, Nee
     parsed.map(|parsed| parsed.map(|(request, _)| request))
 }
 
-/// Parses the request at the start of `read`, and returns it with its length. Header values and body are slices of
-/// `read`.
+/// Parses the request at the start of `read`, and returns it with its length. The body is a slice of `read`.
 fn parse(read: &Bytes) -> Result<Option<(Request, usize)>, NeedsHyper> {
     let mut header_slots = [MaybeUninit::uninit(); HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
@@ -155,19 +158,14 @@ fn parse(read: &Bytes) -> Result<Option<(Request, usize)>, NeedsHyper> {
         "DELETE" => Method::DELETE,
         _ => return Err(NeedsHyper),
     };
-    let body_len = body_len(parsed.headers)?;
+    let headers = Headers::from_parsed(parsed.headers, head_len).ok_or(NeedsHyper)?;
+    let body_len = body_len(&headers).ok_or(NeedsHyper)?;
     // The client controls the length, so it may overflow.
     let Some(len) = head_len.checked_add(body_len).filter(|len| *len <= LEN_MAX) else {
         return Err(NeedsHyper);
     };
     if read.len() < len {
         return Ok(None);
-    }
-    let mut headers = Headers::with_spare_capacity(parsed.headers.len());
-    for header in parsed.headers.iter() {
-        let name = headers::parse_name(header.name.as_bytes()).map_err(|_| NeedsHyper)?;
-        let value = HeaderValue::from_maybe_shared(read.slice_ref(header.value)).map_err(|_| NeedsHyper)?;
-        headers.append(name, value);
     }
     let uri = Uri::from_maybe_shared(read.slice_ref(target.as_bytes())).map_err(|_| NeedsHyper)?;
     let body = IncomingBody::Buffered(read.slice(head_len..len));
@@ -177,28 +175,15 @@ fn parse(read: &Bytes) -> Result<Option<(Request, usize)>, NeedsHyper> {
 }
 
 /// Returns the `Content-Length`, unless other headers affect framing or the connection (RFC 9112, 6.3).
-fn body_len(headers: &[httparse::Header<'_>]) -> Result<usize, NeedsHyper> {
-    let mut len = None;
-    for header in headers {
-        let is = |name: &str| header.name.eq_ignore_ascii_case(name);
-        match header.name.len() {
-            14 if is("content-length") => {
-                let digits = std::str::from_utf8(header.value).map_err(|_| NeedsHyper)?;
-                if len.is_some() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-                    return Err(NeedsHyper);
-                }
-                len = Some(digits.parse().map_err(|_| NeedsHyper)?);
-            }
-            17 if is("transfer-encoding") => return Err(NeedsHyper),
-            10 if is("connection") && !header.value.eq_ignore_ascii_case(b"keep-alive") => {
-                return Err(NeedsHyper);
-            }
-            7 if is("upgrade") => return Err(NeedsHyper),
-            6 if is("expect") => return Err(NeedsHyper),
-            _ => {}
-        }
+fn body_len(headers: &Headers) -> Option<usize> {
+    const NEED_HYPER: NameSet = NameSet::new(&["transfer-encoding", "upgrade", "expect"]);
+    let is_keep_alive = |value: &FieldValue| value.as_bytes().eq_ignore_ascii_case(b"keep-alive");
+    if headers.contains_any(&NEED_HYPER) || !headers.get_all(header::CONNECTION).all(is_keep_alive) {
+        return None;
     }
-    Ok(len.unwrap_or(0))
+    let mut lengths = headers.get_all(header::CONTENT_LENGTH);
+    let Some(len) = lengths.next() else { return Some(0) };
+    headers::parse_length(len.as_bytes()).filter(|_| lengths.next().is_none())?.try_into().ok()
 }
 
 async fn read_more(socket: &mut Socket, buffer: &mut BytesMut) -> io::Result<usize> {
@@ -232,11 +217,14 @@ async fn write_response(
     }
     let keep_alive = head.headers.get(header::CONNECTION).is_none_or(|value| value != "close");
     let has_body = !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-    let len = body.size_hint().exact();
-    let written = write_head(head, len.filter(|_| has_body), has_body);
     if !has_body {
-        socket.write_all(&written).await?;
-        socket.flush().await?;
+        body = BodyStream::Full(Bytes::new());
+    }
+    let len = body.size_hint().exact();
+    let joined_len = body.as_full().map_or(0, |data| split_small_body(data).0.len());
+    let written = write_head(head, len.filter(|_| has_body), has_body, joined_len);
+    if let Some(data) = body.as_full() {
+        write_data(socket, written, data, false).await?;
         return Ok(keep_alive);
     }
     let mut left = len;
@@ -254,7 +242,7 @@ async fn write_response(
                     *left = left.checked_sub(data.len() as u64).ok_or(io::ErrorKind::InvalidData)?;
                 }
                 let before = first.take().unwrap_or_default();
-                write_data(socket, before, data, len.is_none()).await?;
+                write_data(socket, before, &data, len.is_none()).await?;
             }
             BodyEvent::Pending => {
                 let before = first.take().unwrap_or_default();
@@ -281,16 +269,12 @@ async fn write_response(
     }
 }
 
-async fn write_data(
-    socket: &mut Socket,
-    mut before: Vec<u8>,
-    mut data: Bytes,
-    is_chunk: bool,
-) -> io::Result<()> {
+async fn write_data(socket: &mut Socket, mut before: Vec<u8>, data: &[u8], is_chunk: bool) -> io::Result<()> {
     if is_chunk {
         before.extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
     }
-    append_small_body(&mut before, &mut data);
+    let (joined, data) = split_small_body(data);
+    before.extend_from_slice(joined);
     let after: &[u8] = if is_chunk { b"\r\n" } else { b"" };
     if data.is_empty() {
         before.extend_from_slice(after);
@@ -336,9 +320,9 @@ async fn next_frame(
     .await
 }
 
-fn write_head(mut head: ResponseHead, len: Option<u64>, has_body: bool) -> Vec<u8> {
-    let body_len = len.and_then(|len| usize::try_from(len).ok()).filter(|len| *len <= JOINED_LEN_MAX);
-    let mut written = Vec::with_capacity(512 + body_len.unwrap_or(0));
+/// Encodes a head, and leaves room for `joined_len` bytes of the body.
+fn write_head(mut head: ResponseHead, len: Option<u64>, has_body: bool, joined_len: usize) -> Vec<u8> {
+    let mut written = Vec::with_capacity(2 * FIXED_LINES_LEN + head.headers.written_len_max() + joined_len);
     match head.status {
         StatusCode::OK => written.extend_from_slice(b"HTTP/1.1 200 OK\r\n"),
         status => {
@@ -356,7 +340,7 @@ fn write_head(mut head: ResponseHead, len: Option<u64>, has_body: bool) -> Vec<u
     if !head.headers.contains_key(header::DATE) {
         write_date(&mut written);
     }
-    headers::write(head.headers.iter(), &mut written);
+    head.headers.write(&mut written);
     written
 }
 

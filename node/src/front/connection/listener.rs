@@ -121,14 +121,14 @@ impl Listener {
     pub(crate) async fn run<F, Fut>(mut self, handler: F, stop: CancellationToken)
     where
         F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Response> + Send + Unpin + 'static,
+        Fut: Future<Output = Response> + Send + 'static,
     {
         self.accept_until(handler, stop.cancelled()).await.await;
     }
 
     /// Accepts until `stop`, then closes the port. The returned future closes each connection once it is idle.
     ///
-    /// `Fut` is `Unpin`, and so boxed, to keep the task of an idle connection small.
+    /// `Fut` must be small or boxed, since the task of an idle connection has room for it.
     pub(crate) async fn accept_until<F, Fut>(
         &mut self,
         handler: F,
@@ -136,7 +136,7 @@ impl Listener {
     ) -> Pin<Box<dyn Future<Output = ()> + Send>>
     where
         F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Response> + Send + Unpin + 'static,
+        Fut: Future<Output = Response> + Send + 'static,
     {
         let Port::Open(listener) = std::mem::replace(&mut self.port, Port::Closed) else {
             return Box::pin(async {});
@@ -240,7 +240,7 @@ struct ListenerShared<F> {
 impl<F, Fut> ListenerShared<F>
 where
     F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Response> + Send + Unpin + 'static,
+    Fut: Future<Output = Response> + Send + 'static,
 {
     /// Serves one connection until it ends, is evicted, or is handed to [`long_lived`].
     async fn serve_connection(
@@ -366,8 +366,8 @@ where
             let answering = guard.mark_complete().map(|()| (self.handler)(from, guard.clone(), request));
             async move {
                 match answering {
-                    Ok(answering) => attach_guard(answering.await, guard),
-                    Err(full) => attach_guard(EarlyReject::Full(full).to_response(), guard),
+                    Ok(answering) => (answering.await, guard),
+                    Err(full) => (EarlyReject::Full(full).to_response(), guard),
                 }
             }
         };

@@ -9,7 +9,6 @@ use http_body_util::BodyExt;
 use hyper::header::{self, HeaderValue};
 use hyper::{StatusCode, Version};
 use hyper_util::rt::TokioIo;
-use ringway_http::headers;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
@@ -114,7 +113,7 @@ fn write_head(status: StatusCode, mut headers: Headers) -> Vec<u8> {
     }
     let reason = status.canonical_reason().unwrap_or_default();
     let mut head = format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).into_bytes();
-    headers::write(headers.iter(), &mut head);
+    headers.write(&mut head);
     head
 }
 

@@ -48,7 +48,7 @@ pub(in crate::front) fn preflight(headers: &Headers, methods: &'static str) -> O
     cors.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(methods));
     // MCP servers choose header names (`Mcp-Param-*`), so every requested header is allowed.
     if let Some(asked) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
-        cors.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, asked.clone());
+        cors.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, asked);
     }
     cors.insert(header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE);
     // An allowed page of a public site may also call a node in a private network.
@@ -124,7 +124,7 @@ mod tests {
             (header::ACCESS_CONTROL_REQUEST_METHOD, HeaderValue::from_static("POST")),
         ]);
         let cors = |headers: &Headers| {
-            preflight(headers, "GET").expect("it asks").headers().get(ALLOW_PRIVATE_NETWORK).cloned()
+            preflight(headers, "GET").expect("it asks").headers().get_owned(ALLOW_PRIVATE_NETWORK)
         };
         assert_eq!(cors(&headers), None);
         headers.insert(REQUEST_PRIVATE_NETWORK, HeaderValue::from_static("true"));

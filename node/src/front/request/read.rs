@@ -70,8 +70,7 @@ fn check_len(request: &Request) -> Result<(), Rejection> {
     if target > TARGET_LEN_MAX {
         return Err(Rejection::LongTarget);
     }
-    let lines = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-    if target + lines.sum::<usize>() > HEAD_LEN_MAX { Err(Rejection::LongHead) } else { Ok(()) }
+    if request.headers.is_longer_than(HEAD_LEN_MAX - target) { Err(Rejection::LongHead) } else { Ok(()) }
 }
 
 fn check_method(request: &Request, allowed_methods: &'static str) -> Result<(), Rejection> {
@@ -245,7 +244,9 @@ impl Front {
             // A step of the upstream's own login.
             None => (Affinity::Anyone, SessionlessPolicy::Forward),
         };
-        request_context::set_session(&headers); // an HTTP+SSE client's session id was in the query
+        if endpoint == Some(Endpoint::Messages) {
+            request_context::set_session(&headers); // the session id was in the query
+        }
         // GET and DELETE are idempotent.
         let kind = message.as_ref().map_or(RequestKind::Repeatable, |message| message.kind);
         if kind == RequestKind::Listens {

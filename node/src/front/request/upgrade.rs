@@ -95,7 +95,7 @@ pub(crate) fn requested_protocol(version: Version, headers: &Headers) -> Option<
     let names = wish.to_str().ok()?.split(',').filter_map(|protocol| protocol.split('/').next());
     let is_http =
         names.map(str::trim).any(|name| IGNORED_PROTOCOLS.iter().any(|one| name.eq_ignore_ascii_case(one)));
-    (version == Version::HTTP_11 && is_asked && !is_http).then(|| wish.clone())
+    (version == Version::HTTP_11 && is_asked && !is_http).then(|| wish.to_value())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_http::body::{BodyError, BodyStream, NextChunk, full, poll_body};
-use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID, detach};
+use ringway_http::headers::{EVENT_STREAM, LAST_EVENT_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -398,7 +398,7 @@ impl RouterResumer {
         match request.affinity {
             Affinity::Session(_) => {
                 if request.method == Method::GET {
-                    detach(&mut request.headers); // copied only for requests that may wait long
+                    request.headers.shrink_to_fit(); // copied only for requests that may wait long
                 }
                 Some(Self {
                     router: front.router.clone(),

@@ -87,7 +87,9 @@ impl Front {
                 let (head, body) = response.into_parts();
                 return Ok(Some(Rescued::Events(head, body)));
             }
-            _ if waited_for && !is_stream => return buffer_response(response, request).await,
+            _ if waited_for && !is_stream && response.body().as_full().is_none() => {
+                return buffer_response(response, request).await;
+            }
             // Includes compressed streams, whose events can't be parsed and must not be buffered.
             SessionlessPolicy::Forward | SessionlessPolicy::Discover | SessionlessPolicy::Unknown => response,
         })))

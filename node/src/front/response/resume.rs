@@ -41,8 +41,7 @@ impl Front {
         head: &mut ResponseHead,
         calls: &Calls,
     ) -> Option<CallIds> {
-        let primes =
-            head.headers.remove(ACCEPTS_PRIMING).is_some() || mcp::has_priming_events(&request.headers);
+        let primes = head.headers.remove(ACCEPTS_PRIMING) || mcp::has_priming_events(&request.headers);
         if mcp::is_modern(&request.headers)
             || matches!(request.affinity, Affinity::Open)
             || self.cluster.topology().view.wire() < WireVersion::CALL_EVENT_IDS

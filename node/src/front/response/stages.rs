@@ -13,7 +13,7 @@ use hyper::{StatusCode, Version};
 use proto::core::routing::Hop;
 use proto::wire::{Reason, Refusal};
 use ringway_config::Endpoint;
-use ringway_http::body::with_guard;
+use ringway_http::body::while_streaming;
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_telemetry::{ANSWERED, ServedBy, request_context};
@@ -84,10 +84,10 @@ impl Front {
         // 7. Count, log and trace the request.
         let took = self.report(&mut response, outcome, record);
         // 8. Follow the body to its end, for the calls' outcomes and the gauge of open streams.
-        let open = OpenStreamGuard::new(self.metrics.clone());
+        let open = || OpenStreamGuard::new(self.metrics.clone());
         match record.calls.take() {
             Some(calls) => calls.track_response(response, took, open),
-            None => response.map(|body| with_guard(body, open)),
+            None => response.map(|body| while_streaming(body, open)),
         }
     }
 

@@ -7,7 +7,6 @@ use hyper::header::{self, HeaderValue};
 use proto::id::SessionId;
 use proto::wire::{Caller, RequestKind};
 use ringway_config::Route;
-use ringway_http::headers;
 use ringway_http::headers::{EVENT_STREAM, Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID, PROTOCOL_VERSION};
 use ringway_http::payload::RequestBody;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ pub(super) fn get_headers(sent: &Headers) -> Headers {
     for of_a_post in [LAST_EVENT_ID, header::CONTENT_LENGTH, header::CONTENT_TYPE, header::ACCEPT_ENCODING] {
         headers.remove(of_a_post);
     }
-    headers::detach(&mut headers);
+    headers.shrink_to_fit();
     headers.insert(header::ACCEPT, EVENT_STREAM);
     headers
 }
@@ -46,7 +45,7 @@ pub(super) fn get_request(
 ) -> RoutedRequest {
     RoutedRequest {
         route: route.clone(),
-        affinity: Affinity::Session(Box::new(id.clone())),
+        affinity: Affinity::Session(Arc::new(id.clone())),
         kind,
         uid: 0, // never forwarded
         sent: ForwardHistory::default(),

@@ -12,7 +12,8 @@ use hyper::header::HeaderValue;
 use proto::core::link::Observation;
 use proto::wire::{Reason, Record, Refusal, StateRef};
 use ringway_config::{Route, Upstream};
-use ringway_http::headers::{self, Headers, PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::headers::FieldValue;
+use ringway_http::headers::{Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_mcp as mcp;
 use ringway_upstream::request::MergerStart;
 use ringway_upstream::{MERGED_START_TIMEOUT, Replica};
@@ -56,7 +57,7 @@ impl<'a> HandshakeReplay<'a> {
         mut headers: Headers,
         state: Option<StateRef>,
     ) -> Self {
-        let negotiated = headers.remove(PROTOCOL_VERSION);
+        let negotiated = headers.take(PROTOCOL_VERSION);
         let body = match &*record.initialize {
             [] => substitute_initialize(negotiated.as_ref()),
             recorded => Bytes::copy_from_slice(recorded),
@@ -116,7 +117,7 @@ impl<'a> HandshakeReplay<'a> {
             status => return Err(inconclusive_failure(Refusal::not_run(Reason::UpstreamStatus(status)))),
         }
         let cookies = response_cookies(&at.0, response.headers());
-        let session = response.headers().get(SESSION_ID).map(headers::detached_copy);
+        let session = response.headers().get(SESSION_ID).map(FieldValue::to_value);
         // Held from here on, so that a failed or cancelled handshake leaves no child process behind.
         let place = session.map(|session| self.backends.attach_session(at.0.clone(), session, cookies));
         drop(at);

@@ -17,6 +17,7 @@ use proto::core::link::{
 use proto::core::routing::OnLoss;
 use proto::wire::{GoneReason, Ms, Reason, Record, Refusal};
 use ringway_config::Route;
+use ringway_http::headers::AsFieldValue;
 use ringway_http::headers::{JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use ringway_runtime::MutexExt;
 use ringway_telemetry::LossLabels;
@@ -195,8 +196,8 @@ impl RepairRun {
         // The old session's cookie would lead a balancer to the server that has failed.
         let cookies = self.current_upstream().map(UpstreamSession::cookies).unwrap_or_default();
         let mut headers = self.prober.headers.clone();
-        if let Some(others) = headers.remove(header::COOKIE).and_then(|own| cookies.without_overridden(&own))
-        {
+        let own = headers.take(header::COOKIE);
+        if let Some(others) = own.and_then(|own| cookies.without_overridden(own.as_field_value())) {
             headers.insert(header::COOKIE, others);
         }
         let SessionRecovery { saver, backends, table, cluster, .. } = &*self.recovery;

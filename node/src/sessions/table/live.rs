@@ -14,7 +14,7 @@ use proto::core::routing::OnLoss;
 use proto::id::Nonce;
 use proto::wire::{Ms, SessionOrigin};
 use ringway_config::Route;
-use ringway_http::headers::{Headers, PROTOCOL_VERSION, detached_copy};
+use ringway_http::headers::{Headers, PROTOCOL_VERSION};
 use ringway_mcp as mcp;
 use ringway_runtime::{MutexExt, clock};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -174,10 +174,10 @@ impl LiveSession {
 
     pub(in crate::sessions) fn record_credentials(&self, headers: &Headers) {
         let Some(shown) = headers.get(AUTHORIZATION) else { return };
-        let known = self.credentials.get_or_init(|| Box::new(Mutex::new(detached_copy(shown))));
+        let known = self.credentials.get_or_init(|| Box::new(Mutex::new(shown.to_value())));
         let mut known = known.locked();
-        if *known != shown {
-            *known = detached_copy(shown);
+        if *shown != *known {
+            *known = shown.to_value();
         }
     }
 

@@ -1,7 +1,8 @@
 //! Compares [`Headers`] with hyper's `HeaderMap`, on random operations.
 
 use super::*;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
+use hyper::HeaderMap;
+use hyper::header::{ACCEPT, HOST};
 use proptest::prelude::*;
 
 fn header_pair(name: &str, value: &[u8]) -> (HeaderName, HeaderValue) {
@@ -18,20 +19,11 @@ fn headers() -> impl Strategy<Value = Headers> {
         .prop_map(|headers| headers.iter().map(|(name, value)| header_pair(name, value)).collect())
 }
 
-/// Picks from only a few names, so that they repeat.
-fn colliding_name() -> impl Strategy<Value = HeaderName> {
-    proptest::sample::select(vec![
-        HOST,
-        ACCEPT,
-        CONTENT_TYPE,
-        super::SESSION_ID,
-        HeaderName::from_static("x-one"),
-        HeaderName::from_static("x-two"),
-    ])
-}
+/// A few names, so that they repeat. The two `x-` names have the same tag.
+const NAMES: [&str; 6] = ["host", "accept", "content-type", "mcp-session-id", "x-a-one", "x-b-one"];
 
-fn values_of<'a>(values: impl Iterator<Item = &'a HeaderValue>) -> Vec<&'a [u8]> {
-    values.map(HeaderValue::as_bytes).collect()
+fn name() -> impl Strategy<Value = HeaderName> {
+    proptest::sample::select(NAMES.to_vec()).prop_map(HeaderName::from_static)
 }
 
 #[derive(Clone, Debug)]
@@ -39,153 +31,151 @@ enum Operation {
     Insert(HeaderName, HeaderValue),
     Append(HeaderName, HeaderValue),
     AddMissing(HeaderName, HeaderValue),
-    Set(HeaderName, HeaderValue),
-    Remove(HeaderName),
+    Take(HeaderName),
     RemoveByText(HeaderName),
     Retain(HeaderName),
+    Copy,
 }
 
-fn step() -> impl Strategy<Value = Operation> {
-    let header = || (colliding_name(), "[a-z]{0,4}".prop_map(|text| text.parse().expect("plain text")));
+fn operation() -> impl Strategy<Value = Operation> {
+    let header = || (name(), value()).prop_map(|(name, value)| header_pair(name.as_str(), &value));
     prop_oneof![
-        header().prop_map(|(name, value)| Operation::Insert(name, value)),
-        header().prop_map(|(name, value)| Operation::Append(name, value)),
-        header().prop_map(|(name, value)| Operation::AddMissing(name, value)),
-        header().prop_map(|(name, value)| Operation::Set(name, value)),
-        colliding_name().prop_map(Operation::Remove),
-        colliding_name().prop_map(Operation::RemoveByText),
-        colliding_name().prop_map(Operation::Retain),
+        1 => header().prop_map(|(name, value)| Operation::Insert(name, value)),
+        4 => header().prop_map(|(name, value)| Operation::Append(name, value)),
+        1 => header().prop_map(|(name, value)| Operation::AddMissing(name, value)),
+        1 => name().prop_map(Operation::Take),
+        1 => name().prop_map(Operation::RemoveByText),
+        1 => name().prop_map(Operation::Retain),
+        1 => Just(Operation::Copy),
     ]
 }
 
-/// Applies an operation to the map and the list, and returns both results.
-fn apply_to_both(step: Operation, map: &mut HeaderMap, list: &mut Headers) -> [Option<HeaderValue>; 2] {
-    match step {
-        Operation::Insert(name, value) => [map.insert(&name, value.clone()), list.insert(name, value)],
+fn apply_to_both(operation: Operation, map: &mut HeaderMap, list: &mut Headers) {
+    match operation {
+        Operation::Insert(name, value) => {
+            list.insert(&name, &value);
+            map.insert(name, value);
+        }
         Operation::Append(name, value) => {
-            map.append(&name, value.clone());
-            list.append(name, value);
-            [None, None]
+            list.append(&name, &value);
+            map.append(name, value);
         }
         Operation::AddMissing(name, value) => {
             map.entry(&name).or_insert(value.clone());
             list.insert_if_absent(name, value);
-            [None, None]
         }
-        Operation::Set(name, value) => {
-            let set =
-                |place: Option<&mut HeaderValue>| place.map(|place| std::mem::replace(place, value.clone()));
-            [set(map.get_mut(&name)), set(list.get_mut(&name))]
-        }
-        Operation::Remove(name) => [map.remove(&name), list.remove(&name)],
+        Operation::Take(name) => assert_eq!(list.take(&name), map.remove(&name)),
         Operation::RemoveByText(name) => {
-            let text = name.as_str().to_ascii_uppercase();
-            [map.remove(text.as_str()), list.remove(text.as_str())]
+            assert_eq!(list.remove(name.as_str().to_ascii_uppercase()), map.remove(name).is_some());
         }
         Operation::Retain(name) => {
             map.remove(&name);
             list.retain(|one| *one != name);
-            [None, None]
+        }
+        Operation::Copy => {
+            *list = list.clone_to_extend();
+            list.shrink_to_fit();
         }
     }
 }
 
 proptest! {
     #[test]
-    fn list_behaves_like_header_map(
-        steps in proptest::collection::vec(step(), 0..24),
-    ) {
+    fn list_behaves_like_header_map(operations in proptest::collection::vec(operation(), 0..24)) {
+        const SOME: NameSet = NameSet::new(&["accept", "x-a-one"]);
         let mut map = HeaderMap::new();
         let mut list = Headers::new();
-        for step in steps {
-            let [expected, given] = apply_to_both(step, &mut map, &mut list);
-            prop_assert_eq!(given, expected);
+        for operation in operations {
+            apply_to_both(operation, &mut map, &mut list);
             prop_assert_eq!(list.len(), map.len());
-            prop_assert_eq!(&HeaderMap::from(list.clone()), &map);
-            prop_assert_eq!(&HeaderMap::from(Headers::from(map.clone())), &map);
-            for name in [HOST, ACCEPT, super::SESSION_ID, HeaderName::from_static("x-one")] {
-                prop_assert_eq!(list.get(&name), map.get(&name));
-                prop_assert_eq!(list.get(name.as_str()), map.get(name.as_str()));
-                prop_assert_eq!(list.contains_key(&name), map.contains_key(&name));
-                prop_assert_eq!(values_of(list.get_all(&name)), values_of(map.get_all(&name).iter()));
-                let [last, expected] = [list.get_all(&name).next_back(), map.get_all(&name).iter().next_back()];
-                prop_assert_eq!(last, expected);
+            prop_assert_eq!(&HeaderMap::from(&list), &map);
+            prop_assert_eq!(list.contains_any(&SOME), map.contains_key(ACCEPT) || map.contains_key("x-a-one"));
+            for name in NAMES {
+                prop_assert_eq!(list.get_owned(name), map.get(name).cloned());
+                prop_assert!(list.get_all(name).eq(map.get_all(name)));
             }
         }
+        prop_assert_eq!(HeaderMap::from(&Headers::from(map.clone())), map.clone());
+        let len: usize = map.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        prop_assert!(!list.is_longer_than(len) && (len == 0 || list.is_longer_than(len - 1)));
     }
 
     #[test]
-    fn headers_keep_their_order(headers in proptest::collection::vec(("[a-c]", value()), 0..12)) {
-        let headers: Vec<_> = headers.iter().map(|(name, value)| header_pair(name, value)).collect();
-        let list: Headers = headers.iter().cloned().collect();
-        let listed: Vec<_> = list.iter().map(|(name, value)| (name.clone(), value.clone())).collect();
-        prop_assert_eq!(listed, headers);
-    }
-
-    #[test]
-    fn overlay_equals_modified_copy(
-        before in proptest::collection::vec((colliding_name(), value()), 0..12),
-        changes in proptest::collection::vec((colliding_name(), proptest::option::of(value())), 0..8),
-    ) {
-        let before: Headers = before.iter().map(|(name, value)| header_pair(name.as_str(), value)).collect();
-        let mut changed = HeaderOverlay::new(&before);
-        let mut expected = before.clone();
-        for (name, value) in changes {
-            match value.map(|value| header_pair(name.as_str(), &value).1) {
-                Some(value) => {
-                    changed.insert(name.clone(), value.clone());
-                    expected.insert(name.clone(), value);
-                }
-                None => {
-                    changed.remove(name.clone());
-                    expected.remove(&name);
-                }
-            }
-            prop_assert_eq!(&changed.to_headers(), &expected);
-            prop_assert_eq!(changed.get(&name), expected.get(&name));
-            prop_assert_eq!(values_of(changed.get_all(HOST)), values_of(expected.get_all(HOST)));
-            prop_assert_eq!(changed.get(HOST), expected.get(HOST));
-        }
-    }
-
-    #[test]
-    fn name_parsing_matches_hyper(
-        name in prop_oneof![
-            proptest::sample::select(known::tests::NAMES.to_vec()).prop_map(|name| name.as_bytes().to_vec()),
-            "[a-zA-Z0-9-]{1,24}".prop_map(String::into_bytes),
-            proptest::collection::vec(any::<u8>(), 0..24),
-        ],
-        upper in any::<u32>(),
-    ) {
-        let cased = name.iter().enumerate().map(|(at, byte)| match upper >> (at % 32) & 1 {
-            1 => byte.to_ascii_uppercase(),
-            _ => *byte,
-        });
-        let cased: Vec<_> = cased.collect();
-        prop_assert_eq!(super::parse_name(&cased).ok(), HeaderName::from_bytes(&cased).ok());
-    }
-
-    #[test]
-    fn detach_copies_values_unchanged(headers in headers()) {
-        let mut copy = headers.clone();
-        detach(&mut copy);
-        prop_assert_eq!(&copy, &headers);
-        for (one, other) in copy.values().zip(headers.values()) {
-            prop_assert!(one.is_empty() || one.as_bytes().as_ptr() != other.as_bytes().as_ptr());
-            prop_assert_eq!(&detached_copy(other), other);
-        }
+    fn headers_keep_their_order(pairs in proptest::collection::vec(("[a-c]", value()), 0..12)) {
+        let pairs: Vec<_> = pairs.iter().map(|(name, value)| header_pair(name, value)).collect();
+        let list: Headers = pairs.iter().cloned().collect();
+        prop_assert_eq!(list.to_pairs().collect::<Vec<_>>(), pairs);
     }
 
     #[test]
     fn written_headers_round_trip(headers in headers()) {
-        let mut head = b"HTTP/1.1 200 OK\r\n".to_vec();
-        write(headers.iter(), &mut head);
-        let mut room = [httparse::EMPTY_HEADER; 16];
-        let mut parsed = httparse::Response::new(&mut room);
-        prop_assert_eq!(parsed.parse(&head), Ok(httparse::Status::Complete(head.len())));
-        let read: Vec<_> = parsed.headers.iter().map(|header| (header.name, header.value)).collect();
-        let written: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
-        prop_assert_eq!(read, written);
+        let mut head = Vec::new();
+        headers.write(&mut head);
+        prop_assert!(head.len() <= headers.written_len_max());
+        prop_assert_eq!(parse(&head).expect("valid").to_pairs().collect::<Vec<_>>(), headers.to_pairs().collect::<Vec<_>>());
+    }
+}
+
+fn parse(head: &[u8]) -> Option<Headers> {
+    let mut room = [httparse::EMPTY_HEADER; 16];
+    let httparse::Status::Complete((len, parsed)) = httparse::parse_headers(head, &mut room).ok()? else {
+        return None;
+    };
+    Headers::from_parsed(parsed, len)
+}
+
+#[test]
+fn test_names_include_a_tag_collision() {
+    assert!(entry::Tag::of(NAMES[4].as_bytes()) == entry::Tag::of(NAMES[5].as_bytes()));
+}
+
+/// `to_pairs` would panic on a header that hyper rejects.
+#[test]
+fn accepted_bytes_are_valid_for_hyper() {
+    for byte in 0..=u8::MAX {
+        let text = [b'A', byte, b'b'];
+        let name = HeaderName::from_bytes(&text).ok();
+        let value = HeaderValue::from_bytes(&text).ok();
+        let first = |headers: Option<Headers>| headers.and_then(|headers| headers.to_pairs().next());
+
+        let checked = str::from_utf8(&text).ok().map(|name| Headers::from_unchecked(&[(name, b"x")]));
+        assert_eq!(first(checked).map(|(name, _)| name), name, "{byte}");
+        let checked = Headers::from_unchecked(&[("x", &text)]);
+        assert_eq!(first(Some(checked)).map(|(_, value)| value), value, "{byte}");
+        assert_eq!(
+            value.as_ref().and_then(|value| value.to_str().ok()),
+            FieldValue::new(&text).and_then(|value| value.to_str().ok())
+        );
+
+        let parsed = first(parse(&[&text[..], b": x\r\n\r\n"].concat()));
+        assert!(byte == b':' || parsed.is_none_or(|(parsed, _)| Some(parsed) == name), "{byte}");
+        let parsed = first(parse(&[b"x: ", &text[..], b"\r\n\r\n"].concat()));
+        assert_eq!(parsed.map(|(_, value)| value), value, "{byte}");
+    }
+}
+
+#[test]
+fn overlong_name_is_rejected() {
+    let name = "x".repeat(1 << 16);
+    assert_eq!(parse(format!("{name}: 1\r\n\r\n").as_bytes()), None);
+    assert_eq!(Headers::from_unchecked(&[(&name, b"1"), ("", b"1")]).len(), 0);
+}
+
+#[test]
+fn sensitive_value_stays_hidden() {
+    let mut secret = HeaderValue::from_static("hunter2");
+    secret.set_sensitive(true);
+    let headers = Headers::from_iter([(HOST, secret)]);
+    assert!(!format!("{headers:?}").contains("hunter2"));
+    assert!(HeaderMap::from(&headers)[HOST].is_sensitive());
+}
+
+#[test]
+fn length_has_only_digits_and_fits() {
+    assert_eq!(parse_length(b"007"), Some(7));
+    assert_eq!(parse_length(b"18446744073709551615"), Some(u64::MAX));
+    for invalid in ["", "+1", "-1", "1 ", "0x1", "1a", "18446744073709551616"] {
+        assert_eq!(parse_length(invalid.as_bytes()), None, "{invalid}");
     }
 }
 
@@ -193,11 +183,11 @@ proptest! {
 fn overflowing_header_map_does_not_panic() {
     let mut many = Headers::new();
     for number in 0..40_000 {
-        let name = format!("x-{number}").parse().expect("a name");
-        many.append(name, HeaderValue::from(number));
+        let name: HeaderName = format!("x-{number}").parse().expect("a name");
+        many.append(&name, HeaderValue::from(number));
     }
     assert_eq!(many.len(), 40_000);
-    assert!(HeaderMap::from(many).len() < 40_000);
+    assert!(HeaderMap::from(&many).len() < 40_000);
 }
 
 #[test]
@@ -207,6 +197,6 @@ fn mcp_header_names_keep_spec_case() {
         .into_iter()
         .collect();
     let mut head = Vec::new();
-    write(headers.iter(), &mut head);
+    headers.write(&mut head);
     assert_eq!(head, b"content-type: x\r\nMcp-Session-Id: x\r\nMCP-Protocol-Version: x\r\n\r\n");
 }

@@ -2,18 +2,19 @@
 
 use data_encoding::BASE64;
 use hyper::header::HeaderValue;
+use ringway_http::headers::FieldValue;
 use std::borrow::Cow;
 
 const PREFIX: &str = "=?base64?";
 const SUFFIX: &str = "?=";
 
 /// Decodes a mirrored value. An invalid one is returned unchanged.
-pub fn decode_header(value: &HeaderValue) -> Cow<'_, [u8]> {
+pub fn decode_header(value: &FieldValue) -> Cow<'_, [u8]> {
     try_decode_header(value).unwrap_or(Cow::Borrowed(value.as_bytes()))
 }
 
 /// Decodes a mirrored value; `None` if its encoding or its characters are invalid.
-pub(super) fn try_decode_header(value: &HeaderValue) -> Option<Cow<'_, [u8]>> {
+pub(super) fn try_decode_header(value: &FieldValue) -> Option<Cow<'_, [u8]>> {
     let text = value.as_bytes();
     let encoded = text.strip_prefix(PREFIX.as_bytes()).and_then(|text| text.strip_suffix(SUFFIX.as_bytes()));
     match encoded {
@@ -36,6 +37,7 @@ pub fn encode_value(text: &str) -> HeaderValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringway_http::headers::AsFieldValue;
 
     #[test]
     fn header_encoding_round_trips() {
@@ -50,10 +52,10 @@ mod tests {
         ] {
             let header = encode_value(text);
             assert_eq!(header, value, "{text:?}");
-            assert_eq!(decode_header(&header), text.as_bytes());
+            assert_eq!(decode_header(header.as_field_value()), text.as_bytes());
         }
         for plain in ["=?base64?***?=", "=?base64?", "x?="] {
-            assert_eq!(decode_header(&HeaderValue::from_static(plain)), plain.as_bytes());
+            assert_eq!(decode_header(HeaderValue::from_static(plain).as_field_value()), plain.as_bytes());
         }
     }
 }

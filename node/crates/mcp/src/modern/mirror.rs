@@ -5,7 +5,8 @@ use super::header::try_decode_header;
 use super::{METHOD, NAME};
 use crate::limits::LIST_LEN_MAX;
 use crate::object::{BoundedVec, Object, parse_object, value_at};
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderName;
+use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
 use serde::Deserialize;
 use serde_json::Value;
@@ -137,7 +138,7 @@ fn value_mismatch(
     }
 }
 
-fn truncate_for_display(value: &HeaderValue) -> String {
+fn truncate_for_display(value: &FieldValue) -> String {
     String::from_utf8_lossy(value.as_bytes()).chars().take(100).collect()
 }
 
@@ -206,6 +207,7 @@ fn find_annotations(schema: &Value, path: &mut Vec<String>, found: &mut Vec<(Hea
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper::header::HeaderValue;
 
     fn headers(listed: &[(&'static str, &'static str)]) -> Headers {
         let header = |(name, value): &(&'static str, &'static str)| {

@@ -1,8 +1,8 @@
 //! Requests for one member, and messages in both directions.
 
 use crate::world::{Server, World, events, status};
-use hyper::header::HeaderName;
 use ringway_http::body::full;
+use ringway_http::headers::FieldName;
 use ringway_http::headers::LAST_EVENT_ID;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -219,7 +219,7 @@ async fn credentials_go_only_to_members_that_ask_for_them() {
     }
     for (path, expected) in [("/a", &[][..]), ("/b", &["authorization"]), ("/c", &["x-key"])] {
         for request in world.server(path, |server| server.received.clone()) {
-            let names: BTreeSet<_> = request.headers.names().map(HeaderName::as_str).collect();
+            let names: BTreeSet<_> = request.headers.names().map(FieldName::as_str).collect();
             let secrets: Vec<_> = ["authorization", "x-key", "cookie"]
                 .into_iter()
                 .filter(|name| names.contains(name))

@@ -84,7 +84,7 @@ impl Server {
         if request.method == "initialize" {
             let id = format!("{path}-{}", self.received.len());
             let mut response = result(request, self.greeting.clone());
-            response.headers_mut().insert(SESSION_ID, id.parse().unwrap());
+            response.headers_mut().insert(SESSION_ID, id.parse::<hyper::header::HeaderValue>().unwrap());
             self.sessions.insert(id);
             return response;
         }

@@ -93,7 +93,7 @@ impl Bridges {
             impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
             impl FnOnce() -> bool,
         >,
-        request: UpstreamRequest<'_, Headers>,
+        request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
         let UpstreamRequest { route, method, headers, body, .. } = request;
         let headers = Arc::new(headers);
@@ -179,7 +179,7 @@ impl Bridges {
             };
             started.unwrap_or(Err(unreachable.into()))
         };
-        let credentials = headers.get(header::AUTHORIZATION).cloned();
+        let credentials = headers.get_owned(header::AUTHORIZATION);
         let owner = |initialize| StartKey { route, credentials, initialize };
         let answered = match outlives_client {
             true => self.starts.resume_or_start(&initialize, owner, timeout, started).await,

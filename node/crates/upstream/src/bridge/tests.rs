@@ -155,8 +155,8 @@ async fn negotiates_response_format_and_rejects_bad_requests() {
     assert_eq!(nobody.get().await.status(), StatusCode::BAD_REQUEST);
     let put = client.send(Method::PUT, Bytes::new(), pending()).await.expect("an answer");
     assert_eq!(
-        (put.status(), &put.headers()["allow"]),
-        (StatusCode::METHOD_NOT_ALLOWED, &"GET, POST, DELETE".parse().expect("a value"))
+        (put.status(), put.headers()["allow"].to_str()),
+        (StatusCode::METHOD_NOT_ALLOWED, Ok("GET, POST, DELETE"))
     );
     for body in ["{", "[]", "7"] {
         assert_eq!(client.post(body).await.expect("an answer").status(), StatusCode::BAD_REQUEST, "{body}");

@@ -3,7 +3,7 @@
 
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use ringway_config::{HttpServer, ServerAddress, ServerSettings};
-use ringway_http::headers::HeaderOverlay;
+use ringway_http::headers::Headers;
 use ringway_http::tls::client::{Authorities, ClientIdentity, Connector};
 use ringway_runtime::file_watch::WatchedFiles;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
@@ -67,13 +67,13 @@ impl Credentials {
     }
 
     /// Sets the configured headers in a request, overriding the client's.
-    pub(super) fn apply_headers(&self, headers: &mut HeaderOverlay<'_>) {
+    pub(super) fn apply_headers(&self, headers: &mut Headers) {
         if !self.settings.passes_authorization {
             headers.remove(AUTHORIZATION);
         }
         if !self.settings.headers.is_empty() {
             for (name, value) in &self.current().headers {
-                headers.insert(name.clone(), value.clone());
+                headers.insert(name, value);
             }
         }
     }

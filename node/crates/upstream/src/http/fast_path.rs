@@ -14,8 +14,8 @@ use hyper::{Method, StatusCode, Version, header};
 use ringway_config::HttpVersion;
 use ringway_http::body::{BodyError, IntoBodyStream, full};
 use ringway_http::headers;
-use ringway_http::headers::{HeaderOverlay, Headers};
-use ringway_http::join::{JOINED_LEN_MAX, append_small_body};
+use ringway_http::headers::Headers;
+use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::read_more::poll_read_more;
 use ringway_http::response::{Response, ResponseHead};
 use std::io::{self, IoSlice};
@@ -36,8 +36,8 @@ pub(super) struct BufferedRequest<'a> {
     /// Must satisfy [`is_valid_target`].
     pub(super) target: &'a str,
     /// Must not include `Content-Length`.
-    pub(super) headers: &'a HeaderOverlay<'a>,
-    pub(super) body: Bytes,
+    pub(super) headers: &'a Headers,
+    pub(super) body: &'a [u8],
 }
 
 impl Reusable for UpstreamSocket {
@@ -67,10 +67,8 @@ pub(super) async fn send(
     pool: &Arc<Pool<UpstreamSocket>>,
     request: BufferedRequest<'_>,
 ) -> Result<Response, SendFailure> {
-    let mut head = request.head();
-    let mut body = request.body.clone();
-    append_small_body(&mut head, &mut body);
-    let written = (&*head, &*body);
+    let (head, body) = request.encode();
+    let written = (&*head, body);
     while let Some(stream) = pool.take() {
         match exchange(pool, stream, written, request.method).await {
             // The server has just closed this idle connection, so try the next.
@@ -91,16 +89,21 @@ pub(super) fn is_valid_target(target: &str) -> bool {
 }
 
 impl BufferedRequest<'_> {
-    fn head(&self) -> Vec<u8> {
-        let mut head = Vec::with_capacity(1024 + self.body.len().min(JOINED_LEN_MAX));
-        for part in [self.method.as_str(), " ", self.target, " HTTP/1.1\r\n"] {
-            head.extend_from_slice(part.as_bytes());
-        }
+    /// Returns the head, joined with a small body, and the body if it is large.
+    fn encode(&self) -> (Vec<u8>, &[u8]) {
+        let (joined, separate) = split_small_body(self.body);
+        let len = self.target.len() + self.headers.written_len_max() + joined.len();
+        let mut head = Vec::with_capacity(len + FIXED_LINES_LEN);
+        head.extend_from_slice(self.method.as_str().as_bytes());
+        head.push(b' ');
+        head.extend_from_slice(self.target.as_bytes());
+        head.extend_from_slice(b" HTTP/1.1\r\n");
         if needs_length(self.method, self.body.len() as u64) {
             headers::write_length(self.body.len(), &mut head);
         }
-        headers::write(self.headers.iter(), &mut head);
-        head
+        self.headers.write(&mut head);
+        head.extend_from_slice(joined);
+        (head, separate)
     }
 }
 
@@ -119,7 +122,7 @@ async fn exchange(
     stream.write_all_buf(&mut unsent).await.map_err(SendFailure::Broken)?;
     stream.flush().await.map_err(SendFailure::Broken)?; // TLS may still buffer some data
     let (mut buffer, mut head) = read_head(&mut stream).await.map_err(SendFailure::Broken)?;
-    let mut framing = match *method {
+    let framing = match *method {
         Method::HEAD => Framing::Length(0),
         _ => Framing::from_head(&head).map_err(SendFailure::Broken)?,
     };
@@ -131,11 +134,11 @@ async fn exchange(
     let body = match framing {
         // The whole body arrived with the head.
         Framing::Length(len) if len <= buffer.len() as u64 => {
-            let body = framing.next_chunk(&mut buffer).map_err(SendFailure::Broken)?.unwrap_or_default();
-            if is_reusable && buffer.is_empty() {
+            if is_reusable && len == buffer.len() as u64 {
                 pool.put_back(stream);
             }
-            full(body)
+            buffer.truncate(len as usize);
+            full(buffer)
         }
         Framing::Length(_) | Framing::Chunked(_) | Framing::UntilClosed => {
             let return_pool = is_reusable.then(|| pool.clone());
@@ -289,14 +292,14 @@ mod tests {
         ));
         let method = &Method::GET;
         let target = "/mcp?a=1";
-        let headers_sent = HeaderOverlay::new(&headers);
+        let headers_sent = headers.clone_to_extend();
         let response =
-            send(&pool, BufferedRequest { method, target, headers: &headers_sent, body: Bytes::new() }).await;
+            send(&pool, BufferedRequest { method, target, headers: &headers_sent, body: &[] }).await;
         assert_eq!(serving.await.expect("it served"), "GET /mcp?a=1 HTTP/1.1\r\nhost: x\r\n\r\n");
         match response {
             Ok(response) => {
                 let status = response.status().as_u16();
-                let said = response.headers().get(header::CONTENT_LENGTH).cloned();
+                let said = response.headers().get_owned(header::CONTENT_LENGTH);
                 let body = response.into_body().collect().await.map_err(|broke| broke.to_string())?;
                 let body = String::from_utf8(body.to_bytes().to_vec()).expect("text");
                 assert!(

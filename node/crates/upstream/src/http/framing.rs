@@ -1,7 +1,7 @@
 //! Parses HTTP/1.1 response heads and body framing for [`super::fast_path`]. Does no IO.
 
-use bytes::{Bytes, BytesMut};
-use hyper::header::{self, HeaderValue};
+use bytes::{Buf, Bytes, BytesMut};
+use hyper::header::{self};
 use hyper::{Method, StatusCode, Version};
 use ringway_http::headers;
 use ringway_http::headers::Headers;
@@ -15,9 +15,7 @@ const HEADERS_MAX: usize = 100;
 /// Length limit of a chunk size line, including extensions.
 const LINE_LEN_MAX: usize = 4 * 1024;
 
-const PLACEHOLDER: HeaderValue = HeaderValue::from_static("");
-
-/// Splits a complete head off the buffer, if there is one. Header values share the buffer's memory.
+/// Splits a complete head off the buffer, if there is one.
 pub fn parse_head(buffer: &mut BytesMut) -> io::Result<Option<ResponseHead>> {
     let mut room = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
@@ -26,18 +24,9 @@ pub fn parse_head(buffer: &mut BytesMut) -> io::Result<Option<ResponseHead>> {
     let httparse::Status::Complete(len) = parsing.map_err(malformed_error)? else { return Ok(None) };
     let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(malformed_error)?;
     let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
-    let mut headers = Headers::with_spare_capacity(parsed.headers.len());
-    // Store each value's offset until the head is split off.
-    let start = buffer.as_ptr() as usize;
-    let mut places = Vec::with_capacity(parsed.headers.len());
-    for header in parsed.headers.iter() {
-        places.push((header.value.as_ptr() as usize - start, header.value.len()));
-        headers.append(headers::parse_name(header.name.as_bytes()).map_err(malformed_error)?, PLACEHOLDER);
-    }
-    let head = buffer.split_to(len).freeze();
-    for (value, (at, len)) in headers.values_mut().zip(places) {
-        *value = HeaderValue::from_maybe_shared(head.slice(at..at + len)).map_err(malformed_error)?;
-    }
+    let headers =
+        Headers::from_parsed(parsed.headers, len).ok_or_else(|| malformed_error("header name too long"))?;
+    buffer.advance(len);
     Ok(Some(ResponseHead { status, version, headers, ..ResponseHead::default() }))
 }
 
@@ -72,7 +61,7 @@ impl Framing {
         if matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
             return Ok(Self::Length(0));
         }
-        if let Some(coding) = headers.get_all(header::TRANSFER_ENCODING).next_back() {
+        if let Some(coding) = headers.get_all(header::TRANSFER_ENCODING).last() {
             let last = coding.as_bytes().rsplit(|byte| *byte == b',').next().unwrap_or_default();
             return match last.trim_ascii().eq_ignore_ascii_case(b"chunked") {
                 true => Ok(Self::Chunked(Chunked::Size)),
@@ -167,10 +156,7 @@ fn content_length(headers: &Headers) -> io::Result<Option<u64>> {
     if said.any(|other| other != len) {
         return Err(malformed_error("conflicting Content-Length values"));
     }
-    if !len.iter().all(u8::is_ascii_digit) {
-        return Err(malformed_error("Content-Length is not a number"));
-    }
-    std::str::from_utf8(len).map_err(malformed_error)?.parse().map(Some).map_err(malformed_error)
+    headers::parse_length(len).map(Some).ok_or_else(|| malformed_error("Content-Length is not a number"))
 }
 
 pub(super) fn malformed_error(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -22,6 +22,7 @@ use dial::{Dialer, ResolvedAddress, UpstreamSocket};
 use fast_path::BufferedRequest;
 use http_2::Negotiated;
 use http_body_util::BodyExt;
+use hyper::HeaderMap;
 use hyper::body::Body;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
@@ -31,11 +32,10 @@ use redirects::RedirectCache;
 use ringway_config::{HttpServer, UpstreamUrl, redacted};
 use ringway_http::body;
 use ringway_http::body::{BodyError, IntoBodyStream};
-use ringway_http::headers::{FORWARDED_PROTO, HeaderOverlay, Headers, detached_copy};
+use ringway_http::headers::{FORWARDED_PROTO, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_http::upgrade::is_upgrade_request;
-use ringway_runtime::cores::PerCore;
 use std::sync::Arc;
 use streaming::{PooledBody, Sender};
 
@@ -43,8 +43,7 @@ use streaming::{PooledBody, Sender};
 #[derive(Debug)]
 pub(super) struct HttpClient {
     pub(super) url: UpstreamUrl,
-    /// The `Host` value. Per core, since every request touches its reference count.
-    host: PerCore<HeaderValue>,
+    host: HeaderValue,
     server: Arc<Dialer>,
     credentials: Arc<Credentials>,
     fast_pool: Arc<Pool<UpstreamSocket>>,
@@ -65,7 +64,7 @@ impl HttpClient {
         let named = place.and_then(|place| HeaderValue::from_str(place.host.as_ref()?).ok());
         Self {
             url: upstream.url.clone(),
-            host: PerCore::new(|| detached_copy(named.as_ref().unwrap_or(upstream.url.host()))),
+            host: named.unwrap_or_else(|| upstream.url.host().clone()),
             fast_pool: Arc::new(Pool::new(server.clone())),
             hyper_pool: Arc::new(Pool::new(server.clone())),
             http_2: Arc::new(http_2::H2Client::new(server.clone())),
@@ -93,7 +92,7 @@ impl HttpClient {
         &self,
         target: &str,
         method: Method,
-        mut headers: HeaderOverlay<'_>,
+        mut headers: Headers,
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
         // Responses are parsed in flight, and without this header any coding is allowed (RFC 9110, 12.5.3).
@@ -110,9 +109,8 @@ impl HttpClient {
 
     /// Sends a GET that Ringway originates, and returns only the status.
     pub(super) async fn get(&self, target: &str) -> Result<StatusCode, Refusal> {
-        let none = Headers::new();
         let nothing = RequestBody::Buffered(Bytes::new());
-        let answered = self.exchange(target, Method::GET, &mut HeaderOverlay::new(&none), &nothing).await?;
+        let answered = self.exchange(target, Method::GET, &mut Headers::new(), &nothing).await?;
         Ok(answered.status())
     }
 
@@ -122,7 +120,7 @@ impl HttpClient {
         response: Response,
         from: &str,
         method: Method,
-        mut headers: HeaderOverlay<'_>,
+        mut headers: Headers,
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
         let refusal = Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16()));
@@ -147,11 +145,11 @@ impl HttpClient {
 
     /// Rewrites a `Location` that points at the upstream itself to the route's public path.
     fn rewrite_location(&self, route: &str, response: &mut Response) {
-        let Some(location) = response.headers_mut().get_mut(header::LOCATION) else { return };
+        let Some(location) = response.headers().get(header::LOCATION) else { return };
         let own = location.to_str().ok().filter(|location| location.contains("://"));
         let outside = own.and_then(|own| self.url.to_client_path(route, self.url.location_target(own)?));
         if let Some(outside) = outside.and_then(|outside| HeaderValue::from_str(&outside).ok()) {
-            *location = outside;
+            response.headers_mut().insert(header::LOCATION, outside);
         }
     }
 
@@ -159,16 +157,16 @@ impl HttpClient {
         &self,
         target: &str,
         method: Method,
-        headers: &mut HeaderOverlay<'_>,
+        headers: &mut Headers,
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
-        headers.insert(header::HOST, self.host.local().clone());
+        headers.insert(header::HOST, &self.host);
         // A proxy that enforces TLS by this header would redirect to the same URL.
         if self.url.is_tls() && headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "http") {
             headers.remove(FORWARDED_PROTO);
         }
         self.credentials.apply_headers(headers);
-        let is_upgrade = is_upgrade_request(headers.iter());
+        let is_upgrade = is_upgrade_request(headers);
         if self.http_2.is_enabled() && !is_upgrade {
             match Box::pin(self.send_by_http_2(target, &method, headers, payload)).await? {
                 Negotiated::Http2(mut response) => {
@@ -181,7 +179,7 @@ impl HttpClient {
         let mut response = match payload {
             RequestBody::Buffered(body) if body.len() <= fast_path::BODY_LEN_MAX && !is_upgrade => {
                 headers.remove(header::CONTENT_LENGTH);
-                let request = BufferedRequest { method: &method, target, headers, body: body.clone() };
+                let request = BufferedRequest { method: &method, target, headers, body };
                 if !fast_path::is_valid_target(target) {
                     return Err(Refusal::not_run(Reason::UpstreamInvalid));
                 }
@@ -205,7 +203,7 @@ impl HttpClient {
         &self,
         target: &str,
         method: &Method,
-        headers: &HeaderOverlay<'_>,
+        headers: &Headers,
         payload: &RequestBody,
     ) -> Result<Negotiated<Response>, Refusal> {
         let request = http_2::H2Request::new(method, (self.server.scheme(), target), headers, payload);
@@ -215,11 +213,11 @@ impl HttpClient {
 
     async fn send_by_hyper(
         &self,
-        (method, target, headers, payload): (Method, &str, &HeaderOverlay<'_>, &RequestBody),
+        (method, target, headers, payload): (Method, &str, &Headers, &RequestBody),
     ) -> Result<Response, Refusal> {
         let uri = target.parse().map_err(|_| Refusal::not_run(Reason::UpstreamInvalid))?;
-        let mut headers = headers.to_headers();
-        let is_upgrade = is_upgrade_request(headers.iter());
+        let is_upgrade = is_upgrade_request(headers);
+        let mut headers = HeaderMap::from(headers);
         // For an upgrade, the client's data follows the response; it is not the request's body.
         let body = if is_upgrade { Some(body::full(Bytes::new())) } else { payload.take() };
         // A body consumed by an earlier attempt can't be resent, and that attempt may have run.
@@ -235,7 +233,7 @@ impl HttpClient {
         let mut request = hyper::Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = uri;
-        *request.headers_mut() = headers.into();
+        *request.headers_mut() = headers;
         let answered = streaming::send(&self.hyper_pool, request).await;
         let response = answered.map_err(|failure| {
             let (refusal, unsent) = self.handle_failure(failure);

@@ -31,7 +31,7 @@ pub(super) async fn post(
     target: &str,
     payload: RequestBody,
 ) -> Result<Response, Refusal> {
-    with_timeout(http.send_mcp(target, Method::POST, HeaderOverlay::new(&Headers::new()), &payload)).await
+    with_timeout(http.send_mcp(target, Method::POST, Headers::new(), &payload)).await
 }
 
 pub(super) fn message() -> RequestBody {
@@ -104,10 +104,10 @@ async fn content_length_describes_the_body() {
             (Method::PUT, Some(500_000), chunked(pattern(500_000)), "500000"),
             (Method::PUT, None, chunked(pattern(9)), ""),
         ] {
-            let headers = declared.iter().map(|len: &u32| (header::CONTENT_LENGTH, (*len).into())).collect();
+            let headers: Headers =
+                declared.iter().map(|len: &u32| (header::CONTENT_LENGTH, (*len).into())).collect();
             let response =
-                with_timeout(http.send_mcp("/", method.clone(), HeaderOverlay::new(&headers), &payload))
-                    .await;
+                with_timeout(http.send_mcp("/", method.clone(), headers.clone_to_extend(), &payload)).await;
             assert_eq!(read(response).await, Ok(expected.into()), "{version:?} {method} {payload:?}");
         }
     }
@@ -120,7 +120,7 @@ async fn head_response_has_no_body() {
         let headers = Headers::new();
         let empty = RequestBody::Buffered(Bytes::new());
         let response =
-            with_timeout(http.send_mcp("/", Method::HEAD, HeaderOverlay::new(&headers), &empty)).await;
+            with_timeout(http.send_mcp("/", Method::HEAD, headers.clone_to_extend(), &empty)).await;
         assert_eq!(response.expect("a response").into_body().size_hint().exact(), Some(0), "{version:?}");
     }
 }
@@ -214,7 +214,7 @@ async fn connect_failure_does_not_consume_body() {
         let server = HttpServer { url, settings };
         let http = HttpClient::new(&server, Credentials::for_server(&server), None, Arc::default());
         let payload = chunked(pattern(9));
-        let sent = http.send_mcp("/", Method::POST, HeaderOverlay::new(&Headers::new()), &payload).await;
+        let sent = http.send_mcp("/", Method::POST, Headers::new(), &payload).await;
         assert_eq!(sent.err(), Some(Refusal::not_run(Reason::UpstreamUnreachable)));
         assert!(payload.take().is_some(), "{version:?}");
     }
@@ -230,7 +230,7 @@ async fn forwarded_proto_http_is_not_sent_over_tls() {
         let server = HttpServer::from(url.expect("a URL"));
         let http = HttpClient::new(&server, Credentials::for_server(&server), None, Arc::default());
         let own = Headers::from_iter([(FORWARDED_PROTO, HeaderValue::from_static(claim))]);
-        let mut headers = HeaderOverlay::new(&own);
+        let mut headers = own.clone_to_extend();
         let body = message();
         tokio::select! {
             sent = http.exchange("/", Method::POST, &mut headers, &body) => panic!("{sent:?}"),

@@ -15,7 +15,7 @@ pub(super) fn complete_upgrade(
 ) -> Response {
     let upgraded = upgrade::on(&mut response);
     let (mut head, _) = Response::from(response).into_parts();
-    let protocol = head.headers.remove(header::UPGRADE);
+    let protocol = head.headers.take(header::UPGRADE);
     strip_hop_by_hop(&mut head.headers);
     if let Some(protocol) = protocol {
         upgraded::set_headers(&mut head.headers, protocol);

@@ -11,7 +11,7 @@ use hyper::{Method, header};
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::BodyStream;
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::{EVENT_STREAM, HeaderOverlay, Headers};
+use ringway_http::headers::{EVENT_STREAM, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_mcp::{self as mcp, EventAssembler};
 use ringway_runtime::budget::BUDGET;
@@ -41,7 +41,7 @@ pub(super) async fn listen(
     headers.remove(header::CONTENT_TYPE);
     headers.insert(header::ACCEPT, EVENT_STREAM);
     let nothing = RequestBody::Buffered(Bytes::new());
-    let response = http.send_mcp(&target, Method::GET, HeaderOverlay::new(&headers), &nothing).await?;
+    let response = http.send_mcp(&target, Method::GET, headers.clone_to_extend(), &nothing).await?;
     if is_auth_failure(response.status()) {
         return Err(OpenPipeError::Response(Box::new(response)));
     }

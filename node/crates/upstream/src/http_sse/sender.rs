@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal};
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::{self, HeaderOverlay, Headers};
+use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Calls, Rpc};
@@ -129,7 +129,7 @@ impl SseSender {
     async fn send(&self, json: Bytes, by: Option<&ClientRequestInfo>) -> Result<Response, Refusal> {
         let http = self.replica.http().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
         let sent = self.headers(by);
-        let mut headers = HeaderOverlay::new(&sent);
+        let mut headers = sent.clone_to_extend();
         self.cookies.locked().add_to_request(&mut headers);
         let response =
             http.send_mcp(&self.endpoint, Method::POST, headers, &RequestBody::Buffered(json)).await?;
@@ -144,7 +144,7 @@ impl SseSender {
         let mut last = self.headers.locked();
         if let Some(by) = by {
             let mut headers = session_headers(&by.headers);
-            headers::detach(&mut headers); // a POST may last as long as its tool call
+            headers.shrink_to_fit(); // a POST may last as long as its tool call
             *last = Arc::new(headers);
         }
         last.clone()

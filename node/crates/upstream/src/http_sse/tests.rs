@@ -84,7 +84,10 @@ impl FakeSseServer {
         let mut server = Self::start(first).await;
         let pipe = server.open().await.expect("it speaks HTTP+SSE");
         let asked = server.next_request().await;
-        assert_eq!((asked.path.as_str(), &asked.headers[header::ACCEPT]), ("GET /api/sse", &EVENT_STREAM));
+        assert_eq!(
+            (asked.path.as_str(), asked.headers[header::ACCEPT].to_value()),
+            ("GET /api/sse", EVENT_STREAM)
+        );
         (server, pipe)
     }
 

@@ -11,7 +11,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use proto::core::routing::Hop;
 use ringway_auth::caller::Denied;
 use ringway_config::{Route, ServedRoutes};
-use ringway_http::headers::{self, Headers};
+use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Resubscriber {
             auth: front.auth.clone(),
             routes: front.latest_routes.subscribe(),
             request: request.copy(Affinity::Anyone, request.uid),
-            api_key: api_key.map(|key| [(AUTHORIZATION, headers::detached_copy(&key))].into_iter().collect()),
+            api_key: api_key.map(|key| [(AUTHORIZATION, key)].into_iter().collect()),
             // Only one replica knows a task.
             listens_to_all: request.route.listens_to_all && !matches!(request.affinity, Affinity::Pinned(_)),
         }

@@ -14,7 +14,6 @@ use hyper::{Method, StatusCode};
 use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_config::{EVICTABLE_AFTER, Route};
-use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Calls, modern};
@@ -46,7 +45,7 @@ impl CallerServers {
     pub(crate) async fn exchange(
         &self,
         open: impl Future<Output = Result<Pipe, Refusal>>,
-        request: UpstreamRequest<'_, Headers>,
+        request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
         let UpstreamRequest { route, method, headers, body, caller, .. } = request;
         let (RequestBody::Buffered(body), Some(caller)) = (body, caller) else {

@@ -84,7 +84,7 @@ impl TestClient {
         };
         let (response, ()) = tokio::join!(opening, serving);
         let response = response.expect("an answer");
-        client.headers.insert(SESSION_ID, response.headers()[SESSION_ID].clone());
+        client.headers.insert(SESSION_ID, &response.headers()[SESSION_ID]);
         client.headers.insert(PROTOCOL_VERSION, HeaderValue::from_str(version).expect("a date"));
         (client, server)
     }

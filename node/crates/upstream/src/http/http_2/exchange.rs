@@ -7,11 +7,11 @@ use crate::http::pool::SendFailure;
 use bytes::Bytes;
 use h2::{Reason, RecvStream};
 use hyper::body::{Body, Frame, SizeHint};
-use hyper::header::{self, HeaderValue};
+use hyper::header::{self};
 use hyper::http::uri::Scheme;
 use hyper::{HeaderMap, Method, Uri, Version};
 use ringway_http::body::{BodyError, IntoBodyStream};
-use ringway_http::headers::HeaderOverlay;
+use ringway_http::headers::{Headers, parse_length};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
@@ -28,7 +28,7 @@ const BULK_LEN_MIN: u64 = 32 * 1024;
 pub(in crate::http) struct H2Request<'a> {
     method: &'a Method,
     uri: Uri,
-    headers: &'a HeaderOverlay<'a>,
+    headers: &'a Headers,
     payload: &'a RequestBody,
     /// The length of the body, if it is known.
     len: Option<u64>,
@@ -39,7 +39,7 @@ impl<'a> H2Request<'a> {
     pub(in crate::http) fn new(
         method: &'a Method,
         (scheme, target): (Scheme, &str),
-        headers: &'a HeaderOverlay<'a>,
+        headers: &'a Headers,
         payload: &'a RequestBody,
     ) -> Option<Self> {
         let authority = headers.get(header::HOST)?.as_bytes();
@@ -48,7 +48,7 @@ impl<'a> H2Request<'a> {
             RequestBody::Buffered(body) => Some(body.len() as u64),
             RequestBody::Streaming(body) => {
                 let exact = body.locked().as_ref().and_then(|body| body.size_hint().exact());
-                exact.or_else(|| parse_length(headers.get(header::CONTENT_LENGTH)))
+                exact.or_else(|| parse_length(headers.get(header::CONTENT_LENGTH)?.as_bytes()))
             }
         };
         Some(Self { method, uri, headers, payload, len })
@@ -111,7 +111,9 @@ impl<'a> H2Request<'a> {
         });
         let remaining = match *self.method == Method::HEAD || response.body().is_end_stream() {
             true => Some(0),
-            false => parse_length(response.headers().get(header::CONTENT_LENGTH)),
+            false => {
+                response.headers().get(header::CONTENT_LENGTH).and_then(|len| parse_length(len.as_bytes()))
+            }
         };
         *response.version_mut() = Version::default(); // the client's connection has its own version
         Ok(response
@@ -120,7 +122,7 @@ impl<'a> H2Request<'a> {
     }
 
     fn head(&self) -> hyper::Request<()> {
-        let mut headers = HeaderMap::from(self.headers.to_headers());
+        let mut headers = HeaderMap::from(self.headers);
         headers.remove(header::HOST); // replaced by `:authority` (RFC 9113, 8.3.1)
         headers.remove("proxy-connection"); // forbidden in HTTP/2, and a route's `headers` may set it
         // The client's length is wrong for a rewritten body, and Ringway's own requests have none.
@@ -135,10 +137,6 @@ impl<'a> H2Request<'a> {
         *request.headers_mut() = headers;
         request
     }
-}
-
-fn parse_length(header: Option<&HeaderValue>) -> Option<u64> {
-    header?.to_str().ok()?.parse().ok()
 }
 
 /// Returns whether the server guarantees that it did not process the request (RFC 9113, 8.7). h2 reports a server's

@@ -1,0 +1,93 @@
+//! Reads the members of a request's `params` that name and describe a call, in the same pass as its envelope.
+
+use super::object::{is_lookalike, unquote};
+use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+use std::fmt;
+
+/// The parameters of interest. The method may follow them in the message, so they cover every kind of call.
+#[derive(Default)]
+pub(super) struct CallParams<'a> {
+    pub(super) name: Target<'a>,
+    pub(super) uri: Target<'a>,
+    pub(super) task_id: Target<'a>,
+    pub(super) arguments: Option<&'a RawValue>,
+    pub(super) notifications: Option<&'a RawValue>,
+}
+
+/// A parameter that names the target of a call.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Target<'a> {
+    /// The JSON value. For duplicate keys the last one, as in most parsers.
+    pub(super) json: Option<&'a str>,
+    /// Whether a server might parse a different value.
+    pub(super) is_ambiguous: bool,
+}
+
+impl<'a> Target<'a> {
+    /// Records a member if some parser would treat its key as `own_key`.
+    fn record(&mut self, own_key: &str, key: &[u8], value: &'a RawValue) {
+        let is_exact = key == own_key.as_bytes();
+        if is_exact || is_lookalike(key, own_key) {
+            self.is_ambiguous |= !is_exact || self.json.is_some_and(|json| json != value.get());
+            if is_exact || self.json.is_none() {
+                self.json = Some(value.get());
+            }
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for CallParams<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self::default())
+    }
+}
+
+/// Parameters that are not an object have no members. Only the server decides whether they are valid.
+impl<'de> Visitor<'de> for CallParams<'de> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("parameters")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        // A raw key may hold half of a surrogate pair, which JavaScript and Python accept.
+        while let Some((key, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            match &*unquote(key.get().as_bytes()).unwrap_or_default() {
+                b"arguments" => self.arguments = Some(value),
+                b"notifications" => self.notifications = Some(value),
+                key => {
+                    self.name.record("name", key, value);
+                    self.uri.record("uri", key, value);
+                    self.task_id.record("taskId", key, value);
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Self, A::Error> {
+        IgnoredAny.visit_seq(seq).map(|_| self)
+    }
+
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_bool<E: de::Error>(self, _: bool) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_i64<E: de::Error>(self, _: i64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E: de::Error>(self, _: u64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_f64<E: de::Error>(self, _: f64) -> Result<Self, E> {
+        Ok(self)
+    }
+}
