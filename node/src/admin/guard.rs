@@ -162,7 +162,7 @@ mod tests {
         let mut headers = Headers::new();
         for (name, value) in pairs {
             let name: header::HeaderName = name.parse().expect("a header's name");
-            headers.insert(name, value.parse::<HeaderValue>().expect("a header's value"));
+            headers.insert(name, value.parse::<header::HeaderValue>().expect("a header's value"));
         }
         guard.check(&method, &Uri::from_static("/v1/drain"), &headers)
     }

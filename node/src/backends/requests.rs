@@ -127,12 +127,12 @@ impl Backends {
     }
 
     /// Sends a client's request.
-    pub(crate) async fn send(
-        &self,
-        request: &RoutedRequest,
-        replica: &Arc<Replica>,
+    pub(crate) fn send<'a>(
+        &'a self,
+        request: &'a RoutedRequest,
+        replica: &'a Arc<Replica>,
         headers: Headers,
-    ) -> Result<Response, Refusal> {
+    ) -> impl Future<Output = Result<Response, Refusal>> {
         let request = UpstreamRequest {
             route: &request.route,
             method: request.method.clone(),
@@ -143,7 +143,7 @@ impl Backends {
             state: None,
             merger: None,
         };
-        self.send_upstream(replica, request).await
+        self.send_upstream(replica, request)
     }
 }
 

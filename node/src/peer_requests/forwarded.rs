@@ -246,7 +246,7 @@ impl PeerRequests {
                 WaitResult::Done(None) => break,
             }
         }
-        if entry.is_lost || !writer.finish_and_wait().await {
+        if entry.is_lost || !writer.finish_and_wait(entry.stopped).await {
             let whole = kept_len <= RETAINED_LEN_MAX;
             call.retain_undelivered(if whole {
                 UndeliveredCall::Response { frame, body: kept }
@@ -325,7 +325,7 @@ impl EntryNode {
                     log_stopped(stopped);
                     WaitResult::ClientGone
                 }
-                StreamStopReason::ConnectionLost => {
+                StreamStopReason::ConnectionLost | StreamStopReason::Acknowledged => {
                     log_stopped(stopped);
                     self.is_lost = true;
                     WaitResult::HopBroke
@@ -350,6 +350,7 @@ fn log_stopped(stopped: StreamStopReason) {
     match stopped {
         StreamStopReason::ByCode(code) => tracing::debug!(%code, "client disconnected"),
         StreamStopReason::ConnectionLost => tracing::debug!("the connection to the entry node broke"),
+        StreamStopReason::Acknowledged => {}
     }
 }
 

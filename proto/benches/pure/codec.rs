@@ -50,7 +50,7 @@ fn expect_frame(frame: Result<Vec<u8>, codec::CodecError>) -> Vec<u8> {
     frame.expect("a short message")
 }
 
-fn copy_headers(headers: &Headers<'_>) -> Vec<(String, Vec<u8>)> {
+fn copy_headers(headers: &Headers<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
@@ -77,7 +77,7 @@ fn forward(session: &str) -> ForwardHead<'_> {
         caller: Caller::Anyone,
         method: "POST",
         target: "/mcp",
-        headers: headers.to_vec(),
+        headers: headers.map(|(name, value)| (name.as_bytes(), value)).to_vec(),
         client: Some([10, 1, 2, 3].into()),
         wants_upstream: false,
     }
@@ -93,7 +93,7 @@ fn answer() -> ForwardResponseHead<'static> {
         view: Fingerprint(0x0123_4567_89ab_cdef),
         sessions: 10_000,
         status: 200,
-        headers: headers.to_vec(),
+        headers: headers.map(|(name, value)| (name.as_bytes(), value)).to_vec(),
         upstream: None,
     }
 }

@@ -5,19 +5,20 @@ use crate::id::{Fingerprint, NodeRef, Principal, RouteId};
 use serde::{Deserialize, Serialize, Serializer};
 use std::net::IpAddr;
 
-/// Header names and values in order, borrowed from the received bytes.
-pub type Headers<'a> = Vec<(&'a str, &'a [u8])>;
+/// Header names and values in order, borrowed from the received bytes. Names are ASCII; released nodes decode them as
+/// strings.
+pub type Headers<'a> = Vec<(&'a [u8], &'a [u8])>;
 
-/// Serializes header values as byte strings, which is faster than serde's byte-by-byte default and gives the same
+/// Serializes headers as byte strings, which is faster than serde's byte-by-byte default and gives the same
 /// result.
 fn headers<S: Serializer>(headers: &Headers<'_>, to: S) -> Result<S::Ok, S::Error> {
-    struct Value<'a>(&'a [u8]);
-    impl Serialize for Value<'_> {
+    struct Bytes<'a>(&'a [u8]);
+    impl Serialize for Bytes<'_> {
         fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
             to.serialize_bytes(self.0)
         }
     }
-    to.collect_seq(headers.iter().map(|(name, value)| (name, Value(value))))
+    to.collect_seq(headers.iter().map(|(name, value)| (Bytes(name), Bytes(value))))
 }
 
 /// What ties a forwarded request to the node that it is sent to.
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn forward_and_responses_match_golden_bytes() {
-        let headers: Headers<'_> = vec![("accept", b"application/json"), ("mcp-session-id", b"rw1.x")];
+        let headers: Headers<'_> = vec![(b"accept", b"application/json"), (b"mcp-session-id", b"rw1.x")];
         let forward = ForwardHead {
             kind: RequestKind::ListsTools,
             uid: 300,

@@ -173,7 +173,7 @@ fn headers() -> impl Strategy<Value = Vec<(String, Vec<u8>)>> {
 }
 
 fn borrowed(headers: &[(String, Vec<u8>)]) -> Headers<'_> {
-    headers.iter().map(|(name, value)| (name.as_str(), value.as_slice())).collect()
+    headers.iter().map(|(name, value)| (name.as_bytes(), value.as_slice())).collect()
 }
 
 fn caller() -> impl Strategy<Value = Caller> {

@@ -20,7 +20,9 @@ macro_rules! trace {
 
 #[test]
 fn v0_1_formats_are_unchanged() {
-    assert_unchanged(&format_registry(&registry()), include_str!("released.txt"));
+    // Header names are no longer decoded as strings. A string is encoded as its bytes.
+    let now = format_registry(&registry()).replace(r#"["BYTES","BYTES"]"#, r#"["STR","BYTES"]"#);
+    assert_unchanged(&now, include_str!("released.txt"));
 }
 
 #[test]

@@ -48,23 +48,20 @@ pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
         headers
             .retain(|name| ![FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR].iter().any(|own| name == own));
     }
+    // Every part below is from a header value, an authority or an address, and so is valid.
     let own_host = || headers.get(header::HOST).map(FieldValue::as_bytes);
     let authority = || uri.authority().map(|authority| authority.as_str().as_bytes()); // HTTP/2
     let host = proxy_host.as_ref().map(String::as_bytes).or_else(own_host).or_else(authority);
     let host = host.map(SmallVec::<[u8; 64]>::from_slice);
     headers.remove(header::HOST);
     if let Some(host) = host {
-        headers.append(FORWARDED_HOST, valid(&host));
+        headers.append(FORWARDED_HOST, FieldValue::from_valid(&host));
     }
     let scheme = proxy_scheme.as_deref().unwrap_or(if is_tls { "https" } else { "http" });
-    headers.append(FORWARDED_PROTO, valid(scheme.as_bytes()));
+    headers.append(FORWARDED_PROTO, FieldValue::from_valid(scheme.as_bytes()));
     let address = format_address(peer);
     let path = if path.is_empty() { address.as_str() } else { &(path + &address) };
-    headers.append(FORWARDED_FOR, valid(path.as_bytes()));
-}
-
-fn valid(bytes: &[u8]) -> &FieldValue {
-    FieldValue::new(bytes).expect("made of header values, an authority or an address")
+    headers.append(FORWARDED_FOR, FieldValue::from_valid(path.as_bytes()));
 }
 
 /// Formats an address. Avoids the slow `fmt` for IPv4.

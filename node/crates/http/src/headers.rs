@@ -1,11 +1,13 @@
 //! The header list type, and common header names and values.
 
-mod entry;
 mod field;
+mod known;
 mod list;
+mod store;
 
-pub use field::{AsFieldValue, FieldName, FieldValue, NotAscii};
-pub use list::{Headers, NameSet};
+pub use field::{AsFieldName, AsFieldValue, FieldName, FieldValue, NotAscii};
+pub use known::NameSet;
+pub use list::Headers;
 
 use hyper::header::{HeaderName, HeaderValue};
 

@@ -14,6 +14,9 @@ const TEXT_LEN_MAX: usize = 6 * NAME_LEN_MAX + 2;
 /// The deepest tracked path: batch, message, result, tools, tool.
 const PATH_LEN_MAX: usize = 5;
 
+/// Up to this length, a plain loop finds the end of a string faster than `memchr`.
+const SHORT_LEN: usize = 10;
+
 /// The role of a value within a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum JsonField {
@@ -136,6 +139,7 @@ impl Scanner {
                 ScanState::Inside(token) => {
                     at += self.read_token(token, &chunk[at..], self.offset + at, visitor)
                 }
+                ScanState::BeforeKey if byte == b'"' => at += self.begin_key(&chunk[at..], self.offset + at),
                 ScanState::BeforeColon if byte == b':' => {
                     self.state = ScanState::BeforeValue;
                     at += 1;
@@ -178,6 +182,22 @@ impl Scanner {
         self.path.get(self.depth.wrapping_sub(1)).map_or(JsonField::Other, |(field, _)| *field)
     }
 
+    /// Handles the key that begins `rest`, at offset `at`. Returns the number of bytes consumed.
+    fn begin_key(&mut self, rest: &[u8], at: usize) -> usize {
+        let content = &rest[1..];
+        // Nearly all keys are short, have no escapes and end in the same chunk.
+        if let Some(len) = find_near_quote(content)
+            && content[len] == b'"'
+        {
+            self.field = self.parent().member(&content[..len]);
+            self.state = ScanState::BeforeColon;
+            return len + 2;
+        }
+        self.start = at;
+        self.state = ScanState::Inside(TokenKind::Key);
+        0
+    }
+
     /// Handles a byte between tokens.
     fn step(&mut self, byte: u8, at: usize, visitor: &mut impl Visitor) -> ScanState {
         self.start = at;
@@ -187,7 +207,6 @@ impl Scanner {
                 self.begin_value(byte, visitor)
             }
             (ScanState::Start, _) if BYTE_ORDER_MARK.contains(&byte) => ScanState::Start,
-            (ScanState::BeforeKey, b'"') => ScanState::Inside(TokenKind::Key),
             (ScanState::AfterValue, b',') => self.next_entry(),
             (ScanState::BeforeKey | ScanState::AfterValue, b'}') if self.parent().has_members() => {
                 self.close(visitor)
@@ -252,11 +271,7 @@ impl Scanner {
             return len;
         }
         if token == TokenKind::Key {
-            let key = match text {
-                [b'"', key @ .., b'"'] if !self.nesting.has_escape => key.into(),
-                _ => unquote(text).unwrap_or_default(),
-            };
-            self.field = self.parent().member(&key);
+            self.field = self.parent().member(&unquote(text).unwrap_or_default());
             self.state = ScanState::BeforeColon;
         } else {
             visitor.end(self.field, range, text);
@@ -265,6 +280,11 @@ impl Scanner {
         self.partial.clear();
         len
     }
+}
+
+/// Returns the offset of a quote or backslash among the first bytes of `text`.
+fn find_near_quote(text: &[u8]) -> Option<usize> {
+    text.first_chunk::<SHORT_LEN>()?.iter().position(|byte| matches!(byte, b'"' | b'\\'))
 }
 
 fn is_literal(byte: u8) -> bool {
@@ -278,8 +298,6 @@ pub(super) struct Nesting {
     pub(super) deepest: usize,
     in_string: bool,
     after_backslash: bool,
-    /// Whether the latest string has an escape sequence.
-    has_escape: bool,
 }
 
 impl Nesting {
@@ -296,7 +314,6 @@ impl Nesting {
                 match chunk[at - 1] {
                     b'"' => {
                         self.in_string = true;
-                        self.has_escape = false;
                         continue;
                     }
                     b'{' | b'[' => {
@@ -321,13 +338,13 @@ impl Nesting {
                 self.after_backslash = false;
                 at += 1;
             }
-            at += memchr::memchr2(b'"', b'\\', &chunk[at..])? + 1;
+            let rest = &chunk[at..];
+            at += find_near_quote(rest).or_else(|| memchr::memchr2(b'"', b'\\', rest))? + 1;
             if chunk[at - 1] == b'"' {
                 self.in_string = false;
                 return Some(at);
             }
             self.after_backslash = true;
-            self.has_escape = true;
         }
     }
 }

@@ -64,7 +64,7 @@ impl Frame {
 /// Returns the wire form of `headers`.
 pub fn encode_headers(headers: &Headers) -> proto::wire::Headers<'_> {
     let mut pairs = Vec::with_capacity(16); // enough for most messages
-    pairs.extend(headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())));
+    pairs.extend(headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
     pairs
 }
 
@@ -75,6 +75,8 @@ pub enum StreamStopReason {
     ByCode(VarInt),
     /// The connection to the other node broke.
     ConnectionLost,
+    /// The stream was finished, and the peer has acknowledged all data.
+    Acknowledged,
 }
 
 /// The sending half of a stream. Dropping it before [`finish`](Self::finish) resets the stream, so that a truncated
@@ -150,10 +152,11 @@ impl FrameWriter {
         let _ = self.send.finish(); // fails only if the stream has failed already
     }
 
-    /// Finishes the stream, and returns whether the peer has acknowledged all data.
-    pub async fn finish_and_wait(mut self) -> bool {
+    /// Finishes the stream, and returns whether the peer has acknowledged all data. `stopped` is the result of
+    /// [`Self::stopped`].
+    pub async fn finish_and_wait(mut self, stopped: impl Future<Output = StreamStopReason>) -> bool {
         self.finished = true;
-        self.send.finish().is_ok() && matches!(self.send.stopped().await, Ok(None))
+        self.send.finish().is_ok() && stopped.await == StreamStopReason::Acknowledged
     }
 
     /// Resolves when the other end stops reading or is gone.
@@ -162,7 +165,8 @@ impl FrameWriter {
         async move {
             match stopped.await {
                 Ok(Some(code)) => StreamStopReason::ByCode(code),
-                Ok(None) | Err(_) => StreamStopReason::ConnectionLost,
+                Ok(None) => StreamStopReason::Acknowledged,
+                Err(_) => StreamStopReason::ConnectionLost,
             }
         }
     }

@@ -13,6 +13,7 @@ use proto::id::NodeRef;
 use proto::wire::{CloseCode, Lane, StreamCode, WireVersion};
 use quinn::{Connection, SendStream, VarInt};
 use ringway_runtime::MutexExt;
+use std::collections::BTreeMap;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -43,7 +44,7 @@ const SUSPECT_BEHIND_PROXY_FOR: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Peers {
     pub(super) bound: Arc<PeerEndpoint>,
-    links: Mutex<HashMap<SocketAddr, Arc<PeerLink>>>,
+    links: Mutex<BTreeMap<SocketAddr, Arc<PeerLink>>>,
     /// Nodes whose lifeline has just closed. Requests to them are held back, so that they are known not to have run.
     suspects: Mutex<HashMap<NodeRef, Instant>>,
 }

@@ -6,7 +6,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use proto::core::view::Member;
 use proto::id::NodeRef;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -51,7 +51,7 @@ impl PeerCounters {
 /// Cached counters of the nodes that requests were forwarded to. Former members are removed, so that changing names
 /// don't accumulate.
 #[derive(Default)]
-pub(super) struct PeerMetrics(RwLock<HashMap<NodeRef, (String, Arc<PeerCounters>)>>);
+pub(super) struct PeerMetrics(RwLock<BTreeMap<NodeRef, (String, Arc<PeerCounters>)>>);
 
 impl fmt::Debug for PeerMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -158,7 +158,7 @@ fn parse(read: &Bytes) -> Result<Option<(Request, usize)>, NeedsHyper> {
         "DELETE" => Method::DELETE,
         _ => return Err(NeedsHyper),
     };
-    let headers = Headers::from_parsed(parsed.headers, head_len).ok_or(NeedsHyper)?;
+    let headers = Headers::from_parsed(&read[..head_len], parsed.headers).ok_or(NeedsHyper)?;
     let body_len = body_len(&headers).ok_or(NeedsHyper)?;
     // The client controls the length, so it may overflow.
     let Some(len) = head_len.checked_add(body_len).filter(|len| *len <= LEN_MAX) else {

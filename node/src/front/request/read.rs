@@ -109,11 +109,11 @@ pub(crate) fn has_dot_segment(path: &str) -> bool {
 /// Returns the normalized path and query, as forwarded to nodes and upstreams.
 fn normalized_target(route: &Route, uri: &Uri) -> String {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    let asked = uri.path();
-    let path = route.canonical_path(uri.path());
-    if asked == path {
+    if target == route.path {
         return target.to_owned();
     }
+    let asked = uri.path();
+    let path = route.canonical_path(asked);
     [path, target.get(asked.len()..).unwrap_or_default()].concat()
 }
 

@@ -51,13 +51,18 @@ pub struct NotAscii;
 
 impl FieldValue {
     #[ref_cast_custom]
-    pub(super) fn from_valid(bytes: &[u8]) -> &Self;
+    pub(crate) fn from_valid(bytes: &[u8]) -> &Self;
 
     /// Returns `None` if `bytes` has a control character other than a tab (RFC 9110, 5.5).
     pub fn new(bytes: &[u8]) -> Option<&Self> {
-        // Unlike `all`, a fold is vectorized.
-        let is_valid = |valid, byte: &u8| valid & (!byte.is_ascii_control() | (*byte == b'\t'));
-        bytes.iter().fold(true, is_valid).then(|| Self::from_valid(bytes))
+        let is_valid = |byte: &u8| !byte.is_ascii_control() | (*byte == b'\t');
+        // Without an early exit, a block takes a few vector instructions.
+        let is_valid_block = |block: &[u8; 16]| block.iter().fold(true, |all, byte| all & is_valid(byte));
+        let is_valid = match bytes.last_chunk() {
+            Some(last) => bytes.as_chunks().0.iter().all(is_valid_block) && is_valid_block(last),
+            None => bytes.iter().all(is_valid),
+        };
+        is_valid.then(|| Self::from_valid(bytes))
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -138,8 +143,27 @@ impl<T: AsFieldValue + ?Sized> AsFieldValue for &T {
     }
 }
 
-/// Returns whether `name` is a token (RFC 9110, 5.1) that [`HeaderName`] can hold.
-pub(super) fn is_valid_name(name: &[u8]) -> bool {
-    let is_common = |common, byte: &u8| common & (byte.is_ascii_lowercase() | (*byte == b'-'));
-    (matches!(name.len(), 1..64) && name.iter().fold(true, is_common)) || HeaderName::from_bytes(name).is_ok()
+/// A header name to look up. Case is ignored.
+pub trait AsFieldName {
+    fn as_field_name(&self) -> &str;
+}
+
+impl AsFieldName for HeaderName {
+    #[inline(always)]
+    fn as_field_name(&self) -> &str {
+        self.as_str()
+    }
+}
+
+impl AsFieldName for str {
+    fn as_field_name(&self) -> &str {
+        self
+    }
+}
+
+impl<T: AsFieldName + ?Sized> AsFieldName for &T {
+    #[inline(always)]
+    fn as_field_name(&self) -> &str {
+        T::as_field_name(self)
+    }
 }

@@ -1,151 +1,120 @@
 //! The header list.
 
-use super::entry::{self, Entry, Tag};
-use super::field::{self, AsFieldValue, FieldName, FieldValue};
+use super::field::{AsFieldName, AsFieldValue, FieldName, FieldValue};
+use super::known::{NameId, NameSet};
+use super::store::{Entry, Store};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use std::borrow::Borrow;
 use std::fmt;
 
-/// Room for the headers that a node adds to a message.
-const SPARE_LEN: usize = 192;
+/// The length of a header line without its value, for the longest known name.
+const LINE_OVERHEAD: usize = 24;
 
 /// The headers of a message, in order. Lookups ignore case.
 ///
-/// All headers share one buffer, so a list takes one allocation and keeps no read buffer alive. Most lookups are for
-/// absent names, and test one bit. Other lookups search linearly; the parsers bound the number of headers.
+/// A list takes one allocation and keeps no read buffer alive. Lookups are inlined, so that a constant name becomes a
+/// number: an absent header costs one bit test, and a present one a linear search for one byte. The parsers bound the
+/// number of headers.
 #[derive(Clone, Default)]
-pub struct Headers {
-    entries: Vec<u8>,
-    /// Includes the tags of all present names.
-    tags: u64,
-}
-
-/// A constant set of lowercase header names.
-#[derive(Clone, Copy, Debug)]
-pub struct NameSet {
-    names: &'static [&'static str],
-    tags: u64,
-}
-
-impl NameSet {
-    pub const fn new(names: &'static [&'static str]) -> Self {
-        let mut tags = 0;
-        let mut rest = names;
-        while let [name, others @ ..] = rest {
-            tags |= Tag::of(name.as_bytes()).bit();
-            rest = others;
-        }
-        Self { names, tags }
-    }
-
-    pub fn contains(&self, name: &FieldName) -> bool {
-        let name = name.as_bytes();
-        self.tags & Tag::of(name).bit() != 0 && self.names.iter().any(|own| own.as_bytes() == name)
-    }
-}
+pub struct Headers(Store);
 
 impl Headers {
     pub fn new() -> Self {
         Self::default()
     }
 
-    fn with_capacity(len: usize) -> Self {
-        Self { entries: Vec::with_capacity(len + SPARE_LEN), tags: 0 }
-    }
-
-    /// Copies the headers that httparse has validated, from a head of `head_len` bytes. Returns `None` if a name is
-    /// too long.
-    pub fn from_parsed(parsed: &[httparse::Header<'_>], head_len: usize) -> Option<Self> {
-        let mut headers = Self::with_capacity(head_len + parsed.len() * entry::OVERHEAD);
-        for header in parsed {
-            u16::try_from(header.name.len()).ok()?;
-            headers.push(header.name.as_bytes(), FieldValue::from_valid(header.value), false);
-        }
-        Some(headers)
+    /// Copies the headers that httparse has found in `head`, and has validated. Returns `None` if a name is too long.
+    pub fn from_parsed(head: &[u8], parsed: &[httparse::Header<'_>]) -> Option<Self> {
+        Store::from_head(head, parsed).map(Self)
     }
 
     /// Copies unvalidated headers, and skips the invalid ones.
-    pub fn from_unchecked(pairs: &[(&str, &[u8])]) -> Self {
-        let lens = pairs.iter().map(|(name, value)| entry::OVERHEAD + name.len() + value.len());
-        let mut headers = Self::with_capacity(lens.sum());
-        for (name, value) in pairs.iter().filter(|(name, _)| field::is_valid_name(name.as_bytes())) {
-            if let Some(value) = FieldValue::new(value) {
-                headers.push(name.as_bytes(), value, false);
+    pub fn from_unchecked(pairs: &[(&[u8], &[u8])]) -> Self {
+        let mut store =
+            Store::with_spare_capacity(pairs.len(), pairs.iter().map(|(_, value)| value.len()).sum());
+        for (name, value) in pairs {
+            let id = NameId::of(name);
+            if let Some(value) = FieldValue::new(value)
+                && (id != NameId::OTHER || HeaderName::from_bytes(name).is_ok())
+            {
+                store.push(id, name, value, false);
             }
         }
-        headers
+        Self(store)
     }
 
     /// Returns a copy with room for a few more headers.
     pub fn clone_to_extend(&self) -> Self {
-        let mut copy = Self { tags: self.tags, ..Self::with_capacity(self.entries.len()) };
-        copy.entries.extend_from_slice(&self.entries);
-        copy
+        Self(self.0.clone_with_spare_capacity())
     }
 
     /// Frees spare capacity, for a list that is kept long.
     pub fn shrink_to_fit(&mut self) {
-        self.entries = self.entries.clone(); // the allocator would shrink in place, and free nothing
-    }
-
-    #[inline]
-    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
-        let mut rest = self.entries.as_slice();
-        std::iter::from_fn(move || Entry::read(&mut rest))
+        self.0.rebuild(0, 0);
     }
 
     pub fn len(&self) -> usize {
-        self.entries().count()
+        self.0.len()
     }
 
     /// Returns whether the names and values together exceed `len_max` bytes.
     pub fn is_longer_than(&self, len_max: usize) -> bool {
-        self.entries.len() > len_max && self.entries.len() - self.len() * entry::OVERHEAD > len_max
-    }
-
-    /// Returns the tag of `name`, unless the name is certainly absent.
-    #[inline]
-    fn tag_if_present(&self, name: &[u8]) -> Option<Tag> {
-        Some(Tag::of(name)).filter(|tag| self.tags & tag.bit() != 0)
+        let len = || self.iter().map(|(name, value)| name.as_bytes().len() + value.len()).sum::<usize>();
+        self.written_len_max() > len_max && len() > len_max
     }
 
     /// Returns the first value for `name`.
-    #[inline]
-    pub fn get(&self, name: impl AsRef<str>) -> Option<&FieldValue> {
-        let name = name.as_ref().as_bytes();
-        let tag = self.tag_if_present(name)?;
-        self.entries().find(|entry| entry.is_named(tag, name)).map(Entry::value)
+    #[inline(always)]
+    pub fn get(&self, name: impl AsFieldName) -> Option<&FieldValue> {
+        let name = name.as_field_name().as_bytes();
+        match NameId::of(name) {
+            id if !self.0.has_any(id.bit()) => None,
+            NameId::OTHER => self.get_other(name),
+            id => self.get_known(id),
+        }
+    }
+
+    fn get_known(&self, id: NameId) -> Option<&FieldValue> {
+        self.0.entries().find(|entry| entry.id() == id).map(Entry::value)
+    }
+
+    fn get_other(&self, name: &[u8]) -> Option<&FieldValue> {
+        self.0.entries().find(|entry| is_other_named(*entry, name)).map(Entry::value)
     }
 
     /// Returns a copy of the first value for `name`.
-    pub fn get_owned(&self, name: impl AsRef<str>) -> Option<HeaderValue> {
+    #[inline(always)]
+    pub fn get_owned(&self, name: impl AsFieldName) -> Option<HeaderValue> {
         self.get(name).map(FieldValue::to_value)
     }
 
-    #[inline]
-    pub fn get_all(&self, name: impl AsRef<str>) -> impl Iterator<Item = &FieldValue> {
-        let tag = self.tag_if_present(name.as_ref().as_bytes());
-        let mut rest = self.entries.as_slice();
-        std::iter::from_fn(move || {
-            let tag = tag?;
-            let mut entries = std::iter::from_fn(|| Entry::read(&mut rest));
-            entries.find(|entry| entry.is_named(tag, name.as_ref().as_bytes())).map(Entry::value)
-        })
+    #[inline(always)]
+    pub fn get_all(&self, name: impl AsFieldName) -> impl Iterator<Item = &FieldValue> {
+        let id = NameId::of(name.as_field_name().as_bytes());
+        let other = (id == NameId::OTHER).then_some(name);
+        let is_named = move |entry: &Entry<'_>| {
+            entry.id() == id
+                && other.as_ref().is_none_or(|name| is_other_named(*entry, name.as_field_name().as_bytes()))
+        };
+        self.0.entries_if(self.0.has_any(id.bit())).filter(is_named).map(Entry::value)
     }
 
-    #[inline]
-    pub fn contains_key(&self, name: impl AsRef<str>) -> bool {
-        self.get(name).is_some()
+    #[inline(always)]
+    pub fn contains_key(&self, name: impl AsFieldName) -> bool {
+        match NameId::of(name.as_field_name().as_bytes()) {
+            NameId::OTHER => self.get(name).is_some(),
+            id => self.0.has_any(id.bit()),
+        }
     }
 
     #[inline]
     pub fn contains_any(&self, names: &NameSet) -> bool {
-        self.tags & names.tags != 0 && self.names().any(|name| names.contains(name))
+        self.0.has_any(names.0)
     }
 
     /// Replaces all values for `name`.
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, name: impl Borrow<HeaderName>, value: impl AsFieldValue) {
         self.remove(name.borrow());
         self.append(name, value);
@@ -158,65 +127,53 @@ impl Headers {
     }
 
     /// Adds a header, keeping existing values for `name`.
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, name: impl Borrow<HeaderName>, value: impl AsFieldValue) {
-        self.push(name.borrow().as_str().as_bytes(), value.as_field_value(), value.is_sensitive());
+        let name = name.borrow().as_str().as_bytes();
+        self.push(NameId::of(name), name, value.as_field_value(), value.is_sensitive());
     }
 
-    fn push(&mut self, name: &[u8], value: &FieldValue, is_sensitive: bool) {
-        self.tags |= Entry::write(&mut self.entries, name, value, is_sensitive).bit();
+    #[inline(never)]
+    fn push(&mut self, id: NameId, name: &[u8], value: &FieldValue, is_sensitive: bool) {
+        self.0.push(id, name, value, is_sensitive);
     }
 
     /// Removes all values for `name`, and returns whether there were any.
-    #[inline]
-    pub fn remove(&mut self, name: impl AsRef<str>) -> bool {
-        let name = name.as_ref().as_bytes();
-        self.tag_if_present(name).is_some_and(|tag| self.remove_where(|entry| entry.is_named(tag, name)))
+    #[inline(always)]
+    pub fn remove(&mut self, name: impl AsFieldName) -> bool {
+        let name = name.as_field_name().as_bytes();
+        let len = self.len();
+        match NameId::of(name) {
+            id if !self.0.has_any(id.bit()) => return false,
+            NameId::OTHER => self.remove_other(name),
+            id => self.0.remove_known(id),
+        }
+        self.len() < len
+    }
+
+    fn remove_other(&mut self, name: &[u8]) {
+        self.0.retain(|entry| !is_other_named(entry, name));
     }
 
     /// Removes all values for `name`, and returns the first.
-    pub fn take(&mut self, name: impl AsRef<str>) -> Option<HeaderValue> {
+    #[inline]
+    pub fn take(&mut self, name: impl AsFieldName) -> Option<HeaderValue> {
         let first = self.get_owned(&name)?;
         self.remove(name);
         Some(first)
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&FieldName) -> bool) {
-        self.remove_where(|entry| !keep(entry.name()));
-    }
-
-    /// Removes the matching entries, moving every byte at most once. Returns whether there were any.
-    fn remove_where(&mut self, mut matches: impl FnMut(Entry<'_>) -> bool) -> bool {
-        let len = self.entries.len();
-        let mut kept_len = 0;
-        let mut run = 0..0; // the kept entries that are not moved yet
-        while let Some(entry) = Entry::read(&mut &self.entries[run.end..]) {
-            let end = run.end + entry.len();
-            if matches(entry) {
-                kept_len += self.move_back(std::mem::replace(&mut run, end..end), kept_len);
-            }
-            run.end = end;
-        }
-        kept_len += self.move_back(run, kept_len);
-        self.entries.truncate(kept_len);
-        kept_len < len
-    }
-
-    /// Moves `run` to the offset `to`, and returns its length.
-    fn move_back(&mut self, run: std::ops::Range<usize>, to: usize) -> usize {
-        if run.start != to {
-            self.entries.copy_within(run.clone(), to);
-        }
-        run.len()
+        self.0.retain(|entry| keep(entry.name()));
     }
 
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&FieldName, &FieldValue)> {
-        self.entries().map(|entry| (entry.name(), entry.value()))
+        self.0.entries().map(|entry| (entry.name(), entry.value()))
     }
 
     pub fn names(&self) -> impl Iterator<Item = &FieldName> {
-        self.entries().map(Entry::name)
+        self.0.entries().map(Entry::name)
     }
 
     /// Joins all values for `name` into one line.
@@ -229,33 +186,39 @@ impl Headers {
 
     /// Returns an upper bound of the bytes that [`write`](Self::write) appends.
     pub fn written_len_max(&self) -> usize {
-        self.entries.len() + 2
+        self.0.text_len_max() + self.len() * LINE_OVERHEAD + 2
     }
 
     /// Appends the header lines and the empty line that ends an HTTP/1.1 head.
     pub fn write(&self, head: &mut Vec<u8>) {
-        for entry in self.entries() {
-            let start = head.len();
-            head.extend_from_slice(entry.line);
+        const SESSION_ID: NameId = NameId::of_known("mcp-session-id");
+        const PROTOCOL_VERSION: NameId = NameId::of_known("mcp-protocol-version");
+        for entry in self.0.entries() {
             // MCP headers keep the specification's case, since some clients compare case-sensitively.
-            let name: &[u8] = match entry.name().as_bytes() {
-                b"mcp-session-id" => b"Mcp-Session-Id",
-                b"mcp-protocol-version" => b"MCP-Protocol-Version",
-                _ => continue,
-            };
-            head[start..][..name.len()].copy_from_slice(name);
+            head.extend_from_slice(match entry.id() {
+                SESSION_ID => b"Mcp-Session-Id",
+                PROTOCOL_VERSION => b"MCP-Protocol-Version",
+                _ => entry.name().as_bytes(),
+            });
+            head.extend_from_slice(b": ");
+            head.extend_from_slice(entry.value().as_bytes());
+            head.extend_from_slice(b"\r\n");
         }
         head.extend_from_slice(b"\r\n");
     }
 
     /// Returns copies of all headers.
     pub fn to_pairs(&self) -> impl Iterator<Item = (HeaderName, HeaderValue)> {
-        self.entries().map(|entry| {
+        self.0.entries().map(|entry| {
             let mut value = entry.value().to_value();
             value.set_sensitive(entry.is_sensitive());
             (HeaderName::from_bytes(entry.name().as_bytes()).expect("a valid header name"), value)
         })
     }
+}
+
+fn is_other_named(entry: Entry<'_>, name: &[u8]) -> bool {
+    entry.id() == NameId::OTHER && entry.name().as_bytes().eq_ignore_ascii_case(name)
 }
 
 impl fmt::Debug for Headers {
@@ -266,8 +229,8 @@ impl fmt::Debug for Headers {
 
 impl From<HeaderMap> for Headers {
     fn from(map: HeaderMap) -> Self {
-        let lens = map.iter().map(|(name, value)| entry::OVERHEAD + name.as_str().len() + value.len());
-        let mut headers = Self::with_capacity(lens.sum());
+        let mut headers =
+            Self(Store::with_spare_capacity(map.len(), map.values().map(HeaderValue::len).sum()));
         map.iter().for_each(|(name, value)| headers.append(name, value));
         headers
     }
@@ -303,7 +266,7 @@ impl PartialEq for Headers {
 }
 
 #[cfg(any(test, feature = "test-util"))]
-impl<N: AsRef<str>> std::ops::Index<N> for Headers {
+impl<N: AsFieldName> std::ops::Index<N> for Headers {
     type Output = FieldValue;
 
     fn index(&self, name: N) -> &FieldValue {

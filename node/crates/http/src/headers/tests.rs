@@ -19,7 +19,7 @@ fn headers() -> impl Strategy<Value = Headers> {
         .prop_map(|headers| headers.iter().map(|(name, value)| header_pair(name, value)).collect())
 }
 
-/// A few names, so that they repeat. The two `x-` names have the same tag.
+/// A few names, so that they repeat.
 const NAMES: [&str; 6] = ["host", "accept", "content-type", "mcp-session-id", "x-a-one", "x-b-one"];
 
 fn name() -> impl Strategy<Value = HeaderName> {
@@ -66,7 +66,7 @@ fn apply_to_both(operation: Operation, map: &mut HeaderMap, list: &mut Headers) 
         }
         Operation::Take(name) => assert_eq!(list.take(&name), map.remove(&name)),
         Operation::RemoveByText(name) => {
-            assert_eq!(list.remove(name.as_str().to_ascii_uppercase()), map.remove(name).is_some());
+            assert_eq!(list.remove(&*name.as_str().to_ascii_uppercase()), map.remove(name).is_some());
         }
         Operation::Retain(name) => {
             map.remove(&name);
@@ -82,16 +82,17 @@ fn apply_to_both(operation: Operation, map: &mut HeaderMap, list: &mut Headers) 
 proptest! {
     #[test]
     fn list_behaves_like_header_map(operations in proptest::collection::vec(operation(), 0..24)) {
-        const SOME: NameSet = NameSet::new(&["accept", "x-a-one"]);
+        const SOME: NameSet = NameSet::new(&["accept", "host"]);
         let mut map = HeaderMap::new();
         let mut list = Headers::new();
         for operation in operations {
             apply_to_both(operation, &mut map, &mut list);
             prop_assert_eq!(list.len(), map.len());
             prop_assert_eq!(&HeaderMap::from(&list), &map);
-            prop_assert_eq!(list.contains_any(&SOME), map.contains_key(ACCEPT) || map.contains_key("x-a-one"));
+            prop_assert_eq!(list.contains_any(&SOME), map.contains_key(ACCEPT) || map.contains_key(HOST));
             for name in NAMES {
                 prop_assert_eq!(list.get_owned(name), map.get(name).cloned());
+                prop_assert_eq!(list.contains_key(name), map.contains_key(name));
                 prop_assert!(list.get_all(name).eq(map.get_all(name)));
             }
         }
@@ -121,12 +122,7 @@ fn parse(head: &[u8]) -> Option<Headers> {
     let httparse::Status::Complete((len, parsed)) = httparse::parse_headers(head, &mut room).ok()? else {
         return None;
     };
-    Headers::from_parsed(parsed, len)
-}
-
-#[test]
-fn test_names_include_a_tag_collision() {
-    assert!(entry::Tag::of(NAMES[4].as_bytes()) == entry::Tag::of(NAMES[5].as_bytes()));
+    Headers::from_parsed(&head[..len], parsed)
 }
 
 /// `to_pairs` would panic on a header that hyper rejects.
@@ -138,9 +134,9 @@ fn accepted_bytes_are_valid_for_hyper() {
         let value = HeaderValue::from_bytes(&text).ok();
         let first = |headers: Option<Headers>| headers.and_then(|headers| headers.to_pairs().next());
 
-        let checked = str::from_utf8(&text).ok().map(|name| Headers::from_unchecked(&[(name, b"x")]));
+        let checked = Some(Headers::from_unchecked(&[(&text, b"x")]));
         assert_eq!(first(checked).map(|(name, _)| name), name, "{byte}");
-        let checked = Headers::from_unchecked(&[("x", &text)]);
+        let checked = Headers::from_unchecked(&[(b"x", &text)]);
         assert_eq!(first(Some(checked)).map(|(_, value)| value), value, "{byte}");
         assert_eq!(
             value.as_ref().and_then(|value| value.to_str().ok()),
@@ -155,10 +151,39 @@ fn accepted_bytes_are_valid_for_hyper() {
 }
 
 #[test]
+fn every_position_is_validated_and_lowercased() {
+    for len in 1..70 {
+        for at in 0..len {
+            let with = |byte| (0..len).map(|place| if place == at { byte } else { b'a' }).collect::<Vec<_>>();
+            assert_eq!(FieldValue::new(&with(b'\n')), None, "{at} of {len}");
+            let headers = Headers::from_unchecked(&[(&with(b':'), b"1"), (&with(b'A'), b"2")]);
+            assert!(headers.names().map(FieldName::as_bytes).eq([with(b'a')]), "{at} of {len}");
+        }
+    }
+}
+
+#[test]
+fn replacing_a_header_does_not_grow_the_list() {
+    let mut headers = Headers::new();
+    for number in 0..10_000 {
+        headers.insert(LAST_EVENT_ID, HeaderValue::from(number));
+    }
+    assert!(headers.written_len_max() < 1_000);
+}
+
+#[test]
+fn empty_values_are_kept() {
+    let headers = parse(b"X-A:\r\nHost:  \r\nx-b: \t\n\n").expect("valid");
+    let mut head = Vec::new();
+    headers.write(&mut head);
+    assert_eq!(head, b"x-a: \r\nhost: \r\nx-b: \r\n\r\n");
+}
+
+#[test]
 fn overlong_name_is_rejected() {
     let name = "x".repeat(1 << 16);
     assert_eq!(parse(format!("{name}: 1\r\n\r\n").as_bytes()), None);
-    assert_eq!(Headers::from_unchecked(&[(&name, b"1"), ("", b"1")]).len(), 0);
+    assert_eq!(Headers::from_unchecked(&[(name.as_bytes(), b"1"), (b"", b"1")]).len(), 0);
 }
 
 #[test]

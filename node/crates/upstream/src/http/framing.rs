@@ -24,8 +24,8 @@ pub fn parse_head(buffer: &mut BytesMut) -> io::Result<Option<ResponseHead>> {
     let httparse::Status::Complete(len) = parsing.map_err(malformed_error)? else { return Ok(None) };
     let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(malformed_error)?;
     let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
-    let headers =
-        Headers::from_parsed(parsed.headers, len).ok_or_else(|| malformed_error("header name too long"))?;
+    let headers = Headers::from_parsed(&buffer[..len], parsed.headers)
+        .ok_or_else(|| malformed_error("header name too long"))?;
     buffer.advance(len);
     Ok(Some(ResponseHead { status, version, headers, ..ResponseHead::default() }))
 }

@@ -1,0 +1,155 @@
+//! Numbers the header names that a node reads, writes or usually receives, so that a lookup compares one byte.
+
+/// Index 0 stands for all other names.
+const NAMES: [&str; 47] = [
+    "",
+    "accept",
+    "accept-encoding",
+    "accept-language",
+    "authorization",
+    "baggage",
+    "cache-control",
+    "connection",
+    "content-encoding",
+    "content-length",
+    "content-type",
+    "cookie",
+    "date",
+    "expect",
+    "forwarded",
+    "host",
+    "keep-alive",
+    "last-event-id",
+    "location",
+    "mcp-method",
+    "mcp-name",
+    "mcp-protocol-version",
+    "mcp-session-id",
+    "origin",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "proxy-connection",
+    "ringway-hops",
+    "ringway-node",
+    "ringway-took-over",
+    "sec-fetch-mode",
+    "server",
+    "set-cookie",
+    "te",
+    "traceparent",
+    "tracestate",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "user-agent",
+    "vary",
+    "via",
+    "x-accel-buffering",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
+
+/// A perfect hash table of the names, built at compile time: the multiplier of its hash, and the id in each slot.
+const TABLE: (u32, &[NameId; 256]) = (build_table().0, &build_table().1);
+
+const fn build_table() -> (u32, [NameId; 256]) {
+    assert!(NAMES.len() <= u64::BITS as usize, "a set of ids is one word");
+    let mut multiplier = 1_u32;
+    'search: loop {
+        multiplier = multiplier.wrapping_mul(0x9e37_79b9);
+        let mut slots = [NameId::OTHER; 256];
+        let mut id = 1;
+        while id < NAMES.len() {
+            let slot = &mut slots[hash(NAMES[id].as_bytes(), multiplier)];
+            if slot.0 != NameId::OTHER.0 {
+                continue 'search;
+            }
+            *slot = NameId(id as u8);
+            id += 1;
+        }
+        return (multiplier, slots);
+    }
+}
+
+/// Hashes the length and three bytes of `name`, ignoring case.
+#[inline(always)]
+const fn hash(name: &[u8], multiplier: u32) -> usize {
+    let [first, .., last] = *name else { return 0 };
+    let sample = u32::from_le_bytes([first, name[name.len() / 2], last, name.len() as u8]) | 0x20_2020;
+    (sample.wrapping_mul(multiplier) >> 24) as usize
+}
+
+/// The number of a known header name, or [`Self::OTHER`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct NameId(pub(super) u8);
+
+impl NameId {
+    pub(super) const OTHER: Self = Self(0);
+
+    /// Returns the id of `name`, ignoring case. Inlined, so that the compiler finds the id of a constant name.
+    #[inline(always)]
+    pub(super) fn of(name: &[u8]) -> Self {
+        let id = TABLE.1[hash(name, TABLE.0)];
+        let known = id.name();
+        if known == name || known.eq_ignore_ascii_case(name) { id } else { Self::OTHER }
+    }
+
+    /// Returns the id of a name that must be known.
+    pub(super) const fn of_known(name: &str) -> Self {
+        let id = TABLE.1[hash(name.as_bytes(), TABLE.0)];
+        assert!(id.name().eq_ignore_ascii_case(name.as_bytes()), "add the name to NAMES");
+        id
+    }
+
+    /// Returns the lowercase name; empty for [`Self::OTHER`].
+    #[inline(always)]
+    pub(super) const fn name(self) -> &'static [u8] {
+        NAMES[self.0 as usize].as_bytes()
+    }
+
+    #[inline(always)]
+    pub(super) const fn bit(self) -> u64 {
+        1 << self.0
+    }
+}
+
+/// A constant set of header names, each of which must be listed in this module.
+#[derive(Clone, Copy, Debug)]
+pub struct NameSet(pub(super) u64);
+
+impl NameSet {
+    pub const fn new(mut names: &[&str]) -> Self {
+        let mut ids = 0;
+        while let [name, others @ ..] = names {
+            ids |= NameId::of_known(name).bit();
+            names = others;
+        }
+        Self(ids)
+    }
+
+    pub fn contains(&self, name: &super::FieldName) -> bool {
+        self.0 & NameId::of(name.as_bytes()).bit() != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_ignores_only_case() {
+        for name in NAMES {
+            assert_eq!(NameId::of(name.as_bytes()).name(), name.as_bytes());
+            for at in 0..name.len() {
+                for byte in 0..=u8::MAX {
+                    let mut other = name.as_bytes().to_vec();
+                    other[at] = byte;
+                    let is_found = NameId::of(&other).name() == name.as_bytes();
+                    assert_eq!(is_found, other.eq_ignore_ascii_case(name.as_bytes()), "{other:?}");
+                }
+            }
+        }
+    }
+}
