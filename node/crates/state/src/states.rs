@@ -156,16 +156,7 @@ impl States {
         let mut head = self.initial_head(&survey, expect, term)?;
         let ownership = self.holder().take_ownership(id);
         if !is_new {
-            let mut peers = self.client.members();
-            peers.retain(|peer| !survey.silent.contains(&peer.name));
-            let claim = StoreRequest::Claim {
-                id,
-                claim: OwnershipClaim { term, by: me.name.clone() },
-                seen: survey.term(),
-            };
-            let StateSurvey { reports, silent } = self.client.collect_reports(peers, &claim).await?;
-            survey.reports = reports;
-            survey.silent.extend(silent);
+            survey = self.send_claim(id, OwnershipClaim { term, by: me.name.clone() }, survey).await?;
             head = self.initial_head(&survey, expect, term)?; // the former owner may have written in the meantime
         }
         let copy = self.holder().copy(id);
@@ -188,6 +179,25 @@ impl States {
         head.holders.insert(0, me.name);
         let replication = Replication::new(&self.client, &copy, me.node, backups, told);
         Ok(Volume::new(ownership, Draft::new(&self.client, copy, head, replication)))
+    }
+
+    /// Sends a claim to the nodes that responded to `seen`, and returns their new reports.
+    ///
+    /// The latest claimant is asked first. It may have become the owner after it reported, and then rejects the claim.
+    /// If other nodes had accepted the claim by then, they would fence that owner.
+    async fn send_claim(&self, id: StateId, claim: OwnershipClaim, seen: StateSurvey) -> Result<StateSurvey> {
+        let request = StoreRequest::Claim { id, claim, seen: seen.term() };
+        let peers = self.client.members().into_iter().filter(|peer| !seen.silent.contains(&peer.name));
+        let claims = seen.reports.iter().filter_map(|report| report.stored.claim.as_ref());
+        let latest = claims.max_by_key(|claim| claim.term);
+        let (claimant, others) = peers.partition(|peer| latest.is_some_and(|claim| claim.by == peer.name));
+        let mut survey = StateSurvey { reports: Vec::new(), silent: seen.silent };
+        for peers in [claimant, others] {
+            let StateSurvey { reports, silent } = self.client.collect_reports(peers, &request).await?;
+            survey.reports.extend(reports);
+            survey.silent.extend(silent);
+        }
+        Ok(survey)
     }
 
     async fn survey_unowned(&self, id: StateId) -> Result<StateSurvey> {

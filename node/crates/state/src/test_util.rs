@@ -17,6 +17,8 @@ pub struct NetworkState {
     starts: u64,
     /// Members that don't respond.
     pub silent: String,
+    /// Members that get new requests a second late.
+    pub(crate) slow: String,
     /// Nodes that were reborn and consider all others dead.
     pub(crate) thawed: String,
     pub(crate) forgotten: String,
@@ -75,11 +77,15 @@ impl Network for FakeNetwork {
         let world = self.world.locked();
         let target =
             world.up.iter().find(|(name, (peer, _))| peer.node == to && !world.silent.contains(**name));
+        let is_slow = target.is_some_and(|(name, _)| world.slow.contains(*name));
         if let Some(states) = target.and_then(|(_, (_, states))| states.upgrade()) {
             let (counted, theirs) = FrameLink::pair();
             tokio::spawn(states.holder().clone().serve(FrameLink { to: back, ..theirs }));
             let world = self.world.clone();
             tokio::spawn(async move {
+                if is_slow {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
                 while let Some(frame) = from.recv().await {
                     world.locked().sent += frame.len();
                     let _ = counted.send(frame).await;

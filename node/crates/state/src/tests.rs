@@ -126,6 +126,22 @@ async fn exactly_one_concurrent_claim_wins() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rejected_claim_does_not_fence_the_owner() {
+    let cluster = Cluster::new("abc");
+    cluster.write('c', "one").await;
+    // `b` hears from `a` before `a` opens the state, and from `c` afterwards.
+    cluster.world().slow.push('c');
+    let opening = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        cluster.world().slow.clear();
+        cluster.check_out('a').await.expect("open")
+    };
+    let (rejected, mut owner) = tokio::join!(cluster.node('b').try_open(id(), OpenMode::Existing), opening);
+    assert!(matches!(rejected, Err(StateError::Fenced)));
+    write(&mut owner, "two").await.expect("saved");
+}
+
+#[tokio::test(start_paused = true)]
 async fn save_needs_backup_and_skipped_backup_is_stale() {
     let mut cluster = Cluster::new("abc");
     let mut checkout = cluster.check_out('a').await.expect("open");
