@@ -8,6 +8,7 @@ mod server;
 mod tests;
 mod values;
 
+use crate::merge::MEMBERS_MAX;
 use jsonc_parser::ParseOptions;
 use proto::id::RouteId;
 use restrictions::{check_enabled, unconverted_keys};
@@ -23,9 +24,6 @@ const PREAMBLE: &str = "# Written by `ringway import`. All clients of a route sh
 
 /// Where clients list their servers, as JSON pointers. opencode's list is `/mcp` itself.
 const SERVER_LISTS: [&str; 4] = ["/mcpServers", "/servers", "/mcp/servers", "/context_servers"];
-
-/// The most members that a merged route may have.
-const MEMBERS_MAX: usize = 50;
 
 /// A configuration converted from a client's file.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use hyper::header::{AUTHORIZATION, HeaderName};
 use proto::core::routing::OnLoss;
 
 /// The session ids of all members must fit into one record.
-const MEMBERS_MAX: usize = 50;
+pub(super) const MEMBERS_MAX: usize = 50;
 
 /// Reads a route's `merge`. Returns `None` if the route has none.
 pub(super) fn read(
