@@ -89,6 +89,7 @@ fn start_fetch(
             member.context.spawn(fetch(member.clone(), kind, wait, headers.clone()));
             Instant::now() + wait
         }));
+        deadline.take_if(|_| freshness == Freshness::Cached && cache.has_failed);
     });
     deadline
 }
@@ -126,6 +127,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     let mut has_changed = false;
     cache.send_modify(|cache| {
         cache.deadline = None;
+        cache.has_failed = fetched.is_err();
         cache.was_slow = began.elapsed() >= LATER_WAIT;
         if let Ok((items, changes)) = fetched {
             has_changed = cache.items.as_deref().unwrap_or_default() != &*items;

@@ -194,7 +194,9 @@ impl Member {
         loop {
             while let Some(json) = messages.next().await {
                 if is_response(&json) {
-                    self.context.spawn(linger(messages));
+                    if !messages.has_ended() {
+                        self.context.spawn(linger(messages));
+                    }
                     return Ok(json);
                 }
                 self.relay(json).await;

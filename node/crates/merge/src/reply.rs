@@ -80,6 +80,10 @@ impl Messages {
         Self { body: Some(response.into_body()), events, ready: VecDeque::new(), last_event_id: None }
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.body.is_none()
+    }
+
     /// Returns the next message, or `None` once the body has ended or broken.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         while self.ready.is_empty() {

@@ -1,6 +1,6 @@
 //! Names, pages, and slow members in lists.
 
-use crate::world::{SECOND, Server, World, result};
+use crate::world::{SECOND, Server, World, result, status};
 use ringway_merge::MemberEvent;
 use serde_json::json;
 use std::time::Duration;
@@ -108,6 +108,22 @@ async fn hanging_member_delays_only_one_list_and_keeps_its_tools() {
         session.messages_after(100).await;
     }
     assert_eq!(world.count("/a", MemberEvent::ListSlow), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_list_delays_only_one_call_of_another_member() {
+    let failing = Server::with_tools("", &["one"])
+        .delay("tools/list", 1)
+        .script(|request| (request.method == "tools/list").then(|| status(503)));
+    let world = World::new([failing, Server::with_tools("", &["two"])]);
+    let mut session = world.connect().await;
+    for expected in [SECOND, Duration::ZERO] {
+        let began = Instant::now();
+        assert_eq!(session.call("two").await["result"]["member"], "/b");
+        assert_eq!(began.elapsed(), expected);
+    }
+    world.server("/a", |server| server.script = None);
+    assert_eq!(session.call("one").await["result"]["member"], "/a");
 }
 
 #[tokio::test(start_paused = true)]
