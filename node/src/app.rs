@@ -269,7 +269,8 @@ impl Node {
             replies: Arc::default(),
         };
         let front = Arc::new(ArcSwap::from_pointee(front));
-        let members = sessions.connect_members(Arc::new(MemberGateway(front.clone())));
+        let gateway = MemberGateway { front: front.clone(), queries: queries.clone() };
+        let members = sessions.connect_members(Arc::new(gateway));
         tasks.spawn(run_essential("the member cleanup task stopped", members));
         let connections = sockets.clients.table();
         let reload = Reloader {

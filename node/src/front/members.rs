@@ -5,9 +5,11 @@ use super::record::RequestRecord;
 use super::response::errors;
 use super::response::stages::Admitted;
 use super::state::Front;
+use crate::cluster_queries::ClusterQueries;
 use arc_swap::ArcSwap;
 use hyper::Version;
 use proto::id::RouteId;
+use proto::wire::MemberSession;
 use ringway_config::Route;
 use ringway_http::response::Response;
 use ringway_merge::{BoxFuture, Gateway, MemberEvent, MemberRequest};
@@ -16,7 +18,10 @@ use ringway_telemetry::{MemberLabels, RequestContext};
 use std::sync::Arc;
 use std::time::Instant;
 
-pub(crate) struct MemberGateway(pub(crate) Arc<ArcSwap<Front>>);
+pub(crate) struct MemberGateway {
+    pub(crate) front: Arc<ArcSwap<Front>>,
+    pub(crate) queries: Arc<ClusterQueries>,
+}
 
 /// Omits the front, which leads back to this value.
 impl std::fmt::Debug for MemberGateway {
@@ -27,21 +32,30 @@ impl std::fmt::Debug for MemberGateway {
 
 impl Gateway for MemberGateway {
     fn route(&self, id: RouteId) -> Option<Arc<Route>> {
-        self.0.load().routes.by_id(id).cloned()
+        self.front.load().routes.by_id(id).cloned()
     }
 
     fn send(&self, request: MemberRequest) -> BoxFuture<Response> {
-        let front = self.0.load_full();
+        let front = self.front.load_full();
         let at = front.routes.iter().position(|route| route.path == request.member);
         let context = RequestContext::new(request.address, front.audit.is_some());
         let context = context.with_request(at.map(|at| &front.routes[at]), &request.headers);
         Box::pin(context.scope(Box::pin(front.serve_member(at, request))))
     }
 
+    fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>> {
+        let front = self.front.load();
+        let id = front.cluster.seal().open(session.id.as_deref()?).ok()?;
+        front.routes.by_id(id.birth.route)?.command()?;
+        let queries = self.queries.clone();
+        // If this fails, the session is left to its idle timeout.
+        Some(Box::pin(async move { _ = queries.end_session(id.nonce, &id.birth).await }))
+    }
+
     fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str) {
         let route = &merged.path;
         let labels = MemberLabels { route: route.clone(), member: member.to_owned(), event: event.word() };
-        self.0.load().metrics.member_events.get_or_create(&labels).inc();
+        self.front.load().metrics.member_events.get_or_create(&labels).inc();
         match event == MemberEvent::Opened {
             true => tracing::debug!(route, member, "member opened"),
             false => {

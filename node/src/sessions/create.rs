@@ -20,7 +20,7 @@ use hyper::header::HeaderValue;
 use proto::core::records::SessionHolding;
 use proto::core::routing::OnLoss;
 use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, UpstreamPlace};
-use proto::wire::{INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal, WireVersion};
+use proto::wire::{GoneReason, INITIALIZE_LEN_MAX, Limit, Reason, Record, Refusal, WireVersion};
 use ringway_config::Route;
 use ringway_http::body::with_guard;
 use ringway_http::headers::{self, Headers, SESSION_ID};
@@ -163,7 +163,7 @@ impl SessionCreator {
         self.saver
             .bind(&Record { initialize: initialize.clone(), ..(*record).clone() }, place.state())
             .await?;
-        self.table.end_members(live.nonce);
+        self.table.end_members(live.nonce, GoneReason::LostUpstream);
         let renewed = self.table.renew(live, place, None, |record| record.initialize = initialize);
         renewed.ok_or(Refusal::not_run(Reason::Moved))?;
         claim.disarm();

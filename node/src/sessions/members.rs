@@ -5,6 +5,7 @@ use super::replication::Replicator;
 use super::table::SessionTable;
 use crate::backends::upstream_session::UpstreamSession;
 use proto::id::Nonce;
+use proto::wire::GoneReason;
 use ringway_merge::{BoxFuture, Client, Gateway, Ledger};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -53,7 +54,11 @@ pub(super) async fn delete_ended(table: Arc<SessionTable>, gateway: Arc<dyn Gate
             let client = client.clone();
             let headers = headers.clone();
             tokio::spawn(async move {
-                client.delete(&member, &headers).await;
+                if ended.why == GoneReason::Deleted {
+                    client.delete(&member, &headers).await;
+                } else {
+                    client.end(&member, &headers).await;
+                }
                 drop(permit);
             });
         }

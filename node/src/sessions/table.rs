@@ -422,7 +422,7 @@ impl TableEntries {
 
     fn end(&mut self, nonce: Nonce, why: GoneReason) -> Option<Arc<LiveSession>> {
         self.ended_states.extend(self.records.record(nonce).and_then(|record| Some((record.state()?, why))));
-        self.end_members(nonce);
+        self.end_members(nonce, why);
         self.records.end(nonce, why, clock::now());
         self.forget(nonce)
     }

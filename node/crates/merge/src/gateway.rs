@@ -31,6 +31,9 @@ pub trait Gateway: Debug + Send + Sync {
     /// Serves a request at a member route, under that route's rules. Failures are HTTP responses, as for any client.
     fn send(&self, request: MemberRequest) -> BoxFuture<Response>;
 
+    /// Ends the session of a stdio member, and keeps its durable state. Returns `None` for other members.
+    fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>>;
+
     /// Logs and counts an event.
     fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str);
 }
@@ -134,7 +137,15 @@ impl Client {
         }
     }
 
-    /// Ends a member session.
+    /// Ends a member session that the client has not asked to delete. Its durable state stays for the retention period.
+    pub async fn end(&self, session: &MemberSession, client_headers: &Arc<Headers>) {
+        match self.gateway.end_stdio_session(session) {
+            Some(ending) => ending.await,
+            None => self.delete(session, client_headers).await,
+        }
+    }
+
+    /// Ends a member session, and deletes its durable state.
     pub async fn delete(&self, session: &MemberSession, client_headers: &Arc<Headers>) {
         if session.id.is_some() {
             let request = self.request(Method::DELETE, &session.route, Some(session), client_headers);

@@ -99,13 +99,13 @@ async fn stopped(member: &Member) {
     member.context.stop.run_until_cancelled(member.removed.cancelled()).await;
 }
 
-/// Deletes a stopped member's session, unless the merged session's next owner may continue it.
+/// Ends a stopped member's session, unless the merged session's next owner may continue it.
 async fn release(member: &Member, session: &MemberSession) {
     let context = &member.context;
     let is_removed = member.removed.is_cancelled();
     if is_removed || !context.ledger.is_recorded(session) {
         context.ledger.remove(session).await;
-        context.client.delete(session, &context.latest_headers()).await;
+        context.client.end(session, &context.latest_headers()).await;
     }
     if is_removed {
         member.announce_lists(session).await;

@@ -190,6 +190,10 @@ impl Gateway for World {
         })
     }
 
+    fn end_stdio_session(&self, _: &MemberSession) -> Option<BoxFuture<()>> {
+        None
+    }
+
     fn report(&self, _: &Route, member: &str, event: MemberEvent, _: &str) {
         self.events.locked().push((member.to_owned(), event));
     }
