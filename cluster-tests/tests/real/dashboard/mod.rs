@@ -6,7 +6,9 @@ mod pictures;
 use std::time::Duration;
 
 use cluster_tests::real::browser::{Browser, Viewport};
-use cluster_tests::real::{Cluster, Cost, Node, Plan, Session, Stream, http, places, wait_for};
+use cluster_tests::real::{
+    Cluster, Cost, Node, Plan, Route, Session, Stream, Upstream, http, places, wait_for,
+};
 use serde_json::Value;
 
 use super::prepare::{HttpSetup, counting_cluster};
@@ -188,7 +190,9 @@ async fn matches_api_during_repeated_node_restarts() {
 async fn keyboard_lookup_marks_session_on_ring() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
-    let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let server = Upstream::fixture().await.unwrap();
+    let routes = [Route::merge(&[("/notes", "")]), Route::upstream(&server.url).at("/notes")];
+    let cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("c")).await.unwrap();
     browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
@@ -215,6 +219,8 @@ async fn keyboard_lookup_marks_session_on_ring() {
     assert_eq!(marked.as_f64(), found["position"].as_f64());
     assert!((0.0..1.0).contains(&found["position"].as_f64().unwrap()), "{found}");
     wait_for_text(&mut browser, ".history", "session opened").await;
+    let member = format!("live on {}", found["members"][0]["owner"].as_str().unwrap());
+    assert!(wait_for_text(&mut browser, "dl.facts", &member).await.contains("Member /notes"));
     let words = browser.evaluate("document.getElementById('ring-words').textContent").await.unwrap();
     assert!(words.as_str().unwrap().contains("shared by 3 nodes: a "), "{words}");
 

@@ -1,6 +1,7 @@
 //! A member's `auth`, rules and limits apply to calls through a merged route.
 
 use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::issuer::Issuer;
 use cluster_tests::real::mcp::{call, initialize, result_text};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::Upstream;
@@ -88,4 +89,50 @@ async fn rules_and_limits_of_a_member_apply() {
     assert_eq!(cluster.metric_total("ringway_tool_calls_total", &labels).await.unwrap(), 2.0);
     let labels = [("route", "/mcp"), ("member", "/full"), ("event", "open_failed")];
     assert_eq!(cluster.metric_total("ringway_member_events_total", &labels).await.unwrap(), 2.0);
+}
+
+#[tokio::test]
+async fn rules_of_a_member_follow_the_token_of_each_request() {
+    let server = Upstream::fixture().await.unwrap();
+    let issuer = Issuer::new().unwrap();
+    let rules = r#"[
+        { name = "count" },
+        { name = "greet", scope = "say" },
+        { name = "whoami", claim = { groups = "admins" } },
+    ]"#;
+    let member = Route::upstream(&server.url).at("/ruled").toml("tools", rules);
+    let merged = Route::merge(&[("/ruled", "r_")]);
+    let config = format!("{}{merged}{member}", issuer::auth_config_for_file(&issuer.file));
+    let cluster = Plan::nodes(2).config(config).start().await.unwrap();
+
+    let post = async |node: &str, claims: &Value, session: Option<&str>, message: Value| {
+        let bearer = format!("Bearer {}", issuer.sign(claims));
+        let headers = headers(Some(&bearer), session);
+        http::request("POST", &cluster.url(node), &headers, message.to_string()).await.unwrap()
+    };
+    let full = json!({"sub": "alice", "scope": "say", "groups": ["admins"]});
+    let plain = json!({"sub": "alice"});
+    let opened = post("a", &full, None, initialize(1)).await;
+    let session = opened.header("mcp-session-id");
+    for node in ["a", "b"] {
+        for (claims, is_granted) in [(&full, true), (&plain, false)] {
+            let send = async |message| post(node, claims, session, message).await.reply().unwrap();
+            let listed = send(json!({"jsonrpc": "2.0", "id": 1, "method": "tools/list"})).await.to_string();
+            assert!(listed.contains("r_count") && listed.contains("r_whoami") == is_granted, "{listed}");
+            let by_claim = send(call(2, "r_whoami", json!({}))).await;
+            let by_scope = send(call(3, "r_greet", json!({"name": "x"}))).await;
+            if is_granted {
+                assert!(
+                    result_text(&by_claim).and(result_text(&by_scope)).is_some(),
+                    "{by_claim} {by_scope}"
+                );
+            } else {
+                assert_eq!(by_claim["error"]["code"], -32602, "{by_claim}");
+                assert_eq!(by_scope["error"]["data"]["status"], 403, "{by_scope}");
+            }
+        }
+    }
+    for (claims, status) in [(json!({"sub": "alice", "exp": 1}), 401), (json!({"sub": "bob"}), 404)] {
+        assert_eq!(post("b", &claims, session, call(4, "r_count", json!({}))).await.status, status);
+    }
 }

@@ -6,14 +6,14 @@ mod sdks;
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Scope, Server};
-use cluster_tests::real::binaries::run_ringway;
+use cluster_tests::real::binaries::{ringway, run_ringway};
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::http_sse::SseClient;
 use cluster_tests::real::mcp::{Session, call, result_text};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::{self, Upstream};
 use cluster_tests::real::wait::wait_until;
-use cluster_tests::real::{http, marked};
+use cluster_tests::real::{http, marked, prepared};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +88,7 @@ async fn members_keep_their_state_while_all_nodes_are_replaced() {
 #[tokio::test]
 async fn members_live_exactly_as_long_as_the_merged_session() {
     let mark = marked::new("member");
-    let child = Route::command(&upstream::fixture_stdio().await.unwrap()).env(&[(marked::VARIABLE, &mark)]);
+    let child = Server::File.route(Scope::Session, &[(marked::VARIABLE, &mark)]).await.unwrap();
     let merged = Route::merge(&[("/child", "child_")]);
     let routes = [
         merged.clone().text("idle_timeout", "1s"),
@@ -99,19 +99,24 @@ async fn members_live_exactly_as_long_as_the_merged_session() {
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();
     let _stream = session.listen(&url).await.unwrap();
-    assert_eq!(session.call(&url, 1, "child_count", json!({})).await.unwrap(), "1");
+    session.call(&url, 1, "child_write", json!({"n": 7})).await.unwrap();
 
     // This session expires, and takes its member along. By then the first one's member has been unused for as long.
     Session::open(&cluster.node("a").url("/brief")).await.unwrap();
     let ended =
         async |why| cluster.metric_total("ringway_sessions_ended_total", &[("why", why)]).await.unwrap();
-    wait_until("the second member is deleted", TIMEOUT, async || ended("deleted").await == 1.0).await;
+    wait_until("the second member has ended", TIMEOUT, async || ended("ended_by_operator").await == 1.0)
+        .await;
     assert_eq!(ended("expired").await, 1.0);
-    assert_eq!(session.call(&url, 2, "child_count", json!({})).await.unwrap(), "2");
+    assert_eq!(session.call(&url, 2, "child_read", json!({})).await.unwrap(), "[7]");
 
     let ending = cluster.node("a").admin_url(&format!("/v1/sessions/{}", session.id));
     assert_eq!(http::request("DELETE", &ending, &[], "").await.unwrap().status, 200);
     wait_for_no_sessions(&cluster, &mark).await;
+    // Only a client's DELETE would delete the member's state.
+    assert_eq!(ended("deleted").await, 0.0);
+    let listed = run_ringway(&["state", "--admin", &cluster.node("a").admin_url("")]).await.unwrap();
+    assert!(listed.stdout.contains("/child"), "{}{}", listed.stdout, listed.stderr);
 }
 
 #[tokio::test]
@@ -130,4 +135,24 @@ async fn clients_of_other_transports_get_a_merged_session() {
     assert_eq!(result_text(&reply), Some("1"));
     drop(client);
     wait_for_no_sessions(&cluster, &marked::new("none")).await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn merged_session_outlasts_an_owner_of_0_2_0() {
+    let server = Upstream::fixture().await.unwrap();
+    let member = Route::upstream(&server.url).at("/http");
+    let config = format!("{}{member}", Route::merge(&[("/http", "a_")]));
+    let plan = Plan::nodes(1).routes(&[member]).program(prepared::ringway("0.2.0").unwrap());
+    let mut cluster = plan.start().await.unwrap();
+    cluster.write_config(&config).unwrap(); // `a` refuses it, and keeps its route
+    cluster.set_program(ringway().await.unwrap());
+    cluster.join("b").await.unwrap();
+    let session = Session::open(&cluster.url("b")).await.unwrap();
+    assert_eq!(session.call(&cluster.url("b"), 1, "a_count", json!({})).await.unwrap(), "1");
+
+    // The only heir does not have the merged route.
+    cluster.kill_and_detect("b").await.unwrap();
+    replace_node(&mut cluster, "a", true).await;
+    assert_eq!(session.call(&cluster.url("new-a"), 2, "a_count", json!({})).await.unwrap(), "2");
 }
