@@ -37,6 +37,11 @@ const HEADERS_MAX: usize = 64;
 /// Longest wait from a request's first byte to its last. Slower requests go to hyper, where the regular timeouts apply.
 pub(in crate::front) const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Data that is ready is gathered up to this size before a write.
+const OUTPUT_LEN_MAX: usize = 16 * 1024;
+/// Room for the first data of a streamed body.
+const STREAMED_LEN_HINT: usize = 400;
+
 /// Why the fast path stopped serving a connection.
 pub(in crate::front) enum FastPathExit {
     Closed,
@@ -221,68 +226,80 @@ async fn write_response(
         body = BodyStream::Full(Bytes::new());
     }
     let len = body.size_hint().exact();
-    let joined_len = body.as_full().map_or(0, |data| split_small_body(data).0.len());
-    let written = write_head(head, len.filter(|_| has_body), has_body, joined_len);
-    if let Some(data) = body.as_full() {
-        write_data(socket, written, data, false).await?;
-        return Ok(keep_alive);
+    let joined_len = body.as_full().map_or(STREAMED_LEN_HINT, |data| split_small_body(data).0.len());
+    let mut output = write_head(head, len.filter(|_| has_body), has_body, joined_len);
+    match body.as_full() {
+        Some(data) => append_data(socket, &mut output, data).await?,
+        None => stream_body(socket, buffer, &mut output, body, len).await?,
     }
-    let mut left = len;
-    let mut first = Some(written);
-    loop {
-        let next = match next_frame(socket, buffer, &mut body, first.is_some()).await {
-            Some(next) => next,
-            // The client has disconnected.
-            None => return Err(io::ErrorKind::BrokenPipe.into()),
-        };
-        match next {
-            BodyEvent::Data(data) => {
-                if let Some(left) = &mut left {
-                    // Bytes beyond the announced length would be read as the next response.
-                    *left = left.checked_sub(data.len() as u64).ok_or(io::ErrorKind::InvalidData)?;
-                }
-                let before = first.take().unwrap_or_default();
-                write_data(socket, before, &data, len.is_none()).await?;
-            }
-            BodyEvent::Pending => {
-                let before = first.take().unwrap_or_default();
-                socket.write_all(&before).await?;
-                socket.flush().await?;
-            }
-            BodyEvent::End if left.is_some_and(|left| left > 0) => {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            BodyEvent::End => {
-                let mut last = first.take().unwrap_or_default();
-                if len.is_none() {
-                    last.extend_from_slice(b"0\r\n\r\n");
-                }
-                socket.write_all(&last).await?;
-                socket.flush().await?;
-                return Ok(keep_alive);
-            }
-            BodyEvent::Failed => return Err(io::ErrorKind::BrokenPipe.into()),
-        }
-        if left == Some(0) {
-            return Ok(keep_alive);
-        }
-    }
+    flush(socket, &mut output).await?;
+    Ok(keep_alive)
 }
 
-async fn write_data(socket: &mut Socket, mut before: Vec<u8>, data: &[u8], is_chunk: bool) -> io::Result<()> {
-    if is_chunk {
-        before.extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
+/// Appends a streamed body to `output`, in chunks unless its `len` is known. Flushes `output` whenever the body has no
+/// data ready, so that a short response takes one write.
+async fn stream_body(
+    socket: &mut Socket,
+    buffer: &mut BytesMut,
+    output: &mut Vec<u8>,
+    mut body: BodyStream,
+    mut len: Option<u64>,
+) -> io::Result<()> {
+    let mut has_data = false;
+    while len != Some(0) {
+        let next = next_frame(socket, buffer, &mut body, !output.is_empty()).await;
+        match (next.ok_or(io::ErrorKind::BrokenPipe)?, &mut len) {
+            (BodyEvent::Data(data), None) => {
+                write_chunk_size(data.len(), output);
+                append_data(socket, output, &data).await?;
+                output.extend_from_slice(b"\r\n");
+            }
+            // Bytes beyond the announced length would be read as the next response.
+            (BodyEvent::Data(data), Some(left)) if data.len() as u64 <= *left => {
+                *left -= data.len() as u64;
+                append_data(socket, output, &data).await?;
+            }
+            (BodyEvent::Pending, _) => {
+                flush(socket, output).await?;
+                continue;
+            }
+            (BodyEvent::End, None) => {
+                output.extend_from_slice(b"0\r\n\r\n");
+                break;
+            }
+            (BodyEvent::Data(_) | BodyEvent::End | BodyEvent::Failed, _) => {
+                if has_data {
+                    flush(socket, output).await?;
+                }
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        has_data = true;
     }
-    let (joined, data) = split_small_body(data);
-    before.extend_from_slice(joined);
-    let after: &[u8] = if is_chunk { b"\r\n" } else { b"" };
-    if data.is_empty() {
-        before.extend_from_slice(after);
-        socket.write_all(&before).await?;
-    } else {
-        socket.write_all_buf(&mut before.as_slice().chain(data).chain(after)).await?;
+    Ok(())
+}
+
+/// Appends small `data` to `output`. Writes both if `data` is large or `output` is full.
+async fn append_data(socket: &mut Socket, output: &mut Vec<u8>, data: &[u8]) -> io::Result<()> {
+    let (joined, separate) = split_small_body(data);
+    output.extend_from_slice(joined);
+    if !separate.is_empty() || output.len() > OUTPUT_LEN_MAX {
+        socket.write_all_buf(&mut output.as_slice().chain(separate)).await?;
+        socket.flush().await?;
+        output.clear();
     }
+    Ok(())
+}
+
+/// Writes `output` and frees it, since a stream may be idle for long.
+async fn flush(socket: &mut Socket, output: &mut Vec<u8>) -> io::Result<()> {
+    socket.write_all(&std::mem::take(output)).await?;
     socket.flush().await // TLS buffers what the socket did not accept
+}
+
+fn write_chunk_size(len: usize, output: &mut Vec<u8>) {
+    output.reserve(len.min(STREAMED_LEN_HINT) + FIXED_LINES_LEN);
+    io::Write::write_fmt(output, format_args!("{len:x}\r\n")).expect("writing to memory can't fail");
 }
 
 enum BodyEvent {
@@ -290,7 +307,7 @@ enum BodyEvent {
     End,
     /// The body failed, so the connection must be closed.
     Failed,
-    /// No data is ready, so the pending head should be sent now.
+    /// No data is ready, so the pending output should be sent now.
     Pending,
 }
 
@@ -299,7 +316,7 @@ async fn next_frame(
     socket: &mut Socket,
     buffer: &mut BytesMut,
     body: &mut BodyStream,
-    is_head_pending: bool,
+    has_output: bool,
 ) -> Option<BodyEvent> {
     let mut hangs_up = pin!(wait_for_disconnect(socket, buffer));
     poll_fn(|cx| {
@@ -312,7 +329,7 @@ async fn next_frame(
                 },
                 Poll::Ready(Some(Err(_))) => return Poll::Ready(Some(BodyEvent::Failed)),
                 Poll::Ready(None) => return Poll::Ready(Some(BodyEvent::End)),
-                Poll::Pending if is_head_pending => return Poll::Ready(Some(BodyEvent::Pending)),
+                Poll::Pending if has_output => return Poll::Ready(Some(BodyEvent::Pending)),
                 Poll::Pending => return hangs_up.as_mut().poll(cx).map(|()| None),
             }
         }
