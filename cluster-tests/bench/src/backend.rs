@@ -13,7 +13,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Either, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderValue, TRANSFER_ENCODING};
 use hyper::{Method, Request, Response};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -26,6 +26,9 @@ pub(super) const NAME: &str = "bench-backend";
 
 /// The request header that sets the response size in bytes.
 pub(super) const RESPONSE_LEN_HEADER: &str = "x-bench-answer-len";
+
+/// The request header that asks for the response as a stream of one event.
+pub(super) const AS_EVENT_HEADER: &str = "x-bench-as-event";
 
 /// Caps the response size, so that a bad request cannot exhaust memory.
 const RESPONSE_LEN_MAX: usize = 64 << 20;
@@ -73,9 +76,13 @@ async fn handle_request(
 async fn handle_post(request: Request<Incoming>, said: &Responses) -> Response<Full<Bytes>> {
     let has_session = request.headers().contains_key(SESSION_ID);
     let asked = number(&request, RESPONSE_LEN_HEADER).and_then(|len| usize::try_from(len).ok());
+    let as_event = request.headers().contains_key(AS_EVENT_HEADER);
     // Drain the body without buffering it, so that the connection can be reused.
     let mut body = request.into_body();
     while let Some(Ok(_)) = body.frame().await {}
+    if as_event {
+        return event_response();
+    }
     let mut response = Response::new(Full::new(if has_session {
         said.call_body(asked.unwrap_or(RESPONSE_LEN).min(RESPONSE_LEN_MAX))
     } else {
@@ -86,6 +93,15 @@ async fn handle_post(request: Request<Incoming>, said: &Responses) -> Response<F
         response.headers_mut().insert(SESSION_ID, HeaderValue::from_str(&id).expect("hexadecimal digits"));
     }
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// Returns a call result as a chunked event stream, as SDK servers do by default.
+fn event_response() -> Response<Full<Bytes>> {
+    let event = format!("event: message\ndata: {}\n\n", call_response(RESPONSE_LEN));
+    let mut response = Response::new(Full::from(event));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    response.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     response
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -26,6 +26,7 @@ pub(super) struct TlsOptions {
 #[derive(Debug)]
 pub(super) struct RawResponse<'a> {
     pub(super) head: &'a str,
+    /// A chunked body includes its framing.
     pub(super) body: &'a [u8],
 }
 
@@ -81,11 +82,18 @@ impl Client {
             }
         };
         let head = str::from_utf8(&self.read[..head_len]).context("a head that is no text")?;
-        let announced = RawResponse { head, body: &[] }.header("content-length");
-        let body_len: usize = announced.with_context(|| format!("no length: {head}"))?.parse()?;
-        self.read.reserve((head_len + body_len).saturating_sub(self.read.len()));
-        while self.read.len() < head_len + body_len {
-            self.read_more().await?;
+        let response = RawResponse { head, body: &[] };
+        if let Some(announced) = response.header("content-length") {
+            let len = head_len + announced.parse::<usize>()?;
+            self.read.reserve(len.saturating_sub(self.read.len()));
+            while self.read.len() < len {
+                self.read_more().await?;
+            }
+        } else {
+            ensure!(response.header("transfer-encoding") == Some("chunked"), "no length: {head}");
+            while !self.read.ends_with(b"\r\n0\r\n\r\n") {
+                self.read_more().await?;
+            }
         }
         let (head, body) = self.read.split_at(head_len);
         Ok(RawResponse { head: str::from_utf8(head)?, body })

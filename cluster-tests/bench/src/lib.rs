@@ -2,7 +2,7 @@
 //!
 //! Each entry of `CASES` is a module that gets a `Bench`, starts its own processes and adds results to the `Report`.
 //! `stage` starts the compared products, `load` generates requests, and `rounds` measures the products alternately.
-//! `hold`, `observe`, `soak` and `steady` are separate subcommands.
+//! `hold`, `instructions`, `observe`, `soak` and `steady` are separate subcommands.
 //!
 //! Wall time on a shared machine is noisy, so most goals are ratios of CPU time per request, which also determines how
 //! many nodes a load needs.
@@ -13,6 +13,7 @@ pub mod backend;
 pub mod bare_proxy;
 mod bodies;
 mod builds;
+mod callgrind;
 mod calls;
 mod children;
 mod client;
@@ -22,6 +23,7 @@ mod growth;
 pub mod hold;
 mod hops;
 mod https;
+pub mod instructions;
 mod load;
 mod memory;
 mod merged;

@@ -27,6 +27,12 @@ pub(super) fn call(at: SocketAddr, session: &str) -> Arc<[u8]> {
     post(at, &session_headers(session), &call_body(CALL_TEXT))
 }
 
+/// Builds a tool call that is answered with a stream of one event.
+pub(super) fn event_call(at: SocketAddr, session: &str) -> Arc<[u8]> {
+    let headers = session_headers(session) + &format!("{}: 1\r\n", backend::AS_EVENT_HEADER);
+    post(at, &headers, &call_body(CALL_TEXT))
+}
+
 /// Builds a tool call whose request and response bodies both have `len` bytes.
 pub(super) fn sized_call(at: SocketAddr, session: &str, len: usize) -> Arc<[u8]> {
     let text = "x".repeat(len.saturating_sub(call_body("").len()));
@@ -57,6 +63,8 @@ pub(super) enum Expect {
     CallResult { len: usize, hops: Option<&'static str> },
     /// A call result of the default size, with any hop count.
     AnyCallResult,
+    /// An event stream with a call result, served without a hop.
+    LocalEvent,
     /// An `initialize` result with a session id.
     NewSession,
 }
@@ -68,6 +76,11 @@ impl Expect {
                 answer.body.len() == len && answer.header("ringway-hops") == hops
             }
             Expect::AnyCallResult => answer.body.len() == backend::RESPONSE_LEN,
+            Expect::LocalEvent => {
+                answer.header("content-type") == Some("text/event-stream")
+                    && answer.header("ringway-hops") == Some("0")
+                    && String::from_utf8_lossy(answer.body).contains(r#""result""#)
+            }
             Expect::NewSession => answer.header("mcp-session-id").is_some(),
         };
         let is_ok = answer.head.starts_with("HTTP/1.1 200");

@@ -71,6 +71,12 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         save: Option<PathBuf>,
     },
+    /// Count the instructions and allocations of a local and a forwarded call; needs valgrind
+    Instructions {
+        /// Directory for bench.json, bench.md and the callgrind profiles [default: target/bench-instructions]
+        #[arg(long, value_name = "DIR")]
+        save: Option<PathBuf>,
+    },
     /// Keep one product under load for profiling
     Hold {
         product: Product,
@@ -130,6 +136,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::Steady { minutes, save } => {
             let dir = save.unwrap_or_else(|| places::target().join("bench-steady"));
             current_thread()?.block_on(bench::steady::run(Duration::from_secs(60) * minutes as u32, &dir))
+        }
+        Command::Instructions { save } => {
+            let dir = save.unwrap_or_else(|| places::target().join("bench-instructions"));
+            current_thread()?.block_on(bench::instructions::run(&dir))
         }
         Command::Hold { product, load, seconds, body } => {
             let is_paced = load == LoadKind::Paced;
