@@ -89,7 +89,7 @@ impl Client {
             while self.read.len() < len {
                 self.read_more().await?;
             }
-        } else {
+        } else if !head.starts_with("HTTP/1.1 204") {
             ensure!(response.header("transfer-encoding") == Some("chunked"), "no length: {head}");
             while !self.read.ends_with(b"\r\n0\r\n\r\n") {
                 self.read_more().await?;

@@ -25,13 +25,15 @@ pub struct Size {
     pub(super) streams: usize,
     /// Number of sessions on the node that is killed, one of three.
     pub(super) taken_over: usize,
+    /// Duration of the overload.
+    pub(super) overload: Duration,
     /// Overrides each case's default cluster size.
     pub(super) nodes: Option<usize>,
 }
 
 impl Size {
     /// The full run. Approximate seconds per case: `calls` 90, `hops` 132, `cores` 144, `https` 90, `bodies` 146,
-    /// `streams` 123, `takeover` 60, `scaling` 36, `growth` 54, and 100 for the rest.
+    /// `streams` 123, `takeover` 60, `scaling` 36, `growth` 54, `overload` 70, and 100 for the rest.
     pub const FULL: Size = Size {
         rounds: 5,
         few_rounds: 3,
@@ -41,6 +43,7 @@ impl Size {
         sessions: 20_000,
         streams: 2_000,
         taken_over: 10_000,
+        overload: Duration::from_secs(60),
         nodes: None,
     };
     /// A shorter run of about four minutes.
@@ -53,6 +56,7 @@ impl Size {
         sessions: 5_000,
         streams: 500,
         taken_over: 2_500,
+        overload: Duration::from_secs(10),
         nodes: None,
     };
     pub const SMOKE: Size = Size {
@@ -64,6 +68,7 @@ impl Size {
         sessions: 200,
         streams: 50,
         taken_over: 100,
+        overload: Duration::from_millis(200),
         nodes: None,
     };
 

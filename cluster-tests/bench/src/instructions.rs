@@ -80,9 +80,13 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     let at = nodes.cluster.listen(ENTRY);
     let result = |hops| Expect::CallResult { len: backend::RESPONSE_LEN, hops: Some(hops) };
     let local = Call { name: "local", request: load::call(at, &nodes.own[0]), expect: result("0") };
-    let forwarded = Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") };
-    let streamed =
-        Call { name: "local-events", request: load::event_call(at, &nodes.own[0]), expect: Expect::LocalEvent };
+    let forwarded =
+        Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") };
+    let streamed = Call {
+        name: "local-events",
+        request: load::event_call(at, &nodes.own[0]),
+        expect: Expect::LocalEvent,
+    };
 
     let idle = meter.idle_rates().await?;
     let [local, _] = meter.per_call(&local, idle).await?;
@@ -164,8 +168,10 @@ impl Meter<'_> {
         let began = Instant::now();
         work.await?;
         let took = began.elapsed();
-        let counts =
-            tokio::try_join!(self.callgrind.dump(entry, &entry_file), self.callgrind.dump(owner, &owner_file))?;
+        let counts = tokio::try_join!(
+            self.callgrind.dump(entry, &entry_file),
+            self.callgrind.dump(owner, &owner_file)
+        )?;
         ensure!(counts.0.allocations > 0.0, "the profile names no allocator: is the program stripped?");
         Ok((counts.into(), took))
     }

@@ -16,9 +16,11 @@ mod builds;
 mod callgrind;
 mod calls;
 mod children;
+mod churn;
 mod client;
 mod context;
 mod cores;
+mod flood;
 mod growth;
 pub mod hold;
 mod hops;
@@ -30,6 +32,7 @@ mod merged;
 mod mixed;
 mod nodes;
 pub mod observe;
+mod overload;
 mod owned;
 pub mod peers;
 mod process;
@@ -124,6 +127,11 @@ pub const CASES: &[Case] = &[
         name: growth::CASE,
         about: "a call in a cluster with ten times as many nodes, routes, sessions and streams as a usual one",
         measure: |bench, report| Box::pin(growth::measure(bench, report)),
+    },
+    Case {
+        name: overload::CASE,
+        about: "twice the saturating load for a minute: goodput, memory, leases and sessions",
+        measure: |bench, report| Box::pin(overload::measure(bench, report)),
     },
     Case {
         name: state::CASE,

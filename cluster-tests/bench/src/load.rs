@@ -40,6 +40,11 @@ pub(super) fn sized_call(at: SocketAddr, session: &str, len: usize) -> Arc<[u8]>
     post(at, &headers, &call_body(&text))
 }
 
+/// Builds the request that ends a session.
+pub(super) fn delete(at: SocketAddr, session: &str) -> String {
+    format!("DELETE /mcp HTTP/1.1\r\nhost: {at}\r\n{}\r\n", session_headers(session))
+}
+
 fn session_headers(session: &str) -> String {
     format!("mcp-session-id: {session}\r\nmcp-protocol-version: 2025-11-25\r\n")
 }

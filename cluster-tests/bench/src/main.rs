@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bench::peers::Product;
+use bench::steady::Workload;
 use bench::{CASES, Size};
 use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand, ValueEnum};
@@ -32,7 +33,7 @@ struct Arguments {
     /// Number of nodes in Ringway's clusters [default: 2, 3 or 5, depending on the case]
     ///
     /// `calls`, `hops`, `cores`, `bodies` and `streams` still send requests to only two nodes. `sessions` and
-    /// `takeover` use this number instead of three, `scaling` compares it with three, and `growth` ignores it.
+    /// `takeover` use this number instead of three, `scaling` compares it with three, and `growth` and `overload` ignore it.
     // Fewer than four would not exceed the default of three.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(4..=20))]
     nodes: Option<u8>,
@@ -67,6 +68,9 @@ enum Command {
     Steady {
         #[arg(long, value_name = "MINUTES", default_value_t = 10, value_parser = at_least_one)]
         minutes: usize,
+        /// Open and end ten stdio sessions per second instead of saturating the nodes
+        #[arg(long)]
+        churn: bool,
         /// Directory for bench.json and bench.md [default: target/bench-steady]
         #[arg(long, value_name = "DIR")]
         save: Option<PathBuf>,
@@ -133,9 +137,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     match command {
         Command::Soak { streams } => multi_thread()?.block_on(bench::soak::run(streams)),
         Command::Observe { rounds } => current_thread()?.block_on(bench::observe::run(rounds)),
-        Command::Steady { minutes, save } => {
+        Command::Steady { minutes, churn, save } => {
             let dir = save.unwrap_or_else(|| places::target().join("bench-steady"));
-            current_thread()?.block_on(bench::steady::run(Duration::from_secs(60) * minutes as u32, &dir))
+            let workload = if churn { Workload::Churn } else { Workload::Saturation };
+            let time = Duration::from_secs(60) * minutes as u32;
+            current_thread()?.block_on(bench::steady::run(workload, time, &dir))
         }
         Command::Instructions { save } => {
             let dir = save.unwrap_or_else(|| places::target().join("bench-instructions"));

@@ -27,9 +27,20 @@ fn children(pid: libc::pid_t) -> anyhow::Result<Vec<libc::pid_t>> {
 
 /// Returns the resident memory (`VmRSS`) in bytes.
 pub(super) fn resident(pid: libc::pid_t) -> anyhow::Result<u64> {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// Returns the resident memory without the pages of files, such as the program (`RssAnon`), in bytes.
+pub(super) fn anonymous(pid: libc::pid_t) -> anyhow::Result<u64> {
+    status_bytes(pid, "RssAnon:")
+}
+
+fn status_bytes(pid: libc::pid_t, label: &str) -> anyhow::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let kib: u64 = line.trim().trim_end_matches("kB").trim().parse().context("VmRSS is no number")?;
+    let line =
+        status.lines().find_map(|line| line.strip_prefix(label)).with_context(|| format!("no {label}"))?;
+    let kib: u64 =
+        line.trim().trim_end_matches("kB").trim().parse().with_context(|| format!("{label}{line}"))?;
     Ok(kib * 1024)
 }
 
