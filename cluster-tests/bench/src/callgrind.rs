@@ -1,6 +1,5 @@
 //! Runs processes under valgrind's callgrind, and reads instructions and allocations from its profiles.
 
-use std::ops::{Add, Mul};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -46,25 +45,6 @@ impl Counts {
             }
         }
         Ok(Counts { instructions: instructions.context("no summary line")?, allocations })
-    }
-}
-
-impl Add for Counts {
-    type Output = Counts;
-
-    fn add(self, other: Counts) -> Counts {
-        Counts {
-            instructions: self.instructions + other.instructions,
-            allocations: self.allocations + other.allocations,
-        }
-    }
-}
-
-impl Mul<f64> for Counts {
-    type Output = Counts;
-
-    fn mul(self, factor: f64) -> Counts {
-        Counts { instructions: self.instructions * factor, allocations: self.allocations * factor }
     }
 }
 
@@ -122,8 +102,7 @@ impl Callgrind {
     /// Sends a monitor command and waits until callgrind has run it.
     async fn send(&self, pid: libc::pid_t, command: &str) -> anyhow::Result<()> {
         let mut vgdb = Command::new(&self.vgdb);
-        // A node's timers wake it often enough, so vgdb needs no permission to interrupt it with ptrace.
-        vgdb.args([&self.pipes_flag(), "--max-invoke-ms=0", &format!("--pid={pid}"), command]);
+        vgdb.args([&self.pipes_flag(), &format!("--pid={pid}"), command]);
         let output = tokio::time::timeout(COMMAND_TIMEOUT, vgdb.kill_on_drop(true).output()).await;
         let output = output.with_context(|| format!("`vgdb {command}` timed out"))??;
         ensure!(output.status.success(), "`vgdb {command}`: {}", String::from_utf8_lossy(&output.stderr));

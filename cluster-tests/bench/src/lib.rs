@@ -41,6 +41,7 @@ mod ring;
 mod rounds;
 mod scaling;
 mod sessions;
+mod slow_clock;
 pub mod soak;
 mod stage;
 mod state;
