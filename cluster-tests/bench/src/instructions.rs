@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 
@@ -18,6 +18,7 @@ use super::nodes::Nodes;
 use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
 use super::{backend, builds, children, slow_clock};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::wait;
 
 const CASE: &str = "instructions";
 
@@ -29,6 +30,11 @@ const CALLS: u32 = 500;
 
 /// Calls before the first round, which fill caches and pools.
 const WARM_UP_CALLS: u32 = 300;
+
+const STEADY_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Enough for ten minutes with slow clocks.
+const LEASE_MIN_SECONDS: f64 = 0.6;
 
 const LOCAL_INSTRUCTIONS_GOAL: f64 = 26_000.0;
 const LOCAL_ALLOCATIONS_GOAL: f64 = 15.0;
@@ -120,11 +126,6 @@ pub async fn run(dir: &Path) -> anyhow::Result<()> {
     let wrapper = [one_core, slow_clock::wrapper().await?, callgrind.wrapper()].concat();
     let plan = Plan::nodes(2).upstreams(std::slice::from_ref(&backend.url));
     let nodes = Nodes::start(plan.wrapper(ENTRY, wrapper.clone()).wrapper(OWNER, wrapper), 1).await?;
-    // A lease that expires after this would take a thousand times as long to return.
-    nodes.cluster.settled().await?;
-    for node in [ENTRY, OWNER] {
-        slow_clock::engage(&nodes.cluster.node(node).process)?;
-    }
     let mut report = Report::default();
     measure(&Meter { callgrind, cluster: &nodes.cluster, dir }, &nodes, &mut report).await?;
 
@@ -137,13 +138,25 @@ pub async fn run(dir: &Path) -> anyhow::Result<()> {
 async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyhow::Result<()> {
     let at = nodes.cluster.listen(ENTRY);
     let result = |hops| Expect::CallResult { len: backend::RESPONSE_LEN, hops: Some(hops) };
-    let call = Call { name: "local", request: load::call(at, &nodes.own[0]), expect: result("0") };
-    let [local] = meter.count(&call, [ENTRY]).await?;
-    let call =
-        Call { name: "events", request: load::event_call(at, &nodes.own[0]), expect: Expect::LocalEvent };
-    let [streamed] = meter.count(&call, [ENTRY]).await?;
-    let call = Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") };
-    let [entry, owner] = meter.count(&call, [ENTRY, OWNER]).await?;
+    let calls = [
+        Call { name: "local", request: load::call(at, &nodes.own[0]), expect: result("0") },
+        Call { name: "events", request: load::event_call(at, &nodes.own[0]), expect: Expect::LocalEvent },
+        Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") },
+    ];
+    // Connect the nodes and let valgrind translate the code while timers still work.
+    let mut client = Client::connect(at).await?;
+    for call in &calls {
+        call.repeat(&mut client, 1).await?;
+    }
+    let steady = async || check_steady(&nodes.cluster).await;
+    wait::try_wait_for("the nodes have leases and use UDP", STEADY_TIMEOUT, steady).await?;
+    for node in [ENTRY, OWNER] {
+        slow_clock::engage(&nodes.cluster.node(node).process)?;
+    }
+
+    let [local] = meter.count(&calls[0], [ENTRY]).await?;
+    let [streamed] = meter.count(&calls[1], [ENTRY]).await?;
+    let [entry, owner] = meter.count(&calls[2], [ENTRY, OWNER]).await?;
     let both = entry.plus(&owner);
 
     for (name, rounds) in [
@@ -167,5 +180,17 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         "two nodes with default settings on one core, their clocks slowed to exclude periodic work; {ROUNDS} rounds of \
          {CALLS} calls, one at a time; instructions in user space; allocations include reallocations"
     ));
+    Ok(())
+}
+
+/// Checks for a state that can last while the clocks are slow. Nodes that start slowly use TCP for some seconds.
+async fn check_steady(cluster: &Cluster) -> anyhow::Result<()> {
+    for node in [ENTRY, OWNER] {
+        let members = cluster.admin_json(node, "/v1/members").await?;
+        let mut members = members["members"].as_array().context("no members")?.iter();
+        ensure!(members.all(|member| member["transport"] != "tcp"), "{node} uses TCP");
+        let lease = cluster.metric(node, "ringway_lease_remaining_seconds", &[]).await?;
+        ensure!(lease >= LEASE_MIN_SECONDS, "the lease of {node} ends in {lease} s");
+    }
     Ok(())
 }
