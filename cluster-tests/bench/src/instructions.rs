@@ -31,7 +31,11 @@ const CALLS: u32 = 500;
 /// Calls before the first round, which fill caches and pools.
 const WARM_UP_CALLS: u32 = 300;
 
-const STEADY_TIMEOUT: Duration = Duration::from_secs(90);
+/// valgrind takes some seconds of CPU time to load a node.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long the nodes must be healthy before their clocks slow down.
+const STEADY_TIME: Duration = Duration::from_secs(2);
 
 /// Enough for ten minutes with slow clocks.
 const LEASE_MIN_SECONDS: f64 = 0.6;
@@ -124,7 +128,7 @@ pub async fn run(dir: &Path) -> anyhow::Result<()> {
     let backend = children::backend().await?;
     let one_core = bench.cores.taskset_prefix(CoreSet::OneCore);
     let wrapper = [one_core, slow_clock::wrapper().await?, callgrind.wrapper()].concat();
-    let plan = Plan::nodes(2).upstreams(std::slice::from_ref(&backend.url));
+    let plan = Plan::nodes(2).upstreams(std::slice::from_ref(&backend.url)).ready_within(START_TIMEOUT);
     let nodes = Nodes::start(plan.wrapper(ENTRY, wrapper.clone()).wrapper(OWNER, wrapper), 1).await?;
     let mut report = Report::default();
     measure(&Meter { callgrind, cluster: &nodes.cluster, dir }, &nodes, &mut report).await?;
@@ -149,7 +153,7 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         call.repeat(&mut client, 1).await?;
     }
     let steady = async || check_steady(&nodes.cluster).await;
-    wait::try_wait_for("the nodes have leases and use UDP", STEADY_TIMEOUT, steady).await?;
+    wait::try_wait_for("the nodes have leases and use UDP", START_TIMEOUT, steady).await?;
     for node in [ENTRY, OWNER] {
         slow_clock::engage(&nodes.cluster.node(node).process)?;
     }
@@ -157,6 +161,7 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     let [local] = meter.count(&calls[0], [ENTRY]).await?;
     let [streamed] = meter.count(&calls[1], [ENTRY]).await?;
     let [entry, owner] = meter.count(&calls[2], [ENTRY, OWNER]).await?;
+    check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;
     let both = entry.plus(&owner);
 
     for (name, rounds) in [
@@ -183,14 +188,26 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     Ok(())
 }
 
-/// Checks for a state that can last while the clocks are slow. Nodes that start slowly use TCP for some seconds.
+/// Checks for a state that can last while the clocks are slow. A node that was slow to answer is reached over TCP for
+/// some seconds.
 async fn check_steady(cluster: &Cluster) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while began.elapsed() < STEADY_TIME {
+        tokio::time::sleep(STEADY_TIME / 4).await;
+        check_udp(cluster).await?;
+        for node in [ENTRY, OWNER] {
+            let lease = cluster.metric(node, "ringway_lease_remaining_seconds", &[]).await?;
+            ensure!(lease >= LEASE_MIN_SECONDS, "the lease of {node} ends in {lease} s");
+        }
+    }
+    Ok(())
+}
+
+async fn check_udp(cluster: &Cluster) -> anyhow::Result<()> {
     for node in [ENTRY, OWNER] {
         let members = cluster.admin_json(node, "/v1/members").await?;
         let mut members = members["members"].as_array().context("no members")?.iter();
-        ensure!(members.all(|member| member["transport"] != "tcp"), "{node} uses TCP");
-        let lease = cluster.metric(node, "ringway_lease_remaining_seconds", &[]).await?;
-        ensure!(lease >= LEASE_MIN_SECONDS, "the lease of {node} ends in {lease} s");
+        ensure!(members.all(|member| member["transport"] != "tcp"), "{node} has fallen back to TCP");
     }
     Ok(())
 }

@@ -42,6 +42,8 @@ pub struct Plan {
     /// Overrides the workspace's `ringway` binary.
     program: Option<PathBuf>,
     omits_secret: bool,
+    /// Overrides `READY_DEADLINE`.
+    ready_deadline: Option<Duration>,
 }
 
 impl Plan {
@@ -90,6 +92,12 @@ impl Plan {
     /// Uses another `ringway` binary, such as a released version.
     pub fn program(mut self, program: PathBuf) -> Plan {
         self.program = Some(program);
+        self
+    }
+
+    /// Sets the time allowed for a node to start, for slow wrappers such as valgrind.
+    pub fn ready_within(mut self, deadline: Duration) -> Plan {
+        self.ready_deadline = Some(deadline);
         self
     }
 
@@ -406,7 +414,8 @@ impl Cluster {
             command.arg("--").args(&self.plan.command);
         }
         let ready = Ready::Stdout("ringway ready ");
-        let (process, line) = Process::spawn(name, command, &self.dir, ready, READY_DEADLINE).await?;
+        let deadline = self.plan.ready_deadline.unwrap_or(READY_DEADLINE);
+        let (process, line) = Process::spawn(name, command, &self.dir, ready, deadline).await?;
         Node::new(process, &line)
     }
 }
