@@ -1,5 +1,5 @@
-//! An open-loop load whose rate does not depend on the responses. Each call takes an idle connection or opens a new one,
-//! and closes the connection if its deadline passes, as independent clients do.
+//! An open-loop load whose rate does not depend on the responses. Each call takes an idle connection or opens a new
+//! one, and closes the connection if its deadline passes, as independent clients do.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

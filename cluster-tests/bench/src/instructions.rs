@@ -1,7 +1,7 @@
 //! `bench instructions`: counts the instructions and allocations of a call, with two nodes under callgrind.
 //!
-//! One call is in flight at a time, so that no calls share a wake-up or a datagram. The nodes' clocks nearly stand still
-//! (`slow_clock`), so that periodic work does not count, however slowly the calls run.
+//! One call is in flight at a time, so that no calls share a wake-up or a datagram. The nodes' clocks nearly stand
+//! still (`slow_clock`), so that periodic work does not count, however slowly the calls run.
 
 use std::path::Path;
 use std::sync::Arc;

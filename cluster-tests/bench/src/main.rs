@@ -33,7 +33,8 @@ struct Arguments {
     /// Number of nodes in Ringway's clusters [default: 2, 3 or 5, depending on the case]
     ///
     /// `calls`, `hops`, `cores`, `bodies` and `streams` still send requests to only two nodes. `sessions` and
-    /// `takeover` use this number instead of three, `scaling` compares it with three, and `growth` and `overload` ignore it.
+    /// `takeover` use this number instead of three, and `scaling` compares it with three. `growth` and `overload`
+    /// ignore it.
     // Fewer than four would not exceed the default of three.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(4..=20))]
     nodes: Option<u8>,
