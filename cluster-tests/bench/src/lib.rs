@@ -2,7 +2,7 @@
 //!
 //! Each entry of `CASES` is a module that gets a `Bench`, starts its own processes and adds results to the `Report`.
 //! `stage` starts the compared products, `load` generates requests, and `rounds` measures the products alternately.
-//! `hold`, `observe`, `soak` and `steady` are separate subcommands.
+//! `hold`, `instructions`, `observe`, `soak` and `steady` are separate subcommands.
 //!
 //! Wall time on a shared machine is noisy, so most goals are ratios of CPU time per request, which also determines how
 //! many nodes a load needs.
@@ -13,21 +13,26 @@ pub mod backend;
 pub mod bare_proxy;
 mod bodies;
 mod builds;
+mod callgrind;
 mod calls;
 mod children;
+mod churn;
 mod client;
 mod context;
 mod cores;
+mod flood;
 mod growth;
 pub mod hold;
 mod hops;
 mod https;
+pub mod instructions;
 mod load;
 mod memory;
 mod merged;
 mod mixed;
 mod nodes;
 pub mod observe;
+mod overload;
 mod owned;
 pub mod peers;
 mod process;
@@ -36,6 +41,7 @@ mod ring;
 mod rounds;
 mod scaling;
 mod sessions;
+mod slow_clock;
 pub mod soak;
 mod stage;
 mod state;
@@ -122,6 +128,11 @@ pub const CASES: &[Case] = &[
         name: growth::CASE,
         about: "a call in a cluster with ten times as many nodes, routes, sessions and streams as a usual one",
         measure: |bench, report| Box::pin(growth::measure(bench, report)),
+    },
+    Case {
+        name: overload::CASE,
+        about: "twice the saturating load for a minute: goodput, memory, leases and sessions",
+        measure: |bench, report| Box::pin(overload::measure(bench, report)),
     },
     Case {
         name: state::CASE,

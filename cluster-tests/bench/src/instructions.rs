@@ -1,0 +1,213 @@
+//! `bench instructions`: counts the instructions and allocations of a call, with two nodes under callgrind.
+//!
+//! One call is in flight at a time, so that no calls share a wake-up or a datagram. The nodes' clocks nearly stand
+//! still (`slow_clock`), so that periodic work does not count, however slowly the calls run.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+
+use super::callgrind::{Callgrind, Counts};
+use super::client::Client;
+use super::context::{Bench, Size, progress};
+use super::cores::CoreSet;
+use super::load::{self, Expect};
+use super::nodes::Nodes;
+use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
+use super::{backend, builds, children, slow_clock};
+use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::wait;
+
+const CASE: &str = "instructions";
+
+const ENTRY: &str = "a";
+const OWNER: &str = "b";
+
+const ROUNDS: usize = 3;
+const CALLS: u32 = 500;
+
+/// Calls before the first round, which fill caches and pools.
+const WARM_UP_CALLS: u32 = 300;
+
+/// valgrind takes some seconds of CPU time to load a node.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long the nodes must be healthy before their clocks slow down.
+const STEADY_TIME: Duration = Duration::from_secs(2);
+
+/// Enough for ten minutes with slow clocks.
+const LEASE_MIN_SECONDS: f64 = 0.6;
+
+const LOCAL_INSTRUCTIONS_GOAL: f64 = 26_000.0;
+const LOCAL_ALLOCATIONS_GOAL: f64 = 15.0;
+const FORWARDED_INSTRUCTIONS_GOAL: f64 = 80_000.0;
+
+/// A kind of call, sent to the entry node.
+struct Call {
+    /// The name in the file names of the profiles.
+    name: &'static str,
+    request: Arc<[u8]>,
+    expect: Expect,
+}
+
+impl Call {
+    async fn repeat(&self, client: &mut Client, times: u32) -> anyhow::Result<()> {
+        for _ in 0..times {
+            self.expect.check(&client.exchange(&self.request).await?)?;
+        }
+        Ok(())
+    }
+}
+
+/// The counts of `CALLS` calls in each round.
+#[derive(Default)]
+struct Rounds(Vec<Counts>);
+
+impl Rounds {
+    fn instructions(&self) -> Spread {
+        Spread::new(self.0.iter().map(|counts| counts.instructions / f64::from(CALLS)))
+    }
+
+    fn allocations(&self) -> Spread {
+        Spread::new(self.0.iter().map(|counts| counts.allocations / f64::from(CALLS)))
+    }
+
+    fn plus(&self, other: &Rounds) -> Rounds {
+        let sum = |(one, other): (&Counts, &Counts)| Counts {
+            instructions: one.instructions + other.instructions,
+            allocations: one.allocations + other.allocations,
+        };
+        Rounds(self.0.iter().zip(&other.0).map(sum).collect())
+    }
+}
+
+/// Counts the work of a cluster that runs under callgrind.
+struct Meter<'a> {
+    callgrind: Callgrind,
+    cluster: &'a Cluster,
+    /// The directory for the profiles.
+    dir: &'a Path,
+}
+
+impl Meter<'_> {
+    /// Returns the work of each of `nodes` for `call`.
+    async fn count<const N: usize>(&self, call: &Call, nodes: [&str; N]) -> anyhow::Result<[Rounds; N]> {
+        let pid = |node| self.cluster.node(node).process.pid();
+        let mut client = Client::connect(self.cluster.listen(ENTRY)).await?;
+        call.repeat(&mut client, WARM_UP_CALLS).await?;
+        let mut all = nodes.map(|_| Rounds::default());
+        for round in 1..=ROUNDS {
+            progress(&format!("{CASE}: {}, round {round} of {ROUNDS}", call.name));
+            for node in nodes {
+                self.callgrind.reset(pid(node)).await?;
+            }
+            call.repeat(&mut client, CALLS).await?;
+            for (node, rounds) in nodes.into_iter().zip(&mut all) {
+                let role = if node == ENTRY { "entry" } else { "owner" };
+                let file = self.dir.join(format!("callgrind.{}.{role}.out", call.name));
+                let counts = self.callgrind.dump(pid(node), &file).await?;
+                ensure!(counts.allocations > 0.0, "the profile names no allocator: is the program stripped?");
+                rounds.0.push(counts);
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// Runs the measurement, then prints the report and saves it in `dir`, with the profiles of the last round.
+pub async fn run(dir: &Path) -> anyhow::Result<()> {
+    let callgrind = Callgrind::find()?;
+    let bench = Bench::new(Size::FULL).await?;
+    let began = Instant::now();
+    let mut run_info = RunInfo::capture(builds::programs(&bench).await?);
+    std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
+
+    progress("starting a backend, and two nodes under callgrind");
+    let backend = children::backend().await?;
+    let one_core = bench.cores.taskset_prefix(CoreSet::OneCore);
+    let wrapper = [one_core, slow_clock::wrapper().await?, callgrind.wrapper()].concat();
+    let plan = Plan::nodes(2).upstreams(std::slice::from_ref(&backend.url)).ready_within(START_TIMEOUT);
+    let nodes = Nodes::start(plan.wrapper(ENTRY, wrapper.clone()).wrapper(OWNER, wrapper), 1).await?;
+    let mut report = Report::default();
+    measure(&Meter { callgrind, cluster: &nodes.cluster, dir }, &nodes, &mut report).await?;
+
+    run_info.finish(began.elapsed());
+    print!("{}", report::save::save(&report, &run_info, dir)?);
+    progress(&format!("saved in {}, with the callgrind profiles of {CALLS} calls", dir.display()));
+    Ok(())
+}
+
+async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyhow::Result<()> {
+    let at = nodes.cluster.listen(ENTRY);
+    let result = |hops| Expect::CallResult { len: backend::RESPONSE_LEN, hops: Some(hops) };
+    let calls = [
+        Call { name: "local", request: load::call(at, &nodes.own[0]), expect: result("0") },
+        Call { name: "events", request: load::event_call(at, &nodes.own[0]), expect: Expect::LocalEvent },
+        Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") },
+    ];
+    // Connect the nodes and let valgrind translate the code while timers still work.
+    let mut client = Client::connect(at).await?;
+    for call in &calls {
+        call.repeat(&mut client, 1).await?;
+    }
+    let steady = async || check_steady(&nodes.cluster).await;
+    wait::try_wait_for("the nodes have leases and use UDP", START_TIMEOUT, steady).await?;
+    for node in [ENTRY, OWNER] {
+        slow_clock::engage(&nodes.cluster.node(node).process)?;
+    }
+
+    let [local] = meter.count(&calls[0], [ENTRY]).await?;
+    let [streamed] = meter.count(&calls[1], [ENTRY]).await?;
+    let [entry, owner] = meter.count(&calls[2], [ENTRY, OWNER]).await?;
+    check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;
+    let both = entry.plus(&owner);
+
+    for (name, rounds) in [
+        ("local", &local),
+        ("local, answered with an event stream", &streamed),
+        ("forwarded, entry node", &entry),
+        ("forwarded, owner", &owner),
+        ("forwarded, both nodes", &both),
+    ] {
+        report.row(Figure::new(CASE, "", "instructions", "1/call"), name, rounds.instructions());
+        report.row(Figure::new(CASE, "", "allocations", "1/call"), name, rounds.allocations());
+    }
+    for (what, limit, unit, measured) in [
+        ("a local call", LOCAL_INSTRUCTIONS_GOAL, "instructions", local.instructions()),
+        ("a local call", LOCAL_ALLOCATIONS_GOAL, "allocations", local.allocations()),
+        ("a forwarded call, both nodes", FORWARDED_INSTRUCTIONS_GOAL, "instructions", both.instructions()),
+    ] {
+        report.goal(what, Goal::AtMost(limit), unit, Some(&measured));
+    }
+    report.note(format!(
+        "two nodes with default settings on one core, their clocks slowed to exclude periodic work; {ROUNDS} rounds of \
+         {CALLS} calls, one at a time; instructions in user space; allocations include reallocations"
+    ));
+    Ok(())
+}
+
+/// Checks for a state that can last while the clocks are slow. A node that was slow to answer is reached over TCP for
+/// some seconds.
+async fn check_steady(cluster: &Cluster) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while began.elapsed() < STEADY_TIME {
+        tokio::time::sleep(STEADY_TIME / 4).await;
+        check_udp(cluster).await?;
+        for node in [ENTRY, OWNER] {
+            let lease = cluster.metric(node, "ringway_lease_remaining_seconds", &[]).await?;
+            ensure!(lease >= LEASE_MIN_SECONDS, "the lease of {node} ends in {lease} s");
+        }
+    }
+    Ok(())
+}
+
+async fn check_udp(cluster: &Cluster) -> anyhow::Result<()> {
+    for node in [ENTRY, OWNER] {
+        let members = cluster.admin_json(node, "/v1/members").await?;
+        let mut members = members["members"].as_array().context("no members")?.iter();
+        ensure!(members.all(|member| member["transport"] != "tcp"), "{node} has fallen back to TCP");
+    }
+    Ok(())
+}
