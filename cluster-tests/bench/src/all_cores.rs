@@ -29,6 +29,9 @@ const PRODUCTS: [Product; 10] = [
     Product::RingwayPlainHop,
 ];
 
+/// The goal for the profile-guided build's CPU time at saturation, relative to nginx and HAProxy.
+const PROFILE_GUIDED_GOAL: f64 = 0.9;
+
 /// The goal for each extra core's throughput, as a fraction of the first core's.
 const CORE_GAIN_GOAL: f64 = 0.8;
 
@@ -43,6 +46,11 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     for against in [Product::Nginx, Product::Haproxy].map(Product::name) {
         for level in LoadLevel::ALL {
             report.ratio_goal(&rounds::cpu(CASE, level), RINGWAY, against, Goal::AtMost(1.0));
+        }
+        if bench.plain.is_some() {
+            let cpu = rounds::cpu(CASE, LoadLevel::Saturated);
+            report.ratio_goal(&cpu, Product::RingwayPlain.name(), against, Goal::AtMost(1.0));
+            report.ratio_goal(&cpu, RINGWAY, against, Goal::AtMost(PROFILE_GUIDED_GOAL));
         }
         report.ratio_goal(&rounds::per_second(CASE), RINGWAY, against, Goal::AtLeast(1.0));
     }

@@ -1,19 +1,21 @@
 //! `bench instructions`: counts the instructions and allocations of a call, with two nodes under callgrind.
 //!
-//! One call is in flight at a time, so that no calls share a wake-up or a datagram. The nodes' clocks nearly stand
-//! still (`slow_clock`), so that periodic work does not count, however slowly the calls run.
+//! Calls are sent in batches, one call on each connection, so that they share wake-ups and datagrams as on a busy node.
+//! A single connection shows the cost on an idle node. The nodes' clocks nearly stand still (`slow_clock`), so that
+//! periodic work does not count, however slowly the calls run.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use futures_util::future::try_join_all;
 
 use super::callgrind::{Callgrind, Counts};
 use super::client::Client;
 use super::context::{Bench, Size, progress};
 use super::cores::CoreSet;
-use super::load::{self, Expect};
+use super::load::{self, CONNECTIONS, Expect};
 use super::nodes::Nodes;
 use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
 use super::{backend, builds, children, slow_clock};
@@ -26,10 +28,10 @@ const ENTRY: &str = "a";
 const OWNER: &str = "b";
 
 const ROUNDS: usize = 3;
-const CALLS: u32 = 500;
+const CALLS: u32 = 640;
 
 /// Calls before the first round, which fill caches and pools.
-const WARM_UP_CALLS: u32 = 300;
+const WARM_UP_CALLS: u32 = 320;
 
 /// valgrind takes some seconds of CPU time to load a node.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -53,9 +55,11 @@ struct Call {
 }
 
 impl Call {
-    async fn repeat(&self, client: &mut Client, times: u32) -> anyhow::Result<()> {
-        for _ in 0..times {
-            self.expect.check(&client.exchange(&self.request).await?)?;
+    /// Sends the call `times` in all, in batches of one call for each client.
+    async fn repeat(&self, clients: &mut [Client], times: u32) -> anyhow::Result<()> {
+        let call = async |client: &mut Client| self.expect.check(&client.exchange(&self.request).await?);
+        for _ in 0..times as usize / clients.len() {
+            try_join_all(clients.iter_mut().map(|client| call(client))).await?;
         }
         Ok(())
     }
@@ -92,21 +96,27 @@ struct Meter<'a> {
 }
 
 impl Meter<'_> {
-    /// Returns the work of each of `nodes` for `call`.
-    async fn count<const N: usize>(&self, call: &Call, nodes: [&str; N]) -> anyhow::Result<[Rounds; N]> {
+    /// Returns the work of each of `nodes` for `call`, sent over `connections`.
+    async fn count<const N: usize>(
+        &self,
+        call: &Call,
+        connections: usize,
+        nodes: [&str; N],
+    ) -> anyhow::Result<[Rounds; N]> {
         let pid = |node| self.cluster.node(node).process.pid();
-        let mut client = Client::connect(self.cluster.listen(ENTRY)).await?;
-        call.repeat(&mut client, WARM_UP_CALLS).await?;
+        let connect = |_| Client::connect(self.cluster.listen(ENTRY));
+        let mut clients = try_join_all((0..connections).map(connect)).await?;
+        call.repeat(&mut clients, WARM_UP_CALLS).await?;
         let mut all = nodes.map(|_| Rounds::default());
         for round in 1..=ROUNDS {
             progress(&format!("{CASE}: {}, round {round} of {ROUNDS}", call.name));
             for node in nodes {
                 self.callgrind.reset(pid(node)).await?;
             }
-            call.repeat(&mut client, CALLS).await?;
+            call.repeat(&mut clients, CALLS).await?;
             for (node, rounds) in nodes.into_iter().zip(&mut all) {
                 let role = if node == ENTRY { "entry" } else { "owner" };
-                let file = self.dir.join(format!("callgrind.{}.{role}.out", call.name));
+                let file = self.dir.join(format!("callgrind.{}.{connections}.{role}.out", call.name));
                 let counts = self.callgrind.dump(pid(node), &file).await?;
                 ensure!(counts.allocations > 0.0, "the profile names no allocator: is the program stripped?");
                 rounds.0.push(counts);
@@ -148,7 +158,7 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") },
     ];
     // Connect the nodes and let valgrind translate the code while timers still work.
-    let mut client = Client::connect(at).await?;
+    let mut client = [Client::connect(at).await?];
     for call in &calls {
         call.repeat(&mut client, 1).await?;
     }
@@ -158,9 +168,11 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         slow_clock::engage(&nodes.cluster.node(node).process)?;
     }
 
-    let [local] = meter.count(&calls[0], [ENTRY]).await?;
-    let [streamed] = meter.count(&calls[1], [ENTRY]).await?;
-    let [entry, owner] = meter.count(&calls[2], [ENTRY, OWNER]).await?;
+    let [local] = meter.count(&calls[0], CONNECTIONS, [ENTRY]).await?;
+    let [streamed] = meter.count(&calls[1], CONNECTIONS, [ENTRY]).await?;
+    let [entry, owner] = meter.count(&calls[2], CONNECTIONS, [ENTRY, OWNER]).await?;
+    let [local_alone] = meter.count(&calls[0], 1, [ENTRY]).await?;
+    let [entry_alone, owner_alone] = meter.count(&calls[2], 1, [ENTRY, OWNER]).await?;
     check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;
     let both = entry.plus(&owner);
 
@@ -170,6 +182,8 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         ("forwarded, entry node", &entry),
         ("forwarded, owner", &owner),
         ("forwarded, both nodes", &both),
+        ("local, one at a time", &local_alone),
+        ("forwarded, both nodes, one at a time", &entry_alone.plus(&owner_alone)),
     ] {
         report.row(Figure::new(CASE, "", "instructions", "1/call"), name, rounds.instructions());
         report.row(Figure::new(CASE, "", "allocations", "1/call"), name, rounds.allocations());
@@ -183,7 +197,7 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     }
     report.note(format!(
         "two nodes with default settings on one core, their clocks slowed to exclude periodic work; {ROUNDS} rounds of \
-         {CALLS} calls, one at a time; instructions in user space; allocations include reallocations"
+         {CALLS} calls, {CONNECTIONS} at a time; instructions in user space; allocations include reallocations"
     ));
     Ok(())
 }

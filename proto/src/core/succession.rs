@@ -103,6 +103,9 @@ impl Succession {
 
     /// Returns the current owner of the session with this home and position.
     pub fn owner(&self, home: NodeRef, position: Position) -> SessionOwner {
+        if !self.verdicts.contains_key(&home) {
+            return SessionOwner { node: home, epoch: 1 }; // the usual case, without allocating
+        }
         let mut line = OwnerSequence::new(home);
         loop {
             let node = line.next();

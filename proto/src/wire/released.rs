@@ -21,7 +21,8 @@ macro_rules! trace {
 #[test]
 fn v0_1_formats_are_unchanged() {
     // Header names are no longer decoded as strings. A string is encoded as its bytes.
-    let now = format_registry(&registry()).replace(r#"["BYTES","BYTES"]"#, r#"["STR","BYTES"]"#);
+    let now = format_registry(&registry())
+        .replace(r#""TUPLEARRAY":{"CONTENT":"BYTES","SIZE":2}"#, r#""TUPLE":["STR","BYTES"]"#);
     assert_unchanged(&now, include_str!("released.txt"));
 }
 

@@ -85,6 +85,9 @@ fn format_address(address: IpAddr) -> ArrayString<ADDRESS_LEN_MAX> {
 /// Returns the client's address after [`set_headers`]: the last entry that is not a trusted proxy. Earlier entries may
 /// be forged.
 pub fn client_address(headers: &Headers, peer: IpAddr, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
+    if !headers.contains_any(&PROXY_HEADERS) {
+        return peer;
+    }
     let lines: Vec<_> = headers.get_all(FORWARDED_FOR).map(ascii_suffix).collect();
     let mut client_address = peer;
     for value in lines.iter().rev().flat_map(|line| line.rsplit(',')) {

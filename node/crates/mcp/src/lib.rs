@@ -111,7 +111,7 @@ fn protocol_version(headers: &Headers) -> Option<&[u8]> {
 
 /// Returns whether a server compressed its response, even though Ringway requested no compression.
 pub fn is_compressed(headers: &Headers) -> bool {
-    let mut codings = headers.get_all(hyper::header::CONTENT_ENCODING);
+    let mut codings = headers.get_all("content-encoding");
     codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
 }
 

@@ -9,8 +9,7 @@ use std::borrow::Cow;
 /// Returns whether the content type is `text/event-stream`.
 pub fn is_event_stream(headers: &Headers) -> bool {
     const EVENTS: &[u8] = b"text/event-stream";
-    let media_type =
-        headers.get(hyper::header::CONTENT_TYPE).map(|value| value.as_bytes().trim_ascii_start());
+    let media_type = headers.get("content-type").map(|value| value.as_bytes().trim_ascii_start());
     let named = media_type.and_then(|value| value.get(..EVENTS.len()));
     named.is_some_and(|named| named.eq_ignore_ascii_case(EVENTS))
 }

@@ -156,6 +156,7 @@ impl AsFieldName for HeaderName {
 }
 
 impl AsFieldName for str {
+    #[inline(always)]
     fn as_field_name(&self) -> &str {
         self
     }
