@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser as _};
+use cluster_tests::chaos;
 use cluster_tests::chaos::options::Options;
-use cluster_tests::chaos::{self};
 
 fn main() -> ExitCode {
     let options = Options::parse();

@@ -5,7 +5,7 @@
 
 use crate::events::{Event, Events};
 use hyper::Method;
-use hyper::header::{self};
+use hyper::header;
 use hyper::http::uri::{Authority, Uri};
 use ring::hmac;
 use ring::rand::SystemRandom;

@@ -20,7 +20,7 @@ use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::{RouteError, Router};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::{self};
+use hyper::header;
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::core::view::Member;

@@ -7,7 +7,6 @@ use crate::router::RouteError;
 use crate::{newer_version, routed_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::body::Body;
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{self, CodecError, NotHere, NotHereReason, Reason, Refusal, RequestKind, StreamCode};
@@ -224,7 +223,7 @@ impl PeerRequests {
         entry.is_lost |= writer.write_chunk(frame.clone()).await.is_err();
         let mut kept = Vec::new();
         let mut kept_len = 0;
-        while !body.is_end_stream() {
+        while body.as_full().is_none_or(|rest| !rest.is_empty()) {
             if entry.is_lost && is_resumable && kept_len > 0 {
                 // The entry node resumes the stream after the last event id, and some upstreams would make the new
                 // reader wait for this one.

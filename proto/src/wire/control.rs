@@ -123,8 +123,8 @@ mod tests {
     use super::*;
     use crate::id::{Incarnation, Tag};
     use crate::wire::WireVersion;
+    use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
-    use crate::wire::codec::{self};
 
     fn node(tag: u32) -> NodeRef {
         NodeRef { tag: Tag(tag), inc: Incarnation(u64::from(tag) + 4) }

@@ -164,6 +164,22 @@ mod tests {
     }
 
     #[test]
+    fn params_may_precede_the_method() {
+        let called =
+            &intent(r#"{"params":{"uri":"u","name":"a"},"id":1,"method":"tools/call","jsonrpc":"2.0"}"#)
+                .calls[0];
+        assert_eq!((&*called.name, called.is_ambiguous), ("a", false));
+    }
+
+    #[test]
+    fn params_of_other_types_name_nothing() {
+        for params in ["null", "true", "-1", "1", "1.5", r#""a""#, r#"[{"name":"a"}]"#] {
+            let called = &intent(&request("tools/call", params)).calls[0];
+            assert_eq!((&*called.name, called.is_ambiguous), ("", true), "{params}");
+        }
+    }
+
+    #[test]
     fn unrelated_keys_do_not_affect_call_name() {
         for (method, params) in [
             ("tools/call", r#"{"name":"a","arguments":{"name":"x","Name":"y"}}"#),

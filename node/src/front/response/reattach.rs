@@ -9,7 +9,7 @@ use crate::front::state::Front;
 use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
 use crate::router::{RouteError, Router};
 use bytes::Bytes;
-use hyper::header::{self};
+use hyper::header;
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{Reason, Refusal, RequestKind};

@@ -1,7 +1,7 @@
 //! Parses HTTP/1.1 response heads and body framing for [`super::fast_path`]. Does no IO.
 
 use bytes::{Buf, Bytes, BytesMut};
-use hyper::header::{self};
+use hyper::header;
 use hyper::{Method, StatusCode, Version};
 use ringway_http::headers;
 use ringway_http::headers::Headers;

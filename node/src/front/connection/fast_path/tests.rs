@@ -5,7 +5,7 @@ use super::*;
 use crate::front::RequestGuard;
 use crate::front::connection::listener::bind;
 use http_body_util::BodyExt;
-use ringway_http::body::full;
+use ringway_http::body::{BodyError, full, poll_body};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::AsyncReadExt;
@@ -31,11 +31,18 @@ impl Drop for SetOnDrop {
 }
 
 /// Echoes the request and how it was parsed. `/never` never responds, and `/stream` responds in two chunks.
+/// `/ready/1,2,fail` has chunks of these lengths ready at once, and then fails.
 async fn echo(request: Request, cancelled: Arc<AtomicBool>) -> Response {
     let way = if matches!(request.body, IncomingBody::Buffered(_)) { "whole" } else { "passing" };
     if request.uri.path() == "/never" {
         let _notes = SetOnDrop(cancelled);
         return std::future::pending().await;
+    }
+    if let Some(lens) = request.uri.path().strip_prefix("/ready/") {
+        let chunk =
+            |len: &str| len.parse().map(|len| vec![b'x'; len].into()).map_err(|_| BodyError::Upstream);
+        let mut chunks = lens.split(',').map(chunk).collect::<Vec<_>>().into_iter();
+        return Response::new(poll_body(move |_| Poll::Ready(chunks.next())));
     }
     if request.uri.path() == "/stream" {
         let (coming, joint) = ringway_http::upgrade::upgrade_body(ringway_http::body::BodyError::Client);
@@ -191,6 +198,25 @@ async fn body_without_length_is_chunked() {
     assert_eq!(data, "onetwo", "{body}");
     client.write_all(CALL.as_bytes()).await.expect("the connection goes on");
     assert_eq!(read_response(&mut client).await.1, "whole POST /mcp?a=1 hello body");
+}
+
+#[tokio::test]
+async fn ready_chunks_of_any_size_arrive_before_the_end_or_failure() {
+    let lens = [1, 2048, 2049, 17, 70_000].into_iter().chain([2000; 10]).chain([5]);
+    let path = lens.clone().map(|len| len.to_string()).collect::<Vec<_>>().join(",");
+    let chunks: String = lens.map(|len| format!("{len:x}\r\n{}\r\n", "x".repeat(len))).collect();
+    for (last, end) in [("", "0\r\n\r\n"), (",fail", "")] {
+        let (server, mut client) = connect().await;
+        let request = format!("GET /ready/{path}{last} HTTP/1.1\r\nhost: a\r\n\r\n");
+        client.write_all(request.as_bytes()).await.expect("it is read");
+        client.readable().await.expect("a response");
+        server.stop.cancel();
+        let mut response = String::new();
+        let reading = tokio::time::timeout(TIMEOUT, client.read_to_string(&mut response));
+        reading.await.expect("the connection closes").expect("text");
+        let (_, body) = response.split_once("\r\n\r\n").expect("a head");
+        assert!(body.strip_prefix(&chunks) == Some(end), "{last}: {} bytes", body.len());
+    }
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use crate::http::pool::SendFailure;
 use bytes::Bytes;
 use h2::{Reason, RecvStream};
 use hyper::body::{Body, Frame, SizeHint};
-use hyper::header::{self};
+use hyper::header;
 use hyper::http::uri::Scheme;
 use hyper::{HeaderMap, Method, Uri, Version};
 use ringway_http::body::{BodyError, IntoBodyStream};

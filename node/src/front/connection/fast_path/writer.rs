@@ -1,0 +1,193 @@
+//! Writes the responses of the fast path.
+
+use super::wait_for_disconnect;
+use crate::front::connection::socket::Socket;
+use bytes::{Buf, Bytes, BytesMut};
+use hyper::StatusCode;
+use hyper::body::Body;
+use hyper::header::{self, HeaderValue};
+use ringway_http::body::BodyStream;
+use ringway_http::headers;
+use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
+use ringway_http::response::{Response, ResponseHead};
+use ringway_runtime::clock;
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::{Duration, SystemTime};
+use tokio::io::AsyncWriteExt;
+
+/// Data that is ready is gathered up to this size before a write.
+const OUTPUT_LEN_MAX: usize = 16 * 1024;
+/// Room for the first data of a streamed body.
+const STREAMED_LEN_HINT: usize = 400;
+
+/// Writes a response. Returns whether the connection stays open.
+pub(super) async fn write_response(
+    socket: &mut Socket,
+    buffer: &mut BytesMut,
+    response: Response,
+    is_last: bool,
+) -> io::Result<bool> {
+    let (mut head, mut body) = response.into_parts();
+    if is_last {
+        head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    let keep_alive = head.headers.get(header::CONNECTION).is_none_or(|value| value != "close");
+    let has_body = !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+    if !has_body {
+        body = BodyStream::Full(Bytes::new());
+    }
+    let len = body.size_hint().exact();
+    let joined_len = body.as_full().map_or(STREAMED_LEN_HINT, |data| split_small_body(data).0.len());
+    let mut output = write_head(head, len.filter(|_| has_body), has_body, joined_len);
+    match body.as_full() {
+        Some(data) => append_data(socket, &mut output, data).await?,
+        None => stream_body(socket, buffer, &mut output, body, len).await?,
+    }
+    flush(socket, &mut output).await?;
+    Ok(keep_alive)
+}
+
+/// Appends a streamed body to `output`, in chunks unless its `len` is known. Flushes `output` whenever the body has no
+/// data ready, so that a short response takes one write.
+async fn stream_body(
+    socket: &mut Socket,
+    buffer: &mut BytesMut,
+    output: &mut Vec<u8>,
+    mut body: BodyStream,
+    mut len: Option<u64>,
+) -> io::Result<()> {
+    let mut has_data = false;
+    while !has_data || len != Some(0) {
+        let next = next_frame(socket, buffer, &mut body, !output.is_empty()).await;
+        match (next.ok_or(io::ErrorKind::BrokenPipe)?, &mut len) {
+            (BodyEvent::Data(data), None) => {
+                write_chunk_size(data.len(), output);
+                append_data(socket, output, &data).await?;
+                output.extend_from_slice(b"\r\n");
+            }
+            // Bytes beyond the announced length would be read as the next response.
+            (BodyEvent::Data(data), Some(left)) if data.len() as u64 <= *left => {
+                *left -= data.len() as u64;
+                append_data(socket, output, &data).await?;
+            }
+            (BodyEvent::Pending, _) => {
+                flush(socket, output).await?;
+                continue;
+            }
+            (BodyEvent::End, Some(0)) => break,
+            (BodyEvent::End, None) => {
+                output.extend_from_slice(b"0\r\n\r\n");
+                break;
+            }
+            (BodyEvent::Data(_) | BodyEvent::End | BodyEvent::Failed, _) => {
+                if has_data {
+                    flush(socket, output).await?;
+                }
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        has_data = true;
+    }
+    Ok(())
+}
+
+/// Appends small `data` to `output`. Writes both if `data` is large or `output` is full.
+async fn append_data(socket: &mut Socket, output: &mut Vec<u8>, data: &[u8]) -> io::Result<()> {
+    let (joined, separate) = split_small_body(data);
+    output.extend_from_slice(joined);
+    if !separate.is_empty() || output.len() > OUTPUT_LEN_MAX {
+        socket.write_all_buf(&mut std::mem::take(output).as_slice().chain(separate)).await?;
+        socket.flush().await?;
+    }
+    Ok(())
+}
+
+/// Writes `output` and frees it, since a stream may be idle for long.
+async fn flush(socket: &mut Socket, output: &mut Vec<u8>) -> io::Result<()> {
+    socket.write_all(&std::mem::take(output)).await?;
+    socket.flush().await // TLS buffers what the socket did not accept
+}
+
+fn write_chunk_size(len: usize, output: &mut Vec<u8>) {
+    output.reserve(len.min(STREAMED_LEN_HINT) + FIXED_LINES_LEN);
+    io::Write::write_fmt(output, format_args!("{len:x}\r\n")).expect("writing to memory can't fail");
+}
+
+enum BodyEvent {
+    Data(Bytes),
+    End,
+    /// The body failed, so the connection must be closed.
+    Failed,
+    /// No data is ready, so the pending output should be sent now.
+    Pending,
+}
+
+/// Returns the body's next event, or `None` if the client has disconnected.
+async fn next_frame(
+    socket: &mut Socket,
+    buffer: &mut BytesMut,
+    body: &mut BodyStream,
+    has_output: bool,
+) -> Option<BodyEvent> {
+    let mut hangs_up = pin!(wait_for_disconnect(socket, buffer));
+    poll_fn(|cx| {
+        loop {
+            match Pin::new(&mut *body).poll_frame(cx) {
+                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
+                    Ok(data) if data.is_empty() => continue,
+                    Ok(data) => return Poll::Ready(Some(BodyEvent::Data(data))),
+                    Err(_) => continue, // trailers are dropped
+                },
+                Poll::Ready(Some(Err(_))) => return Poll::Ready(Some(BodyEvent::Failed)),
+                Poll::Ready(None) => return Poll::Ready(Some(BodyEvent::End)),
+                Poll::Pending if has_output => return Poll::Ready(Some(BodyEvent::Pending)),
+                Poll::Pending => return hangs_up.as_mut().poll(cx).map(|()| None),
+            }
+        }
+    })
+    .await
+}
+
+/// Encodes a head, and leaves room for `joined_len` bytes of the body.
+fn write_head(mut head: ResponseHead, len: Option<u64>, has_body: bool, joined_len: usize) -> Vec<u8> {
+    let mut written = Vec::with_capacity(2 * FIXED_LINES_LEN + head.headers.written_len_max() + joined_len);
+    match head.status {
+        StatusCode::OK => written.extend_from_slice(b"HTTP/1.1 200 OK\r\n"),
+        status => {
+            let reason = status.canonical_reason().unwrap_or_default();
+            written.extend_from_slice(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).as_bytes());
+        }
+    }
+    head.headers.remove(header::CONTENT_LENGTH);
+    head.headers.remove(header::TRANSFER_ENCODING);
+    match len {
+        Some(len) => headers::write_length(usize::try_from(len).unwrap_or(usize::MAX), &mut written),
+        None if has_body => written.extend_from_slice(b"transfer-encoding: chunked\r\n"),
+        None => {}
+    }
+    if !head.headers.contains_key(header::DATE) {
+        write_date(&mut written);
+    }
+    head.headers.write(&mut written);
+    written
+}
+
+/// Writes the `Date` header, which is formatted once per second.
+fn write_date(head: &mut Vec<u8>) {
+    thread_local! {
+        static MADE: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
+    }
+    let second = clock::unix_second();
+    MADE.with_borrow_mut(|(made, text)| {
+        if *made != second || text.is_empty() {
+            *made = second;
+            let now = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+            *text = format!("date: {}\r\n", httpdate::fmt_http_date(now));
+        }
+        head.extend_from_slice(text.as_bytes());
+    });
+}
