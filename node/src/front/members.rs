@@ -46,7 +46,9 @@ impl Gateway for MemberGateway {
     fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>> {
         let front = self.front.load();
         let id = front.cluster.seal().open(session.id.as_deref()?).ok()?;
-        front.routes.by_id(id.birth.route)?.command()?;
+        if front.routes.by_id(id.birth.route).is_some_and(|route| route.command().is_none()) {
+            return None;
+        }
         let queries = self.queries.clone();
         // If this fails, the session is left to its idle timeout.
         Some(Box::pin(async move { _ = queries.end_session(id.nonce, &id.birth).await }))

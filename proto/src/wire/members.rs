@@ -14,6 +14,8 @@ pub struct MemberSession {
     pub revision: String,
     /// The server's capabilities, as a set of the bits below.
     pub capabilities: u32,
+    /// A Bloom filter of the tools and prompts that the member has listed; empty if there is none.
+    pub names: Vec<u8>,
 }
 
 impl MemberSession {
@@ -52,9 +54,10 @@ mod tests {
             id: Some("i".into()),
             revision: "r".into(),
             capabilities: MemberSession::TOOLS | MemberSession::LOGGING,
+            names: vec![7],
         };
         let mut fields = ExtensionFields::default();
         fields.set(Field::Members, &[member].as_slice());
-        assert_eq!(fields.bytes(), b"\x0a\x0a\x01\x02/a\x01\x01i\x01r\x21");
+        assert_eq!(fields.bytes(), b"\x0a\x0c\x01\x02/a\x01\x01i\x01r\x21\x01\x07");
     }
 }

@@ -1,8 +1,8 @@
 //! The interface to the node, and the HTTP requests that members get.
 
 use bytes::Bytes;
-use hyper::Method;
 use hyper::header::{self, HeaderValue};
+use hyper::{Method, StatusCode};
 use proto::id::{Principal, RouteId};
 use proto::wire::MemberSession;
 use ringway_config::Route;
@@ -33,7 +33,8 @@ pub trait Gateway: Debug + Send + Sync {
     /// Serves a request at a member route, under that route's rules. Failures are HTTP responses, as for any client.
     fn send(&self, request: MemberRequest) -> BoxFuture<Response>;
 
-    /// Ends the session of a stdio member, and keeps its durable state. Returns `None` for other members.
+    /// Ends the session of a stdio member, and keeps its durable state. Returns `None` for members that this
+    /// node knows to be of another kind.
     fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>>;
 
     /// Logs and counts an event.
@@ -152,7 +153,13 @@ impl Client {
     pub async fn delete(&self, session: &MemberSession, client_headers: &Arc<Headers>) {
         if session.id.is_some() {
             let request = self.request(Method::DELETE, &session.route, Some(session), client_headers);
-            let _ = tokio::time::timeout(DELETE_TIMEOUT, self.gateway.send(request)).await;
+            let response = tokio::time::timeout(DELETE_TIMEOUT, self.gateway.send(request)).await;
+            // A node refuses requests to a route that it does not know yet, but can ask the session's owner to end it.
+            if response.is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
+                && let Some(ending) = self.gateway.end_stdio_session(session)
+            {
+                ending.await;
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::json;
 use crate::member::{Link, Seat};
 use bytes::Bytes;
-use proto::wire::MemberSession;
+use proto::wire::{MemberSession, Reason};
 use ringway_mcp::{self as mcp, Calls, NOT_SERVED};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
@@ -53,8 +53,11 @@ pub(crate) async fn respond(context: &Context, seats: &[Seat], id: &RawValue, is
         let _ = timeout(MEMBERS_WAIT, all).await;
         while seats.iter().all(|seat| seat.member.session().is_none()) {
             if let Some(failures) = seats.iter().map(failure).collect::<Option<Vec<_>>>() {
-                let message = format!("No member is available. {}", failures.join("; "));
-                let data = json!({ "reason": "upstream_unreachable", "mayHaveRun": false });
+                let is_full = failures.iter().all(|(reason, _)| *reason == Reason::Overloaded);
+                let reason = if is_full { Reason::Overloaded } else { Reason::UpstreamUnreachable };
+                let details: Vec<_> = failures.into_iter().map(|(_, detail)| detail).collect();
+                let message = format!("No member is available. {}", details.join("; "));
+                let data = json!({ "reason": reason.word(), "mayHaveRun": false });
                 return mcp::error_body(&Calls::One(id.to_owned()), NOT_SERVED, &message, Some(&data));
             }
             sleep(POLL_EVERY).await;
@@ -87,9 +90,9 @@ pub(crate) async fn respond(context: &Context, seats: &[Seat], id: &RawValue, is
     mcp::result_body(id, &result)
 }
 
-fn failure(Seat { member, .. }: &Seat) -> Option<String> {
+fn failure(Seat { member, .. }: &Seat) -> Option<(Reason, String)> {
     match &*member.link.borrow() {
-        Link::Failed(failure) => Some(format!("{}: {}", member.path, failure.detail)),
+        Link::Failed(failure) => Some((failure.reason, format!("{}: {}", member.path, failure.detail))),
         Link::Opening | Link::Open(_) => None,
     }
 }

@@ -26,6 +26,12 @@ pub(crate) fn replace(json: Bytes, path: &[&str], new: impl FnOnce(&str) -> Stri
     BUDGET.count_copy([&json[..start], new(old).as_bytes(), &json[start + old.len()..]].concat().into())
 }
 
+/// Puts `text` before the value at `path`, if that is a string.
+pub(crate) fn prepend(json: Bytes, path: &[&str], text: &str) -> Bytes {
+    let Some(old) = string_at(&json, path) else { return json };
+    replace(json, path, |_| Value::from(format!("{text}{old}")).to_string())
+}
+
 /// Makes a member's request id or progress token unique: it becomes a string of the member's path and the original
 /// JSON. Paths have no spaces.
 pub(crate) fn wrap(json: Bytes, path: &[&str], member: &str) -> Bytes {

@@ -50,15 +50,22 @@ impl Ledger {
     }
 
     pub(crate) async fn remove(self: &Arc<Self>, session: &MemberSession) {
-        self.entries.locked().current.retain(|other| other != session);
+        self.entries.locked().current.retain(|other| !is_same(other, session));
         self.save().await;
     }
 
     pub(crate) fn is_recorded(&self, session: &MemberSession) -> bool {
-        self.entries.locked().recorded.contains(session)
+        self.entries.locked().recorded.iter().any(|other| is_same(other, session))
     }
 
-    async fn save(self: &Arc<Self>) {
+    /// Updates a member's name filter. The change needs a [`Self::save`].
+    pub(crate) fn set_names(&self, session: &MemberSession, names: &[u8]) {
+        if let Some(entry) = self.entries.locked().current.iter_mut().find(|other| is_same(other, session)) {
+            entry.names = names.to_vec();
+        }
+    }
+
+    pub(crate) async fn save(self: &Arc<Self>) {
         let has_changed = {
             let entries = self.entries.locked();
             entries.current != entries.recorded
@@ -67,6 +74,10 @@ impl Ledger {
             save(self.clone()).await;
         }
     }
+}
+
+fn is_same(one: &MemberSession, other: &MemberSession) -> bool {
+    one.route == other.route && one.id == other.id
 }
 
 /// Omits the session ids, which are secrets.

@@ -9,6 +9,7 @@
 //! | [`merger`] | handles the client's messages |
 //! | [`handshake`] | answers `initialize` |
 //! | [`calls`] | forwards a request to the member that [`resolve`] finds |
+//! | [`resources`] | finds the member that has a URI by asking |
 //! | [`lists`] | fetches and joins the members' lists |
 //! | [`upkeep`] | opens a member's session and reads its notifications |
 //! | [`member`] | exchanges messages with one member |
@@ -23,8 +24,10 @@ mod list_cache;
 mod lists;
 mod member;
 mod merger;
+mod names;
 mod reply;
 mod resolve;
+mod resources;
 mod upkeep;
 
 pub use gateway::{BoxFuture, Client, Gateway, MemberEvent, MemberRequest};

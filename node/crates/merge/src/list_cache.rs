@@ -89,6 +89,6 @@ pub(crate) struct ListCache {
     pub(crate) deadline: Option<Instant>,
     /// Whether the latest fetch was slow, so that requests don't wait for the next.
     pub(crate) was_slow: bool,
-    /// Whether the latest fetch failed, so that calls for other members don't wait for the next.
-    pub(crate) has_failed: bool,
+    /// How many fetches in a row have failed. After a failure, calls for other members don't wait for the next.
+    pub(crate) failures: u32,
 }

@@ -15,7 +15,7 @@ use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long requests wait for a member's first list. Its server may have to start.
 const FIRST_WAIT: Duration = Duration::from_secs(10);
@@ -25,6 +25,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGES_MAX: usize = 2_000;
 /// How often a list is fetched if it keeps changing meanwhile.
 const ROUNDS_MAX: usize = 3;
+/// A failed list is fetched again after 2 s, 4 s and so on, this many times. Each fetch may wake or restart a server.
+const RETRIES_MAX: u32 = 9;
 /// Several model APIs reject longer tool names.
 const NAME_LEN_MAX: usize = 64;
 
@@ -63,7 +65,7 @@ pub(crate) async fn gather<'a>(
 }
 
 /// Starts to fetch a list, unless that is unnecessary or under way. Returns until when to wait for it.
-fn start_fetch(
+pub(crate) fn start_fetch(
     member: &Arc<Member>,
     kind: ListKind,
     freshness: Freshness,
@@ -89,12 +91,13 @@ fn start_fetch(
             member.context.spawn(fetch(member.clone(), kind, wait, headers.clone()));
             Instant::now() + wait
         }));
-        deadline.take_if(|_| freshness == Freshness::Cached && cache.has_failed);
+        deadline.take_if(|_| freshness == Freshness::Cached && cache.failures > 0);
     });
     deadline
 }
 
-/// Updates a member's cached list. If that takes longer than requests `wait`, a change is announced afterwards.
+/// Updates a member's cached list. If that takes longer than requests `wait`, or follows a failure, a change is
+/// announced afterwards.
 async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc<Headers>) {
     let context = &member.context;
     let cache = member.list(kind);
@@ -124,10 +127,15 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     if let Err(why) = &fetched {
         member.report_once(MemberEvent::ListFailed, || format!("{} failed: {why}", kind.method()));
     }
+    if let Ok((items, _)) = &fetched {
+        member.remember_names(kind, items);
+    }
+    let earlier_failures = cache.borrow().failures;
+    let failures = if fetched.is_err() { earlier_failures.saturating_add(1) } else { 0 };
     let mut has_changed = false;
     cache.send_modify(|cache| {
         cache.deadline = None;
-        cache.has_failed = fetched.is_err();
+        cache.failures = failures;
         cache.was_slow = began.elapsed() >= LATER_WAIT;
         if let Ok((items, changes)) = fetched {
             has_changed = cache.items.as_deref().unwrap_or_default() != &*items;
@@ -135,8 +143,15 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
             cache.is_stale = cache.changes != changes;
         }
     });
-    if has_changed && Instant::now() >= deadline {
+    if has_changed && (earlier_failures > 0 || Instant::now() >= deadline) {
         context.send(json::notification(kind.changed(), &json!({}))).await;
+    }
+    context.ledger.save().await;
+    if (1..=RETRIES_MAX).contains(&failures) {
+        sleep(Duration::from_secs(1 << failures)).await;
+        if cache.borrow().failures == failures {
+            start_fetch(&member, kind, Freshness::Cached, &context.latest_headers());
+        }
     }
 }
 

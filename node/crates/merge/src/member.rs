@@ -3,7 +3,8 @@
 use crate::context::{Context, Message};
 use crate::gateway::{MemberEvent, MemberRequest};
 use crate::json;
-use crate::list_cache::{ListCache, ListKind};
+use crate::list_cache::{ListCache, ListItem, ListKind};
+use crate::names::NameFilter;
 use crate::reply::{Failure, Messages};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
@@ -11,13 +12,14 @@ use hyper::{Method, StatusCode};
 use proto::wire::{MemberSession, Reason};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
-use ringway_mcp::{Id, NotificationTarget, Rpc};
+use ringway_mcp::{Id, NOT_SERVED, NotificationTarget, Rpc, error_code};
 use ringway_runtime::{Backoff, MutexExt};
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{RwLock, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +32,8 @@ const RESUME_PAUSE_MAX: Duration = Duration::from_secs(1);
 const EMPTY_RESUMES_MAX: usize = 60;
 /// How long a stream is read after its response. A stream that is read to its end leaves a reusable connection.
 const LINGER_TIME: Duration = Duration::from_secs(1);
+/// How long a log level that a member has missed may delay its calls and notifications.
+pub(crate) const LOG_LEVEL_WAIT: Duration = Duration::from_secs(5);
 
 /// The state of a member's session.
 #[derive(Clone)]
@@ -49,6 +53,11 @@ pub(crate) struct Member {
     /// The response to `initialize`, until the merged response has been built from it.
     pub(crate) greeting: Mutex<Option<Bytes>>,
     pub(crate) subscriptions: Mutex<BTreeSet<String>>,
+    /// The names that the member has listed without a prefix, also to earlier mergers.
+    pub(crate) names: Mutex<NameFilter>,
+    pub(crate) lacks_log_level: AtomicBool,
+    /// Each running call holds a read lock.
+    pub(crate) running_calls: RwLock<()>,
     lists: [watch::Sender<ListCache>; 4],
     outbox: mpsc::Sender<Message>,
     reported: Mutex<BTreeSet<MemberEvent>>,
@@ -60,6 +69,13 @@ pub(crate) struct Seat {
     pub(crate) prefix: String,
 }
 
+impl Seat {
+    /// Puts the member's path before the message of its error.
+    pub(crate) fn name_in_error(&self, error: Bytes) -> Bytes {
+        json::prepend(error, &["error", "message"], &format!("Member {}: ", self.member.path))
+    }
+}
+
 impl Member {
     /// Also returns the receiver of the messages passed to [`Self::enqueue`].
     pub(crate) fn new(
@@ -68,6 +84,10 @@ impl Member {
         link: Link,
     ) -> (Arc<Self>, mpsc::Receiver<Message>) {
         let (outbox, queued) = mpsc::channel(OUTBOX_LEN);
+        let names = match &link {
+            Link::Open(session) => NameFilter(session.names.clone()),
+            Link::Opening | Link::Failed(_) => NameFilter::default(),
+        };
         let member = Self {
             path: path.to_owned(),
             context: context.clone(),
@@ -75,6 +95,9 @@ impl Member {
             removed: CancellationToken::new(),
             greeting: Mutex::default(),
             subscriptions: Mutex::default(),
+            names: Mutex::new(names),
+            lacks_log_level: AtomicBool::new(false),
+            running_calls: RwLock::new(()),
             lists: Default::default(),
             outbox,
             reported: Mutex::default(),
@@ -84,6 +107,18 @@ impl Member {
 
     pub(crate) fn list(&self, kind: ListKind) -> &watch::Sender<ListCache> {
         &self.lists[kind as usize]
+    }
+
+    /// Adds a list to the member's name filter, and to the ledger. Names with a prefix need no filter.
+    pub(crate) fn remember_names(&self, kind: ListKind, items: &[ListItem]) {
+        let route = self.context.client.current_route();
+        let is_bare =
+            route.members.iter().any(|member| member.route == self.path && member.prefix.is_empty());
+        if let Some(session) = self.session().filter(|_| is_bare && kind.has_prefixes()) {
+            let mut names = self.names.locked();
+            names.add(kind, items);
+            self.context.ledger.set_names(&session, &names.0);
+        }
     }
 
     pub(crate) fn session(&self) -> Option<Arc<MemberSession>> {
@@ -99,7 +134,7 @@ impl Member {
 
     /// Starts the next attempt to open a failed member now.
     pub(crate) fn retry(&self) {
-        self.reopen_if(|link| matches!(link, Link::Failed(_)));
+        self.reopen_if(|link| matches!(link, Link::Failed(_)) && !self.removed.is_cancelled());
     }
 
     /// Records that the member's route no longer knows `lost`.
@@ -138,6 +173,21 @@ impl Member {
             self.mark_lost(&session);
         }
         Err(Failure::not_run(Reason::UpstreamStatus(404), "the server loses its sessions"))
+    }
+
+    /// Sends the client's log level, if the member lacks it.
+    pub(crate) async fn send_log_level(&self, wait: Duration) {
+        if !self.lacks_log_level.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        let Some(level) = *self.context.log_level.locked() else { return };
+        let headers = self.context.latest_headers();
+        let request = self.context.request("logging/setLevel", &json!({ "level": level }), headers);
+        if let Ok(response) = timeout(wait, self.request(&request)).await
+            && !response.is_ok_and(|response| error_code(&response) != Some(NOT_SERVED))
+        {
+            self.lacks_log_level.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Queues a notification or a response. These are sent in order.
@@ -201,6 +251,9 @@ impl Member {
                 }
                 self.relay(json).await;
             }
+            if messages.is_too_large {
+                return Err(Failure::too_large());
+            }
             let newer = messages.last_event_id.take().filter(|id| resumed_after.as_ref() != Some(id));
             empty_resumes = if newer.is_some() { 0 } else { empty_resumes + 1 };
             resumed_after = newer.or(resumed_after);
@@ -221,6 +274,18 @@ impl Member {
         let wrapped: &[&[&str]] = match Rpc::read(&json) {
             Ok(Rpc::Request { .. }) => &[json::ID, json::REQUEST_TOKEN],
             Ok(Rpc::Notification { about: NotificationTarget::Cancelled(_), .. }) => &[json::CANCELLED_ID],
+            Ok(Rpc::Notification { method, .. }) if method == "notifications/message" => {
+                // The member route's own warnings speak of "this session".
+                let is_own =
+                    json::string_at(&json, &["params", "logger"]).is_some_and(|name| name == "ringway");
+                let text = format!("Member {}: ", self.path);
+                let json = if is_own {
+                    json::prepend(json.clone(), &["params", "data"], &text)
+                } else {
+                    json.clone()
+                };
+                return self.context.send(json).await;
+            }
             Ok(Rpc::Notification { method, .. }) => {
                 let changed = ListKind::ALL.into_iter().filter(|kind| kind.changed() == method);
                 changed.for_each(|kind| self.invalidate(kind));

@@ -5,7 +5,7 @@ use crate::context::{Context, Message};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
-use crate::member::{Member, Seat};
+use crate::member::Seat;
 use crate::{handshake, json, lists, upkeep};
 use bytes::Bytes;
 use proto::wire::MemberSession;
@@ -30,7 +30,8 @@ const CANCEL_GRACE: Duration = Duration::from_secs(5);
 /// The server of one merged session. Dropping it leaves the recorded member sessions open.
 pub struct Merger {
     context: Arc<Context>,
-    /// The member sessions of the previous merger, until `initialize`.
+    /// The member sessions of the previous merger whose members this node's configuration lacks. During a rollout, the
+    /// members may still come.
     resumed: Vec<MemberSession>,
     is_resumed: bool,
     /// The configuration that `seats` reflects.
@@ -106,19 +107,28 @@ impl Merger {
         if self.route.as_ref().is_some_and(|known| Arc::ptr_eq(known, &route)) {
             return;
         }
-        let mut former: Vec<Arc<Member>> = self.seats.iter().map(|seat| seat.member.clone()).collect();
-        for session in self.resumed.drain(..) {
-            former.push(upkeep::start(context, &session.route.clone(), Some(session)));
-        }
-        let seat = |MergedMember { route: path, prefix, .. }: &MergedMember| {
-            let known = former.iter().position(|member| member.path == *path).map(|at| former.remove(at));
-            Seat {
-                member: known.unwrap_or_else(|| upkeep::start(context, path, None)),
-                prefix: prefix.clone(),
+        let is_reload = self.route.is_some();
+        let mut former: Vec<&Seat> = self.seats.iter().collect();
+        let mut seats = Vec::with_capacity(route.members.len());
+        for MergedMember { route: path, prefix, .. } in &route.members {
+            let known = former.iter().position(|seat| seat.member.path == *path).map(|at| former.remove(at));
+            let member = match known {
+                Some(seat) => seat.member.clone(),
+                None => {
+                    let at = self.resumed.iter().rposition(|session| session.route == *path);
+                    upkeep::start(context, path, at.map(|at| self.resumed.remove(at)))
+                }
+            };
+            // A member without a session announces its lists when it opens one.
+            let has_new_names = is_reload && known.is_none_or(|seat| seat.prefix != *prefix);
+            if let Some(session) = member.session().filter(|_| has_new_names) {
+                let member = member.clone();
+                context.spawn(async move { member.announce_lists(&session).await });
             }
-        };
-        self.seats = route.members.iter().map(seat).collect();
-        former.iter().for_each(|member| member.removed.cancel());
+            seats.push(Seat { member, prefix: prefix.clone() });
+        }
+        former.iter().for_each(|seat| seat.member.removed.cancel());
+        self.seats = seats.into();
         if !route.is_merged() {
             context.stop.cancel(); // the session continues at the route's new upstream
         }

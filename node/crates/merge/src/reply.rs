@@ -8,7 +8,8 @@ use hyper::header::HeaderValue;
 use proto::wire::Reason;
 use ringway_http::body::BodyStream;
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, Calls, EventAssembler, NOT_SERVED};
+use ringway_mcp::{self as mcp, BodyFormat, Calls, EVENT_LEN_MAX, EventAssembler, MessageBuffer, NOT_SERVED};
+use ringway_runtime::budget::pace;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -30,9 +31,17 @@ impl Failure {
         Self { reason, may_have_run: false, detail: detail.into() }
     }
 
+    pub(crate) fn maybe_run(reason: Reason, detail: impl Into<String>) -> Self {
+        Self { reason, may_have_run: true, detail: detail.into() }
+    }
+
     pub(crate) fn unanswered() -> Self {
-        let detail = "the request got no response; it may have run".into();
-        Self { reason: Reason::UpstreamBroke, may_have_run: true, detail }
+        Self::maybe_run(Reason::UpstreamBroke, "the request got no response; it may have run")
+    }
+
+    pub(crate) fn too_large() -> Self {
+        let detail = format!("its response exceeds {} MiB, the limit of a merged route", EVENT_LEN_MAX >> 20);
+        Self::maybe_run(Reason::UpstreamInvalid, detail)
     }
 
     pub(crate) fn from_status(status: StatusCode, body: &[u8]) -> Self {
@@ -72,12 +81,20 @@ pub(crate) struct Messages {
     events: Option<EventAssembler>,
     ready: VecDeque<Bytes>,
     pub(crate) last_event_id: Option<HeaderValue>,
+    /// Whether reading stopped at a message longer than [`EVENT_LEN_MAX`].
+    pub(crate) is_too_large: bool,
 }
 
 impl Messages {
     pub(crate) fn new(response: Response) -> Self {
         let events = mcp::is_event_stream(response.headers()).then(EventAssembler::default);
-        Self { body: Some(response.into_body()), events, ready: VecDeque::new(), last_event_id: None }
+        Self {
+            body: Some(response.into_body()),
+            events,
+            ready: VecDeque::new(),
+            last_event_id: None,
+            is_too_large: false,
+        }
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -89,12 +106,14 @@ impl Messages {
         while self.ready.is_empty() {
             let mut body = self.body.take()?;
             let Some(assembler) = &mut self.events else {
-                let json = mcp::collect_response(body).await.ok()?;
+                let json = self.collect(body).await?;
                 self.push(json);
                 continue;
             };
             let chunk = body.frame().await?.ok()?.into_data().unwrap_or_default();
-            let complete = assembler.push(&chunk).ok()?;
+            let complete = assembler.push(&chunk);
+            self.is_too_large = complete.is_err();
+            let complete = complete.ok()?;
             self.body = Some(body);
             for event in mcp::split_events(&complete) {
                 if let Some(id) = event.id {
@@ -109,6 +128,19 @@ impl Messages {
             }
         }
         self.ready.pop_front()
+    }
+
+    async fn collect(&mut self, mut body: BodyStream) -> Option<Bytes> {
+        let mut buffer = MessageBuffer::for_response(BodyFormat::Json);
+        while let Some(frame) = body.frame().await {
+            buffer.push_paced(&frame.ok()?.into_data().unwrap_or_default()).await;
+            if buffer.len() > EVENT_LEN_MAX {
+                self.is_too_large = true;
+                return None;
+            }
+        }
+        pace(buffer.len()).await;
+        Some(buffer.take_for_replay())
     }
 
     fn push(&mut self, json: Bytes) {

@@ -1,16 +1,19 @@
 //! Finds the member that has a tool, a prompt or a resource.
 
 use crate::list_cache::{ListItem, ListKind};
-use crate::lists::{Freshness, SeatList, gather, prefix_owner};
+use crate::lists::{Freshness, SeatList, gather, prefix_owner, start_fetch};
 use crate::member::Seat;
 use proto::wire::MemberSession;
 use ringway_http::headers::Headers;
+use ringway_runtime::MutexExt;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// Why no member gets a name.
-pub(crate) enum Unresolved {
+pub(crate) enum Unresolved<'a> {
     Unknown,
+    /// The name may belong to this member, whose list is unknown.
+    ListUnknown(&'a Seat),
     /// The paths of the members that have the name.
     Ambiguous(Vec<String>),
 }
@@ -24,7 +27,7 @@ pub(crate) async fn by_name<'a, 'n>(
     name: &'n str,
     allows_app_names: bool,
     headers: &Arc<Headers>,
-) -> Result<(&'a Seat, &'n str), Unresolved> {
+) -> Result<(&'a Seat, &'n str), Unresolved<'a>> {
     if let Some(seat) = prefix_owner(seats, name) {
         return Ok((seat, &name[seat.prefix.len()..]));
     }
@@ -36,11 +39,23 @@ pub(crate) async fn by_name<'a, 'n>(
     if let ([only], []) = (&bare[..], &prefixed[..]) {
         return Ok((*only, name));
     }
+    let has_listed = |seat: &Seat| seat.member.names.locked().may_contain(kind, name);
+    let mut unknown: Vec<&Seat> = Vec::new();
     for freshness in [Freshness::Cached, Freshness::Fetched] {
-        let lists = gather(bare.clone(), kind, freshness, headers).await;
+        // After a takeover, a member whose earlier lists lacked the name does not delay the others.
+        let is_needed = |seat: &&Seat| {
+            freshness == Freshness::Fetched
+                || seat.member.list(kind).borrow().items.is_some()
+                || has_listed(seat) != Some(false)
+        };
+        let lists = gather(bare.iter().copied().filter(is_needed).collect(), kind, freshness, headers).await;
         let mut owners = listing(&lists, name);
+        unknown = lists.iter().filter(|(_, items)| items.is_none()).map(|(seat, _)| *seat).collect();
+        if unknown.iter().any(|seat| has_listed(seat) == Some(true)) {
+            continue;
+        }
         // While a list is unknown, the name may be meant for that member.
-        if owners.is_empty() && lists.iter().all(|(_, items)| items.is_some()) {
+        if owners.is_empty() && unknown.is_empty() && lists.len() == bare.len() {
             let mut lists = gather(prefixed.clone(), kind, freshness, headers).await;
             lists.retain(|(_, items)| items.as_deref().unwrap_or_default().iter().any(has_app));
             owners = listing(&lists, name);
@@ -57,7 +72,10 @@ pub(crate) async fn by_name<'a, 'n>(
     }
     match bare[..] {
         [only] => Ok((only, name)), // servers may have tools that they don't list
-        _ => Err(Unresolved::Unknown),
+        _ => {
+            let likeliest = unknown.into_iter().min_by_key(|seat| has_listed(seat) != Some(true));
+            Err(likeliest.map_or(Unresolved::Unknown, Unresolved::ListUnknown))
+        }
     }
 }
 
@@ -71,29 +89,72 @@ fn listing<'a>(lists: &[SeatList<'a>], key: &str) -> Vec<&'a Seat> {
     lists.iter().filter(|(_, items)| items.as_deref().is_some_and(has_key)).map(|(seat, _)| *seat).collect()
 }
 
+/// What a member's lists say about a URI.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// The member lists the URI, or a template that fits.
+    Made,
+    None,
+    /// A list of the member is unknown.
+    Unknown,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) seat: &'a Seat,
+    pub(crate) claim: Claim,
+}
+
 /// Returns the members to ask for a URI or URI template, in order: the first that lists it, or else all, beginning with
-/// those whose templates fit best.
-pub(crate) async fn by_uri<'a>(seats: &'a [Seat], uri: &str, headers: &Arc<Headers>) -> Vec<&'a Seat> {
-    let may_have =
-        |seat: &&Seat| seat.member.session().is_none_or(|session| session.offers(MemberSession::RESOURCES));
-    let candidates: Vec<_> = seats.iter().filter(may_have).collect();
+/// those whose templates fit best. A member whose claim is unknown always precedes the members configured after it.
+pub(crate) async fn by_uri<'a>(seats: &'a [Seat], uri: &str, headers: &Arc<Headers>) -> Vec<Candidate<'a>> {
+    let mut candidates: Vec<_> = seats
+        .iter()
+        .filter(|seat| seat.member.session().is_none_or(|session| session.offers(MemberSession::RESOURCES)))
+        .map(|seat| Candidate { seat, claim: Claim::None })
+        .collect();
     if candidates.len() <= 1 {
         return candidates;
     }
-    let resources = gather(candidates.clone(), ListKind::Resources, Freshness::Cached, headers).await;
-    if let Some(first) = listing(&resources, uri).first() {
-        return vec![*first];
+    let kinds = [ListKind::Resources, ListKind::Templates];
+    for candidate in &candidates {
+        for kind in kinds {
+            start_fetch(&candidate.seat.member, kind, Freshness::Cached, headers);
+        }
     }
-    let mut templates = gather(candidates, ListKind::Templates, Freshness::Cached, headers).await;
-    if let Some(first) = listing(&templates, uri).first() {
-        return vec![*first];
+    let mut fits = vec![None; candidates.len()];
+    for kind in kinds {
+        // One at a time, so that no member delays the URIs that an earlier one lists.
+        for (at, fit) in fits.iter_mut().enumerate() {
+            let seat = candidates[at].seat;
+            let mut lists = gather(vec![seat], kind, Freshness::Cached, headers).await;
+            let Some(items) = lists.pop().and_then(|(_, items)| items) else {
+                candidates[at].claim = Claim::Unknown;
+                continue;
+            };
+            if items.iter().any(|item| *item.key == *uri) {
+                candidates.truncate(at);
+                candidates.retain(|earlier| earlier.claim == Claim::Unknown);
+                candidates.push(Candidate { seat, claim: Claim::Made });
+                return candidates;
+            }
+            if kind == ListKind::Templates {
+                let beginnings = items.iter().filter_map(|template| template.key.split('{').next());
+                *fit = beginnings.filter(|beginning| uri.starts_with(beginning)).map(str::len).max();
+            }
+        }
     }
-    let fit = |items: &[ListItem]| {
-        let beginnings = items.iter().filter_map(|template| template.key.split('{').next());
-        beginnings.filter(|beginning| uri.starts_with(beginning)).map(str::len).max()
-    };
-    templates
-        .retain(|(seat, items)| seat.member.session().is_some() || items.as_deref().and_then(fit).is_some());
-    templates.sort_by_cached_key(|(_, items)| Reverse(items.as_deref().and_then(fit)));
-    templates.into_iter().map(|(seat, _)| seat).collect()
+    // A member whose claim is unknown ranks as high as the best member after it.
+    let mut ranked = Vec::with_capacity(candidates.len());
+    let mut best_later = None;
+    for (mut candidate, fit) in candidates.into_iter().zip(fits).rev() {
+        best_later = best_later.max(fit);
+        if candidate.claim == Claim::None && fit.is_some() {
+            candidate.claim = Claim::Made;
+        }
+        ranked.push((if candidate.claim == Claim::Unknown { best_later } else { fit }, candidate));
+    }
+    ranked.reverse();
+    ranked.sort_by_key(|(rank, _)| Reverse(*rank));
+    ranked.into_iter().map(|(_, candidate)| candidate).collect()
 }

@@ -3,7 +3,7 @@
 
 use crate::context::{Context, Message};
 use crate::gateway::MemberEvent;
-use crate::member::{Link, Member, is_lost};
+use crate::member::{LOG_LEVEL_WAIT, Link, Member, is_lost};
 use crate::reply::{Failure, Messages, error_message};
 use crate::{handshake, json};
 use hyper::StatusCode;
@@ -31,6 +31,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest pause between the pings that keep a member without a stream alive.
 const PING_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// How long the running calls of a removed member may take.
+const REMOVAL_WAIT: Duration = Duration::from_secs(600);
 
 /// Adds a member, which continues in `resumed` or else opens a session.
 pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSession>) -> Arc<Member> {
@@ -91,8 +93,11 @@ async fn run(
         }
         sleep(backoff.next_delay()).await;
     }
-    let failure = Failure::not_run(Reason::NoUpstream, "it is no longer part of this session");
-    member.link.send_replace(Link::Failed(failure));
+    member.link.send_replace(Link::Failed(stopped_failure()));
+}
+
+fn stopped_failure() -> Failure {
+    Failure::not_run(Reason::NoUpstream, "it is no longer part of this session")
 }
 
 async fn stopped(member: &Member) {
@@ -103,12 +108,14 @@ async fn stopped(member: &Member) {
 async fn release(member: &Member, session: &MemberSession) {
     let context = &member.context;
     let is_removed = member.removed.is_cancelled();
+    if is_removed {
+        member.link.send_replace(Link::Failed(stopped_failure()));
+        member.announce_lists(session).await;
+        let _ = timeout(REMOVAL_WAIT, member.running_calls.write()).await;
+    }
     if is_removed || !context.ledger.is_recorded(session) {
         context.ledger.remove(session).await;
         context.client.end(session, &context.latest_headers()).await;
-    }
-    if is_removed {
-        member.announce_lists(session).await;
     }
 }
 
@@ -160,7 +167,8 @@ async fn open(member: &Member) -> Result<MemberSession, Failure> {
     let response = member.post(None, &initialize).await;
     let id = response.headers().get(SESSION_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
     let revision = handshake::revision(&initialize.json).to_owned();
-    let mut session = MemberSession { route: member.path.clone(), id, revision, capabilities: 0 };
+    let names = member.names.locked().0.clone();
+    let mut session = MemberSession { route: member.path.clone(), id, revision, capabilities: 0, names };
     let completing = async {
         let greeting = member.read_response(Some(&session), &initialize, response).await?;
         let revision =
@@ -168,7 +176,10 @@ async fn open(member: &Member) -> Result<MemberSession, Failure> {
         session.revision = revision.ok_or_else(|| {
             let why =
                 error_message(&greeting).unwrap_or_else(|| "its protocol revision is not supported".into());
-            Failure::not_run(Reason::UpstreamUnreachable, format!("no session could be opened: {why}"))
+            let is_full = json::string_at(&greeting, &["error", "data", "reason"])
+                .is_some_and(|word| word == Reason::Overloaded.word());
+            let reason = if is_full { Reason::Overloaded } else { Reason::UpstreamUnreachable };
+            Failure::not_run(reason, format!("no session could be opened: {why}"))
         })?;
         session.capabilities = handshake::capabilities(&greeting);
         *member.greeting.locked() = Some(greeting);
@@ -189,13 +200,12 @@ async fn open(member: &Member) -> Result<MemberSession, Failure> {
 /// Gives a new session the client's log level and subscriptions.
 async fn restore(member: &Member, session: &MemberSession) {
     let context = &member.context;
-    let level = context.log_level.locked().filter(|_| session.offers(MemberSession::LOGGING));
-    let level = level.map(|level| ("logging/setLevel", json!({ "level": level })));
+    member.lacks_log_level.store(session.offers(MemberSession::LOGGING), Ordering::SeqCst);
+    member.send_log_level(MESSAGE_TIMEOUT).await;
     let uris = member.subscriptions.locked().clone();
-    let subscriptions: Vec<_> =
-        uris.iter().map(|uri| ("resources/subscribe", json!({ "uri": uri }))).collect();
-    for (method, params) in level.into_iter().chain(subscriptions) {
-        let request = context.request(method, &params, context.latest_headers());
+    for uri in uris {
+        let request =
+            context.request("resources/subscribe", &json!({ "uri": uri }), context.latest_headers());
         let _ = timeout(MESSAGE_TIMEOUT, member.request(&request)).await;
     }
 }
@@ -228,6 +238,7 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
             if std::mem::take(&mut is_down) {
                 member.announce_lists(session).await; // changes may have been missed
             }
+            member.send_log_level(LOG_LEVEL_WAIT).await;
             let mut messages = Messages::new(response);
             while let Some(json) = messages.next().await {
                 member.relay(json).await;

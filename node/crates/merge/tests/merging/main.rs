@@ -4,5 +4,6 @@
 
 mod calls;
 mod lists;
+mod outages;
 mod sessions;
 mod world;

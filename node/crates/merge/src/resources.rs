@@ -1,0 +1,132 @@
+//! Serves a client's request about a URI.
+
+use crate::calls::Call;
+use crate::context::Message;
+use crate::json;
+use crate::member::Seat;
+use crate::reply::Failure;
+use crate::resolve::{self, Candidate, Claim};
+use bytes::Bytes;
+use proto::wire::{MemberSession, ON_RECORD_LEN_MAX, Reason};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, METHOD_NOT_FOUND};
+use ringway_runtime::MutexExt;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::timeout;
+
+const RESOURCE_NOT_FOUND: i64 = -32002;
+/// How long a member may hold up the search for a URI that it does not claim. Most clients give up after 60 s.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A member and its result, or else the first error that a member returned, if any.
+type Found<'a> = Result<(&'a Seat, Bytes), Option<Bytes>>;
+
+impl Call {
+    pub(crate) async fn read(&self) -> Result<Bytes, Bytes> {
+        let uri = self.param(&["params", "uri"])?;
+        let candidates = resolve::by_uri(&self.seats, &uri, &self.request.headers).await;
+        let found = self.search(&candidates, MemberSession::RESOURCES, &self.request.json).await?;
+        found.map(|(_, response)| response).map_err(|error| self.not_found(error))
+    }
+
+    pub(crate) async fn subscribe(&self) -> Result<Bytes, Bytes> {
+        let uri = self.param(&["params", "uri"])?;
+        let seat = self.find_owner(&uri).await?;
+        let response = self.forward(seat, MemberSession::SUBSCRIPTIONS, self.request.json.clone()).await?;
+        let response = response.ok_or_else(|| {
+            self.error(METHOD_NOT_FOUND, &format!("Member {} has no subscriptions", seat.member.path))
+        })?;
+        let mut uris = seat.member.subscriptions.locked();
+        let fits = uris.iter().chain([&uri]).map(String::len).sum::<usize>() <= ON_RECORD_LEN_MAX;
+        if fits && mcp::error_code(&response).is_none() {
+            uris.insert(uri);
+        }
+        Ok(response)
+    }
+
+    pub(crate) async fn unsubscribe(&self) -> Result<Bytes, Bytes> {
+        let uri = self.param(&["params", "uri"])?;
+        let seat = self.find_owner(&uri).await?;
+        seat.member.subscriptions.locked().remove(&uri);
+        let response = self.forward(seat, MemberSession::SUBSCRIPTIONS, self.request.json.clone()).await?;
+        Ok(response.unwrap_or_else(|| self.result(&json!({}))))
+    }
+
+    /// Returns `None` if no member that may have the URI offers completions.
+    pub(crate) async fn complete_uri(&self) -> Result<Option<Bytes>, Bytes> {
+        let uri = self.param(&["params", "ref", "uri"])?;
+        let candidates = resolve::by_uri(&self.seats, &uri, &self.request.headers).await;
+        // Servers complete any reference, so a result would not show that the member has this one.
+        if let [Candidate { seat, claim: Claim::Unknown }, _, ..] = candidates[..] {
+            return Err(self.list_unknown(seat, "resources"));
+        }
+        match self.search(&candidates, MemberSession::COMPLETIONS, &self.request.json).await? {
+            Ok((_, response)) => Ok(Some(response)),
+            Err(error) => error.map_or(Ok(None), Err),
+        }
+    }
+
+    /// Returns the member that has the subscription to `uri`, or else the one that serves a read. Many servers accept a
+    /// subscription to any URI.
+    async fn find_owner(&self, uri: &str) -> Result<&Seat, Bytes> {
+        if let Some(seat) = self.seats.iter().find(|seat| seat.member.subscriptions.locked().contains(uri)) {
+            return Ok(seat);
+        }
+        let candidates = resolve::by_uri(&self.seats, uri, &self.request.headers).await;
+        if let [only] = &candidates[..] {
+            return Ok(only.seat);
+        }
+        let headers = self.request.headers.clone();
+        let read = self.context.request("resources/read", &json!({ "uri": uri }), headers);
+        let with_own_id = |error| json::replace(error, json::ID, |_| self.id.get().to_owned());
+        let found =
+            self.search(&candidates, MemberSession::RESOURCES, &read.json).await.map_err(with_own_id)?;
+        let claimants: Vec<_> = candidates.iter().filter(|one| one.claim == Claim::Made).collect();
+        match (found, &claimants[..]) {
+            (Ok((seat, _)), _) => Ok(seat),
+            (Err(_), [only]) => Ok(only.seat), // the resource may not exist yet
+            (Err(error), _) => Err(with_own_id(self.not_found(error))),
+        }
+    }
+
+    /// Asks the candidates until one returns a result. Fails at a member that may have the URI but can't tell, so that an
+    /// outage never leads a URI to a later member.
+    async fn search<'a>(
+        &self,
+        candidates: &[Candidate<'a>],
+        capability: u32,
+        request: &Bytes,
+    ) -> Result<Found<'a>, Bytes> {
+        let mut first_error = None;
+        for (at, &Candidate { seat, claim }) in candidates.iter().enumerate() {
+            let forwarding = self.forward(seat, capability, request.clone());
+            let response = if claim == Claim::Made || at + 1 == candidates.len() {
+                forwarding.await?
+            } else {
+                timeout(SEARCH_TIMEOUT, forwarding).await.map_err(|_| self.abandon(seat, request))??
+            };
+            let Some(response) = response else { continue };
+            match mcp::error_code(&response) {
+                None => return Ok(Ok((seat, response))),
+                Some(RESOURCE_NOT_FOUND | INVALID_PARAMS) => {}
+                Some(_) if claim == Claim::Unknown => return Err(seat.name_in_error(response)),
+                Some(_) => {}
+            }
+            first_error = first_error.or(Some(response));
+        }
+        Ok(Err(first_error))
+    }
+
+    /// Cancels a request that took too long, and returns the client's error.
+    fn abandon(&self, seat: &Seat, request: &[u8]) -> Bytes {
+        let id = mcp::value_at(request, json::ID).and_then(|id| serde_json::from_str::<Value>(id).ok());
+        let json = json::notification("notifications/cancelled", &json!({ "requestId": id }));
+        seat.member.enqueue(Message { json, headers: self.request.headers.clone() });
+        let detail = format!("it did not tell within {SEARCH_TIMEOUT:?} whether it has the resource");
+        Failure::maybe_run(Reason::UpstreamBroke, detail).to_response(&self.id, &seat.member.path)
+    }
+
+    fn not_found(&self, members_error: Option<Bytes>) -> Bytes {
+        members_error.unwrap_or_else(|| self.error(RESOURCE_NOT_FOUND, "Resource not found"))
+    }
+}
