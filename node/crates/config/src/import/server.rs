@@ -26,7 +26,7 @@ pub(super) fn convert(entry: &Value, converter: &mut Converter<'_>) -> Result<St
         }
     }
     if entry.0.remove("disabled").is_some_and(|value| value != false)
-        || entry.0.remove("enabled").is_some_and(|value| value != true)
+        || ["enabled", "isActive"].iter().any(|key| entry.0.remove(*key).is_some_and(|value| value != true))
     {
         return Err("it is disabled".to_owned());
     }
@@ -176,9 +176,14 @@ fn check_url(url: &Template) -> Result<(), String> {
 }
 
 fn tool_rules(entry: &mut Entry) -> Result<String, String> {
-    let mut denied = entry.list(&["excludeTools"])?.unwrap_or_default();
-    denied.extend(entry.list(&["disabledTools"])?.unwrap_or_default());
+    let mut denied = Vec::new();
+    for key in ["excludeTools", "disabledTools", "disabled_tools", "blockedTools"] {
+        denied.extend(entry.list(&[key])?.unwrap_or_default());
+    }
     let allowed = entry.list(&["includeTools", "enabledTools", "tools"])?.unwrap_or_else(|| vec!["*".into()]);
+    if let Some(key) = entry.0.keys().find(|key| is_tool_filter(key)) {
+        return Err(format!("its tool filter {key:?} can't be converted"));
+    }
     if denied.is_empty() && allowed == ["*"] {
         return Ok(String::new());
     }
@@ -187,6 +192,12 @@ fn tool_rules(entry: &mut Entry) -> Result<String, String> {
     };
     let rules: Vec<_> = [rule(denied, ", deny = true"), rule(allowed, "")].into_iter().flatten().collect();
     Ok(format!("tools = [{}]\n", rules.join(", ")))
+}
+
+fn is_tool_filter(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    let words = ["allowed", "block", "deni", "deny", "disable", "enable", "exclude", "filter", "include"];
+    key == "tools" || (key.contains("tool") && words.iter().any(|word| key.contains(word)))
 }
 
 fn line(key: &str, value: Option<impl Into<Toml>>) -> String {

@@ -120,6 +120,8 @@ fn tool_filters_become_rules() {
             json!({ "disabledTools": "rm", "includeTools": ["ls", "rm"] }),
             json!([deny, { "name": ["ls", "rm"] }]),
         ),
+        (json!({ "disabled_tools": ["rm"] }), json!([deny, { "name": ["*"] }])),
+        (json!({ "blockedTools": ["rm"] }), json!([deny, { "name": ["*"] }])),
         (json!({ "includeTools": [] }), json!([])),
         (json!({ "tools": ["*"], "disabledTools": [], "alwaysAllow": ["ls"] }), Value::Null),
     ] {
@@ -133,6 +135,8 @@ fn leaves_out_servers_with_a_reason() {
     for (entry, reason) in [
         (json!({ "command": "x", "disabled": true }), "disabled"),
         (json!({ "command": "x", "enabled": false }), "disabled"),
+        (json!({ "command": "x", "isActive": false }), "disabled"),
+        (json!({ "command": "x", "includeTools": ["a", "b"], "enabledTools": ["a"] }), "enabledTools"),
         (json!({ "command": "x", "sandboxEnabled": true }), "sandbox"),
         (json!({ "command": "x", "excludeTools": { "rm": true } }), "excludeTools"),
         (json!({ "command": "cmd", "args": ["/c", "x"] }), "Windows"),
