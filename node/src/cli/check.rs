@@ -45,6 +45,7 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             }
             config
                 .rule_warnings()
+                .chain(config.member_warnings())
                 .chain(state_warning)
                 .for_each(|warning| print_line(&format!("warning: {warning}")));
             for route in config.routes {

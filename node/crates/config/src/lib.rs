@@ -146,6 +146,11 @@ impl Config {
         })
     }
 
+    /// Returns warnings about members that lack their merged route's `auth`.
+    pub fn member_warnings(&self) -> impl Iterator<Item = String> {
+        merge::open_member_warnings(&self.routes)
+    }
+
     /// Returns warnings about loose permissions on the admin token file and the TLS key.
     pub fn permission_warnings(&self) -> Vec<String> {
         self.credential_files().filter_map(|file| permission_warning(file)).collect()
