@@ -1,5 +1,5 @@
-//! Per-thread cache of unsealed session ids. Every request carries an id, and unsealing it is a tenth of Ringway's own
-//! cost per call (docs/performance.md).
+//! Per-thread cache of unsealed session ids. Every request carries an id, and unsealing it takes about 8,000
+//! instructions.
 //!
 //! An entry is valid only for the keys that unsealed it. Lookups compare a digest of the whole id first, so that timing
 //! does not reveal how much of a guess is right.
