@@ -59,7 +59,7 @@ impl Call {
     async fn repeat(&self, clients: &mut [Client], times: u32) -> anyhow::Result<()> {
         let call = async |client: &mut Client| self.expect.check(&client.exchange(&self.request).await?);
         for _ in 0..times as usize / clients.len() {
-            try_join_all(clients.iter_mut().map(|client| call(client))).await?;
+            try_join_all(clients.iter_mut().map(&call)).await?;
         }
         Ok(())
     }

@@ -468,7 +468,7 @@ fn make_resume_request(request: &mut RoutedRequest, from: ResumePoint, uid: u64)
     request.uid = uid;
     request.sent = ForwardHistory::default();
     match from {
-        ResumePoint::After(id) => drop(request.headers.insert(LAST_EVENT_ID, id)),
+        ResumePoint::After(id) => request.headers.insert(LAST_EVENT_ID, id),
         ResumePoint::Resend | ResumePoint::NewStream => {} // keeps the client's own Last-Event-ID, if any
     }
 }

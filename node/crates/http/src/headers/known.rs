@@ -81,6 +81,14 @@ const fn hash(name: &[u8], multiplier: u32) -> usize {
     (sample.wrapping_mul(multiplier) >> 24) as usize
 }
 
+/// `==` for constant evaluation.
+const fn is_same(one: &[u8], other: &[u8]) -> bool {
+    match (one, other) {
+        ([first, one @ ..], [other_first, other @ ..]) => *first == *other_first && is_same(one, other),
+        _ => one.is_empty() && other.is_empty(),
+    }
+}
+
 /// The number of a known header name, or [`Self::OTHER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NameId(pub(super) u8);
@@ -99,7 +107,7 @@ impl NameId {
     /// Returns the id of a name that must be known.
     pub(super) const fn of_known(name: &str) -> Self {
         let id = TABLE.1[hash(name.as_bytes(), TABLE.0)];
-        assert!(id.name().eq_ignore_ascii_case(name.as_bytes()), "add the name to NAMES");
+        assert!(is_same(id.name(), name.as_bytes()), "add the lowercase name to NAMES");
         id
     }
 

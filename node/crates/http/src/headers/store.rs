@@ -189,8 +189,9 @@ impl Store {
     /// Removes the headers with a known name, faster than [`retain`](Self::retain).
     pub(super) fn remove_known(&mut self, id: NameId) {
         let records = self.buffer[..self.index_len as usize].as_chunks_mut::<RECORD_LEN>().0;
-        let mut kept = records.iter().take_while(|record| record[0] != id.0).count();
-        for at in kept..records.len() {
+        let first = records.iter().take_while(|record| record[0] != id.0).count();
+        let mut kept = first;
+        for at in first..records.len() {
             if records[at][0] != id.0 {
                 records[kept] = records[at];
                 kept += 1;
