@@ -24,12 +24,11 @@ use ringway_runtime::{PollOnWake, sys};
 use ringway_telemetry::Counter;
 use socket2::{SockRef, TcpKeepalive};
 use std::convert::Infallible;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -143,12 +142,6 @@ impl Listener {
             return Box::pin(async {});
         };
         let mut stop = pin!(stop);
-        let mut has_stopped = false;
-        // Unlike `stop`, this future may be polled again after it has completed.
-        let mut stopped = poll_fn(move |cx| {
-            has_stopped = has_stopped || stop.as_mut().poll(cx).is_ready();
-            if has_stopped { Poll::Ready(()) } else { Poll::Pending }
-        });
         let connections = GracefulShutdown::new();
         let tasks = TaskTracker::new();
         let table = &self.table;
@@ -177,7 +170,7 @@ impl Listener {
                         continue;
                     }
                 },
-                () = &mut stopped => break,
+                _ = &mut stop => break,
             };
             self.accepted.inc();
             let _ = stream.set_nodelay(true);
@@ -198,13 +191,6 @@ impl Listener {
                 Err(error) => tracing::warn!(%error, "can't serve a connection"),
             }
             table.wait_reject_capacity().await;
-            // Let all ready tasks run before the next accept. An overloaded node then leaves new clients in the accept
-            // queue, instead of delaying the calls that it has admitted, and its heartbeats, without limit.
-            tokio::select! {
-                biased;
-                () = &mut stopped => {}
-                () = tokio::task::yield_now() => {}
-            }
         }
         drop(listener); // new clients are refused at once and try another node
         shared.stop.cancel();
@@ -447,54 +433,4 @@ async fn tls_handshake(
         return Err(io::Error::other("it does not speak TLS"));
     }
     tls.accept(paced).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::front::connection::table::tests::limits;
-    use ringway_http::body::full;
-
-    const QUEUED: u64 = 20;
-
-    /// Runs a listener whose accept queue already holds connections. Returns its counter and the clients.
-    async fn run_with_queue(stop: CancellationToken) -> (Counter, Vec<std::net::TcpStream>) {
-        let listener = bind(([127, 0, 0, 1], 0).into(), limits(100, None), None).await.expect("a free port");
-        let connect = |_| std::net::TcpStream::connect(listener.addr).expect("a listening port");
-        let clients = (0..QUEUED).map(connect).collect();
-        let accepted = listener.accepted.clone();
-        tokio::spawn(listener.run(|_, _, _| std::future::ready(Response::new(full(""))), stop));
-        (accepted, clients)
-    }
-
-    /// Waits until the count exceeds `count`, and returns it. Checks once in each round of the scheduler.
-    async fn next_count(accepted: &Counter, count: u64) -> u64 {
-        let increased = async {
-            while accepted.get() == count {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), increased).await.expect("another connection");
-        accepted.get()
-    }
-
-    #[tokio::test]
-    async fn other_tasks_run_between_accepts() {
-        let (accepted, _clients) = run_with_queue(CancellationToken::new()).await;
-        let mut count = 0;
-        while count < QUEUED {
-            let next = next_count(&accepted, count).await;
-            assert!(next - count <= 2, "accepted {} connections in a row", next - count);
-            count = next;
-        }
-    }
-
-    #[tokio::test]
-    async fn stopping_accepts_the_queue_at_once() {
-        let stop = CancellationToken::new();
-        let (accepted, _clients) = run_with_queue(stop.clone()).await;
-        let count = next_count(&accepted, 0).await;
-        stop.cancel();
-        assert_eq!(next_count(&accepted, count).await, QUEUED);
-    }
 }
