@@ -144,6 +144,13 @@ groups:
           summary: "{{ $labels.instance }} was declared dead repeatedly"
           description: "It stalled for more than 1.5 s each time: too little CPU, swapping, or packet loss. Its sessions move to other nodes."
 
+      - alert: RingwayOverloaded
+        expr: avg_over_time(ringway_overloaded[5m]) > 0.5
+        labels: { severity: warning }
+        annotations:
+          summary: "Clients connect faster than {{ $labels.instance }} serves them"
+          description: "New connections take seconds or time out. Add nodes or cores."
+
       - alert: RingwayFilesRunOut
         expr: process_open_fds{job=~"ringway|.*ringway-peers"} > 0.8 * process_max_fds{job=~"ringway|.*ringway-peers"}
         for: 5m

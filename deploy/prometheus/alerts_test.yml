@@ -30,6 +30,20 @@ tests:
       - { eval_time: 15m, alertname: RingwayRebirths, exp_alerts: [] }
       - { eval_time: 15m, alertname: RingwayFilesRunOut, exp_alerts: [] }
 
+  - name: A node is overloaded for a minute, and later for good
+    interval: 15s
+    input_series:
+      - { series: 'ringway_overloaded{job="ringway",instance="a",cluster="c"}', values: "0x20 1x4 0x20 1x40" }
+    alert_rule_test:
+      - { eval_time: 7m, alertname: RingwayOverloaded, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: RingwayOverloaded
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "Clients connect faster than a serves them"
+              description: "New connections take seconds or time out. Add nodes or cores."
+
   - name: A node is cut off from the two others
     interval: 15s
     input_series:

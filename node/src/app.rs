@@ -39,6 +39,7 @@ use ringway_peer::{
     manage_tunnels,
 };
 use ringway_runtime::budget::BUDGET;
+use ringway_runtime::priority::with_priority;
 use ringway_runtime::sys::open_files;
 use ringway_state::maintenance::Maintenance;
 use ringway_state::{States, Store};
@@ -385,6 +386,7 @@ fn start_telemetry(
     let traces = queue.map(|queue| (queue, config.otlp_sample));
     let metrics = Metrics::for_node(&me.name, sockets.bound.traffic(), traces);
     sockets.clients.accepted = metrics.connections("clients");
+    sockets.clients.overloaded = metrics.overloaded.clone();
     sockets.operators.accepted = metrics.connections("operators");
     (Arc::new(metrics), exporting)
 }
@@ -437,7 +439,7 @@ fn start_membership(
     tasks.spawn(run_essential("the tunnel task stopped", manage_tunnels(bound.clone())));
     tasks.spawn(async move { Ok(accept_tcp(bound).await?) });
     tasks.spawn(maintain_lifelines(lifelines, runner.clone()));
-    tasks.spawn(maintain_lease(runner.clone(), signs, control));
+    tasks.spawn(with_priority(maintain_lease(runner.clone(), signs, control)));
     tasks.spawn(forgotten_machines::sync(gossip.clone(), cluster.clone(), runner.clone()));
     tasks.spawn(check_seeds(cluster.clone(), peers.clone(), seeds));
     tasks.spawn(join(cluster.clone(), has_seeds));

@@ -14,6 +14,7 @@ use ringway_config as config;
 use ringway_config::{Route, Upstream};
 use ringway_http::forwarded::{self, PROXY_HEADERS};
 use ringway_http::headers::{FieldName, Headers};
+use ringway_runtime::out_of_line;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -111,11 +112,11 @@ impl Authenticator {
     ) -> Result<AuthenticatedCaller, Denied> {
         let known = match self.routes.get(&route.id) {
             None => return Ok(AuthenticatedCaller { caller: Caller::Anyone, identity: None }),
-            Some(AuthMethod::Token(tokens)) => tokens.check(headers).await?,
+            Some(AuthMethod::Token(tokens)) => out_of_line(|| tokens.check(headers)).await?,
             Some(AuthMethod::Header(named)) => named.check(headers)?,
             Some(AuthMethod::ApiKey(keys, tokens)) => match (keys.check(headers), tokens) {
                 (Some(checked), _) => checked?,
-                (None, Some(tokens)) => tokens.check(headers).await?,
+                (None, Some(tokens)) => out_of_line(|| tokens.check(headers)).await?,
                 (None, None) => return Err(Denied::BadCredentials("An API key is required")),
             },
         };

@@ -8,6 +8,7 @@ use crate::lifecycle::reload::ConfigSource;
 use anyhow::Context;
 use ringway_config::{self as config, Config, Flags, Variables};
 use ringway_runtime::file_watch::WatchedFiles;
+use ringway_runtime::priority;
 use ringway_runtime::{cores, escape_unprintable, sys};
 use ringway_telemetry as telemetry;
 use std::io::Write;
@@ -27,7 +28,7 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
         tracing::warn!("the environment variable {name} is not a Ringway setting");
     }
     let runtime = build_runtime()?;
-    let served = runtime.block_on(serve(config, file, flags));
+    let served = runtime.block_on(priority::run(serve(config, file, flags)));
     // Don't wait for a name resolution in flight.
     runtime.shutdown_background();
     served.map_err(CliError::from)

@@ -17,6 +17,7 @@ use proto::core::succession::Succession;
 use proto::core::view::{Member, Phase, View};
 use proto::id::{Incarnation, NodeName, NodeRef, Nonce, SealKeys, Tag};
 use proto::wire::{LeaseMessage, LeaseMessageBody, WireVersion};
+use ringway_runtime::out_of_line;
 use ringway_runtime::{MutexExt, clock};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -448,10 +449,11 @@ impl Cluster {
     /// Returns whether the node is alive, so that a request sent to it won't be lost. Without a recent acknowledgement,
     /// probes it and waits up to [`PROBE_TIMEOUT`].
     pub(crate) async fn confirm_alive(&self, node: NodeRef) -> bool {
+        self.is_responsive(node) || out_of_line(|| self.probe(node)).await
+    }
+
+    async fn probe(&self, node: NodeRef) -> bool {
         let answers = || self.is_responsive(node);
-        if answers() {
-            return true;
-        }
         let mut worlds = self.watch_topology();
         let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
         loop {

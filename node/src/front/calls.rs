@@ -72,13 +72,8 @@ impl CallTracker {
         self.outcomes.read_all(json);
     }
 
-    /// Records the calls' outcomes, at once or as the body streams. `took` is the time until the response head.
-    pub(super) fn track_response(
-        mut self,
-        response: Response,
-        took: Duration,
-        open: impl FnOnce() -> OpenStreamGuard,
-    ) -> Response {
+    /// Reads a response's head, and its body if that is in memory. `took` is the time until the head.
+    pub(super) fn read_response(&mut self, response: &Response, took: Duration) {
         self.outcomes.read_head(response.status(), response.headers());
         self.is_event_stream = mcp::is_event_stream(response.headers());
         // On a stream, the result may come long after the head.
@@ -88,10 +83,13 @@ impl CallTracker {
         }
         if let Some(body) = response.body().as_full() {
             self.read_chunk(body);
-            return response;
         }
-        self.open = Some(open());
-        response.map(|body| body.through(self))
+    }
+
+    /// Reads a streamed body as it passes, after [`read_response`](Self::read_response).
+    pub(super) fn follow(mut self, body: BodyStream, open: OpenStreamGuard) -> BodyStream {
+        self.open = Some(open);
+        body.through(self)
     }
 
     fn read_chunk(&mut self, chunk: &[u8]) {

@@ -100,7 +100,7 @@ impl Front {
             LoginStep::Authorize => self.redirect_to_issuer(&login, &query).await,
             LoginStep::Callback => self.redirect_to_client(&login, &query),
             LoginStep::Register | LoginStep::Token => {
-                let time_max = guard.limits().body_time_max;
+                let time_max = || guard.limits().body_time_max;
                 match read_body(
                     &request.headers,
                     request.body,

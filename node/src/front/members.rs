@@ -3,7 +3,6 @@
 
 use super::record::RequestRecord;
 use super::response::errors;
-use super::response::stages::Admitted;
 use super::state::Front;
 use crate::cluster_queries::ClusterQueries;
 use arc_swap::ArcSwap;
@@ -80,13 +79,13 @@ impl Front {
             trace: None,
             calls: None,
         };
-        let admitted = match self.read_member_request(request, &mut record).await {
-            Ok(parsed) => Admitted::Request(parsed),
+        let (response, outcome) = match self.read_member_request(request, &mut record).await {
+            Ok(parsed) => self.respond(parsed, &mut record).await,
             Err(refused) => {
                 let outcome = self.record_rejection(&refused);
-                Admitted::Answered(errors::rejection(refused), outcome)
+                (errors::rejection(refused), outcome)
             }
         };
-        self.respond(admitted, &mut record).await
+        self.finish(response, outcome, &mut record)
     }
 }

@@ -27,10 +27,9 @@ pub(crate) use connection::table::{ConnectionTable, RequestGuard};
 use hyper::header;
 use record::RequestRecord;
 use request::rejection::Rejection;
-use response::stages::Admitted;
 use ringway_config::find_route;
 use ringway_http::response::Response;
-use ringway_runtime::pin_in_place;
+use ringway_runtime::{out_of_line, pin_in_place};
 use ringway_telemetry::{RequestContext, trace_id};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -86,18 +85,15 @@ impl Front {
             trace,
             calls: None,
         };
-        let reject = |rejection| Admitted::Answered(response::errors::rejection(rejection), "bad_request");
-        let admitted = match (route, document, login) {
+        let reject = |rejection| (response::errors::rejection(rejection), "bad_request");
+        let (response, outcome) = match (route, document, login) {
             _ if !self.hosts.allows_request(&request, from, guard.is_tls()) => {
                 tracing::info!("request rejected: Host is not in allowed_hosts");
                 reject(Rejection::ForeignHost)
             }
             _ if is_foreign => reject(Rejection::ForeignOrigin),
-            (_, Some((document, outcome)), _) => Admitted::Answered(document, outcome),
-            (_, _, Some(login)) => {
-                let (response, outcome) = Box::pin(self.handle_login(login, request, &guard)).await;
-                Admitted::Answered(response, outcome)
-            }
+            (_, Some(document), _) => document,
+            (_, _, Some(login)) => out_of_line(|| self.handle_login(login, request, &guard)).await,
             (None, None, None) => {
                 let path = escape_for_log(request.uri.path());
                 tracing::info!(method = %record.method, path, "no route has this path");
@@ -107,17 +103,17 @@ impl Front {
                 match self.read_request(route, from, request, &guard, &mut record).await {
                     Err(refused) => {
                         let outcome = self.record_rejection(&refused);
-                        Admitted::Answered(response::errors::rejection(refused), outcome)
+                        (response::errors::rejection(refused), outcome)
                     }
                     // Also rejects an `initialize` that carries a session id.
                     Ok(parsed) if is_former && !matches!(parsed.request.affinity, Affinity::Session(_)) => {
                         reject(Rejection::NoRoute)
                     }
-                    Ok(parsed) => Admitted::Request(parsed),
+                    Ok(parsed) => self.respond(parsed, &mut record).await,
                 }
             }
         };
-        self.respond(admitted, &mut record).await
+        self.finish(response, outcome, &mut record)
     }
 
     /// Returns the index of the request's route. A former route serves only its existing sessions.

@@ -2,9 +2,10 @@
 //! be requested again.
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use ringway_runtime::MutexExt;
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;

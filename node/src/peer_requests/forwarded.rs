@@ -7,6 +7,7 @@ use crate::router::RouteError;
 use crate::{newer_version, routed_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use hyper::header;
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{self, CodecError, NotHere, NotHereReason, Reason, Refusal, RequestKind, StreamCode};
@@ -19,6 +20,7 @@ use ringway_http::upgrade;
 use ringway_mcp as mcp;
 use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, StreamStopReason, encode_headers};
 use ringway_runtime::budget::pace;
+use ringway_runtime::out_of_line;
 use ringway_telemetry::{RequestContext, SpanKind, TRACEPARENT, request_context};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -53,7 +55,7 @@ impl PeerRequests {
                 self.serve(&mut request, hop, copies, writer).await;
                 drop(span);
             }
-            Ok(Err(no_answer)) => write_failure(writer, &no_answer).await,
+            Ok(Err(no_answer)) => out_of_line(|| write_failure(writer, &no_answer)).await,
             Err(error) => {
                 self.log_undecodable(&error, "unreadable request from another node");
                 writer.reset(StreamCode::Malformed);
@@ -155,10 +157,15 @@ impl PeerRequests {
         if may_be_lost {
             return match self.calls.begin(request.uid, copies) {
                 CallStart::New(call) => self.serve_once(request, hop, call, writer).await,
-                CallStart::Duplicate(outcome) => replay_response(outcome, writer).await,
+                CallStart::Duplicate(outcome) => out_of_line(|| replay_response(outcome, writer)).await,
                 CallStart::Late => writer.reset(StreamCode::Malformed),
             };
         }
+        out_of_line(|| self.serve_untracked(request, hop, writer)).await;
+    }
+
+    /// Runs a request that needs no deduplication: it is safe to repeat, or the entry node never resends it.
+    async fn serve_untracked(&self, request: &mut RoutedRequest, hop: Hop, writer: FrameWriter) {
         let outcome = tokio::select! {
             // Checked first: a request cancelled before it was read must not start.
             biased;
@@ -167,7 +174,7 @@ impl PeerRequests {
         };
         match outcome {
             Ok(response) => self.write_response(response, request, writer).await,
-            Err(no_answer) => write_failure(writer, &no_answer).await,
+            Err(no_answer) => out_of_line(|| write_failure(writer, &no_answer)).await,
         }
     }
 
@@ -201,7 +208,7 @@ impl PeerRequests {
                     // Forgotten before the response is sent, since the entry node may retry at once.
                     false => call.mark_not_run(),
                 }
-                write_failure(writer, &no_answer).await;
+                out_of_line(|| write_failure(writer, &no_answer)).await;
             }
         }
     }
@@ -215,7 +222,10 @@ impl PeerRequests {
         mut writer: FrameWriter,
     ) {
         let is_resumable = mcp::is_event_stream(response.headers());
-        let (head, mut body) = response.into_parts();
+        let (mut head, mut body) = response.into_parts();
+        if body.as_full().is_some() {
+            head.headers.remove(header::CONTENT_LENGTH); // the entry node writes its own
+        }
         let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
             call.retain_undelivered(UndeliveredCall::Lost);
             return writer.reset(StreamCode::Malformed);

@@ -18,7 +18,7 @@ use proto::wire::{
 };
 use ringway_http::file_body::file_body;
 use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, Handler, relay_frames};
-use ringway_runtime::pin_in_place;
+use ringway_runtime::out_of_line;
 use ringway_state::FrameLink;
 use ringway_telemetry::{Metrics, session_history};
 use serde::Serialize;
@@ -150,17 +150,16 @@ impl Handler for PeerRequests {
             }
         };
         if frame.kind == FrameKind::Forward {
-            // Boxed, since a task's future is moved as a whole when it starts and ends.
-            return pin_in_place(|| self.handle_forward(&frame, reader, writer)).await;
+            return self.handle_forward(&frame, reader, writer).await;
         }
         if let Ok(stream) = frame.read::<StateStream>() {
             return self.serve_state_stream(stream, reader, writer);
         }
         if let Ok(asked) = frame.read::<FetchFolder>() {
-            let archive = Box::pin(self.sessions.saver.legacy.archive(asked)).await;
-            return Box::pin(send_folder(writer, archive)).await;
+            let archive = out_of_line(|| self.sessions.saver.legacy.archive(asked)).await;
+            return out_of_line(|| send_folder(writer, archive)).await;
         }
-        match Box::pin(self.answer_query(&frame, &mut writer)).await {
+        match out_of_line(|| self.answer_query(&frame, &mut writer)).await {
             Ok(Some(Ok(()))) => writer.finish(),
             Ok(Some(Err(_))) => {}
             Ok(None) => writer.reset(StreamCode::Malformed),

@@ -1,7 +1,7 @@
 //! Per-thread cache of unsealed session ids. Every request carries an id, and unsealing it takes about 8,000
 //! instructions.
 //!
-//! An entry is valid only for the keys that unsealed it. Lookups compare a digest of the whole id first, so that timing
+//! An entry is valid only for the keys that unsealed it. Lookups compare a digest of the id's authentication tag first, so that timing
 //! does not reveal how much of a guess is right.
 
 use proto::id::{OpenError, SealKeys, SessionId};
@@ -13,6 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const SLOTS: usize = 1024;
 /// Associativity of the cache, so that colliding ids rarely evict each other.
 const WAYS: usize = 4;
+/// The characters at the end of an id that include its 16-byte authentication tag.
+const TAG_TEXT_LEN: usize = 32;
 
 struct CachedId {
     digest: u64,
@@ -33,7 +35,7 @@ thread_local! {
 
 /// Unseals `text`, or finds it in the cache.
 pub(crate) fn open(keys: &Arc<SealKeys>, text: &[u8]) -> Result<Arc<SessionId>, OpenError> {
-    let digest = xxh3_64(text);
+    let digest = text.last_chunk::<TAG_TEXT_LEN>().map_or(0, |tag| xxh3_64(tag));
     let at = digest as usize % (SLOTS / WAYS) * WAYS;
     CACHE.with_borrow_mut(|cache| {
         if !std::ptr::eq(cache.keys.as_ptr(), Arc::as_ptr(keys)) {

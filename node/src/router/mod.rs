@@ -23,6 +23,7 @@ use ringway_http::headers::{HOPS, NODE};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::{ForwardOutcome, ForwardRequest, Peers};
 use ringway_runtime::clock;
+use ringway_runtime::out_of_line;
 use ringway_telemetry::{ForwardStatus, Metrics, SpanKind, TRACEPARENT, request_context};
 use search::{OwnerSearch, Round};
 use std::pin::{Pin, pin};
@@ -87,7 +88,7 @@ impl Router {
     /// the body was lost before any of it was forwarded.
     pub(crate) async fn run(&self, request: &RoutedRequest, hop: Hop) -> Result<Response, RouteError> {
         match (&request.affinity, hop) {
-            (Affinity::Open, Hop::Entry) => Box::pin(self.open(request)).await,
+            (Affinity::Open, Hop::Entry) => out_of_line(|| self.open(request)).await,
             _ => OwnerSearch::new(self, request, hop, &[]).run(None).await,
         }
     }
@@ -266,7 +267,7 @@ impl Router {
         match &request.affinity {
             Affinity::Session(id) => self.sessions.serve_request(request, id).await,
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => {
-                Box::pin(self.sessions.proxy.forward(request)).await
+                out_of_line(|| self.sessions.proxy.forward(request)).await
             }
         }
     }

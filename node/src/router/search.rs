@@ -14,7 +14,7 @@ use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
-use ringway_runtime::pin_in_place;
+use ringway_runtime::out_of_line;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -85,26 +85,27 @@ impl<'a> OwnerSearch<'a> {
                 }
                 RoutingDecision::Open => {
                     self.deadline(); // opening locally counts against the deadline
-                    let opened = Box::pin(router.sessions.open_session(request, Candidates::Healthy)).await;
+                    let opened =
+                        out_of_line(|| router.sessions.open_session(request, Candidates::Healthy)).await;
                     (me, router.stamp_response(opened, hop, false))
                 }
                 RoutingDecision::Recover => {
-                    Box::pin(router.recover(request)).await.map_err(RouteError::Refused)?;
+                    out_of_line(|| router.recover(request)).await.map_err(RouteError::Refused)?;
                     self.waited = !router.cluster.is_isolated();
                     continue;
                 }
                 RoutingDecision::There(node) if self.round.forwards < FORWARDS_MAX => {
-                    match pin_in_place(|| self.forward(node)).await {
+                    match out_of_line(|| self.forward(node)).await {
                         Some(answered) => (node, answered),
                         None => continue,
                     }
                 }
                 RoutingDecision::There(_) => {
-                    Box::pin(self.pause()).await?;
+                    out_of_line(|| self.pause()).await?;
                     continue;
                 }
                 RoutingDecision::Wait(owner) => {
-                    Box::pin(self.wait_for(owner)).await?;
+                    out_of_line(|| self.wait_for(owner)).await?;
                     continue;
                 }
                 RoutingDecision::NotHere(not_here) => return Err(RouteError::NotHere(not_here)),
@@ -118,7 +119,7 @@ impl<'a> OwnerSearch<'a> {
             };
             match answered {
                 Ok(response) => return Ok(response),
-                Err(refusal) => Box::pin(self.handle_refusal(node, refusal)).await?,
+                Err(refusal) => out_of_line(|| self.handle_refusal(node, refusal)).await?,
             }
         }
     }

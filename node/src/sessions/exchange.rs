@@ -25,6 +25,7 @@ use ringway_http::headers::{ACCEPTS_PRIMING, Headers};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_mcp as mcp;
 use ringway_runtime::MutexExt;
+use ringway_runtime::out_of_line;
 use ringway_telemetry::{Metrics, SESSION};
 use ringway_upstream::Replica;
 use std::ops::ControlFlow;
@@ -98,13 +99,13 @@ impl Exchange {
                         response.extensions_mut().insert(DelayedByTakeover);
                     }
                     if live.renewal.get().is_some_and(|renewal| renewal.has_notice()) {
-                        return Box::pin(with_notice(request, &live, response)).await;
+                        return out_of_line(|| with_notice(request, &live, response)).await;
                     }
                     return Ok(response);
                 }
                 Attempt::NeedsRepair(cause, response) => {
-                    let repairing = self.repair(request, &live, &mut call, cause, response);
-                    if let ControlFlow::Break(sent) = Box::pin(repairing).await {
+                    let repairing = out_of_line(|| self.repair(request, &live, &mut call, cause, response));
+                    if let ControlFlow::Break(sent) = repairing.await {
                         return sent.map(|response| with_client_session_id(request, response));
                     }
                 }
@@ -161,7 +162,7 @@ impl Exchange {
             Err(obstacle) => return Ok(Attempt::NeedsRepair(obstacle, None)),
         };
         if place.ledger().is_some_and(|ledger| !ledger.is_bound()) {
-            Box::pin(members::bind_ledger(&self.table, &self.replicator, id.nonce, place)).await;
+            out_of_line(|| members::bind_ledger(&self.table, &self.replicator, id.nonce, place)).await;
         }
         let replica = place.at.replica();
         let mut headers = request.headers.clone_to_extend();
@@ -173,10 +174,9 @@ impl Exchange {
         };
         let sent = match &mut reading {
             Some(reading) => {
-                Box::pin(sole_reader::request_exclusive(
-                    || self.send(request, replica, headers.clone()),
-                    reading,
-                ))
+                out_of_line(|| {
+                    sole_reader::request_exclusive(|| self.send(request, replica, headers.clone()), reading)
+                })
                 .await
             }
             None => self.send(request, replica, headers).await,
@@ -184,7 +184,7 @@ impl Exchange {
         let mut response = match sent {
             Ok(response) if response.status().is_success() => response,
             failed => {
-                let (seen, sent) = Box::pin(observe(replica, buffered_body(request), failed)).await;
+                let (seen, sent) = out_of_line(|| observe(replica, buffered_body(request), failed)).await;
                 let is_safe = self.may_run_again(request, id.nonce);
                 let next = call.on_attempt(&mut live.renewal().link.locked(), seen, is_safe);
                 match next {
@@ -208,7 +208,7 @@ impl Exchange {
                 response.extensions_mut().insert(DelayedByTakeover);
             }
             if request.method == Method::DELETE {
-                Box::pin(self.delete_session(live)).await;
+                out_of_line(|| self.delete_session(live)).await;
                 *response.status_mut() = StatusCode::OK; // the Python SDK treats any other success as a failure
             }
         }

@@ -58,6 +58,7 @@ use ringway_http::response::Response;
 use ringway_merge::Gateway;
 use ringway_peer::Peers;
 use ringway_runtime::clock;
+use ringway_runtime::out_of_line;
 use ringway_telemetry::Metrics;
 use saving::StateSaver;
 use std::sync::Arc;
@@ -160,7 +161,7 @@ impl Sessions {
     ) -> Result<Response, Refusal> {
         match request.endpoint() {
             Endpoint::Mcp => self.exchange.serve(request, id).await,
-            Endpoint::Sse | Endpoint::Messages => Box::pin(self.legacy_sse.serve(request, id)).await,
+            Endpoint::Sse | Endpoint::Messages => out_of_line(|| self.legacy_sse.serve(request, id)).await,
         }
     }
 }

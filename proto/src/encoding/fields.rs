@@ -60,7 +60,7 @@ impl ExtensionFields {
     }
 
     pub(crate) fn set_number(&mut self, number: u32, value: &impl Serialize) {
-        let mut packed = Vec::new();
+        let mut packed = Vec::with_capacity(32);
         encode_into(&mut packed, value);
         let mut bytes = Vec::with_capacity(self.bytes().len() + packed.len() + 8);
         for (other, value) in iter_fields(self.bytes()).flatten().filter(|(other, _)| *other != number) {

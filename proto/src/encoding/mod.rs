@@ -28,7 +28,18 @@ impl fmt::Display for Malformed {
 
 /// Encodes a value, appending it to `out`.
 pub(crate) fn encode_into(out: &mut Vec<u8>, value: &impl Serialize) {
-    bincode::serde::encode_into_std_write(value, out, CONFIG).expect("writing to memory can't fail");
+    bincode::serde::encode_into_writer(value, Appender(out), CONFIG).expect("writing to memory can't fail");
+}
+
+/// Faster than bincode's adapter for `io::Write`, which counts bytes and converts errors.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl bincode::enc::write::Writer for Appender<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Decodes a value that must take all of `bytes`.

@@ -7,8 +7,13 @@ use hyper::http::response::Parts;
 use hyper::{StatusCode, Version};
 
 /// A response with a streamed body. Unlike hyper's type, it stores its headers in a list.
+///
+/// Boxed, because a response is returned through a dozen futures, each of which would copy it several times.
 #[derive(Debug)]
-pub struct Response {
+pub struct Response(Box<ResponseParts>);
+
+#[derive(Debug)]
+struct ResponseParts {
     head: ResponseHead,
     body: BodyStream,
 }
@@ -26,55 +31,60 @@ pub struct ResponseHead {
 impl Response {
     /// Creates a 200 response without headers.
     pub fn new(body: BodyStream) -> Self {
-        Self { head: ResponseHead::default(), body }
+        Self::from_parts(ResponseHead::default(), body)
     }
 
     pub fn from_parts(head: ResponseHead, body: BodyStream) -> Self {
-        Self { head, body }
+        Self(Box::new(ResponseParts { head, body }))
     }
 
     pub fn into_parts(self) -> (ResponseHead, BodyStream) {
-        (self.head, self.body)
+        (self.0.head, self.0.body)
+    }
+
+    pub fn parts_mut(&mut self) -> (&mut ResponseHead, &mut BodyStream) {
+        (&mut self.0.head, &mut self.0.body)
     }
 
     pub fn into_body(self) -> BodyStream {
-        self.body
+        self.0.body
     }
 
     pub fn body(&self) -> &BodyStream {
-        &self.body
+        &self.0.body
     }
 
     pub fn body_mut(&mut self) -> &mut BodyStream {
-        &mut self.body
+        &mut self.0.body
     }
 
-    pub fn map(self, change: impl FnOnce(BodyStream) -> BodyStream) -> Self {
-        Self { head: self.head, body: change(self.body) }
+    pub fn map(mut self, change: impl FnOnce(BodyStream) -> BodyStream) -> Self {
+        self.0.body = change(self.0.body);
+        self
     }
 
     pub fn status(&self) -> StatusCode {
-        self.head.status
+        self.0.head.status
     }
 
     pub fn status_mut(&mut self) -> &mut StatusCode {
-        &mut self.head.status
+        &mut self.0.head.status
     }
 
     pub fn headers(&self) -> &Headers {
-        &self.head.headers
+        &self.0.head.headers
     }
 
     pub fn headers_mut(&mut self) -> &mut Headers {
-        &mut self.head.headers
+        &mut self.0.head.headers
     }
 
     pub fn extensions(&self) -> &Extensions {
-        &self.head.extensions
+        &self.0.head.extensions
     }
 
     pub fn extensions_mut(&mut self) -> &mut Extensions {
-        &mut self.head.extensions
+        &mut self.0.head.extensions
     }
 }
 
@@ -82,13 +92,13 @@ impl From<hyper::Response<BodyStream>> for Response {
     fn from(response: hyper::Response<BodyStream>) -> Self {
         let (head, body) = response.into_parts();
         let Parts { status, version, headers, extensions, .. } = head;
-        Self { head: ResponseHead { status, version, headers: headers.into(), extensions }, body }
+        Self::from_parts(ResponseHead { status, version, headers: headers.into(), extensions }, body)
     }
 }
 
 impl From<Response> for hyper::Response<BodyStream> {
     fn from(response: Response) -> Self {
-        let Response { head: ResponseHead { status, version, headers, extensions }, body } = response;
+        let (ResponseHead { status, version, headers, extensions }, body) = response.into_parts();
         let mut response = Self::new(body);
         *response.status_mut() = status;
         *response.version_mut() = version;

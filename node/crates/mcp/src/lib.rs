@@ -42,6 +42,7 @@ pub use summary::{BodyFormat, MessageSummary, ResponseOutcome, Summarizer, is_to
 pub use tool_list::{ListFilter, UnparsableList};
 pub use tools::{repeatable_tools, requested_log_level, resource_uri};
 
+use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, SESSION_ID};
 
 /// The first revision without sessions. Revisions are dates, so they compare as strings.
@@ -72,9 +73,9 @@ impl Revision {
 /// Returns whether the request uses a revision without sessions. Within a session, a version that is not a date does
 /// not count, so that the session's server gets to reject it.
 pub fn is_modern(headers: &Headers) -> bool {
-    let may_be = |version| is_date(version) || !headers.contains_key(SESSION_ID);
-    protocol_version(headers)
-        .is_some_and(|version| version >= FIRST_MODERN_REVISION.as_bytes() && may_be(version))
+    let Some(version) = headers.get(PROTOCOL_VERSION).map(FieldValue::as_bytes) else { return false };
+    version >= FIRST_MODERN_REVISION.as_bytes()
+        && (is_date(version) || (version.is_ascii() && !headers.contains_key(SESSION_ID)))
 }
 
 fn is_date(version: &[u8]) -> bool {

@@ -12,6 +12,7 @@ use proto::id::Tag;
 use proto::wire::{CloseCode, EventNotice, Hello, HelloAck, Lane, StreamCode};
 use quinn::{Connection, ConnectionError, Incoming, VarInt};
 use ringway_runtime::cores::CoreBalancer;
+use ringway_runtime::pin_in_place;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -110,7 +111,9 @@ impl<H: Handler> PeerAcceptor<H> {
         let version = endpoint::version_of(connection);
         while let Ok((send, recv)) = connection.accept_bi().await {
             let writer = FrameWriter::new(send, version, StreamCode::UpstreamBroke);
-            self.requests.spawn(self.handler.clone().handle_request(FrameReader::new(recv), writer));
+            let handler = self.handler.clone();
+            // Boxed, since a task's future is moved as a whole when it starts and ends.
+            self.requests.spawn(pin_in_place(|| handler.handle_request(FrameReader::new(recv), writer)));
         }
     }
 

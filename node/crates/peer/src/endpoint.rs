@@ -4,6 +4,7 @@
 use super::datagrams::{ControlInbox, ControlSocket, Traffic};
 use super::frames::{FrameReader, FrameWriter};
 use super::identity::{self, PeerKeys, PresentedKeys, PublicKey, SERVER_NAME};
+use super::runtime::EndpointRuntime;
 use super::tcp_port::{PeerTls, TcpPort};
 use super::tunnels::Tunnels;
 use super::unauthenticated::UnauthenticatedPeers;
@@ -13,10 +14,7 @@ use proto::id::{ClusterSecret, NodeName, NodeRef};
 use proto::wire::{CloseCode, Hello, HelloAck, Lane, StreamCode, WireVersion};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
-use quinn::{
-    Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TokioRuntime, TransportConfig,
-    VarInt,
-};
+use quinn::{Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use ringway_config::ClusterName;
 use rustls::pki_types::CertificateDer;
@@ -151,8 +149,12 @@ impl PeerEndpoint {
             unauthenticated.clone(),
             (tunnels.clone(), arrived),
         )?;
-        let endpoint =
-            Endpoint::new_with_abstract_socket(config, Some(server), quic, Arc::new(TokioRuntime))?;
+        let endpoint = Endpoint::new_with_abstract_socket(
+            config,
+            Some(server),
+            quic,
+            Arc::<EndpointRuntime>::default(),
+        )?;
         let tcp = TcpPort::new(listener)?;
         let credentials = watch::Sender::new(Arc::new(credentials));
         let greeting = watch::Sender::new(None);

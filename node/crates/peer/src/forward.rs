@@ -7,11 +7,11 @@ use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use proto::id::{Fingerprint, NodeRef, RouteId};
 use proto::wire::{self, Caller, ForwardAffinity, FrameKind, Lane, NotHere, Reason, Refusal, RequestKind};
-use quinn::WriteError;
-use ringway_http::body::{BodyStream, with_guard};
+use quinn::{RecvStream, SendStream, WriteError};
+use ringway_http::body::BodyStream;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
-use ringway_http::response::Response;
+use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
 use ringway_telemetry::request_context;
 use std::net::{IpAddr, SocketAddr};
@@ -67,20 +67,9 @@ impl Peers {
         let listens = outgoing.method == Method::GET || outgoing.kind == RequestKind::Listens;
         let is_upgrade = upgrade::is_upgrade_request(outgoing.headers);
         let lane = if listens || is_upgrade { Lane::Streams } else { Lane::Calls };
-        let slot = match tokio::time::timeout_at(deadline, self.reserve_stream(outgoing.at, lane)).await {
-            Ok(Ok(slot)) if slot.node() == outgoing.to => Arc::new(slot),
-            Ok(Ok(slot)) => {
-                tracing::debug!(wanted = %outgoing.to, found = %slot.node(), "another incarnation is listening at the peer's address");
-                return ForwardOutcome::Unsent;
-            }
-            Ok(Err(error)) => {
-                tracing::debug!(to = %outgoing.to, at = %outgoing.at, %error, "can't connect to the node to forward a request");
-                return ForwardOutcome::Unsent;
-            }
-            Err(_) => return ForwardOutcome::Unsent,
-        };
-        let opening = tokio::time::timeout_at(deadline, slot.connection().open_bi());
-        let Ok(Ok((stream, recv))) = opening.await else { return ForwardOutcome::Unsent };
+        let opening = tokio::time::timeout_at(deadline, self.open_forward_stream(outgoing, lane));
+        let Ok(Some((slot, (stream, recv)))) = opening.await else { return ForwardOutcome::Unsent };
+        let slot = Arc::new(slot);
         let writer = slot.writer(stream);
         let forward = wire::ForwardHead {
             view: outgoing.view,
@@ -129,6 +118,25 @@ impl Peers {
             spawn_body_sender(writer, body, slot);
         }
         outcome
+    }
+
+    /// Opens a stream to the request's node. Returns `None` if that node can't be reached.
+    async fn open_forward_stream(
+        self: &Arc<Self>,
+        &ForwardRequest { to, at, .. }: &ForwardRequest<'_>,
+        lane: Lane,
+    ) -> Option<(PeerStreamPermit, (SendStream, RecvStream))> {
+        match self.reserve_stream(at, lane).await {
+            Ok(slot) if slot.node() == to => {
+                let stream = slot.connection().open_bi().await.ok()?;
+                return Some((slot, stream));
+            }
+            Ok(slot) => {
+                tracing::debug!(wanted = %to, found = %slot.node(), "another incarnation is listening at the peer's address");
+            }
+            Err(error) => tracing::debug!(%to, %at, %error, "can't connect to the node to forward a request"),
+        }
+        None
     }
 }
 
@@ -201,9 +209,10 @@ fn read_response(
     if let Some(upstream) = head.upstream.take() {
         request_context::set_upstream(upstream.into());
     }
-    let mut response = Response::new(with_guard(reader.into_body(), slot));
-    *response.status_mut() = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    *response.headers_mut() = Headers::from_unchecked(&head.headers);
+    let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
+    let headers = Headers::from_unchecked(&head.headers);
+    let body = reader.into_guarded_body(slot);
+    let response = Response::from_parts(ResponseHead { status, headers, ..ResponseHead::default() }, body);
     Ok(ForwardOutcome::Response { response, sessions: head.sessions })
 }
 

@@ -1,18 +1,20 @@
 //! Messages on QUIC streams, and the raw body that may follow them.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use proto::wire::{
     CodecError, FRAME_HEAD_LEN, FrameHead, FrameKind, StreamCode, WireMessage, WireVersion, codec,
 };
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
 use ringway_http::body::{BodyError, BodyStream, poll_body};
+use ringway_http::body::{full, with_guard, with_prefix};
 use ringway_http::headers::Headers;
 use ringway_http::join::split_small_body;
 use ringway_http::payload::RequestBody;
 use ringway_runtime::budget::{BUDGET, BudgetPriority};
 use serde::{Deserialize, Serialize};
 use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use tokio_util::sync::CancellationToken;
 
 /// The most bytes read from a stream at once; several packets.
@@ -198,9 +200,10 @@ impl FrameReader {
     }
 
     pub async fn read_frame(&mut self) -> Result<Frame, FrameError> {
-        let head = self.read_exact(FRAME_HEAD_LEN).await?;
-        let head = head.first_chunk().expect("as many as were asked for");
+        self.fill(FRAME_HEAD_LEN).await?;
+        let head = self.buffered.first_chunk().expect("as many as were asked for");
         let head = FrameHead::read(*head).map_err(FrameError::Codec)?;
+        self.buffered.advance(FRAME_HEAD_LEN);
         Ok(Frame { kind: head.kind, payload: self.read_exact(head.len).await? })
     }
 
@@ -256,10 +259,39 @@ impl FrameReader {
         })
     }
 
+    /// Returns the rest of the stream as a body in memory if it has arrived in one chunk, as most responses do. Otherwise
+    /// returns a streamed body, which holds `guard`.
+    pub(super) fn into_guarded_body(mut self, guard: impl Send + Unpin + 'static) -> BodyStream {
+        if self.buffered.is_empty() {
+            return with_guard(self.into_body(), guard);
+        }
+        let first = std::mem::take(&mut self.buffered);
+        let next = pin!(self.read_chunk()).poll(&mut Context::from_waker(Waker::noop()));
+        let rest = match next {
+            Poll::Ready(Ok(None)) => return full(first),
+            Poll::Ready(Ok(Some(second))) => with_prefix(second, self.into_body()),
+            Poll::Pending => self.into_body(),
+            // quinn reports a reset only once.
+            Poll::Ready(Err(error)) => {
+                let error = body_error(error);
+                poll_body(move |_| Poll::Ready(Some(Err(error))))
+            }
+        };
+        with_guard(with_prefix(first, rest), guard)
+    }
+
     pub(super) async fn read_exact(&mut self, len: usize) -> Result<Bytes, FrameError> {
-        if self.buffered.is_empty() && len > 0 {
-            self.buffered =
-                self.read_chunk().await.map_err(FrameError::Read)?.ok_or(FrameError::Truncated)?;
+        if self.buffered.len() < len {
+            self.fill(len).await?;
+        }
+        Ok(self.buffered.split_to(len))
+    }
+
+    /// Reads until at least `len` bytes are buffered.
+    async fn fill(&mut self, len: usize) -> Result<(), FrameError> {
+        if self.buffered.is_empty() {
+            let chunk = self.recv.read_chunk(CHUNK_LEN_MAX, true).await.map_err(FrameError::Read)?;
+            self.buffered = chunk.ok_or(FrameError::Truncated)?.bytes;
         }
         if self.buffered.len() < len {
             let mut gathered = BytesMut::from(std::mem::take(&mut self.buffered));
@@ -269,7 +301,7 @@ impl FrameReader {
             }
             self.buffered = gathered.freeze();
         }
-        Ok(self.buffered.split_to(len))
+        Ok(())
     }
 }
 
@@ -283,5 +315,71 @@ fn body_error(error: ReadError) -> BodyError {
         BodyError::Displaced
     } else {
         BodyError::Hop
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::SERVER_NAME;
+    use crate::test_support::{TEST_TIMEOUT, endpoint, wait_until};
+    use quinn::Connection;
+
+    /// A stream from another node whose first byte was read as a head, and whose body begins with `first`.
+    struct Arrival {
+        send: SendStream,
+        reader: FrameReader,
+        connection: Connection,
+    }
+
+    async fn arrival() -> Arrival {
+        let (a, b) = (endpoint("a", &[1]), endpoint("b", &[1]));
+        let at = b.local_addr().expect("a bound socket");
+        let dialling = a.endpoint.connect_with(a.credentials().client.clone(), at, SERVER_NAME);
+        let accepting = async { b.endpoint.accept().await.expect("an open endpoint").await };
+        let (sender, connection) = tokio::join!(dialling.expect("a good address"), accepting);
+        let connection = connection.expect("a peer");
+        let mut send = sender.expect("a peer").open_uni().await.expect("a stream");
+        send.write_all(b"-first").await.expect("a reader");
+        let mut reader = FrameReader::new(connection.accept_uni().await.expect("a stream"));
+        reader.read_exact(1).await.expect("a head");
+        Arrival { send, reader, connection }
+    }
+
+    async fn collect(body: BodyStream) -> Result<Bytes, BodyError> {
+        Ok(tokio::time::timeout(TEST_TIMEOUT, body.collect()).await.expect("an end")?.to_bytes())
+    }
+
+    #[tokio::test]
+    async fn finished_body_is_in_memory() {
+        let Arrival { mut send, reader, connection: _open } = arrival().await;
+        send.finish().expect("an open stream");
+        send.stopped().await.expect("an acknowledgement");
+        assert_eq!(reader.into_guarded_body(()).as_full().expect("a full body"), "first");
+    }
+
+    #[tokio::test]
+    async fn body_continues_after_its_first_chunk() {
+        for has_arrived in [false, true] {
+            let Arrival { mut send, reader, connection: _open } = arrival().await;
+            send.write_all(b", second").await.expect("a reader");
+            send.finish().expect("an open stream");
+            if has_arrived {
+                send.stopped().await.expect("an acknowledgement");
+            }
+            assert_eq!(collect(reader.into_guarded_body(())).await.expect("a whole body"), "first, second");
+        }
+    }
+
+    #[tokio::test]
+    async fn reset_body_never_looks_complete() {
+        for has_arrived in [false, true] {
+            let Arrival { mut send, reader, connection } = arrival().await;
+            send.reset(VarInt::from_u32(StreamCode::UpstreamBroke as u32)).expect("an open stream");
+            if has_arrived {
+                wait_until("the reset arrives", || connection.stats().frame_rx.reset_stream > 0).await;
+            }
+            assert_eq!(collect(reader.into_guarded_body(())).await, Err(BodyError::Upstream));
+        }
     }
 }

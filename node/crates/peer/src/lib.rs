@@ -25,6 +25,7 @@ mod identity;
 mod lifeline;
 mod link;
 mod probe;
+mod runtime;
 mod tcp_port;
 #[cfg(test)]
 mod test_support;

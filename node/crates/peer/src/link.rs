@@ -13,6 +13,7 @@ use proto::id::NodeRef;
 use proto::wire::{CloseCode, Lane, StreamCode, WireVersion};
 use quinn::{Connection, SendStream, VarInt};
 use ringway_runtime::MutexExt;
+use ringway_runtime::out_of_line;
 use std::collections::BTreeMap;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -223,10 +224,18 @@ impl PeerLink {
         bound: &PeerEndpoint,
         lane: Lane,
     ) -> Result<PeerStreamPermit, DialError> {
-        let pool = self.lane(lane);
-        if let Some(slot) = pool.try_reserve() {
-            return Ok(slot);
+        match self.lane(lane).try_reserve() {
+            Some(slot) => Ok(slot),
+            None => out_of_line(|| self.dial_and_reserve(bound, lane)).await,
         }
+    }
+
+    async fn dial_and_reserve(
+        &self,
+        bound: &PeerEndpoint,
+        lane: Lane,
+    ) -> Result<PeerStreamPermit, DialError> {
+        let pool = self.lane(lane);
         let asked = Instant::now();
         let mut failure = pool.dialling.lock().await;
         if let Some(slot) = pool.try_reserve() {

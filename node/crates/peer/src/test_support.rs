@@ -59,12 +59,18 @@ pub(super) fn loopback() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
-pub(super) fn node(name: &str, seeds: &[u8]) -> Node {
+/// Binds an endpoint that accepts no connections by itself.
+pub(super) fn endpoint(name: &str, seeds: &[u8]) -> Arc<PeerEndpoint> {
     ringway_runtime::sys::open_files::raise(); // macOS starts with 256 for all tests together
-    let (secrets, name): (_, NodeName) = (secrets(seeds), name.parse().expect("a plain name"));
+    let name: NodeName = name.parse().expect("a plain name");
+    let bound = PeerEndpoint::bind(loopback(), &secrets(seeds), &ClusterName::default(), &name);
+    Arc::new(bound.expect("a free port").0)
+}
+
+pub(super) fn node(name: &str, seeds: &[u8]) -> Node {
+    let bound = endpoint(name, seeds);
+    let name: NodeName = name.parse().expect("a plain name");
     let cluster = ClusterName::default();
-    let (bound, _inbox) = PeerEndpoint::bind(loopback(), &secrets, &cluster, &name).expect("a free port");
-    let bound = Arc::new(bound);
     let node = NodeRef { tag: Tag::from_name(cluster.as_str(), &name), inc: Incarnation(7) };
     let addr = bound.local_addr().expect("a bound socket");
     bound.set_greeting(Greeting { name: name.clone(), node, advertise: addr });

@@ -1,6 +1,7 @@
 //! Limits the memory of all messages that this process buffers (`max_buffered_bytes`).
 
 use super::cores::PerCore;
+use crate::out_of_line;
 use bytes::Bytes;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -133,7 +134,7 @@ impl AsRef<[u8]> for BytesWithPermit {
 pub async fn pace(len: usize) {
     static QUEUES: LazyLock<PerCore<Mutex<()>>> = LazyLock::new(PerCore::default);
     if len > UNCOUNTED_LEN_MAX {
-        let _turn = QUEUES.local().lock().await;
+        let _turn = out_of_line(|| QUEUES.local().lock()).await;
         tokio::task::yield_now().await;
     }
 }

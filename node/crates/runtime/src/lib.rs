@@ -2,6 +2,7 @@
 //! DNS lookups, file watching, and the operating system layer ([`sys`]).
 
 mod backoff;
+mod boxed;
 pub mod budget;
 mod client_network;
 pub mod clock;
@@ -9,8 +10,8 @@ pub mod cores;
 mod counts;
 pub mod file_watch;
 mod locked;
-mod pin_in_place;
 mod poll_on_wake;
+pub mod priority;
 mod random;
 pub mod resolver;
 pub mod sys;
@@ -19,10 +20,10 @@ pub mod test_util;
 mod text;
 
 pub use backoff::Backoff;
+pub use boxed::{OutOfLine, out_of_line, pin_in_place};
 pub use client_network::client_network;
 pub use counts::CountMap;
 pub use locked::MutexExt;
-pub use pin_in_place::pin_in_place;
 pub use poll_on_wake::PollOnWake;
 pub use random::random;
 pub use text::{

@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, of: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 54] = [
+pub(super) const CATALOG: [MetricInfo; 55] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -174,6 +174,7 @@ pub(super) const CATALOG: [MetricInfo; 54] = [
         "Sessions that this node has at the server",
     ),
     counter("ringway_connections_total", "mouth = clients, operators", "Connections accepted"),
+    gauge("ringway_overloaded", "", "1 while clients connect faster than this node serves them"),
     counter("ringway_events_total", "kind", "Events on this node, by kind"),
     gauge(
         "ringway_secrets",

@@ -70,6 +70,7 @@ pub struct Metrics {
     pub upstream_up: Family<UpstreamLabels, Gauge>,
     pub upstream_sessions: Family<UpstreamLabels, Gauge>,
     connections: Family<ListenerLabels, Counter>,
+    pub overloaded: Gauge,
     pub audit_lines_dropped: Counter,
     pub events: Family<EventLabels, Counter>,
     pub secrets: Family<SecretLabels, Gauge>,
@@ -134,6 +135,7 @@ impl Metrics {
             upstream_up: Family::default(),
             upstream_sessions: Family::default(),
             connections: Family::default(),
+            overloaded: Gauge::default(),
             audit_lines_dropped: Counter::default(),
             events: Family::default(),
             secrets: Family::default(),
@@ -182,6 +184,7 @@ impl Metrics {
         self.add("ringway_upstream_up", self.upstream_up.clone());
         self.add("ringway_upstream_sessions", self.upstream_sessions.clone());
         self.add("ringway_connections_total", self.connections.clone());
+        self.add("ringway_overloaded", self.overloaded.clone());
         self.add("ringway_events_total", self.events.clone());
         self.add("ringway_secrets", self.secrets.clone());
         self.add("ringway_other_secret_uses_total", self.secret_uses.clone());

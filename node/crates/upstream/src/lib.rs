@@ -29,6 +29,7 @@ pub use reachability::LastError;
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
 pub use replicas::Replicas;
 use request::UpstreamRequest;
+use ringway_runtime::out_of_line;
 pub use stdio::guardian::run as run_guardian;
 pub use stdio::lines;
 
@@ -117,10 +118,12 @@ impl Upstreams {
     ) -> Result<Response, Refusal> {
         match (&replica.upstream, replica.http()) {
             (Upstream::Http(_), Some(http)) => http.send(request).await,
-            (Upstream::Stdio(command), _) => Box::pin(self.send_to_child(replica, command, request)).await,
-            (Upstream::Merged, _) => Box::pin(self.send_to_merger(request)).await,
+            (Upstream::Stdio(command), _) => {
+                out_of_line(|| self.send_to_child(replica, command, request)).await
+            }
+            (Upstream::Merged, _) => out_of_line(|| self.send_to_merger(request)).await,
             (Upstream::Http(_) | Upstream::HttpSse(_), _) => {
-                Box::pin(self.send_by_sse(replica, request)).await
+                out_of_line(|| self.send_by_sse(replica, request)).await
             }
         }
     }
@@ -134,11 +137,9 @@ impl Upstreams {
             return Ok(bridge::reject_sessionless(request.body));
         }
         let open = http_sse::open(replica.clone(), request.headers.clone());
-        Box::pin(self.bridges.exchange(
-            StartOptions { open, timeout: SSE_START_TIMEOUT, outlives_client: false, is_cpu_heavy: || false },
-            request,
-        ))
-        .await
+        let start =
+            StartOptions { open, timeout: SSE_START_TIMEOUT, outlives_client: false, is_cpu_heavy: || false };
+        self.bridges.exchange(start, request).await
     }
 
     async fn send_to_child(
@@ -155,7 +156,7 @@ impl Upstreams {
         let route = request.route;
         let is_modern = mcp::is_modern(&request.headers);
         if is_modern && route.key.is_none() {
-            let era = Box::pin(self.detect_session_support(&launch, &request)).await;
+            let era = out_of_line(|| self.detect_session_support(&launch, &request)).await;
             if era != SessionSupport::Sessionless || request.caller.is_none() {
                 return Ok(sessionless::reject(replica, era, request.body));
             }
@@ -187,7 +188,7 @@ impl Upstreams {
                 let start =
                     StartOptions { open, timeout: command.start_timeout, outlives_client, is_cpu_heavy };
                 let initializes = request.method == Method::POST && !request.headers.contains_key(SESSION_ID);
-                let mut response = Box::pin(self.bridges.exchange(start, request)).await?;
+                let mut response = out_of_line(|| self.bridges.exchange(start, request)).await?;
                 if initializes && route.key.is_none() {
                     if response.headers().contains_key(SESSION_ID) {
                         self.session_support.record_session(route.id, command);

@@ -62,7 +62,7 @@ pub(super) struct ClientRequestInfo {
 pub(super) enum OpenPipeError {
     Refused(Refusal),
     /// The server's own response, to be forwarded to the client.
-    Response(Box<Response>),
+    Response(Response),
 }
 
 impl From<Bytes> for ServerBoundMessage {

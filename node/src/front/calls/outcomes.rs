@@ -6,9 +6,10 @@ use ringway_mcp::{
     self as mcp, BodyFormat, CallKind, MessageSummary, ParsedCall, ParsedCalls, ResponseOutcome, Summarizer,
 };
 use ringway_telemetry::CallOutcome;
+use smallvec::SmallVec;
 
 pub(super) struct Outcomes {
-    pub(super) calls: Vec<TrackedCall>,
+    pub(super) calls: SmallVec<[TrackedCall; 1]>,
     /// `None` until the response begins.
     pub(super) status: Option<StatusCode>,
     /// `None` until the response begins, and for a compressed response.

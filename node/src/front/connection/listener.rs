@@ -1,6 +1,7 @@
 //! Accepts connections and serves HTTP/1.1 and HTTP/2 on one address, with TLS (by ALPN) or without (by prior
 //! knowledge). [`table`](super::table) decides which connections are admitted or evicted.
 
+use super::accept_queue::{AcceptQueue, BACKLOG};
 use super::early_reject::{EarlyReject, discard_input};
 use super::fast_path::{FastPathExit, PARTIAL_REQUEST_TIMEOUT};
 use super::long_lived::LentSocket;
@@ -20,8 +21,8 @@ use ringway_http::response::Response;
 use ringway_http::tls::server;
 use ringway_http::tls::server::ServerTls;
 use ringway_runtime::cores::{CoreBalancer, PerCore};
-use ringway_runtime::{PollOnWake, sys};
-use ringway_telemetry::Counter;
+use ringway_runtime::{PollOnWake, out_of_line, sys};
+use ringway_telemetry::{Counter, Gauge};
 use socket2::{SockRef, TcpKeepalive};
 use std::convert::Infallible;
 use std::future::Future;
@@ -57,8 +58,6 @@ const RESETS_MAX: usize = 64;
 const ERRORS_MAX: usize = 64;
 /// Send buffer per HTTP/2 response.
 const SEND_BUFFER_LEN: usize = 64 * 1024;
-/// Size of the accept queue, for bursts of a few thousand connections.
-const BACKLOG: u32 = 4_096;
 
 #[derive(Debug)]
 pub(crate) struct Listener {
@@ -68,6 +67,8 @@ pub(crate) struct Listener {
     pub(crate) addr: SocketAddr,
     /// Counts accepted connections.
     pub(crate) accepted: Counter,
+    /// 1 while the listener is overloaded.
+    pub(crate) overloaded: Gauge,
 }
 
 #[derive(Debug)]
@@ -82,7 +83,14 @@ pub(crate) async fn bind(at: SocketAddr, limits: Limits, tls: Option<ServerTls>)
     let listener = bound_socket(at)?.listen(BACKLOG)?;
     let addr = listener.local_addr()?;
     let table = ConnectionTable::new(limits);
-    Ok(Listener { port: Port::Open(listener), table, tls, addr, accepted: Counter::default() })
+    Ok(Listener {
+        port: Port::Open(listener),
+        table,
+        tls,
+        addr,
+        accepted: Counter::default(),
+        overloaded: Gauge::default(),
+    })
 }
 
 fn bound_socket(at: SocketAddr) -> io::Result<TcpSocket> {
@@ -141,6 +149,7 @@ impl Listener {
         let Port::Open(listener) = std::mem::replace(&mut self.port, Port::Closed) else {
             return Box::pin(async {});
         };
+        let mut queue = AcceptQueue::new(listener, self.overloaded.clone());
         let mut stop = pin!(stop);
         let connections = GracefulShutdown::new();
         let tasks = TaskTracker::new();
@@ -160,7 +169,7 @@ impl Listener {
             let (stream, from) = tokio::select! {
                 // Accept queued connections first: closing the listener would reset them.
                 biased;
-                accepted = listener.accept() => match accepted {
+                accepted = queue.accept() => match accepted {
                     Ok((stream, from)) => (stream, from.ip()),
                     Err(error) => {
                         // Probably out of file descriptors, which may be freed shortly.
@@ -192,7 +201,7 @@ impl Listener {
             }
             table.wait_reject_capacity().await;
         }
-        drop(listener); // new clients are refused at once and try another node
+        drop(queue); // new clients are refused at once and try another node
         shared.stop.cancel();
         Box::pin(async move {
             tokio::time::sleep(ACCEPT_GRACE).await;
@@ -262,7 +271,7 @@ where
             Some(tls) => {
                 let shaken = tokio::select! {
                     biased;
-                    shaken = Box::pin(tls_handshake(tls, paced)) => shaken,
+                    shaken = out_of_line(|| tls_handshake(tls, paced)) => shaken,
                     () = &mut closes => return,
                     () = &mut too_long => return,
                     () = self.handshake_grace_over() => return,
@@ -296,14 +305,15 @@ where
                 return drop(self.tasks.spawn(long_lived::serve(socket, response)));
             }
             None if socket.speaks_http_1() => {
-                return Box::pin(handle.close_after(EarlyReject::SlowHead.send(socket))).await;
+                return out_of_line(|| handle.close_after(EarlyReject::SlowHead.send(socket))).await;
             }
             None => return,
         };
         socket.unread(read);
         let lent = LentSocket::new(socket);
         let rejection = {
-            let mut serving = Box::pin(self.clone().serve_hyper(lent.clone(), from, handle.clone(), watcher));
+            let mut serving =
+                out_of_line(|| self.clone().serve_hyper(lent.clone(), from, handle.clone(), watcher));
             tokio::select! {
                 biased;
                 () = &mut serving => None,
@@ -332,13 +342,13 @@ where
         match (response, rejection) {
             (Some(response), _) => drop(self.tasks.spawn(long_lived::serve(socket, response))),
             (None, Some(rejection)) if socket.speaks_http_1() => {
-                Box::pin(handle.close_after(rejection.send(socket))).await
+                out_of_line(|| handle.close_after(rejection.send(socket))).await
             }
             (None, Some(_)) => {}
             // The last response may have been sent before its request was fully read.
             (None, None) => {
                 tokio::select! {
-                    () = Box::pin(handle.close_after(discard_input(socket))) => {}
+                    () = out_of_line(|| handle.close_after(discard_input(socket))) => {}
                     () = self.closing.local().cancelled() => {}
                 }
             }

@@ -1,5 +1,6 @@
 //! Client connections: accepting them, limiting their number, and serving HTTP on them.
 
+mod accept_queue;
 pub(super) mod early_reject;
 pub(super) mod fast_path;
 pub(in crate::front) mod listener;

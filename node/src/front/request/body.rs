@@ -9,6 +9,7 @@ use ringway_http::headers::Headers;
 use ringway_http::request::IncomingBody;
 use ringway_mcp::{BodyFormat, MessageBuffer};
 use ringway_runtime::budget::{BUDGET, BudgetPriority, pace};
+use ringway_runtime::out_of_line;
 use std::time::Duration;
 
 /// Limit on draining a rejected body: 16 times the default body limit.
@@ -21,11 +22,11 @@ pub(in crate::front) async fn read_body(
     headers: &Headers,
     mut body: IncomingBody,
     len_max: usize,
-    time_max: Duration,
+    time_max: impl FnOnce() -> Duration,
     priority: BudgetPriority,
 ) -> Result<Bytes, Rejection> {
     if body.size_hint().lower() > len_max as u64 {
-        discard(headers, body).await;
+        out_of_line(|| discard(headers, body)).await;
         return Err(Rejection::TooLarge { len_max });
     }
     let mut permit = BUDGET.permit(priority);
@@ -34,8 +35,9 @@ pub(in crate::front) async fn read_body(
     {
         permit.attach(std::mem::take(bytes))
     } else {
-        let collecting = collect(body, MessageBuffer::new(BodyFormat::Json, permit), len_max);
-        Box::pin(tokio::time::timeout(time_max, collecting))
+        let time_max = time_max();
+        let buffer = MessageBuffer::new(BodyFormat::Json, permit);
+        out_of_line(|| tokio::time::timeout(time_max, collect(body, buffer, len_max)))
             .await
             .map_err(|_| Rejection::SlowBody(time_max))??
     };

@@ -97,7 +97,7 @@ impl Front {
             && let Some(called) = tracker
             && let Some(refusal) = Box::pin(self.enforce_tool_rules(&parsed, called)).await
         {
-            return Err(Rejection::Tool(Box::new(refusal)));
+            return Err(Rejection::Tool(refusal));
         }
         Ok(parsed)
     }

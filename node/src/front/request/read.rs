@@ -28,6 +28,7 @@ use ringway_http::{forwarded, upgrade};
 use ringway_mcp as mcp;
 use ringway_mcp::{Calls, MessageInfo, RequestIntent};
 use ringway_runtime::budget::BudgetPriority;
+use ringway_runtime::out_of_line;
 use ringway_telemetry::request_context;
 use ringway_upstream::request::strip_hop_by_hop;
 use std::net::IpAddr;
@@ -83,7 +84,7 @@ fn check_method(request: &Request, allowed_methods: &'static str) -> Result<(), 
     }
     let is_preflight = request.method == Method::OPTIONS;
     match origin::preflight(&request.headers, allowed_methods).filter(|_| is_preflight) {
-        Some(response) => Err(Rejection::Preflight(Box::new(response))),
+        Some(response) => Err(Rejection::Preflight(response)),
         None => Err(Rejection::Method(allowed_methods)),
     }
 }
@@ -153,7 +154,7 @@ impl Front {
             Ok(authenticated) => Ok(authenticated),
             Err(AuthFailure::KeysUnavailable) => Err(Reason::KeysUnknown),
             Err(AuthFailure::Rejected(rejection)) => {
-                *tracker = Box::pin(self.read_rejected(route, request, started)).await;
+                *tracker = out_of_line(|| self.read_rejected(route, request, started)).await;
                 return Err(rejection);
             }
         };
@@ -192,7 +193,7 @@ impl Front {
                 api_key,
             });
         }
-        let time_max = guard.limits().body_time_max;
+        let time_max = || guard.limits().body_time_max;
         let body =
             match read_body(&headers, body, route.body_len_max, time_max, BudgetPriority::Request).await {
                 // An HTTP+SSE client would ignore an error under status 200.
@@ -202,6 +203,7 @@ impl Front {
                 read => read,
             }?;
         headers.remove(header::EXPECT);
+        headers.remove(header::CONTENT_LENGTH); // whoever sends a buffered body writes its length
         guard.mark_complete().map_err(Rejection::ConnectionLimit)?;
         let (message, intent) = parse(&headers, &body, method == Method::POST && endpoint.is_some())?;
         if message.is_some() {
@@ -270,9 +272,9 @@ impl Front {
         };
         if reading.request.route.tools.is_some()
             && let Some(called) = tracker
-            && let Some(refusal) = Box::pin(self.enforce_tool_rules(&reading, called)).await
+            && let Some(refusal) = out_of_line(|| self.enforce_tool_rules(&reading, called)).await
         {
-            return Err(Rejection::Tool(Box::new(refusal)));
+            return Err(Rejection::Tool(refusal));
         }
         Ok(reading)
     }
@@ -290,7 +292,7 @@ impl Front {
             return None;
         };
         let body =
-            read_body(&headers, body, route.body_len_max, DISCARDING_TIME_MAX, BudgetPriority::Rejected)
+            read_body(&headers, body, route.body_len_max, || DISCARDING_TIME_MAX, BudgetPriority::Rejected)
                 .await
                 .ok()?;
         let mut calls = mcp::read_calls(&body, true).ok()?.1.calls;

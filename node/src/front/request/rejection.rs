@@ -22,7 +22,7 @@ pub(in crate::front) enum Rejection {
     /// The method is not among these allowed ones.
     Method(&'static str),
     /// A CORS preflight, with its response.
-    Preflight(Box<Response>),
+    Preflight(Response),
     TooLarge {
         len_max: usize,
     },
@@ -48,7 +48,7 @@ pub(in crate::front) enum Rejection {
     /// The caller's token lacks a scope that this challenge names.
     InsufficientScope(Box<HeaderValue>),
     /// A tool rule denies or rate-limits the call, with the response to send.
-    Tool(Box<Response>),
+    Tool(Response),
     /// The connection was evicted, and no slot is free.
     ConnectionLimit(LimitReached),
     /// The request can't be served now, and was not forwarded.

@@ -52,7 +52,7 @@ pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
             response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
             response
         }
-        Rejection::Preflight(response) | Rejection::Tool(response) => *response,
+        Rejection::Preflight(response) | Rejection::Tool(response) => response,
         Rejection::TooLarge { len_max } => {
             let message = format!("Request body is larger than {len_max} bytes");
             json_rpc(StatusCode::PAYLOAD_TOO_LARGE, &no_calls, INVALID_REQUEST, &message)

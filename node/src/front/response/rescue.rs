@@ -20,9 +20,10 @@ use proto::core::routing::Hop;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_http::body::{BodyError, BodyStream, full, with_prefix};
 use ringway_http::payload::RequestBody;
-use ringway_http::response::{Response, ResponseHead};
+use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::{Calls, modern};
+use ringway_runtime::out_of_line;
 use std::future::poll_fn;
 
 /// Error codes that identify a 2026-07-28 server (that revision's section on errors).
@@ -35,7 +36,15 @@ pub(in crate::front) const LOSSES_MAX: usize = 3;
 pub(super) enum Rescued {
     Response(Response),
     /// An event stream that can be parsed and continued.
-    Events(ResponseHead, BodyStream),
+    Events(Response),
+}
+
+/// Returns whether a response is a complete document from an MCP server, which needs no rescue.
+pub(super) fn is_complete_success(response: &Response, request: &RoutedRequest) -> bool {
+    response.status().is_success()
+        && request.route.speaks_mcp()
+        && response.body().as_full().is_some()
+        && !mcp::is_event_stream(response.headers())
 }
 
 impl Front {
@@ -51,7 +60,7 @@ impl Front {
             match self.try_rescue(response, request, calls, without_session).await? {
                 Some(rescued) => return Ok(rescued),
                 // The client has received nothing, so the request is resent; the owner returns the same response.
-                None => response = Box::pin(self.router.run(request, Hop::Entry)).await?,
+                None => response = out_of_line(|| self.router.run(request, Hop::Entry)).await?,
             }
         }
         Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke)))
@@ -71,21 +80,20 @@ impl Front {
             mcp::is_event_stream(response.headers()) && (waited_for || request.method == Method::GET);
         Ok(Some(Rescued::Response(match without_session {
             SessionlessPolicy::Discover if !rejects_caller(status) && !status.is_success() => {
-                Box::pin(discover_rejection(response, request, calls)).await
+                out_of_line(|| discover_rejection(response, request, calls)).await
             }
             SessionlessPolicy::Unknown
                 if matches!(status, StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND) =>
             {
-                Box::pin(sessionless_rejection(response, request, calls)).await
+                out_of_line(|| sessionless_rejection(response, request, calls)).await
             }
             _ if waited_for && (status.is_server_error() || status == StatusCode::CONFLICT) => {
                 let refusal = Refusal::maybe_run(Reason::UpstreamStatus(status.as_u16()));
-                Box::pin(salvage_response(response, calls)).await.ok_or(RouteError::Refused(refusal))?
+                out_of_line(|| salvage_response(response, calls)).await.ok_or(RouteError::Refused(refusal))?
             }
             _ if !request.route.speaks_mcp() => self.plain_response(response, &request.method),
             _ if is_stream && !mcp::is_compressed(response.headers()) => {
-                let (head, body) = response.into_parts();
-                return Ok(Some(Rescued::Events(head, body)));
+                return Ok(Some(Rescued::Events(response)));
             }
             _ if waited_for && !is_stream && response.body().as_full().is_none() => {
                 return buffer_response(response, request).await;
@@ -98,11 +106,11 @@ impl Front {
     /// Makes an event stream survive the loss of its owner, and names the pending call in its event ids.
     pub(super) fn continue_events(
         &self,
-        mut head: ResponseHead,
-        mut body: BodyStream,
+        response: Response,
         request: RoutedRequest,
         calls: &Calls,
     ) -> Response {
+        let (mut head, mut body) = response.into_parts();
         head.headers.remove(header::CONTENT_LENGTH); // an error event may be added
         let role = match calls {
             Calls::None => StreamRole::Standalone,

@@ -1,6 +1,6 @@
 //! The stages that a response passes through at its entry node, in order.
 
-use super::rescue::Rescued;
+use super::rescue::{self, Rescued};
 use super::{errors, resume};
 use crate::front::record::RequestRecord;
 use crate::front::request::origin::add_cors_headers;
@@ -13,69 +13,74 @@ use hyper::{StatusCode, Version};
 use proto::core::routing::Hop;
 use proto::wire::{Reason, Refusal};
 use ringway_config::Endpoint;
-use ringway_http::body::while_streaming;
+use ringway_http::body::with_guard;
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
+use ringway_runtime::out_of_line;
 use ringway_telemetry::{ANSWERED, ServedBy, request_context};
 use std::pin::pin;
 use std::time::Duration;
 
-/// The result of reading a request.
-#[allow(clippy::large_enum_variant)] // boxing would cost an allocation per call
-pub(in crate::front) enum Admitted {
-    Request(ParsedRequest),
-    /// This node's own response, and its outcome label for the metrics.
-    Answered(Response, &'static str),
-}
-
 impl Front {
-    /// Gets the response to a request, and passes it through every stage.
-    pub(in crate::front) async fn respond(&self, admitted: Admitted, record: &mut RequestRecord) -> Response {
-        let mut tool_view = None;
-        let (mut response, mut outcome) = match admitted {
-            Admitted::Answered(response, outcome) => (response, outcome),
-            Admitted::Request(parsed) => 'routed: {
-                tool_view = ToolView::for_request(&parsed);
-                let endpoint = parsed.request.endpoint();
-                if endpoint == Endpoint::Messages {
-                    break 'routed Box::pin(self.handle_sse_post(parsed, record.calls.take())).await;
-                }
-                let ParsedRequest { request, calls, without_session, client, api_key, .. } = parsed;
-                // Pinned in place, because `select!` would move this 3 KiB future.
-                let mut routed = pin!(async {
-                    if let Some(from) = resume::resumption(&request).filter(|_| endpoint != Endpoint::Sse) {
-                        return Ok(Box::pin(self.resume(request, from)).await);
-                    }
-                    let response = self.router.run(&request, Hop::Entry).await?;
-                    if endpoint == Endpoint::Sse {
-                        return Ok(self.wrap_sse_stream(response, request));
-                    }
-                    // 1. Keep a subscription alive.
-                    let response = self.keep_subscribed(response, &request, api_key);
-                    // 2. Buffer a short response, so that a broken one can be replaced.
-                    Ok(match self.rescue(response, &request, &calls, without_session).await? {
-                        Rescued::Response(response) => response,
-                        // 3. Let an event stream outlive its owner.
-                        Rescued::Events(head, body) => self.continue_events(head, body, request, &calls),
-                    })
-                });
-                let result = tokio::select! {
-                    biased;
-                    result = &mut routed => result,
-                    // Respond before the drain closes the connection.
-                    () = self.drain_signal.aborted() => Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke))),
-                };
-                // 4. Complete an upgrade, or turn a failure into an error response.
-                match result {
-                    Ok(response) => (self.complete_upgrade(response, client), ANSWERED),
-                    Err(failure) => errors::failure(&failure, &calls, &self.metrics),
-                }
+    /// Gets the response to a request, and passes it through the first stages. Also returns the outcome label for the
+    /// metrics.
+    pub(in crate::front) async fn respond(
+        &self,
+        parsed: ParsedRequest,
+        record: &mut RequestRecord,
+    ) -> (Response, &'static str) {
+        let endpoint = parsed.request.endpoint();
+        if endpoint == Endpoint::Messages {
+            return out_of_line(|| self.handle_sse_post(parsed, record.calls.take())).await;
+        }
+        let tool_view = ToolView::for_request(&parsed);
+        let ParsedRequest { request, calls, without_session, client, api_key, .. } = parsed;
+        // Pinned in place, because `select!` would move this large future.
+        let mut routed = pin!(async {
+            if let Some(from) = resume::resumption(&request).filter(|_| endpoint != Endpoint::Sse) {
+                return Ok(out_of_line(|| self.resume(request, from)).await);
             }
+            let response = self.router.run(&request, Hop::Entry).await?;
+            if endpoint == Endpoint::Sse {
+                return Ok(self.wrap_sse_stream(response, request));
+            }
+            // 1. Keep a subscription alive.
+            let response = self.keep_subscribed(response, &request, api_key);
+            if rescue::is_complete_success(&response, &request) {
+                return Ok(response);
+            }
+            // 2. Buffer a short response, so that a broken one can be replaced.
+            Ok(match out_of_line(|| self.rescue(response, &request, &calls, without_session)).await? {
+                Rescued::Response(response) => response,
+                // 3. Let an event stream outlive its owner.
+                Rescued::Events(response) => self.continue_events(response, request, &calls),
+            })
+        });
+        let result = tokio::select! {
+            biased;
+            result = &mut routed => result,
+            // Respond before the drain closes the connection.
+            () = self.drain_signal.aborted() => Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke))),
+        };
+        // 4. Complete an upgrade, or turn a failure into an error response.
+        let response = match result {
+            Ok(response) => self.complete_upgrade(response, client),
+            Err(failure) => return errors::failure(&failure, &calls, &self.metrics),
         };
         // 5. Hide tools in lists.
-        if let Some(view) = tool_view.filter(|_| outcome == ANSWERED) {
-            (response, outcome) = Box::pin(view.apply(response, &self.latest_routes, &self.metrics)).await;
+        match tool_view {
+            Some(view) => out_of_line(|| view.apply(response, &self.latest_routes, &self.metrics)).await,
+            None => (response, ANSWERED),
         }
+    }
+
+    /// Passes a response through the last stages, which also apply to this node's own responses.
+    pub(in crate::front) fn finish(
+        &self,
+        mut response: Response,
+        outcome: &'static str,
+        record: &mut RequestRecord,
+    ) -> Response {
         // 6. Add headers.
         if let Some(origin) = record.origin.take() {
             add_cors_headers(&mut response, origin);
@@ -84,11 +89,17 @@ impl Front {
         // 7. Count, log and trace the request.
         let took = self.report(&mut response, outcome, record);
         // 8. Follow the body to its end, for the calls' outcomes and the gauge of open streams.
-        let open = || OpenStreamGuard::new(self.metrics.clone());
-        match record.calls.take() {
-            Some(calls) => calls.track_response(response, took, open),
-            None => response.map(|body| while_streaming(body, open)),
+        if let Some(calls) = &mut record.calls {
+            calls.read_response(&response, took);
         }
+        if response.body().as_full().is_some() {
+            return response;
+        }
+        let open = OpenStreamGuard::new(self.metrics.clone());
+        response.map(|body| match record.calls.take() {
+            Some(calls) => calls.follow(body, open),
+            None => with_guard(body, open),
+        })
     }
 
     /// Asks the client to reconnect elsewhere if this node drains or is stranded. HTTP/2 uses GOAWAY for that.

@@ -73,6 +73,30 @@ const fn build_table() -> (u32, [NameId; 256]) {
     }
 }
 
+/// The start of each name's header line, such as `host: `, and its length. Padded, because a copy of a fixed size needs
+/// no function call.
+static LINE_STARTS: [([u8; LINE_START_LEN_MAX], usize); NAMES.len()] = build_line_starts();
+const LINE_START_LEN_MAX: usize = 24;
+
+const fn build_line_starts() -> [([u8; LINE_START_LEN_MAX], usize); NAMES.len()] {
+    let mut starts = [([b' '; LINE_START_LEN_MAX], 0); NAMES.len()];
+    let mut id = 0;
+    while id < NAMES.len() {
+        // MCP headers keep the specification's case, since some clients compare case-sensitively.
+        let name: &[u8] = match NAMES[id].as_bytes() {
+            b"mcp-session-id" => b"Mcp-Session-Id",
+            b"mcp-protocol-version" => b"MCP-Protocol-Version",
+            name => name,
+        };
+        let (text, len) = &mut starts[id];
+        text.split_at_mut(name.len()).0.copy_from_slice(name);
+        text[name.len()] = b':';
+        *len = name.len() + b": ".len();
+        id += 1;
+    }
+    starts
+}
+
 /// Hashes the length and three bytes of `name`, ignoring case.
 #[inline(always)]
 const fn hash(name: &[u8], multiplier: u32) -> usize {
@@ -115,6 +139,15 @@ impl NameId {
     #[inline(always)]
     pub(super) const fn name(self) -> &'static [u8] {
         NAMES[self.0 as usize].as_bytes()
+    }
+
+    /// Appends the name and `: `.
+    #[inline]
+    pub(super) fn write_line_start(self, head: &mut Vec<u8>) {
+        let (padded, len) = &LINE_STARTS[self.0 as usize];
+        let end = head.len() + len;
+        head.extend_from_slice(padded);
+        head.truncate(end);
     }
 
     #[inline(always)]

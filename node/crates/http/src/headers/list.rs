@@ -35,11 +35,13 @@ impl Headers {
             Store::with_spare_capacity(pairs.len(), pairs.iter().map(|(_, value)| value.len()).sum());
         for (name, value) in pairs {
             let id = NameId::of(name);
-            if let Some(value) = FieldValue::new(value)
-                && (id != NameId::OTHER || HeaderName::from_bytes(name).is_ok())
-            {
-                store.push(id, name, value, false);
+            if id != NameId::OTHER || HeaderName::from_bytes(name).is_ok() {
+                store.push(id, name, FieldValue::from_valid(value), false);
             }
+        }
+        // One pass over all values is faster than one over each.
+        if FieldValue::new(store.text()).is_none() {
+            store.retain(|entry| FieldValue::new(entry.value().as_bytes()).is_some());
         }
         Self(store)
     }
@@ -186,21 +188,16 @@ impl Headers {
 
     /// Returns an upper bound of the bytes that [`write`](Self::write) appends.
     pub fn written_len_max(&self) -> usize {
-        self.0.text_len_max() + self.len() * LINE_OVERHEAD + 2
+        self.0.text().len() + self.len() * LINE_OVERHEAD + 2
     }
 
     /// Appends the header lines and the empty line that ends an HTTP/1.1 head.
     pub fn write(&self, head: &mut Vec<u8>) {
-        const SESSION_ID: NameId = NameId::of_known("mcp-session-id");
-        const PROTOCOL_VERSION: NameId = NameId::of_known("mcp-protocol-version");
         for entry in self.0.entries() {
-            // MCP headers keep the specification's case, since some clients compare case-sensitively.
-            head.extend_from_slice(match entry.id() {
-                SESSION_ID => b"Mcp-Session-Id",
-                PROTOCOL_VERSION => b"MCP-Protocol-Version",
-                _ => entry.name().as_bytes(),
-            });
-            head.extend_from_slice(b": ");
+            if entry.id() == NameId::OTHER {
+                head.extend_from_slice(entry.name().as_bytes());
+            }
+            entry.id().write_line_start(head);
             head.extend_from_slice(entry.value().as_bytes());
             head.extend_from_slice(b"\r\n");
         }

@@ -115,9 +115,9 @@ impl Store {
         self.index_len as usize / RECORD_LEN
     }
 
-    /// Returns an upper bound of the length of all values and unknown names.
-    pub(super) fn text_len_max(&self) -> usize {
-        self.buffer.len() - self.index_capacity as usize
+    /// Returns the bytes after the index, which include all values and unknown names.
+    pub(super) fn text(&self) -> &[u8] {
+        &self.buffer[self.index_capacity as usize..]
     }
 
     /// Returns whether any header's name is in the set `ids`.
@@ -144,10 +144,12 @@ impl Store {
         let name = if id == NameId::OTHER { name } else { &[] };
         let text_len = name.len() + value.len();
         if self.index_len == self.index_capacity || self.buffer.capacity() - self.buffer.len() < text_len {
-            self.rebuild(self.len() + SPARE_COUNT, self.text_len_max() / 2 + text_len + SPARE_TEXT_LEN);
+            self.rebuild(self.len() + SPARE_COUNT, self.text().len() / 2 + text_len + SPARE_TEXT_LEN);
         }
         let start = self.buffer.len();
-        self.buffer.extend_from_slice(name);
+        if id == NameId::OTHER {
+            self.buffer.extend_from_slice(name);
+        }
         let middle = self.buffer.len();
         self.buffer.extend_from_slice(value.as_bytes());
         self.push_record(id, start..middle, middle..self.buffer.len(), is_sensitive);

@@ -187,7 +187,7 @@ impl Bridges {
         };
         let (started, response) = match answered {
             Ok(answered) => answered,
-            Err(OpenPipeError::Response(response)) => return Ok(*response),
+            Err(OpenPipeError::Response(response)) => return Ok(response),
             Err(OpenPipeError::Refused(refusal)) => return Err(refusal),
         };
         let Some(version) = mcp::negotiated_revision(&response) else {
@@ -302,7 +302,7 @@ impl BridgedSessions {
         let called = started.session.call(&messages, &headers, ResponseFormat::Json).await;
         let mut called = called.map_err(|_| unreachable)?;
         if let Some(response) = called.auth_challenge().await {
-            return Err(OpenPipeError::Response(Box::new(response)));
+            return Err(OpenPipeError::Response(response));
         }
         let responses = reader::all_responses(called.reader).await.map_err(|_| unreachable)?;
         let response = responses.into_iter().next().ok_or(unreachable)?;

@@ -18,6 +18,7 @@ use ringway_http::headers::Headers;
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::read_more::poll_read_more;
 use ringway_http::response::{Response, ResponseHead};
+use ringway_runtime::out_of_line;
 use std::io::{self, IoSlice};
 use std::mem;
 use std::pin::Pin;
@@ -77,7 +78,7 @@ pub(super) async fn send(
         }
     }
     // Boxed, since connecting is rare and its future is larger than the rest of a call's.
-    let connected = Box::pin(pool.server.connect(HttpVersion::Http1)).await;
+    let connected = out_of_line(|| pool.server.connect(HttpVersion::Http1)).await;
     let stream = connected.map_err(|error| SendFailure::Unreachable(error, ()))?;
     stream.limit_retransmissions();
     exchange(pool, stream, written, request.method).await

@@ -36,6 +36,7 @@ use ringway_http::headers::{FORWARDED_PROTO, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_http::upgrade::is_upgrade_request;
+use ringway_runtime::out_of_line;
 use std::sync::Arc;
 use streaming::{PooledBody, Sender};
 
@@ -101,7 +102,7 @@ impl HttpClient {
         let response = self.exchange(&target, method.clone(), &mut headers, payload).await?;
         match response.status() {
             StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => {
-                Box::pin(self.follow_redirect(response, &target, method, headers, payload)).await
+                out_of_line(|| self.follow_redirect(response, &target, method, headers, payload)).await
             }
             _ => Ok(response),
         }
@@ -168,7 +169,7 @@ impl HttpClient {
         self.credentials.apply_headers(headers);
         let is_upgrade = is_upgrade_request(headers);
         if self.http_2.is_enabled() && !is_upgrade {
-            match Box::pin(self.send_by_http_2(target, &method, headers, payload)).await? {
+            match out_of_line(|| self.send_by_http_2(target, &method, headers, payload)).await? {
                 Negotiated::Http2(mut response) => {
                     strip_hop_by_hop(response.headers_mut());
                     return Ok(response);
@@ -189,7 +190,7 @@ impl HttpClient {
             RequestBody::Buffered(_) | RequestBody::Streaming(_) => {
                 let request = (method, target, &*headers, payload);
                 // Boxed like all rare paths, to keep every request's future small.
-                match Box::pin(self.send_by_hyper(request)).await? {
+                match out_of_line(|| self.send_by_hyper(request)).await? {
                     response if response.status() == StatusCode::SWITCHING_PROTOCOLS => return Ok(response),
                     response => response,
                 }

@@ -43,7 +43,7 @@ pub(super) async fn listen(
     let nothing = RequestBody::Buffered(Bytes::new());
     let response = http.send_mcp(&target, Method::GET, headers.clone_to_extend(), &nothing).await?;
     if is_auth_failure(response.status()) {
-        return Err(OpenPipeError::Response(Box::new(response)));
+        return Err(OpenPipeError::Response(response));
     }
     if !response.status().is_success() {
         return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())).into());

@@ -11,6 +11,7 @@ use ringway_http::headers;
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::response::{Response, ResponseHead};
 use ringway_runtime::clock;
+use ringway_runtime::out_of_line;
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -28,24 +29,27 @@ const STREAMED_LEN_HINT: usize = 400;
 pub(super) async fn write_response(
     socket: &mut Socket,
     buffer: &mut BytesMut,
-    response: Response,
+    mut response: Response,
     is_last: bool,
 ) -> io::Result<bool> {
-    let (mut head, mut body) = response.into_parts();
+    let (head, body) = response.parts_mut();
     if is_last {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     let keep_alive = head.headers.get(header::CONNECTION).is_none_or(|value| value != "close");
     let has_body = !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     if !has_body {
-        body = BodyStream::Full(Bytes::new());
+        *body = BodyStream::Full(Bytes::new());
     }
     let len = body.size_hint().exact();
     let joined_len = body.as_full().map_or(STREAMED_LEN_HINT, |data| split_small_body(data).0.len());
     let mut output = write_head(head, len.filter(|_| has_body), has_body, joined_len);
     match body.as_full() {
         Some(data) => append_data(socket, &mut output, data).await?,
-        None => stream_body(socket, buffer, &mut output, body, len).await?,
+        None => {
+            let body = response.into_body(); // frees the head, since a stream may last for hours
+            out_of_line(|| stream_body(socket, buffer, &mut output, body, len)).await?;
+        }
     }
     flush(socket, &mut output).await?;
     Ok(keep_alive)
@@ -153,7 +157,7 @@ async fn next_frame(
 }
 
 /// Encodes a head, and leaves room for `joined_len` bytes of the body.
-fn write_head(mut head: ResponseHead, len: Option<u64>, has_body: bool, joined_len: usize) -> Vec<u8> {
+fn write_head(head: &mut ResponseHead, len: Option<u64>, has_body: bool, joined_len: usize) -> Vec<u8> {
     let mut written = Vec::with_capacity(2 * FIXED_LINES_LEN + head.headers.written_len_max() + joined_len);
     match head.status {
         StatusCode::OK => written.extend_from_slice(b"HTTP/1.1 200 OK\r\n"),

@@ -1,0 +1,38 @@
+//! The runtime that quinn spawns its tasks on.
+
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use ringway_runtime::priority::with_priority;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+/// tokio, with priority for the first task. That is the endpoint's driver, which reads the socket and so receives the
+/// beats of other nodes.
+#[derive(Debug, Default)]
+pub(super) struct EndpointRuntime {
+    has_spawned: AtomicBool,
+}
+
+impl Runtime for EndpointRuntime {
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        if self.has_spawned.swap(true, Ordering::Relaxed) {
+            tokio::spawn(task);
+        } else {
+            tokio::spawn(with_priority(task));
+        }
+    }
+
+    fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(deadline)
+    }
+
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}

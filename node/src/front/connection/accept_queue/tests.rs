@@ -1,0 +1,98 @@
+use super::*;
+use tokio::net::TcpSocket;
+
+impl OverloadDetector {
+    /// Accepts `count` connections in a row. Returns how often other tasks run in between.
+    fn accept_streak(&mut self, count: u32, now: Instant) -> usize {
+        let accept = |_: &u32| {
+            let has_yielded = self.is_batch_complete();
+            self.record_accept(now);
+            has_yielded
+        };
+        (0..count).filter(accept).count()
+    }
+}
+
+fn overloaded(now: Instant) -> OverloadDetector {
+    let mut detector = OverloadDetector::default();
+    detector.accept_streak(BACKLOG + 1, now);
+    assert!(detector.is_overloaded());
+    detector
+}
+
+#[test]
+fn bursts_that_fit_the_queue_are_no_overload() {
+    let mut detector = OverloadDetector::default();
+    for minute in 0..3 {
+        let yields = detector.accept_streak(BACKLOG, Instant::now() + Duration::from_secs(60 * minute));
+        assert_eq!(yields, 63);
+        assert!(!detector.is_overloaded());
+        detector.record_empty();
+    }
+}
+
+#[test]
+fn overload_yields_after_every_accept_once_the_long_queue_is_gone() {
+    let now = Instant::now();
+    let mut never_empty = overloaded(now);
+    assert_eq!(never_empty.accept_streak(BACKLOG, now), 64);
+    assert_eq!(never_empty.accept_streak(100, now), 100);
+
+    let mut emptied = overloaded(now);
+    emptied.record_empty();
+    assert_eq!(emptied.accept_streak(100, now), 99);
+}
+
+#[test]
+fn overload_lasts_while_the_short_queue_fills() {
+    let mut now = Instant::now();
+    let mut detector = overloaded(now);
+    let mut after_pause = |count| {
+        now += CALM_TIME * 3 / 4;
+        detector.record_empty();
+        detector.accept_streak(count, now);
+        detector.is_overloaded()
+    };
+    assert!((0..10).all(|_| after_pause(SHORT_BACKLOG + 1)));
+    assert!(after_pause(SHORT_BACKLOG));
+    assert!(!after_pause(SHORT_BACKLOG));
+}
+
+/// Returns how many of `count` clients the kernel admits while nothing accepts them, and empties the queue.
+async fn queue_len(queue: &AcceptQueue, count: usize) -> usize {
+    let at = queue.listener.local_addr().expect("an address");
+    // On loopback, a handshake takes microseconds, and a dropped one is retried after a second.
+    let connect = |_| std::net::TcpStream::connect_timeout(&at, Duration::from_millis(900)).ok();
+    let clients: Vec<_> = (0..count).map_while(connect).collect();
+    for _ in &clients {
+        queue.listener.accept().await.expect("a queued client");
+    }
+    clients.len()
+}
+
+#[tokio::test]
+async fn queue_is_short_only_during_an_overload() {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let at = socket.local_addr().expect("an address");
+    let gauge = Gauge::default();
+    let mut queue = AcceptQueue::new(socket.listen(BACKLOG).expect("a listener"), gauge.clone());
+    let connect = || std::net::TcpStream::connect(at).expect("a listening port");
+
+    // One client always waits, so the queue is never empty.
+    let mut waiting = connect();
+    for _ in 0..=BACKLOG {
+        assert_eq!(gauge.get(), 0);
+        let accepted = std::mem::replace(&mut waiting, connect());
+        queue.accept().await.expect("a client");
+        SockRef::from(&accepted).set_linger(Some(Duration::ZERO)).expect("a socket"); // frees its port
+    }
+    assert_eq!(gauge.get(), 1);
+    queue.accept().await.expect("the last client");
+    assert!(queue_len(&queue, 100).await < 50);
+
+    tokio::time::pause();
+    assert!(tokio::time::timeout(2 * CALM_TIME, queue.accept()).await.is_err());
+    assert_eq!(gauge.get(), 0);
+    assert_eq!(queue_len(&queue, 100).await, 100);
+}
