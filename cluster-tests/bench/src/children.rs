@@ -6,7 +6,12 @@ use cluster_tests::real::process::wrapped_command;
 use super::{backend, bare_proxy};
 
 pub(super) async fn backend() -> anyhow::Result<Upstream> {
-    start(backend::NAME, &[], &["backend"]).await
+    wrapped_backend(&[]).await
+}
+
+/// Starts the backend through the command prefix `wrapper`.
+pub(super) async fn wrapped_backend(wrapper: &[String]) -> anyhow::Result<Upstream> {
+    start(backend::NAME, wrapper, &["backend"]).await
 }
 
 /// Starts the baseline proxy through the command prefix `wrapper`.

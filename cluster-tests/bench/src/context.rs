@@ -27,13 +27,15 @@ pub struct Size {
     pub(super) taken_over: usize,
     /// Duration of the overload.
     pub(super) overload: Duration,
+    /// Number of connections that are busy at once, after the overload.
+    pub(super) crowd: usize,
     /// Overrides each case's default cluster size.
     pub(super) nodes: Option<usize>,
 }
 
 impl Size {
     /// The full run. Approximate seconds per case: `calls` 90, `hops` 132, `cores` 144, `https` 90, `bodies` 146,
-    /// `streams` 123, `takeover` 60, `scaling` 36, `growth` 54, `overload` 70, and 100 for the rest.
+    /// `streams` 123, `takeover` 60, `scaling` 36, `growth` 54, `overload` 90, and 100 for the rest.
     pub const FULL: Size = Size {
         rounds: 5,
         few_rounds: 3,
@@ -44,6 +46,7 @@ impl Size {
         streams: 2_000,
         taken_over: 10_000,
         overload: Duration::from_secs(60),
+        crowd: 9_000,
         nodes: None,
     };
     /// A shorter run of about four minutes.
@@ -57,6 +60,7 @@ impl Size {
         streams: 500,
         taken_over: 2_500,
         overload: Duration::from_secs(10),
+        crowd: 2_700,
         nodes: None,
     };
     pub const SMOKE: Size = Size {
@@ -69,6 +73,7 @@ impl Size {
         streams: 50,
         taken_over: 100,
         overload: Duration::from_millis(200),
+        crowd: 90,
         nodes: None,
     };
 

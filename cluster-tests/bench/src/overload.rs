@@ -1,4 +1,4 @@
-//! The `overload` case: three nodes on one core get twice as many calls as they can answer.
+//! The `overload` case: three nodes and their backend, all on one core, get twice as many calls as they can answer.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ const EVENTS: [(&str, &str); 2] = [("parked", "leases lost"), ("died", "nodes co
 
 pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
     let _affinity = bench.cores.pin_to_load_core()?;
-    let backend = children::backend().await?;
+    // The load generator needs its whole core for the connections that it opens and abandons.
+    let backend = children::wrapped_backend(&bench.cores.taskset_prefix(CoreSet::OneCore)).await?;
     let config = owned::config(&owned::route(&backend.url));
     let cluster = nodes::plan(bench, CoreSet::OneCore, NODES, config).start().await?;
     let owners = scaling::owners(&cluster).await?;
@@ -43,28 +44,31 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     let memory_before = peak_memory_mib(&cluster)?;
 
     let time = bench.size.overload;
-    progress(&format!("{CASE}: the peak is {peak:.0}/s; offering {:.0}/s for {time:?}", peak * OVERLOAD));
+    let rate = peak * OVERLOAD;
+    progress(&format!("{CASE}: the peak is {peak:.0}/s; offering {rate:.0}/s for {time:?}"));
     let halfway = async {
         tokio::time::sleep(time / 2).await;
         peak_memory_mib(&cluster)
     };
-    let (tally, memory_halfway) = tokio::try_join!(flood::run(&owners, peak * OVERLOAD, time), halfway)?;
+    let (tally, memory_halfway) = tokio::try_join!(flood::run(&owners, rate, time), halfway)?;
     let memory = peak_memory_mib(&cluster)?;
     cluster.settled().await?;
 
     report_calls(&tally, peak, time, report);
+    row(report, "peak after the overload", "1/s", peak_rate(bench, &owners).await?);
     for (name, mib) in [("before", memory_before), ("halfway", memory_halfway), ("at the end", memory)] {
         row(report, &format!("highest resident memory of a node, {name}"), "MiB", mib);
     }
     let growth = memory / memory_halfway;
     goal(report, "highest memory, at the end / halfway", Goal::AtMost(MEMORY_GROWTH_GOAL), "x", growth);
+    measure_crowd(bench, &owners, peak, report).await;
     let events = count_events(&cluster).await?;
     for (((_, name), after), before) in EVENTS.iter().zip(events).zip(events_before) {
         goal(report, name, Goal::AtMost(0.0), "times", after - before);
     }
     goal(report, "sessions lost", Goal::AtMost(0.0), "sessions", count_lost(&owners).await?);
     report.note(format!(
-        "{CASE}: {NODES} nodes on one core, two of three calls forwarded; the peak is the rate over {PEAK_CONNECTIONS} \
+        "{CASE}: {NODES} nodes and their backend on one core, two of three calls forwarded; the peak is the rate over {PEAK_CONNECTIONS} \
          connections; then calls start on a fixed schedule for {time:?}, on a new connection if none is idle, and \
          close their connection after {:?} without a response",
         flood::DEADLINE
@@ -81,6 +85,21 @@ async fn peak_rate(bench: &Bench, owners: &[Owner]) -> anyhow::Result<f64> {
         rates.push(load.run(Pace::Closed { time: bench.size.measure }).await?.per_second());
     }
     Ok(Spread::new(rates).median())
+}
+
+/// Overloads the nodes with connected clients, which an accept queue can't hold back.
+async fn measure_crowd(bench: &Bench, owners: &[Owner], peak: f64, report: &mut Report) {
+    let name = format!("{} busy connections", bench.size.crowd);
+    let load = ClusterLoad::new(owners, bench.size.crowd, mixed::all_pairs);
+    let outcome = load.run(Pace::Closed { time: bench.size.overload / 4 }).await;
+    goal(report, &format!("{name}: failed runs"), Goal::AtMost(0.0), "runs", f64::from(outcome.is_err()));
+    match outcome {
+        Ok(outcome) => {
+            row(report, &format!("{name}: rate / peak"), "x", outcome.per_second() / peak);
+            row(report, &format!("{name}: p99"), "s", outcome.percentile(99).as_secs_f64());
+        }
+        Err(error) => report.note(format!("{CASE}, {name}: {}", format!("{error:#}").replace("\r\n", " "))),
+    }
 }
 
 fn report_calls(tally: &Tally, peak: f64, time: Duration, report: &mut Report) {
