@@ -11,6 +11,7 @@ use bytes::Bytes;
 use proto::id::Tag;
 use proto::wire::{CloseCode, EventNotice, Hello, HelloAck, Lane, StreamCode};
 use quinn::{Connection, ConnectionError, Incoming, VarInt};
+use quinn_proto::TransportErrorCode;
 use ringway_runtime::cores::CoreBalancer;
 use ringway_runtime::pin_in_place;
 use std::net::SocketAddr;
@@ -135,12 +136,40 @@ impl<H: Handler> PeerAcceptor<H> {
 /// Returns whether the handshake failed because one end rejected the other, as opposed to a network error.
 fn is_refusal(error: &ConnectionError) -> bool {
     match error {
-        ConnectionError::TransportError(_) | ConnectionError::ConnectionClosed(_) => true,
+        ConnectionError::TransportError(_) => true,
+        // A dialler that gives up, for example on an overloaded node, closes with this code.
+        ConnectionError::ConnectionClosed(close) => close.error_code != TransportErrorCode::APPLICATION_ERROR,
         ConnectionError::VersionMismatch
         | ConnectionError::ApplicationClosed(_)
         | ConnectionError::Reset
         | ConnectionError::TimedOut
         | ConnectionError::LocallyClosed
         | ConnectionError::CidsExhausted => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::SERVER_NAME;
+    use crate::test_support::endpoint;
+
+    /// Returns how a handshake fails at a node with secret 1, whose dialler has `secret`.
+    async fn handshake_error(secret: u8, gives_up: bool) -> ConnectionError {
+        let (a, b) = (endpoint("a", &[secret]), endpoint("b", &[1]));
+        let at = b.local_addr().expect("a bound socket");
+        let dialling = a.endpoint.connect_with(a.credentials().client.clone(), at, SERVER_NAME);
+        let mut dialling = Some(dialling.expect("a good address"));
+        let incoming = b.endpoint.accept().await.expect("an open endpoint");
+        dialling.take_if(|_| gives_up);
+        incoming.await.expect_err("a failed handshake")
+    }
+
+    #[tokio::test]
+    async fn abandoned_handshake_is_no_refusal() {
+        assert!(is_refusal(&handshake_error(2, false).await));
+        let abandoned = handshake_error(1, true).await;
+        assert!(matches!(abandoned, ConnectionError::ConnectionClosed(_)), "{abandoned:?}");
+        assert!(!is_refusal(&abandoned));
     }
 }

@@ -121,9 +121,9 @@ impl ControlSocket {
         let datagram = self.keys.read().seal(payload);
         if self.tunnels.send(to, None, &datagram) {
             self.traffic.sent.inc_by(datagram.len() as u64);
-        } else {
-            self.send_over_udp(to, &datagram);
         }
+        // Even beside a tunnel: an overloaded node opens one although UDP works, and the tunnel's task has no priority.
+        self.send_over_udp(to, &datagram);
         Ok(())
     }
 
@@ -387,6 +387,17 @@ mod tests {
     async fn rejects_oversized_payload() {
         let ((peers, addr, _inbox), len) = (bind("a"), CONTROL_LEN_MAX + 1);
         assert_eq!(peers.send_control(addr, &vec![1; len]), Err(ControlTooLong { len }));
+    }
+
+    #[tokio::test]
+    async fn stalled_tunnel_does_not_delay_control_messages() {
+        let (a, ..) = bind("a");
+        let (_b, to, mut inbox) = bind("b");
+        let (_registration, mut stalled) = a.bound.tunnels.add(to);
+        a.send_control(to, b"beat").expect("a short payload");
+        let received = tokio::time::timeout(crate::test_support::TEST_TIMEOUT, inbox.recv()).await;
+        assert_eq!(received.expect("a datagram").expect("an open inbox").1, "beat");
+        assert!(stalled.try_recv().is_ok(), "the tunnel gets a copy, in case UDP is blocked");
     }
 
     #[test]
