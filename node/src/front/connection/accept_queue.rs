@@ -22,12 +22,15 @@ const SHORT_BACKLOG: u32 = 16;
 /// Connections accepted before other tasks get to run. Below tokio's budget of 128 operations, at which a full queue
 /// would look empty.
 const BATCH_LEN: u32 = 64;
+/// A TLS handshake can cost as much as twenty calls.
+const TLS_BATCH_LEN: u32 = 4;
 /// An overload ends when the short queue has not been full for this long.
 const CALM_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct AcceptQueue {
     listener: TcpListener,
+    batch_len: u32,
     detector: OverloadDetector,
     /// 1 during an overload.
     overloaded: Gauge,
@@ -35,13 +38,14 @@ pub(super) struct AcceptQueue {
 
 impl AcceptQueue {
     /// `listener` must have a queue of [`BACKLOG`].
-    pub(super) fn new(listener: TcpListener, overloaded: Gauge) -> Self {
-        Self { listener, detector: OverloadDetector::default(), overloaded }
+    pub(super) fn new(listener: TcpListener, is_tls: bool, overloaded: Gauge) -> Self {
+        let batch_len = if is_tls { TLS_BATCH_LEN } else { BATCH_LEN };
+        Self { listener, batch_len, detector: OverloadDetector::default(), overloaded }
     }
 
     /// Accepts the next connection. Cancel safe.
     pub(super) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        if self.detector.is_batch_complete() {
+        if self.detector.is_batch_complete(self.batch_len) {
             tokio::task::yield_now().await;
         }
         let accepted = match poll_fn(|cx| Poll::Ready(self.listener.poll_accept(cx))).await {
@@ -113,8 +117,8 @@ impl OverloadDetector {
     /// Returns whether other tasks should run before the next accept. During an overload they run after every accept,
     /// so that the number of clients grows only while the node has time for them. The long queue is emptied in batches
     /// first, because no new client can connect until then.
-    fn is_batch_complete(&self) -> bool {
-        let len = if self.is_overloaded() && self.old_queued == 0 { 1 } else { BATCH_LEN };
+    fn is_batch_complete(&self, batch_len: u32) -> bool {
+        let len = if self.is_overloaded() && self.old_queued == 0 { 1 } else { batch_len };
         self.streak > 0 && self.streak.is_multiple_of(len)
     }
 

@@ -8,9 +8,9 @@ use super::long_lived::LentSocket;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
 use super::{fast_path, long_lived};
-use hyper::StatusCode;
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
+use hyper::{StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
@@ -149,7 +149,7 @@ impl Listener {
         let Port::Open(listener) = std::mem::replace(&mut self.port, Port::Closed) else {
             return Box::pin(async {});
         };
-        let mut queue = AcceptQueue::new(listener, self.overloaded.clone());
+        let mut queue = AcceptQueue::new(listener, self.tls.is_some(), self.overloaded.clone());
         let mut stop = pin!(stop);
         let connections = GracefulShutdown::new();
         let tasks = TaskTracker::new();
@@ -412,7 +412,10 @@ where
                     Ok(answering) => answering.await,
                     Err(full) => EarlyReject::Full(full).to_response(),
                 };
-                let response = attach_guard(response, guard);
+                let mut response = attach_guard(response, guard);
+                if version == Version::HTTP_10 {
+                    response = response.map(|body| lender.reset_on_error(body));
+                }
                 Ok::<hyper::Response<_>, Infallible>(lender.divert_long_lived(version, response).await.into())
             }
         });
@@ -443,4 +446,34 @@ async fn tls_handshake(
         return Err(io::Error::other("it does not speak TLS"));
     }
     tls.accept(paced).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::front::connection::table::tests::limits;
+    use ringway_http::body::{BodyError, poll_body, with_prefix};
+    use std::task::Poll;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// Reads an HTTP/1.0 response of unknown length, whose body ends with `error` or else cleanly.
+    async fn read_http_1_0(error: Option<BodyError>) -> io::Result<String> {
+        let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None).await?;
+        let mut client = TcpStream::connect(listener.addr).await?;
+        let respond = move |_, _, _| async move {
+            Response::new(with_prefix("start".into(), poll_body(move |_| Poll::Ready(error.map(Err)))))
+        };
+        tokio::spawn(listener.run(respond, CancellationToken::new()));
+        client.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+        let mut response = String::new();
+        client.read_to_string(&mut response).await?;
+        Ok(response)
+    }
+
+    #[tokio::test]
+    async fn truncated_http_1_0_response_resets_the_connection() {
+        assert!(read_http_1_0(None).await.expect("a whole response").ends_with("\r\n\r\nstart"));
+        let truncated = read_http_1_0(Some(BodyError::Upstream)).await;
+        assert_eq!(truncated.expect_err("a reset").kind(), io::ErrorKind::ConnectionReset);
+    }
 }

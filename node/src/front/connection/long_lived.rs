@@ -9,6 +9,7 @@ use http_body_util::BodyExt;
 use hyper::header::{self, HeaderValue};
 use hyper::{StatusCode, Version};
 use hyper_util::rt::TokioIo;
+use ringway_http::body::{BodyStream, Stage, StageEffect};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
@@ -54,6 +55,20 @@ impl LentSocket {
         *self.diverted.locked() = Some(response);
         self.found_long_lived.notify_one();
         std::future::pending().await
+    }
+
+    /// Resets the connection if `body` fails. An HTTP/1.0 response may end with its connection, so a normal close would
+    /// make a truncated body look complete.
+    pub(in crate::front) fn reset_on_error(self: &Arc<Self>, body: BodyStream) -> BodyStream {
+        struct ResetOnError(Arc<LentSocket>);
+        impl Stage for ResetOnError {
+            const EFFECT: StageEffect = StageEffect::Observes;
+
+            fn on_error(&mut self) {
+                self.0.socket.locked().reset_on_close();
+            }
+        }
+        body.through(ResetOnError(self.clone()))
     }
 
     /// Completes when there is a long-lived response. The caller must then drop hyper's connection.

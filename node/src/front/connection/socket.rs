@@ -66,6 +66,14 @@ impl Socket {
         self.pushed_back = read;
     }
 
+    /// Makes dropping the socket reset the connection.
+    pub(in crate::front) fn reset_on_close(&self) {
+        match &self.kind {
+            SocketKind::Plain(tcp) => tcp.reset_on_close(),
+            SocketKind::Tls(tls) => tls.get_ref().0.reset_on_close(),
+        }
+    }
+
     fn record_prefix(&mut self, data: &[u8]) {
         for byte in data.iter().take(self.prefix.len() - self.prefix_len) {
             self.prefix[self.prefix_len] = *byte;
@@ -166,6 +174,10 @@ impl SendTimeoutStream {
         }
     }
 
+    fn reset_on_close(&self) {
+        let _ = SockRef::from(&self.tcp).set_linger(Some(Duration::ZERO));
+    }
+
     /// Starts, stops or checks the send timeout after a write attempt.
     fn check_stall<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
@@ -177,8 +189,7 @@ impl SendTimeoutStream {
         if stall_timer.as_mut().poll(cx).is_pending() {
             return Poll::Pending;
         }
-        // Reset, so that the kernel drops the unsent data, too.
-        let _ = SockRef::from(&self.tcp).set_linger(Some(Duration::ZERO));
+        self.reset_on_close(); // so that the kernel drops the unsent data, too
         tracing::debug!(?time, "send_timeout exceeded: the client stopped reading; connection closed");
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }

@@ -182,7 +182,7 @@ impl Front {
             headers.remove(header::EXPECT);
             guard.mark_complete().map_err(Rejection::ConnectionLimit)?; // the body is streamed
             let affinity = routed_request::keyed_affinity(route, &target, &headers, Caller::Anyone);
-            let (body, client) = streamed_payload(wish, &mut headers, body);
+            let (body, client) = plain_payload(wish, &mut headers, body);
             return Ok(ParsedRequest {
                 request: routed(affinity, RequestKind::NotRepeatable, Caller::Anyone, target, headers, body),
                 calls: Calls::None,
@@ -365,19 +365,23 @@ impl Front {
     }
 }
 
-/// Returns the streamed body of a non-MCP request, and the client's connection if it requests an upgrade.
-fn streamed_payload(
+/// Returns the body of a non-MCP request, and the client's connection if it requests an upgrade.
+fn plain_payload(
     wish: Option<(UpgradeRequest, BodyStream)>,
     headers: &mut Headers,
     body: IncomingBody,
 ) -> (RequestBody, Option<UpgradeClient>) {
-    match wish {
-        Some((UpgradeRequest { protocol, client }, coming)) => {
+    match (wish, body) {
+        (Some((UpgradeRequest { protocol, client }, coming)), _) => {
             upgrade::set_headers(headers, protocol);
             (RequestBody::streaming(coming), Some(client))
         }
-        None if body.is_end_stream() => (RequestBody::Buffered(Bytes::new()), None),
-        None => (RequestBody::streaming(body.map_err(|_| BodyError::Client).into_body_stream()), None),
+        // Unlike a stream, this body can go to another node if the first one declines the request.
+        (None, IncomingBody::Buffered(body)) => (RequestBody::Buffered(body), None),
+        (None, body) if body.is_end_stream() => (RequestBody::Buffered(Bytes::new()), None),
+        (None, body) => {
+            (RequestBody::streaming(body.map_err(|_| BodyError::Client).into_body_stream()), None)
+        }
     }
 }
 
@@ -410,6 +414,12 @@ pub(super) fn parse(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_plain_body_can_be_sent_again() {
+        let (body, _) = plain_payload(None, &mut Headers::new(), IncomingBody::Buffered("form".into()));
+        assert!(body.take().is_some() && body.take().is_some());
+    }
 
     #[test]
     fn detects_dot_segments_in_any_encoding() {

@@ -5,7 +5,7 @@ impl OverloadDetector {
     /// Accepts `count` connections in a row. Returns how often other tasks run in between.
     fn accept_streak(&mut self, count: u32, now: Instant) -> usize {
         let accept = |_: &u32| {
-            let has_yielded = self.is_batch_complete();
+            let has_yielded = self.is_batch_complete(BATCH_LEN);
             self.record_accept(now);
             has_yielded
         };
@@ -76,7 +76,7 @@ async fn queue_is_short_only_during_an_overload() {
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let at = socket.local_addr().expect("an address");
     let gauge = Gauge::default();
-    let mut queue = AcceptQueue::new(socket.listen(BACKLOG).expect("a listener"), gauge.clone());
+    let mut queue = AcceptQueue::new(socket.listen(BACKLOG).expect("a listener"), false, gauge.clone());
     let connect = || std::net::TcpStream::connect(at).expect("a listening port");
 
     // One client always waits, so the queue is never empty.
