@@ -170,9 +170,11 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
 
     let [local] = meter.count(&calls[0], CONNECTIONS, [ENTRY]).await?;
     let [streamed] = meter.count(&calls[1], CONNECTIONS, [ENTRY]).await?;
-    let [entry, owner] = meter.count(&calls[2], CONNECTIONS, [ENTRY, OWNER]).await?;
     let [local_alone] = meter.count(&calls[0], 1, [ENTRY]).await?;
     let [entry_alone, owner_alone] = meter.count(&calls[2], 1, [ENTRY, OWNER]).await?;
+    // Last, when the single calls have lowered QUIC's round-trip estimate. With the estimate from before the clocks slowed
+    // down, pacing would delay a batch for many seconds.
+    let [entry, owner] = meter.count(&calls[2], CONNECTIONS, [ENTRY, OWNER]).await?;
     check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;
     let both = entry.plus(&owner);
 
