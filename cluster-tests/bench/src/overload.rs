@@ -94,10 +94,7 @@ async fn measure_crowd(bench: &Bench, owners: &[Owner], peak: f64, report: &mut 
     let outcome = load.run(Pace::Closed { time: bench.size.overload / 4 }).await;
     goal(report, &format!("{name}: failed runs"), Goal::AtMost(0.0), "runs", f64::from(outcome.is_err()));
     match outcome {
-        Ok(outcome) => {
-            row(report, &format!("{name}: rate / peak"), "x", outcome.per_second() / peak);
-            row(report, &format!("{name}: p99"), "s", outcome.percentile(99).as_secs_f64());
-        }
+        Ok(outcome) => row(report, &format!("{name}: rate / peak"), "x", outcome.per_second() / peak),
         Err(error) => report.note(format!("{CASE}, {name}: {}", format!("{error:#}").replace("\r\n", " "))),
     }
 }
