@@ -48,12 +48,20 @@ impl AcceptQueue {
         if self.detector.is_batch_complete(self.batch_len) {
             tokio::task::yield_now().await;
         }
-        let accepted = match poll_fn(|cx| Poll::Ready(self.listener.poll_accept(cx))).await {
-            Poll::Ready(accepted) => accepted,
-            Poll::Pending => self.wait_for_client().await,
+        let accepted = match self.try_accept().await {
+            Some(accepted) => accepted,
+            None => self.wait_for_client().await,
         }?;
         self.update(|detector| detector.record_accept(Instant::now()));
         Ok(accepted)
+    }
+
+    /// Accepts a queued connection without yielding. Returns `None` if the queue is empty or tokio's budget is spent.
+    pub(super) async fn try_accept(&self) -> Option<io::Result<(TcpStream, SocketAddr)>> {
+        match poll_fn(|cx| Poll::Ready(self.listener.poll_accept(cx))).await {
+            Poll::Ready(accepted) => Some(accepted),
+            Poll::Pending => None,
+        }
     }
 
     async fn wait_for_client(&mut self) -> io::Result<(TcpStream, SocketAddr)> {

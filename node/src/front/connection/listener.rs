@@ -165,21 +165,31 @@ impl Listener {
             tasks: tasks.clone(),
         });
         let keepalive = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(3);
+        let mut has_stopped = false;
         loop {
-            let (stream, from) = tokio::select! {
+            let accepted = if has_stopped {
                 // Accept queued connections first: closing the listener would reset them.
-                biased;
-                accepted = queue.accept() => match accepted {
-                    Ok((stream, from)) => (stream, from.ip()),
-                    Err(error) => {
-                        // Probably out of file descriptors, which may be freed shortly.
-                        tracing::warn!(%error, "can't accept a connection");
-                        table.shed_connection();
-                        tokio::time::sleep(Duration::from_millis(50)).await;
+                let Some(accepted) = queue.try_accept().await else { break };
+                accepted
+            } else {
+                tokio::select! {
+                    biased;
+                    accepted = queue.accept() => accepted,
+                    _ = &mut stop => {
+                        has_stopped = true;
                         continue;
                     }
-                },
-                _ = &mut stop => break,
+                }
+            };
+            let (stream, from) = match accepted {
+                Ok((stream, from)) => (stream, from.ip()),
+                Err(error) => {
+                    // Probably out of file descriptors, which may be freed shortly.
+                    tracing::warn!(%error, "can't accept a connection");
+                    table.shed_connection();
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    continue;
+                }
             };
             self.accepted.inc();
             let _ = stream.set_nodelay(true);
@@ -468,6 +478,17 @@ mod tests {
         let mut response = String::new();
         client.read_to_string(&mut response).await?;
         Ok(response)
+    }
+
+    #[tokio::test]
+    async fn stop_between_batches_still_accepts_queued_connections() {
+        let mut listener = bind(([127, 0, 0, 1], 0).into(), limits(200, None), None).await.expect("a port");
+        let connect = |_| std::net::TcpStream::connect(listener.addr).expect("a listening port");
+        let _clients: Vec<_> = (0..100).map(connect).collect();
+        let accepted = listener.accepted.clone();
+        let stop = std::future::poll_fn(|_| if accepted.get() > 0 { Poll::Ready(()) } else { Poll::Pending });
+        drop(listener.accept_until(|_, _, _| std::future::pending(), stop).await);
+        assert_eq!(accepted.get(), 100);
     }
 
     #[tokio::test]
