@@ -98,13 +98,16 @@ impl Expect {
 /// Bytes of an unexpected response body to quote in the error.
 const QUOTED_BYTES: usize = 1_000;
 
-/// A load on one address. Each connection repeats its own request.
+/// A load on one address, with one connection per request.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
     pub(super) at: SocketAddr,
     /// Set if the clients use TLS.
     pub(super) trust: Option<TlsOptions>,
-    pub(super) requests: Vec<Arc<[u8]>>,
+    pub(super) requests: Arc<[Arc<[u8]>]>,
+    /// Whether each connection sends all requests in turn, instead of repeating its own. In a closed loop, fast requests
+    /// would otherwise be sent more often than slow ones.
+    pub(super) rotates: bool,
     pub(super) expect: Expect,
 }
 
@@ -154,7 +157,14 @@ impl Outcome {
 
 impl Load {
     pub(super) fn new_sessions(at: SocketAddr) -> Load {
-        Load { at, trust: None, requests: vec![initialize(at); CONNECTIONS], expect: Expect::NewSession }
+        let requests = vec![initialize(at); CONNECTIONS].into();
+        Load { at, trust: None, requests, rotates: false, expect: Expect::NewSession }
+    }
+
+    /// Returns the endless requests of the connection with this index.
+    pub(super) fn requests_of(&self, connection: usize) -> impl Iterator<Item = Arc<[u8]>> + use<> {
+        let (requests, step) = (self.requests.clone(), usize::from(self.rotates));
+        (0..).map(move |sent| requests[(connection + sent * step) % requests.len()].clone())
     }
 
     /// Runs the load over new connections.
@@ -165,7 +175,7 @@ impl Load {
     /// Opens one connection per request.
     pub(super) async fn connect(&self) -> anyhow::Result<Vec<Client>> {
         let mut clients = Vec::with_capacity(self.requests.len());
-        for _ in &self.requests {
+        for _ in 0..self.requests.len() {
             clients.push(Client::connect_with_tls(self.at, self.trust.as_ref()).await?);
         }
         Ok(clients)
@@ -176,22 +186,22 @@ impl Load {
         let count = clients.len() as u32;
         let begin = Instant::now();
         let mut running = JoinSet::new();
-        for (turn, (client, request)) in (0..).zip(clients.into_iter().zip(&self.requests)) {
-            let request = request.clone();
+        for (turn, client) in (0..).zip(clients) {
+            let calls = self.requests_of(turn as usize);
             let expect = self.expect;
             match pace {
                 Pace::Closed { time } => {
-                    running.spawn(closed_loop(client, request, expect, begin + time, u64::MAX))
+                    running.spawn(closed_loop(client, calls, expect, begin + time, u64::MAX))
                 }
                 Pace::Counted { requests } => {
                     let share = requests / u64::from(count)
                         + u64::from(u64::from(turn) < requests % u64::from(count));
-                    running.spawn(closed_loop(client, request, expect, begin + COUNTED_TIMEOUT, share))
+                    running.spawn(closed_loop(client, calls, expect, begin + COUNTED_TIMEOUT, share))
                 }
                 Pace::Open { per_second, time } => {
                     let every = Duration::from_secs(1) * count / per_second;
                     let first = begin + every * turn / count;
-                    running.spawn(open_loop(client, request, expect, first, every, begin + time))
+                    running.spawn(open_loop(client, calls, expect, first, every, begin + time))
                 }
             };
         }
@@ -205,13 +215,16 @@ const COUNTED_TIMEOUT: Duration = Duration::from_secs(300);
 
 async fn closed_loop(
     mut client: Client,
-    request: Arc<[u8]>,
+    mut requests: impl Iterator<Item = Arc<[u8]>>,
     expect: Expect,
     end: Instant,
     count: u64,
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::default();
-    while outcome.answered < count && Instant::now() < end {
+    while outcome.answered < count
+        && Instant::now() < end
+        && let Some(request) = requests.next()
+    {
         expect.check(&client.exchange(&request).await?)?;
         outcome.answered += 1;
     }
@@ -220,7 +233,7 @@ async fn closed_loop(
 
 async fn open_loop(
     mut client: Client,
-    request: Arc<[u8]>,
+    mut requests: impl Iterator<Item = Arc<[u8]>>,
     expect: Expect,
     first: Instant,
     every: Duration,
@@ -228,7 +241,9 @@ async fn open_loop(
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::default();
     let mut due = first;
-    while due < end {
+    while due < end
+        && let Some(request) = requests.next()
+    {
         let is_late = Instant::now() > due;
         if !is_late {
             tokio::time::sleep_until(due).await;

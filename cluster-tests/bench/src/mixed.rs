@@ -1,5 +1,4 @@
-//! A load on a whole cluster, with equally many connections for each pair of entry node and owner, like random
-//! balancing.
+//! A load on a whole cluster, with equally many calls for each pair of entry node and owner, like random balancing.
 
 use std::net::SocketAddr;
 
@@ -14,7 +13,7 @@ pub(super) struct ClusterLoad(Vec<Load>);
 pub(super) type Owner = (SocketAddr, Vec<String>);
 
 impl ClusterLoad {
-    /// Spreads `connections` evenly over the pairs of entry node and owner that `include` accepts.
+    /// Spreads `connections` evenly over the entry nodes. Each connection calls the owners that `include` accepts in turn.
     pub(super) fn new(
         owners: &[Owner],
         connections: usize,
@@ -26,10 +25,12 @@ impl ClusterLoad {
         let load = |at: SocketAddr| Load {
             at,
             trust: None,
-            requests: pairs(at)
-                .flat_map(|(_, sessions)| sessions.iter().cycle().take(each))
-                .map(|session| load::call(at, session))
+            requests: (0..each)
+                .flat_map(|turn| {
+                    pairs(at).map(move |(_, sessions)| load::call(at, &sessions[turn % sessions.len()]))
+                })
                 .collect(),
+            rotates: true,
             expect: Expect::AnyCallResult,
         };
         ClusterLoad(owners.iter().map(|(entry, _)| load(*entry)).collect())
@@ -59,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spreads_connections_evenly_over_pairs() {
+    fn every_connection_calls_the_owners_equally_often() {
         let owner = |port| (SocketAddr::from(([127, 0, 0, 1], port)), vec![format!("s{port}")]);
         let owners = [owner(1), owner(2), owner(3)];
         let counts = |include| -> Vec<usize> {
@@ -67,9 +68,12 @@ mod tests {
         };
         assert_eq!(counts(all_pairs), [6, 6, 6]);
         assert_eq!(counts(forwarded_pairs), [6, 6, 6]);
-        let of_first = &ClusterLoad::new(&owners, 18, all_pairs).0[0].requests;
-        let whose =
-            |id: &str| of_first.iter().filter(|text| String::from_utf8_lossy(text).contains(id)).count();
-        assert_eq!(["s1\r", "s2\r", "s3\r"].map(whose), [2, 2, 2]);
+        let load = &ClusterLoad::new(&owners, 18, all_pairs).0[0];
+        for connection in 0..6 {
+            let sent: Vec<_> = load.requests_of(connection).take(9).collect();
+            let whose =
+                |id: &str| sent.iter().filter(|text| String::from_utf8_lossy(text).contains(id)).count();
+            assert_eq!(["s1\r", "s2\r", "s3\r"].map(whose), [3, 3, 3]);
+        }
     }
 }

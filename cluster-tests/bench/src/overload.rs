@@ -39,13 +39,14 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     let config = owned::config(&owned::route(&backend.url));
     let cluster = nodes::plan(bench, CoreSet::OneCore, NODES, config).start().await?;
     let owners = scaling::owners(&cluster).await?;
-    let peak = peak_rate(bench, &owners).await?;
+    let rates_before = saturated_rates(bench, &owners).await?;
+    let peak_before = Spread::new(rates_before.clone()).median();
     let events_before = count_events(&cluster).await?;
     let memory_before = peak_memory_mib(&cluster)?;
 
     let time = bench.size.overload;
-    let rate = peak * OVERLOAD;
-    progress(&format!("{CASE}: the peak is {peak:.0}/s; offering {rate:.0}/s for {time:?}"));
+    let rate = peak_before * OVERLOAD;
+    progress(&format!("{CASE}: the peak is {peak_before:.0}/s; offering {rate:.0}/s for {time:?}"));
     let halfway = async {
         tokio::time::sleep(time / 2).await;
         peak_memory_mib(&cluster)
@@ -54,8 +55,17 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     let memory = peak_memory_mib(&cluster)?;
     cluster.settled().await?;
 
+    let rates_after = saturated_rates(bench, &owners).await?;
+    // A shared machine's speed drifts, so the peak comes from both sides of the overload.
+    let peak = Spread::new([&rates_before[..], &rates_after].concat()).median();
+    for (name, rates) in
+        [("peak, before the overload", rates_before), ("peak, after the overload", rates_after)]
+    {
+        report.row(Figure::new(CASE, "", name, "1/s"), RINGWAY, Spread::new(rates));
+    }
+    let offered = tally.offered() as f64 / time.as_secs_f64();
+    goal(report, "offered load / peak before", Goal::AtLeast(OFFERED_GOAL), "x", offered / peak_before);
     report_calls(&tally, peak, time, report);
-    row(report, "peak after the overload", "1/s", peak_rate(bench, &owners).await?);
     for (name, mib) in [("before", memory_before), ("halfway", memory_halfway), ("at the end", memory)] {
         row(report, &format!("highest resident memory of a node, {name}"), "MiB", mib);
     }
@@ -68,23 +78,23 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     }
     goal(report, "sessions lost", Goal::AtMost(0.0), "sessions", count_lost(&owners).await?);
     report.note(format!(
-        "{CASE}: {NODES} nodes and their backend on one core, two of three calls forwarded; the peak is the rate over {PEAK_CONNECTIONS} \
-         connections; then calls start on a fixed schedule for {time:?}, on a new connection if none is idle, and \
-         close their connection after {:?} without a response",
+        "{CASE}: {NODES} nodes and their backend on one core, two of three calls forwarded; the peak is the median rate \
+         over {PEAK_CONNECTIONS} connections, before and after the overload; in the overload, calls start on a fixed schedule for {time:?}, \
+         on a new connection if none is idle, and close their connection after {:?} without a response",
         flood::DEADLINE
     ));
     Ok(())
 }
 
-/// Returns the median rate of calls per second at saturation.
-async fn peak_rate(bench: &Bench, owners: &[Owner]) -> anyhow::Result<f64> {
+/// Returns the calls per second of each round at saturation.
+async fn saturated_rates(bench: &Bench, owners: &[Owner]) -> anyhow::Result<Vec<f64>> {
     let load = ClusterLoad::new(owners, PEAK_CONNECTIONS, mixed::all_pairs);
     load.run(Pace::Closed { time: bench.size.warm_up }).await?;
     let mut rates = Vec::new();
-    for _ in 0..bench.size.few_rounds {
+    for _ in 0..2 * bench.size.rounds {
         rates.push(load.run(Pace::Closed { time: bench.size.measure }).await?.per_second());
     }
-    Ok(Spread::new(rates).median())
+    Ok(rates)
 }
 
 /// Overloads the nodes with connected clients, which an accept queue can't hold back.
@@ -110,7 +120,6 @@ fn report_calls(tally: &Tally, peak: f64, time: Duration, report: &mut Report) {
     ] {
         row(report, name, "1/s", rate(calls));
     }
-    goal(report, "offered load / peak", Goal::AtLeast(OFFERED_GOAL), "x", rate(tally.offered()) / peak);
     goal(report, "goodput / peak", Goal::AtLeast(GOODPUT_GOAL), "x", rate(tally.good) / peak);
     if let Some(error) = &tally.first_failure {
         report.note(format!("{CASE}: the first error was: {}", format!("{error:#}").replace("\r\n", " ")));

@@ -200,7 +200,7 @@ impl Peer {
     fn load(&self, len: usize, request: impl Fn(&str) -> std::sync::Arc<[u8]>) -> Load {
         let requests = self.sessions.iter().map(|session| request(session)).collect();
         let expect = Expect::CallResult { len, hops: self.hops };
-        Load { at: self.address, trust: self.trust.clone(), requests, expect }
+        Load { at: self.address, trust: self.trust.clone(), requests, rotates: false, expect }
     }
 }
 
