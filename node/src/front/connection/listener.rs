@@ -1,30 +1,18 @@
-//! Accepts connections and serves HTTP/1.1 and HTTP/2 on one address, with TLS (by ALPN) or without (by prior
-//! knowledge). [`table`](super::table) decides which connections are admitted or evicted.
+//! Listens on one address, and hands each connection to a core. [`table`](super::table) decides which connections are
+//! admitted or evicted.
 
 use super::accept_queue::{AcceptQueue, BACKLOG};
-use super::early_reject::{EarlyReject, discard_input};
-use super::fast_path::{FastPathExit, PARTIAL_REQUEST_TIMEOUT};
-use super::long_lived::LentSocket;
-use super::socket::{SendTimeoutStream, Socket};
-use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
-use super::{fast_path, long_lived};
-use hyper::body::{Body, Incoming};
-use hyper::service::service_fn;
-use hyper::{StatusCode, Version};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
-use hyper_util::server::conn::auto;
-use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use super::server::Server;
+use super::table::{ConnectionTable, RequestGuard};
+use hyper_util::server::graceful::GracefulShutdown;
 use ringway_config::Limits;
-use ringway_http::body::with_guard;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
-use ringway_http::tls::server;
 use ringway_http::tls::server::ServerTls;
-use ringway_runtime::cores::{CoreBalancer, PerCore};
-use ringway_runtime::{PollOnWake, out_of_line, sys};
+use ringway_runtime::cores::CoreBalancer;
+use ringway_runtime::sys;
 use ringway_telemetry::{Counter, Gauge};
 use socket2::{SockRef, TcpKeepalive};
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -35,29 +23,11 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Head size at which hyper itself responds 431, without a body. Twice [`ringway_http::request::HEAD_LEN_MAX`], so that
-/// moderately oversized heads get a response that states the reason.
-const HEADERS_LEN_MAX: usize = 2 * ringway_http::request::HEAD_LEN_MAX;
-/// Idle timeout of a connection. It exceeds the 60 s of balancers, which must close first: a request sent into a
-/// closing connection is reset.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// HTTP/2 pings detect clients that vanish without closing.
-const PING_EVERY: Duration = Duration::from_secs(20);
-const PONG_TIME_MAX: Duration = Duration::from_secs(20);
 /// TCP keepalive detects a dead client after 30 s, so that a sleeping laptop does not hold its session.
 const PROBE_AFTER: Duration = Duration::from_secs(15);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// Time for a client that connected just before the port closed to send its request.
 const ACCEPT_GRACE: Duration = Duration::from_millis(100);
-/// Concurrent requests per HTTP/2 connection.
-const STREAMS_MAX: u32 = 1_024;
-/// Limit on streams that an HTTP/2 client resets before they are accepted ("rapid reset", CVE-2023-44487). Leaving a
-/// web page resets a few dozen.
-const RESETS_MAX: usize = 64;
-/// Limit on protocol errors per HTTP/2 connection (CVE-2025-8671).
-const ERRORS_MAX: usize = 64;
-/// Send buffer per HTTP/2 response.
-const SEND_BUFFER_LEN: usize = 64 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct Listener {
@@ -155,15 +125,7 @@ impl Listener {
         let tasks = TaskTracker::new();
         let table = &self.table;
         let least_loaded = CoreBalancer::default();
-        let shared = Arc::new(ListenerShared {
-            http_builder: http_builder(),
-            handler,
-            table: table.clone(),
-            tls: self.tls.clone(),
-            stop: CancellationToken::new(),
-            closing: PerCore::default(),
-            tasks: tasks.clone(),
-        });
+        let server = Arc::new(Server::new(handler, table.clone(), self.tls.clone(), tasks.clone()));
         let keepalive = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(3);
         let mut has_stopped = false;
         loop {
@@ -195,7 +157,7 @@ impl Listener {
             let _ = stream.set_nodelay(true);
             let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
             let permit = table.admit(from).unwrap_or_else(|full| table.reject(from, full));
-            let shared = shared.clone();
+            let server = server.clone();
             let watcher = connections.watcher();
             let token = tasks.token();
             // A socket is tied to the runtime that registered it.
@@ -203,7 +165,7 @@ impl Listener {
                 Ok(stream) => least_loaded.spawn(move || async move {
                     let _token = token;
                     match TcpStream::from_std(stream) {
-                        Ok(stream) => shared.serve_connection(stream, from, permit, watcher).await,
+                        Ok(stream) => server.serve_connection(stream, from, permit, watcher).await,
                         Err(error) => tracing::warn!(%error, "can't serve a connection"),
                     }
                 }),
@@ -212,250 +174,15 @@ impl Listener {
             table.wait_reject_capacity().await;
         }
         drop(queue); // new clients are refused at once and try another node
-        shared.stop.cancel();
+        server.limit_handshakes();
         Box::pin(async move {
             tokio::time::sleep(ACCEPT_GRACE).await;
-            shared.closing.iter().for_each(CancellationToken::cancel);
+            server.close_when_idle();
             connections.shutdown().await;
             tasks.close();
             tasks.wait().await;
         })
     }
-}
-
-/// Returns hyper's settings for all connections of a listener.
-fn http_builder() -> auto::Builder<TokioExecutor> {
-    let mut http_builder = auto::Builder::new(TokioExecutor::new());
-    http_builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
-        .max_buf_size(HEADERS_LEN_MAX);
-    http_builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_header_list_size(HEADERS_LEN_MAX as u32)
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_pending_accept_reset_streams(RESETS_MAX)
-        .max_local_error_reset_streams(ERRORS_MAX)
-        .max_send_buf_size(SEND_BUFFER_LEN)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PONG_TIME_MAX);
-    http_builder
-}
-
-/// State shared by all connections of a listener.
-struct ListenerShared<F> {
-    http_builder: auto::Builder<TokioExecutor>,
-    handler: F,
-    table: Arc<ConnectionTable>,
-    tls: Option<ServerTls>,
-    stop: CancellationToken,
-    /// Tells connections to close after their requests in flight.
-    closing: PerCore<CancellationToken>,
-    tasks: TaskTracker,
-}
-
-impl<F, Fut> ListenerShared<F>
-where
-    F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Response> + Send + 'static,
-{
-    /// Serves one connection until it ends, is evicted, or is handed to [`long_lived`].
-    async fn serve_connection(
-        self: Arc<Self>,
-        stream: TcpStream,
-        from: IpAddr,
-        permit: ConnectionPermit,
-        watcher: Watcher,
-    ) {
-        let handle = permit.handle(self.tls.is_some());
-        let closes = permit.must_close();
-        let limits = self.table.limits();
-        let too_long = tokio::time::sleep(limits.header_time_max);
-        tokio::pin!(closes, too_long);
-        let mut closes = PollOnWake::new(closes);
-        let paced = SendTimeoutStream::new(stream, limits.send_time_max);
-        let mut socket = match &self.tls {
-            None => Socket::plain(paced, permit),
-            Some(tls) => {
-                let shaken = tokio::select! {
-                    biased;
-                    shaken = out_of_line(|| tls_handshake(tls, paced)) => shaken,
-                    () = &mut closes => return,
-                    () = &mut too_long => return,
-                    () = self.handshake_grace_over() => return,
-                };
-                match shaken {
-                    Ok(tls) => Socket::tls(tls, permit),
-                    Err(error) => return tracing::debug!(%from, %error, "TLS handshake with a client failed"),
-                }
-            }
-        };
-        let header_timeout = async {
-            too_long.await;
-            if handle.has_been_used() {
-                std::future::pending().await
-            }
-        };
-        tokio::pin!(header_timeout);
-        let mut header_timeout = PollOnWake::new(header_timeout);
-        let left = tokio::select! {
-            // Read data that arrived in time first, however late this task runs.
-            biased;
-            left = self.serve_fast_path(&mut socket, from, &handle) => Some(left),
-            () = &mut closes => return,
-            () = &mut header_timeout => None,
-        };
-        let read = match left {
-            Some(FastPathExit::Hyper(read)) => read,
-            Some(FastPathExit::Closed) => return,
-            // A separate task needs less memory.
-            Some(FastPathExit::LongLived(response)) => {
-                return drop(self.tasks.spawn(long_lived::serve(socket, response)));
-            }
-            None if socket.speaks_http_1() => {
-                return out_of_line(|| handle.close_after(EarlyReject::SlowHead.send(socket))).await;
-            }
-            None => return,
-        };
-        socket.unread(read);
-        let lent = LentSocket::new(socket);
-        let rejection = {
-            let mut serving =
-                out_of_line(|| self.clone().serve_hyper(lent.clone(), from, handle.clone(), watcher));
-            tokio::select! {
-                biased;
-                () = &mut serving => None,
-                () = &mut closes => match handle.limit_to_report() {
-                    Some(full) => Some(EarlyReject::Full(full)),
-                    None => return,
-                },
-                // hyper's own timeout starts only once it has detected the HTTP version.
-                () = &mut header_timeout => Some(EarlyReject::SlowHead),
-                () = lent.wait_for_long_lived() => None,
-            }
-        };
-        if let Some((socket, response)) = lent.reclaim() {
-            self.finish(socket, response, rejection, &handle).await;
-        }
-    }
-
-    /// Finishes a connection that hyper has released.
-    async fn finish(
-        &self,
-        socket: Socket,
-        response: Option<Response>,
-        rejection: Option<EarlyReject>,
-        handle: &ConnectionHandle,
-    ) {
-        match (response, rejection) {
-            (Some(response), _) => drop(self.tasks.spawn(long_lived::serve(socket, response))),
-            (None, Some(rejection)) if socket.speaks_http_1() => {
-                out_of_line(|| handle.close_after(rejection.send(socket))).await
-            }
-            (None, Some(_)) => {}
-            // The last response may have been sent before its request was fully read.
-            (None, None) => {
-                tokio::select! {
-                    () = out_of_line(|| handle.close_after(discard_input(socket))) => {}
-                    () = self.closing.local().cancelled() => {}
-                }
-            }
-        }
-    }
-
-    /// Serves requests on the fast path until one needs hyper.
-    async fn serve_fast_path(
-        &self,
-        socket: &mut Socket,
-        from: IpAddr,
-        handle: &ConnectionHandle,
-    ) -> FastPathExit {
-        // If only the body is slow, hyper must take over before the header timeout, to record that the head has
-        // arrived.
-        let read_timeout = PARTIAL_REQUEST_TIMEOUT.min(self.table.limits().header_time_max / 2);
-        let over = pin!(async {
-            tokio::select! {
-                () = self.closing.local().cancelled() => {}
-                () = handle.idle_for(IDLE_TIMEOUT) => {}
-            }
-        });
-        let handler = |request| {
-            let guard = handle.begin_request();
-            let answering = guard.mark_complete().map(|()| (self.handler)(from, guard.clone(), request));
-            async move {
-                match answering {
-                    Ok(answering) => (answering.await, guard),
-                    Err(full) => (EarlyReject::Full(full).to_response(), guard),
-                }
-            }
-        };
-        fast_path::serve(socket, handler, read_timeout, PollOnWake::new(over)).await
-    }
-
-    /// Completes 1 s after the listener stops; handshakes still unfinished then are aborted.
-    async fn handshake_grace_over(&self) {
-        self.stop.cancelled().await;
-        tokio::time::sleep(10 * ACCEPT_GRACE).await;
-    }
-
-    /// Serves one connection with hyper.
-    async fn serve_hyper(
-        self: Arc<Self>,
-        lent: Arc<LentSocket>,
-        from: IpAddr,
-        handle: ConnectionHandle,
-        watcher: Watcher,
-    ) {
-        let io = lent.io();
-        let shared = self.clone();
-        let service = service_fn(move |request: hyper::Request<Incoming>| {
-            let version = request.version();
-            let lender = lent.clone();
-            let guard = handle.begin_request();
-            // If a body follows, the code that reads it calls `mark_complete`.
-            let admitted = if request.body().is_end_stream() { guard.mark_complete() } else { Ok(()) };
-            let answering = admitted.map(|()| (shared.handler)(from, guard.clone(), request.into()));
-            async move {
-                let response = match answering {
-                    Ok(answering) => answering.await,
-                    Err(full) => EarlyReject::Full(full).to_response(),
-                };
-                let mut response = attach_guard(response, guard);
-                if version == Version::HTTP_10 {
-                    response = response.map(|body| lender.reset_on_error(body));
-                }
-                Ok::<hyper::Response<_>, Infallible>(lender.divert_long_lived(version, response).await.into())
-            }
-        });
-        let connection = self.http_builder.serve_connection_with_upgrades(io, service).into_owned();
-        if let Err(error) = watcher.watch(connection).await {
-            tracing::debug!(%error, "a client's connection ended in an error");
-        }
-    }
-}
-
-/// Attaches `guard` to the response, so that the connection counts as busy until the body or the upgraded protocol
-/// ends.
-fn attach_guard(response: Response, guard: RequestGuard) -> Response {
-    let _ = guard.mark_complete(); // a request rejected before its body was read still gets its response
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        guard.mark_upgraded();
-    }
-    response.map(|body| with_guard(body, guard))
-}
-
-/// Performs the TLS handshake, or sends a 400 to a client that doesn't speak TLS.
-async fn tls_handshake(
-    tls: &ServerTls,
-    mut paced: SendTimeoutStream,
-) -> io::Result<server::TlsStream<SendTimeoutStream>> {
-    if paced.first_byte().await? != server::HANDSHAKE_FIRST_BYTE {
-        EarlyReject::NotTls.send(&mut paced).await;
-        return Err(io::Error::other("it does not speak TLS"));
-    }
-    tls.accept(paced).await
 }
 
 #[cfg(test)]

@@ -5,5 +5,6 @@ pub(super) mod early_reject;
 pub(super) mod fast_path;
 pub(in crate::front) mod listener;
 pub(super) mod long_lived;
+mod server;
 mod socket;
 pub(in crate::front) mod table;
