@@ -254,6 +254,7 @@ impl Node {
         let drain_signal = Arc::new(DrainSignal::default());
         let background_tasks = TaskTracker::new();
         let front = Front {
+            queue: Arc::default(),
             router,
             cluster: cluster.clone(),
             via: Arc::new(via(&cluster)),

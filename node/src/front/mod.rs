@@ -9,6 +9,7 @@ mod login;
 mod members;
 mod record;
 pub(crate) mod request;
+mod request_queue;
 pub(crate) mod response;
 mod state;
 mod tool_lists;
@@ -43,14 +44,19 @@ impl Front {
         guard: RequestGuard,
         mut request: Request,
     ) -> impl Future<Output = Response> {
+        let started = Instant::now();
         self.drain_signal.record_request();
-        // Must come first, so that nothing reads spoofed proxy headers.
-        self.auth.strip_proxy_headers(&mut request.headers, from);
-        let client_ip = Some(self.auth.client_ip(&request.headers, from));
-        let at = self.route_index(&request);
-        let context = RequestContext::new(client_ip, self.audit.is_some());
-        let context = context.with_request(at.map(|at| &self.routes[at]), &request.headers);
-        context.scope(pin_in_place(|| self.handle_in_context(at, from, client_ip, guard, request)))
+        async move {
+            self.queue.wait_for_turn(self.metrics.overloaded.get() > 0).await;
+            // Must come first, so that nothing reads spoofed proxy headers.
+            self.auth.strip_proxy_headers(&mut request.headers, from);
+            let client_ip = Some(self.auth.client_ip(&request.headers, from));
+            let at = self.route_index(&request);
+            let context = RequestContext::new(client_ip, self.audit.is_some());
+            let context = context.with_request(at.map(|at| &self.routes[at]), &request.headers);
+            let handling = || self.handle_in_context(at, from, client_ip, started, guard, request);
+            context.scope(pin_in_place(handling)).await
+        }
     }
 
     async fn handle_in_context(
@@ -58,10 +64,10 @@ impl Front {
         at: Option<usize>,
         from: IpAddr,
         client_ip: Option<IpAddr>,
+        started: Instant,
         guard: RequestGuard,
         mut request: Request,
     ) -> Response {
-        let started = Instant::now();
         let route = at.map(|at| &self.routes[at]);
         let is_former = at.is_some_and(|at| self.routes.is_former(at));
         let method = request.method.clone();

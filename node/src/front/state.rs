@@ -1,6 +1,7 @@
 //! State shared by all client requests.
 
 use super::http_sse::replies::ReplyTracker;
+use super::request_queue::RequestQueue;
 use crate::authenticator::Authenticator;
 use crate::cluster::Cluster;
 use crate::drain_signal::DrainSignal;
@@ -16,6 +17,7 @@ use tokio_util::task::TaskTracker;
 /// The client-facing state of a node. Immutable: a reload replaces it, and each request uses the one it started with.
 #[derive(Debug)]
 pub(crate) struct Front {
+    pub(crate) queue: Arc<RequestQueue>,
     pub(crate) router: Arc<Router>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) via: Arc<Via>,
@@ -44,6 +46,7 @@ impl Front {
         (allowed_hosts, allowed_origins): (Vec<String>, Vec<String>),
     ) -> Self {
         Self {
+            queue: self.queue.clone(),
             router: self.router.clone(),
             cluster: self.cluster.clone(),
             via: self.via.clone(),
