@@ -20,6 +20,7 @@ use super::nodes::Nodes;
 use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
 use super::{backend, builds, children, slow_clock};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::process::Process;
 use cluster_tests::real::wait;
 
 const CASE: &str = "instructions";
@@ -55,13 +56,22 @@ struct Call {
 }
 
 impl Call {
-    /// Sends the call `times` in all, in batches of one call for each client.
-    async fn repeat(&self, clients: &mut [Client], times: u32) -> anyhow::Result<()> {
-        let call = async |client: &mut Client| self.expect.check(&client.exchange(&self.request).await?);
+    /// Sends the call `times` in all, in batches of one call for each client. The `entry` node is stopped while a batch is
+    /// written: the count would otherwise depend on how many calls arrive before the node wakes.
+    async fn repeat(&self, entry: &Process, clients: &mut [Client], times: u32) -> anyhow::Result<()> {
+        let is_batch = clients.len() > 1;
         for _ in 0..times as usize / clients.len() {
-            try_join_all(clients.iter_mut().map(&call)).await?;
+            if is_batch {
+                entry.freeze()?;
+            }
+            let calls = try_join_all(clients.iter_mut().map(|client| self.send(client)));
+            tokio::try_join!(biased; calls, async { if is_batch { entry.thaw() } else { Ok(()) } })?;
         }
         Ok(())
+    }
+
+    async fn send(&self, client: &mut Client) -> anyhow::Result<()> {
+        self.expect.check(&client.exchange(&self.request).await?)
     }
 }
 
@@ -104,16 +114,17 @@ impl Meter<'_> {
         nodes: [&str; N],
     ) -> anyhow::Result<[Rounds; N]> {
         let pid = |node| self.cluster.node(node).process.pid();
+        let entry = &self.cluster.node(ENTRY).process;
         let connect = |_| Client::connect(self.cluster.listen(ENTRY));
         let mut clients = try_join_all((0..connections).map(connect)).await?;
-        call.repeat(&mut clients, WARM_UP_CALLS).await?;
+        call.repeat(entry, &mut clients, WARM_UP_CALLS).await?;
         let mut all = nodes.map(|_| Rounds::default());
         for round in 1..=ROUNDS {
             progress(&format!("{CASE}: {}, round {round} of {ROUNDS}", call.name));
             for node in nodes {
                 self.callgrind.reset(pid(node)).await?;
             }
-            call.repeat(&mut clients, CALLS).await?;
+            call.repeat(entry, &mut clients, CALLS).await?;
             for (node, rounds) in nodes.into_iter().zip(&mut all) {
                 let role = if node == ENTRY { "entry" } else { "owner" };
                 let file = self.dir.join(format!("callgrind.{}.{connections}.{role}.out", call.name));
@@ -158,9 +169,9 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") },
     ];
     // Connect the nodes and let valgrind translate the code while timers still work.
-    let mut client = [Client::connect(at).await?];
+    let mut client = Client::connect(at).await?;
     for call in &calls {
-        call.repeat(&mut client, 1).await?;
+        call.send(&mut client).await?;
     }
     let steady = async || check_steady(&nodes.cluster).await;
     wait::try_wait_for("the nodes have leases and use UDP", START_TIMEOUT, steady).await?;
