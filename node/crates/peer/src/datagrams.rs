@@ -390,6 +390,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn control_message_overtakes_ready_tasks() {
+        const BUSY_TASKS: usize = 20_000;
+        ringway_runtime::priority::run(async {
+            let ((a, ..), (_b, to, mut inbox)) = (bind("a"), bind("b"));
+            a.send_control(to, b"start").expect("a short payload");
+            inbox.recv().await.expect("a message");
+            let busy: Vec<_> = (0..BUSY_TASKS).map(|_| tokio::spawn(async {})).collect();
+            a.send_control(to, b"beat").expect("a short payload");
+            inbox.recv().await.expect("a message");
+            assert!(!busy[BUSY_TASKS - 1].is_finished());
+        })
+        .await;
+    }
+
+    #[tokio::test]
     async fn stalled_tunnel_does_not_delay_control_messages() {
         let (a, ..) = bind("a");
         let (_b, to, mut inbox) = bind("b");
