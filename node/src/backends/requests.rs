@@ -127,12 +127,12 @@ impl Backends {
     }
 
     /// Sends a client's request.
-    pub(crate) fn send<'a>(
-        &'a self,
-        request: &'a RoutedRequest,
-        replica: &'a Arc<Replica>,
+    pub(crate) async fn send(
+        &self,
+        request: &RoutedRequest,
+        replica: &Arc<Replica>,
         headers: Headers,
-    ) -> impl Future<Output = Result<Response, Refusal>> {
+    ) -> Result<Response, Refusal> {
         let request = UpstreamRequest {
             route: &request.route,
             method: request.method.clone(),
@@ -143,7 +143,7 @@ impl Backends {
             state: None,
             merger: None,
         };
-        self.send_upstream(replica, request)
+        self.send_upstream(replica, request).await
     }
 }
 

@@ -230,15 +230,13 @@ where
                 () = handle.idle_for(IDLE_TIMEOUT) => {}
             }
         });
-        let handler = |request| {
+        let handler = |request| async move {
             let guard = handle.begin_request();
-            let answering = guard.mark_complete().map(|()| (self.handler)(from, guard.clone(), request));
-            async move {
-                match answering {
-                    Ok(answering) => (answering.await, guard),
-                    Err(full) => (EarlyReject::Full(full).to_response(), guard),
-                }
-            }
+            let response = match guard.mark_complete() {
+                Ok(()) => (self.handler)(from, guard.clone(), request).await,
+                Err(full) => EarlyReject::Full(full).to_response(),
+            };
+            (response, guard)
         };
         fast_path::serve(socket, handler, read_timeout, PollOnWake::new(over)).await
     }
