@@ -10,6 +10,8 @@ use socket2::SockRef;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -27,10 +29,31 @@ const TLS_BATCH_LEN: u32 = 4;
 /// An overload ends when the short queue has not been full for this long.
 const CALM_TIME: Duration = Duration::from_secs(1);
 
+/// Counts the clients that have closed their connection after getting their response.
+///
+/// A new client in the place of such a client adds no load, so an overloaded node accepts it at once. Clients that open a
+/// connection for each call would otherwise keep a busy node overloaded after the flood has ended.
+#[derive(Debug, Default)]
+pub(super) struct Vacancies(AtomicU32);
+
+impl Vacancies {
+    pub(super) fn add(&self) {
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+            (count < BATCH_LEN).then_some(count + 1)
+        });
+    }
+
+    /// Takes a vacancy, and returns whether there was one.
+    pub(super) fn take(&self) -> bool {
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_ok()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct AcceptQueue {
     listener: TcpListener,
     batch_len: u32,
+    vacancies: Arc<Vacancies>,
     detector: OverloadDetector,
     /// 1 during an overload.
     overloaded: Gauge,
@@ -38,14 +61,19 @@ pub(super) struct AcceptQueue {
 
 impl AcceptQueue {
     /// `listener` must have a queue of [`BACKLOG`].
-    pub(super) fn new(listener: TcpListener, is_tls: bool, overloaded: Gauge) -> Self {
+    pub(super) fn new(
+        listener: TcpListener,
+        is_tls: bool,
+        vacancies: Arc<Vacancies>,
+        overloaded: Gauge,
+    ) -> Self {
         let batch_len = if is_tls { TLS_BATCH_LEN } else { BATCH_LEN };
-        Self { listener, batch_len, detector: OverloadDetector::default(), overloaded }
+        Self { listener, batch_len, vacancies, detector: OverloadDetector::default(), overloaded }
     }
 
     /// Accepts the next connection. Cancel safe.
     pub(super) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        if self.detector.is_batch_complete(self.batch_len) {
+        if self.detector.is_batch_complete(self.batch_len, &self.vacancies) {
             tokio::task::yield_now().await;
         }
         let accepted = match self.try_accept().await {
@@ -122,12 +150,12 @@ impl OverloadDetector {
         self.calm_at.is_some()
     }
 
-    /// Returns whether other tasks should run before the next accept. During an overload they run after every accept,
-    /// so that the number of clients grows only while the node has time for them. The long queue is emptied in batches
-    /// first, because no new client can connect until then.
-    fn is_batch_complete(&self, batch_len: u32) -> bool {
-        let len = if self.is_overloaded() && self.old_queued == 0 { 1 } else { batch_len };
-        self.streak > 0 && self.streak.is_multiple_of(len)
+    /// Returns whether other tasks should run before the next accept. During an overload they run after every accept
+    /// that fills no vacancy, so that the number of clients grows only while the node has time for them. The long queue
+    /// is emptied in batches first, because no new client can connect until then.
+    fn is_batch_complete(&self, batch_len: u32, vacancies: &Vacancies) -> bool {
+        let is_paced = self.is_overloaded() && self.old_queued == 0;
+        self.streak > 0 && (self.streak.is_multiple_of(batch_len) || (is_paced && !vacancies.take()))
     }
 
     fn record_accept(&mut self, now: Instant) {

@@ -119,7 +119,12 @@ impl Listener {
         let Port::Open(listener) = std::mem::replace(&mut self.port, Port::Closed) else {
             return Box::pin(async {});
         };
-        let mut queue = AcceptQueue::new(listener, self.tls.is_some(), self.overloaded.clone());
+        let mut queue = AcceptQueue::new(
+            listener,
+            self.tls.is_some(),
+            self.table.vacancies.clone(),
+            self.overloaded.clone(),
+        );
         let mut stop = pin!(stop);
         let connections = GracefulShutdown::new();
         let tasks = TaskTracker::new();
@@ -189,7 +194,7 @@ impl Listener {
 mod tests {
     use super::*;
     use crate::front::connection::table::tests::limits;
-    use ringway_http::body::{BodyError, poll_body, with_prefix};
+    use ringway_http::body::{BodyError, full, poll_body, with_prefix};
     use std::task::Poll;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -216,6 +221,26 @@ mod tests {
         let stop = std::future::poll_fn(|_| if accepted.get() > 0 { Poll::Ready(()) } else { Poll::Pending });
         drop(listener.accept_until(|_, _, _| std::future::pending(), stop).await);
         assert_eq!(accepted.get(), 100);
+    }
+
+    #[tokio::test]
+    async fn served_client_leaves_a_vacancy() {
+        let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None).await.expect("a port");
+        let (at, table) = (listener.addr, listener.table());
+        tokio::spawn(listener.run(|_, _, _| async { Response::new(full("")) }, CancellationToken::new()));
+        // The fast path, and hyper.
+        for request in ["GET / HTTP/1.1\r\n\r\n", "GET / HTTP/1.0\r\n\r\n"] {
+            let mut client = TcpStream::connect(at).await.expect("a listening port");
+            client.write_all(request.as_bytes()).await.expect("an open connection");
+            client.read_u8().await.expect("a response");
+            drop(client);
+            let vacancy = async {
+                while !table.vacancies.take() {
+                    tokio::task::yield_now().await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(30), vacancy).await.expect(request);
+        }
     }
 
     #[tokio::test]

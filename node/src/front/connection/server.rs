@@ -236,6 +236,7 @@ where
                 Ok(()) => (self.handler)(from, guard.clone(), request).await,
                 Err(full) => EarlyReject::Full(full).to_response(),
             };
+            guard.mark_answered();
             (response, guard)
         };
         fast_path::serve(socket, handler, read_timeout, PollOnWake::new(over)).await
@@ -286,6 +287,7 @@ where
 /// ends.
 fn attach_guard(response: Response, guard: RequestGuard) -> Response {
     let _ = guard.mark_complete(); // a request rejected before its body was read still gets its response
+    guard.mark_answered();
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         guard.mark_upgraded();
     }

@@ -12,6 +12,7 @@ mod guards;
 pub(crate) use guards::RequestGuard;
 pub(in crate::front) use guards::{ConnectionHandle, ConnectionPermit};
 
+use super::accept_queue::Vacancies;
 use arc_swap::ArcSwap;
 use ringway_config::Limits;
 use ringway_runtime::{CountMap, MutexExt, client_network};
@@ -52,6 +53,7 @@ pub(crate) struct ConnectionTable {
     since: Instant,
     /// Notified when there is capacity to reject another connection.
     capacity_freed: Notify,
+    pub(super) vacancies: Arc<Vacancies>,
 }
 
 #[derive(Debug)]
@@ -89,6 +91,8 @@ struct ConnectionState {
     is_receiving_body: AtomicBool,
     /// Whether a complete request has ever arrived.
     has_full_request: AtomicBool,
+    /// Whether the handler has responded since the last request began.
+    is_answered: AtomicBool,
     /// Whether the connection will serve no further requests.
     is_closing: AtomicBool,
     /// Number of complete requests in flight, plus the [`EVICTED`] flag. Sharing one atomic prevents an eviction from
@@ -113,7 +117,13 @@ impl ConnectionTable {
     pub(in crate::front) fn new(limits: Limits) -> Arc<Self> {
         let state = Mutex::new(TableState::new(limits));
         let limits = ArcSwap::from_pointee(limits);
-        Arc::new(Self { state, limits, since: Instant::now(), capacity_freed: Notify::new() })
+        Arc::new(Self {
+            state,
+            limits,
+            since: Instant::now(),
+            capacity_freed: Notify::new(),
+            vacancies: Arc::default(),
+        })
     }
 
     pub(in crate::front) fn limits(&self) -> Limits {
@@ -387,6 +397,7 @@ impl ConnectionState {
             has_received_head: AtomicBool::new(false),
             is_receiving_body: AtomicBool::new(false),
             has_full_request: AtomicBool::new(false),
+            is_answered: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
             in_flight: AtomicU32::new(in_flight),
             idle_since: AtomicU64::new(now_ms),

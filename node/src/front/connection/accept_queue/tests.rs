@@ -4,8 +4,12 @@ use tokio::net::TcpSocket;
 impl OverloadDetector {
     /// Accepts `count` connections in a row. Returns how often other tasks run in between.
     fn accept_streak(&mut self, count: u32, now: Instant) -> usize {
+        self.accept_streak_with(&Vacancies::default(), count, now)
+    }
+
+    fn accept_streak_with(&mut self, vacancies: &Vacancies, count: u32, now: Instant) -> usize {
         let accept = |_: &u32| {
-            let has_yielded = self.is_batch_complete(BATCH_LEN);
+            let has_yielded = self.is_batch_complete(BATCH_LEN, vacancies);
             self.record_accept(now);
             has_yielded
         };
@@ -44,6 +48,18 @@ fn overload_yields_after_every_accept_once_the_long_queue_is_gone() {
 }
 
 #[test]
+fn overload_fills_a_batch_of_vacancies_without_yielding() {
+    let now = Instant::now();
+    let yields_after = |departures| {
+        let (mut detector, vacancies) = (overloaded(now), Vacancies::default());
+        detector.record_empty();
+        (0..departures).for_each(|_| vacancies.add());
+        detector.accept_streak_with(&vacancies, 100, now)
+    };
+    assert_eq!([0, 10, 1_000].map(yields_after), [99, 89, 99 - BATCH_LEN as usize]);
+}
+
+#[test]
 fn overload_lasts_while_the_short_queue_fills() {
     let mut now = Instant::now();
     let mut detector = overloaded(now);
@@ -76,7 +92,8 @@ async fn queue_is_short_only_during_an_overload() {
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let at = socket.local_addr().expect("an address");
     let gauge = Gauge::default();
-    let mut queue = AcceptQueue::new(socket.listen(BACKLOG).expect("a listener"), false, gauge.clone());
+    let mut queue =
+        AcceptQueue::new(socket.listen(BACKLOG).expect("a listener"), false, Arc::default(), gauge.clone());
     let connect = || std::net::TcpStream::connect(at).expect("a listening port");
 
     // One client always waits, so the queue is never empty.

@@ -55,6 +55,10 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
+        let has_slot = self.connection.in_flight.load(Ordering::Relaxed) & EVICTED == 0;
+        if has_slot && self.connection.is_answered.load(Ordering::Relaxed) {
+            self.table.vacancies.add();
+        }
         self.table.remove(self.id);
     }
 }
@@ -77,6 +81,7 @@ impl ConnectionHandle {
     pub(in crate::front) fn begin_request(&self) -> RequestGuard {
         self.0.connection.has_received_head.store(true, Ordering::Relaxed);
         self.0.connection.is_receiving_body.store(true, Ordering::Relaxed);
+        self.0.connection.is_answered.store(false, Ordering::Relaxed);
         RequestGuard(Arc::new(ActiveRequest { handle: self.clone(), is_complete: AtomicBool::new(false) }))
     }
 
@@ -145,6 +150,11 @@ impl RequestGuard {
             table.state.locked().newcomers.remove(id);
         }
         Ok(())
+    }
+
+    /// Records that the response head is ready.
+    pub(in crate::front) fn mark_answered(&self) {
+        self.0.handle.0.connection.is_answered.store(true, Ordering::Relaxed);
     }
 
     /// Marks the connection as upgraded, so that it never counts as idle.

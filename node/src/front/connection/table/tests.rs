@@ -185,3 +185,25 @@ async fn new_limits_count_existing_connections() {
     table.set_limits(limits(4, None));
     assert!(table.admit(from(1)).is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_client_that_got_its_response_leaves_a_vacancy() {
+    let table = ConnectionTable::new(limits(10, None));
+    let admit = || table.admit(from(1)).expect("a free slot");
+    let leaves_vacancy = |permit: ConnectionPermit| {
+        drop(permit);
+        table.vacancies.take()
+    };
+    assert!(!leaves_vacancy(admit()));
+
+    let [served, impatient] = [admit(), admit()];
+    request(&served).mark_answered();
+    request(&impatient).mark_answered();
+    drop(request(&impatient));
+    assert!(leaves_vacancy(served));
+    assert!(!leaves_vacancy(impatient));
+
+    let rejected = table.reject(from(1), LimitReached::Node);
+    rejected.handle(false).begin_request().mark_answered();
+    assert!(!leaves_vacancy(rejected));
+}
