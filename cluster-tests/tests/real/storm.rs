@@ -118,28 +118,25 @@ async fn client_that_leaves_the_queue_opens_no_session() {
 #[tokio::test]
 async fn busy_node_starts_few_calls_whose_clients_have_left() {
     const CLIENTS: u32 = 200;
-    let server = CountingServer::start();
-    let config = format!("threads = 1\n{}", Route::upstream(&server.url));
-    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
-    let url = cluster.url("a");
-    let session = opened(&open(&url, "x").await).expect("a session");
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let route = Route::upstream(&format!("http://{}/mcp", server.local_addr().unwrap()));
+    let cluster = Plan::nodes(1).config(format!("threads = 1\n{route}")).start().await.unwrap();
     let connect = |_| std::net::TcpStream::connect(cluster.listen("a")).unwrap();
     let clients: Vec<_> = (0..CLIENTS).map(connect).collect();
-    let all_accepted = |count| count > f64::from(CLIENTS);
-    cluster.wait_for_metric("a", "ringway_connections_total", &[("mouth", "clients")], all_accepted).await;
-    ping(&url, &session).await; // the node now polls all connections
+    let all = |count| count >= f64::from(CLIENTS);
+    cluster.wait_for_metric("a", "ringway_connections_total", &[("mouth", "clients")], all).await;
 
     cluster.freeze("a").unwrap();
     for (id, mut client) in clients.into_iter().enumerate() {
         let call = mcp::call(id, "echo", json!({})).to_string();
-        let request = mcp::raw_request("POST /mcp", &[("mcp-session-id", &session)], &call);
-        client.write_all(request.as_bytes()).unwrap();
+        client.write_all(mcp::raw_request("POST /mcp", &[], &call).as_bytes()).unwrap();
     }
     cluster.thaw("a").unwrap();
-    ping(&url, &session).await;
-    cluster.wait_for_metric("a", "ringway_tool_calls_total", &[], |started| started > 0.0).await;
-    let started = cluster.metric("a", "ringway_tool_calls_total", &[]).await.unwrap();
-    assert!(started < f64::from(CLIENTS / 2), "{started} calls started");
+    cluster.wait_for_metric("a", "ringway_tool_calls_total", &[("outcome", "unanswered")], all).await;
+    // Each call that starts connects to the server.
+    server.set_nonblocking(true).unwrap();
+    let started = server.incoming().map_while(Result::ok).count();
+    assert!((10..100).contains(&started), "{started} calls started");
 }
 
 async fn start_node(server: &CountingServer, rate: usize) -> Cluster {

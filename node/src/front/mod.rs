@@ -24,12 +24,16 @@ pub(crate) use request::host::AllowedHosts;
 use ringway_http::request::Request;
 
 use crate::routed_request::Affinity;
+use crate::router::RouteError;
 pub(crate) use connection::table::{ConnectionTable, RequestGuard};
 use hyper::header;
+use proto::wire::{Reason, Refusal};
 use record::RequestRecord;
+use request::read::ParsedRequest;
 use request::rejection::Rejection;
-use ringway_config::find_route;
+use ringway_config::{Endpoint, find_route};
 use ringway_http::response::Response;
+use ringway_mcp::Calls;
 use ringway_runtime::{out_of_line, pin_in_place};
 use ringway_telemetry::{RequestContext, trace_id};
 use std::net::IpAddr;
@@ -44,19 +48,14 @@ impl Front {
         guard: RequestGuard,
         mut request: Request,
     ) -> impl Future<Output = Response> {
-        let started = Instant::now();
         self.drain_signal.record_request();
-        async move {
-            self.queue.wait_for_turn(self.metrics.overloaded.get() > 0).await;
-            // Must come first, so that nothing reads spoofed proxy headers.
-            self.auth.strip_proxy_headers(&mut request.headers, from);
-            let client_ip = Some(self.auth.client_ip(&request.headers, from));
-            let at = self.route_index(&request);
-            let context = RequestContext::new(client_ip, self.audit.is_some());
-            let context = context.with_request(at.map(|at| &self.routes[at]), &request.headers);
-            let handling = || self.handle_in_context(at, from, client_ip, started, guard, request);
-            context.scope(pin_in_place(handling)).await
-        }
+        // Must come first, so that nothing reads spoofed proxy headers.
+        self.auth.strip_proxy_headers(&mut request.headers, from);
+        let client_ip = Some(self.auth.client_ip(&request.headers, from));
+        let at = self.route_index(&request);
+        let context = RequestContext::new(client_ip, self.audit.is_some());
+        let context = context.with_request(at.map(|at| &self.routes[at]), &request.headers);
+        context.scope(pin_in_place(|| self.handle_in_context(at, from, client_ip, guard, request)))
     }
 
     async fn handle_in_context(
@@ -64,10 +63,10 @@ impl Front {
         at: Option<usize>,
         from: IpAddr,
         client_ip: Option<IpAddr>,
-        started: Instant,
         guard: RequestGuard,
         mut request: Request,
     ) -> Response {
+        let started = Instant::now();
         let route = at.map(|at| &self.routes[at]);
         let is_former = at.is_some_and(|at| self.routes.is_former(at));
         let method = request.method.clone();
@@ -115,11 +114,34 @@ impl Front {
                     Ok(parsed) if is_former && !matches!(parsed.request.affinity, Affinity::Session(_)) => {
                         reject(Rejection::NoRoute)
                     }
-                    Ok(parsed) => self.respond(parsed, &mut record).await,
+                    Ok(parsed) => match self.wait_for_turn().await {
+                        true => self.respond(parsed, &mut record).await,
+                        false => self.reject_unstarted(&parsed),
+                    },
                 }
             }
         };
         self.finish(response, outcome, &mut record)
+    }
+
+    /// Waits until this core has time for another request. Returns `false` if a drain aborts the request first.
+    ///
+    /// The request must have been read, so that its body counts against the memory budget and its connection can't be
+    /// evicted.
+    async fn wait_for_turn(&self) -> bool {
+        let Some(turn) = self.queue.start_or_enqueue(self.metrics.overloaded.get() > 0) else { return true };
+        tokio::select! {
+            biased;
+            () = self.drain_signal.aborted() => false,
+            _ = turn => true,
+        }
+    }
+
+    fn reject_unstarted(&self, parsed: &ParsedRequest) -> (Response, &'static str) {
+        // An HTTP+SSE client would ignore an error under status 200.
+        let calls = if parsed.request.endpoint() == Endpoint::Mcp { &parsed.calls } else { &Calls::None };
+        let failure = RouteError::Refused(Refusal::not_run(Reason::OwnerUnreachable));
+        response::errors::failure(&failure, calls, &self.metrics)
     }
 
     /// Returns the index of the request's route. A former route serves only its existing sessions.

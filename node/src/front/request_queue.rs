@@ -2,7 +2,7 @@
 //!
 //! tokio runs ready tasks in order. With thousands of busy connections, every step of every request would wait behind
 //! all the others, while the request holds an upstream connection or a QUIC stream. Instead, a request waits once,
-//! before it has done anything.
+//! before it is routed.
 //!
 //! The limit is on starts per round of the scheduler, not on requests in progress. Slow tools and open streams therefore
 //! don't count, and a request waits only while its core is busy.
@@ -27,14 +27,12 @@ const OVERTAKEN_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct RequestQueue(PerCore<Arc<CoreQueue>>);
 
 impl RequestQueue {
-    /// Waits until the current core has time for another request. Cancel safe.
-    pub(super) async fn wait_for_turn(&self, is_overloaded: bool) {
+    /// Returns `None` if a request may start now, or else a receiver that completes at the request's turn. Dropping the
+    /// receiver leaves the queue.
+    pub(super) fn start_or_enqueue(&self, is_overloaded: bool) -> Option<oneshot::Receiver<()>> {
         let queue = self.0.local();
         queue.has_task.call_once(|| drop(tokio::spawn(queue.clone().run_rounds())));
-        let turn = queue.update(|round| round.start_or_enqueue(is_overloaded));
-        if let Some(turn) = turn {
-            let _ = turn.await; // the sender is not dropped before it has sent
-        }
+        queue.update(|round| round.start_or_enqueue(is_overloaded))
     }
 }
 

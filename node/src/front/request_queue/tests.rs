@@ -6,6 +6,14 @@ use tokio::time::timeout;
 
 const REQUESTS: usize = 5_000;
 
+impl RequestQueue {
+    async fn wait_for_turn(&self, is_overloaded: bool) {
+        if let Some(turn) = self.start_or_enqueue(is_overloaded) {
+            turn.await.expect("a turn");
+        }
+    }
+}
+
 /// Sends `REQUESTS` at once, each of which takes three steps. Returns their numbers in the order of their start, and the
 /// most requests that were in progress together.
 async fn run_burst(is_overloaded: bool) -> (Vec<usize>, usize) {
@@ -94,11 +102,7 @@ async fn small_bursts_do_not_wait() {
     let queue = RequestQueue::default();
     for len in 1..=STARTS_PER_ROUND / 2 {
         for _ in 0..len {
-            tokio::select! {
-                biased;
-                () = queue.wait_for_turn(false) => {}
-                () = async {} => panic!("a burst of {len} waits"),
-            }
+            assert!(queue.start_or_enqueue(false).is_none(), "a burst of {len} waits");
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
