@@ -26,7 +26,10 @@ const SHORT_BACKLOG: u32 = 16;
 const BATCH_LEN: u32 = 64;
 /// A TLS handshake can cost as much as twenty calls.
 const TLS_BATCH_LEN: u32 = 4;
-/// An overload ends when the short queue has not been full for this long.
+/// During an overload, scheduler rounds between two clients that fill no vacancy. On a busy core, each such client
+/// displaces a connected one, which costs more than a call.
+const ROUNDS_PER_EXTRA_CLIENT: u32 = 4;
+/// An overload ends when the short queue is empty, and has not been full for this long.
 const CALM_TIME: Duration = Duration::from_secs(1);
 
 /// Counts the clients that have closed their connection after getting their response.
@@ -73,7 +76,7 @@ impl AcceptQueue {
 
     /// Accepts the next connection. Cancel safe.
     pub(super) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        if self.detector.is_batch_complete(self.batch_len, &self.vacancies) {
+        for _ in 0..self.detector.rounds_before_accept(self.batch_len, &self.vacancies) {
             tokio::task::yield_now().await;
         }
         let accepted = match self.try_accept().await {
@@ -93,14 +96,13 @@ impl AcceptQueue {
     }
 
     async fn wait_for_client(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        self.detector.record_empty();
-        if let Some(calm_at) = self.detector.calm_at {
-            match tokio::time::timeout_at(calm_at, self.listener.accept()).await {
-                Ok(accepted) => return accepted,
-                Err(_) => self.update(|detector| detector.expire(calm_at)),
+        loop {
+            self.update(|detector| detector.record_empty(Instant::now()));
+            let Some(calm_at) = self.detector.calm_at else { return self.listener.accept().await };
+            if let Ok(accepted) = tokio::time::timeout_at(calm_at, self.listener.accept()).await {
+                return accepted;
             }
         }
-        self.listener.accept().await
     }
 
     /// Updates the detector, and resizes the queue if an overload has begun or ended.
@@ -150,12 +152,17 @@ impl OverloadDetector {
         self.calm_at.is_some()
     }
 
-    /// Returns whether other tasks should run before the next accept. During an overload they run after every accept
-    /// that fills no vacancy, so that the number of clients grows only while the node has time for them. The long queue
-    /// is emptied in batches first, because no new client can connect until then.
-    fn is_batch_complete(&self, batch_len: u32, vacancies: &Vacancies) -> bool {
-        let is_paced = self.is_overloaded() && self.old_queued == 0;
-        self.streak > 0 && (self.streak.is_multiple_of(batch_len) || (is_paced && !vacancies.take()))
+    /// Returns how often other tasks should run before the next accept. During an overload they run before every
+    /// accept that fills no vacancy, so that the number of clients grows only while the node has time for them. The long
+    /// queue is emptied in batches first, because no new client can connect until then.
+    fn rounds_before_accept(&self, batch_len: u32, vacancies: &Vacancies) -> u32 {
+        if self.streak == 0 {
+            0
+        } else if self.is_overloaded() && self.old_queued == 0 && !vacancies.take() {
+            ROUNDS_PER_EXTRA_CLIENT
+        } else {
+            self.streak.is_multiple_of(batch_len).into()
+        }
     }
 
     fn record_accept(&mut self, now: Instant) {
@@ -167,16 +174,13 @@ impl OverloadDetector {
                 self.old_queued = BACKLOG;
             }
             true if self.streak > SHORT_BACKLOG => self.calm_at = Some(now + CALM_TIME),
-            true | false => self.expire(now),
+            true | false => {}
         }
     }
 
-    fn record_empty(&mut self) {
+    fn record_empty(&mut self, now: Instant) {
         self.streak = 0;
         self.old_queued = 0;
-    }
-
-    fn expire(&mut self, now: Instant) {
         self.calm_at.take_if(|calm_at| *calm_at <= now);
     }
 }

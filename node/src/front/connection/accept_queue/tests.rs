@@ -3,17 +3,17 @@ use tokio::net::TcpSocket;
 
 impl OverloadDetector {
     /// Accepts `count` connections in a row. Returns how often other tasks run in between.
-    fn accept_streak(&mut self, count: u32, now: Instant) -> usize {
+    fn accept_streak(&mut self, count: u32, now: Instant) -> u32 {
         self.accept_streak_with(&Vacancies::default(), count, now)
     }
 
-    fn accept_streak_with(&mut self, vacancies: &Vacancies, count: u32, now: Instant) -> usize {
-        let accept = |_: &u32| {
-            let has_yielded = self.is_batch_complete(BATCH_LEN, vacancies);
+    fn accept_streak_with(&mut self, vacancies: &Vacancies, count: u32, now: Instant) -> u32 {
+        let accept = |_| {
+            let rounds = self.rounds_before_accept(BATCH_LEN, vacancies);
             self.record_accept(now);
-            has_yielded
+            rounds
         };
-        (0..count).filter(accept).count()
+        (0..count).map(accept).sum()
     }
 }
 
@@ -28,10 +28,10 @@ fn overloaded(now: Instant) -> OverloadDetector {
 fn bursts_that_fit_the_queue_are_no_overload() {
     let mut detector = OverloadDetector::default();
     for minute in 0..3 {
-        let yields = detector.accept_streak(BACKLOG, Instant::now() + Duration::from_secs(60 * minute));
-        assert_eq!(yields, 63);
+        let now = Instant::now() + Duration::from_secs(60 * minute);
+        assert_eq!(detector.accept_streak(BACKLOG, now), 63);
         assert!(!detector.is_overloaded());
-        detector.record_empty();
+        detector.record_empty(now);
     }
 }
 
@@ -40,11 +40,11 @@ fn overload_yields_after_every_accept_once_the_long_queue_is_gone() {
     let now = Instant::now();
     let mut never_empty = overloaded(now);
     assert_eq!(never_empty.accept_streak(BACKLOG, now), 64);
-    assert_eq!(never_empty.accept_streak(100, now), 100);
+    assert_eq!(never_empty.accept_streak(100, now), 100 * ROUNDS_PER_EXTRA_CLIENT);
 
     let mut emptied = overloaded(now);
-    emptied.record_empty();
-    assert_eq!(emptied.accept_streak(100, now), 99);
+    emptied.record_empty(now);
+    assert_eq!(emptied.accept_streak(100, now), 99 * ROUNDS_PER_EXTRA_CLIENT);
 }
 
 #[test]
@@ -52,11 +52,12 @@ fn overload_fills_a_batch_of_vacancies_without_yielding() {
     let now = Instant::now();
     let yields_after = |departures| {
         let (mut detector, vacancies) = (overloaded(now), Vacancies::default());
-        detector.record_empty();
+        detector.record_empty(now);
         (0..departures).for_each(|_| vacancies.add());
         detector.accept_streak_with(&vacancies, 100, now)
     };
-    assert_eq!([0, 10, 1_000].map(yields_after), [99, 89, 99 - BATCH_LEN as usize]);
+    assert_eq!(yields_after(10), 89 * ROUNDS_PER_EXTRA_CLIENT);
+    assert_eq!(yields_after(1_000), 1 + (99 - BATCH_LEN) * ROUNDS_PER_EXTRA_CLIENT);
 }
 
 #[test]
@@ -65,13 +66,27 @@ fn overload_lasts_while_the_short_queue_fills() {
     let mut detector = overloaded(now);
     let mut after_pause = |count| {
         now += CALM_TIME * 3 / 4;
-        detector.record_empty();
+        detector.record_empty(now);
         detector.accept_streak(count, now);
         detector.is_overloaded()
     };
     assert!((0..10).all(|_| after_pause(SHORT_BACKLOG + 1)));
     assert!(after_pause(SHORT_BACKLOG));
     assert!(!after_pause(SHORT_BACKLOG));
+}
+
+#[test]
+fn overload_lasts_until_the_queue_is_empty_however_slowly_it_is_accepted() {
+    let mut now = Instant::now();
+    let mut detector = overloaded(now);
+    detector.record_empty(now);
+    for _ in 0..100 {
+        now += CALM_TIME / 2;
+        detector.accept_streak(1, now);
+        assert!(detector.is_overloaded());
+    }
+    detector.record_empty(now + CALM_TIME);
+    assert!(!detector.is_overloaded());
 }
 
 /// Returns how many of `count` clients the kernel admits while nothing accepts them, and empties the queue.
