@@ -124,17 +124,10 @@ impl Front {
         self.finish(response, outcome, &mut record)
     }
 
-    /// Waits until this core has time for another request. Returns `false` if a drain aborts the request first.
-    ///
     /// The request must have been read, so that its body counts against the memory budget and its connection can't be
     /// evicted.
-    async fn wait_for_turn(&self) -> bool {
-        let Some(turn) = self.queue.start_or_enqueue(self.metrics.overloaded.get() > 0) else { return true };
-        tokio::select! {
-            biased;
-            () = self.drain_signal.aborted() => false,
-            _ = turn => true,
-        }
+    fn wait_for_turn(&self) -> impl Future<Output = bool> {
+        self.queue.wait_for_turn(self.metrics.overloaded.get() > 0, &self.drain_signal)
     }
 
     fn reject_unstarted(&self, parsed: &ParsedRequest) -> (Response, &'static str) {

@@ -10,6 +10,7 @@
 //! Requests start in order, except during an overload: the newest request then starts first, because the clients of
 //! the oldest are about to give up.
 
+use crate::drain_signal::DrainSignal;
 use ringway_runtime::MutexExt;
 use ringway_runtime::cores::PerCore;
 use std::collections::VecDeque;
@@ -27,9 +28,18 @@ const OVERTAKEN_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct RequestQueue(PerCore<Arc<CoreQueue>>);
 
 impl RequestQueue {
-    /// Returns `None` if a request may start now, or else a receiver that completes at the request's turn. Dropping the
-    /// receiver leaves the queue.
-    pub(super) fn start_or_enqueue(&self, is_overloaded: bool) -> Option<oneshot::Receiver<()>> {
+    /// Waits until this core has time for another request. Returns `false` if `drain` aborts the request first.
+    /// Dropping the future leaves the queue.
+    pub(super) async fn wait_for_turn(&self, is_overloaded: bool, drain: &DrainSignal) -> bool {
+        let Some(turn) = self.start_or_enqueue(is_overloaded) else { return true };
+        tokio::select! {
+            biased;
+            () = drain.aborted() => false,
+            _ = turn => true,
+        }
+    }
+
+    fn start_or_enqueue(&self, is_overloaded: bool) -> Option<oneshot::Receiver<()>> {
         let queue = self.0.local();
         queue.has_task.call_once(|| drop(tokio::spawn(queue.clone().run_rounds())));
         queue.update(|round| round.start_or_enqueue(is_overloaded))

@@ -7,10 +7,8 @@ use tokio::time::timeout;
 const REQUESTS: usize = 5_000;
 
 impl RequestQueue {
-    async fn wait_for_turn(&self, is_overloaded: bool) {
-        if let Some(turn) = self.start_or_enqueue(is_overloaded) {
-            turn.await.expect("a turn");
-        }
+    async fn start(&self, is_overloaded: bool) {
+        assert!(self.wait_for_turn(is_overloaded, &DrainSignal::default()).await);
     }
 }
 
@@ -22,7 +20,7 @@ async fn run_burst(is_overloaded: bool) -> (Vec<usize>, usize) {
         let shared = shared.clone();
         async move {
             let (queue, started, finished) = &*shared;
-            queue.wait_for_turn(is_overloaded).await;
+            queue.start(is_overloaded).await;
             started.locked().push(number);
             for _ in 0..3 {
                 yield_now().await;
@@ -84,7 +82,7 @@ async fn endless_and_cancelled_requests_block_nothing() {
     let request = |_| {
         let queue = queue.clone();
         async move {
-            queue.wait_for_turn(false).await;
+            queue.start(false).await;
             pending::<()>().await;
         }
     };
@@ -94,7 +92,7 @@ async fn endless_and_cancelled_requests_block_nothing() {
         yield_now().await;
         cancelled.shutdown().await;
     }
-    timeout(Duration::from_secs(1), queue.wait_for_turn(false)).await.expect("a turn");
+    timeout(Duration::from_secs(1), queue.start(false)).await.expect("a turn");
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,4 +104,13 @@ async fn small_bursts_do_not_wait() {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_deadline_rejects_waiting_requests() {
+    let (queue, drain) = (RequestQueue::default(), DrainSignal::default());
+    while queue.start_or_enqueue(false).is_none() {}
+    let (has_started, ()) =
+        tokio::join!(queue.wait_for_turn(false, &drain), async { drain.abort_requests() });
+    assert!(!has_started);
 }
