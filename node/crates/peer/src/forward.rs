@@ -1,7 +1,8 @@
 //! Forwards a request to the node that owns its session, and returns the response.
 
 use super::frames::{Frame, FrameError, FrameReader, FrameWriter};
-use super::link::{PeerStreamPermit, Peers};
+use super::lane_pool::PeerStreamPermit;
+use super::link::Peers;
 use crate::frames::encode_headers;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};

@@ -48,7 +48,7 @@ pub(super) async fn send_queued(
     }
 }
 
-async fn send(bound: &PeerEndpoint, link: &PeerLink, frame: &[u8]) -> Result<(), DialError> {
+async fn send(bound: &Arc<PeerEndpoint>, link: &Arc<PeerLink>, frame: &[u8]) -> Result<(), DialError> {
     let slot = link.reserve_stream(bound, Lane::Control).await?;
     let mut stream = slot.connection().open_uni().await.map_err(DialError::Handshake)?;
     let _ = stream.write_all(frame).await;

@@ -1,6 +1,7 @@
 //! Connections between nodes, all on one port and authenticated by the cluster secret.
 //!
-//! - [`endpoint`] opens connections, [`link`] pools them, and [`upkeep`] replaces them when the secrets change.
+//! - [`endpoint`] opens connections, [`link`] keeps a [`lane_pool`] of them for each peer and lane, and [`upkeep`]
+//!   replaces them when the secrets change.
 //! - [`frames`] reads and writes messages. [`forward`] sends client requests, [`rpc`] internal requests, and
 //!   [`gossip`] chitchat's messages. [`accept`] passes incoming ones to a [`Handler`].
 //! - [`datagrams`] shares QUIC's UDP socket, for messages that must arrive at once or not at all.
@@ -22,6 +23,7 @@ mod frames;
 pub mod fuzzing;
 mod gossip;
 mod identity;
+mod lane_pool;
 mod lifeline;
 mod link;
 mod probe;

@@ -45,7 +45,7 @@ async fn maintain_link(peers: Arc<Peers>, link: Arc<PeerLink>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::link::PEAK_STREAMS_MAX;
+    use super::super::lane_pool::PEAK_STREAMS_MAX;
     use super::super::{LifelineEvent, Lifelines};
     use super::*;
     use crate::test_support::{Node, TEST_TIMEOUT, node, relay, secrets, use_fast_clock, wait_until};
