@@ -3,7 +3,8 @@
 //! If clients connect faster than a node serves them, the queue stays full, and each connection waits until its client
 //! has given up. The node would then spend all its time on abandoned requests. Rejecting those requests would not help,
 //! because accepting and closing a connection costs about as much as a call. An overloaded node therefore shortens the
-//! queue: the kernel drops excess handshakes, and the clients' TCP retries them.
+//! queue: the kernel drops excess handshakes, and the clients' TCP retries them. The queue grows back
+//! while the node keeps emptying it, so that bursts which overflow only a short queue don't prolong the overload.
 
 use ringway_telemetry::Gauge;
 use socket2::SockRef;
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 
 /// The usual length of the queue, for bursts of a few thousand connections.
 pub(super) const BACKLOG: u32 = 4_096;
-/// The length of the queue during an overload, so short that a queued client is still waiting when it is accepted.
+/// The length of a queue that the node fails to empty, so short that a queued client is still waiting when it is accepted.
 const SHORT_BACKLOG: u32 = 16;
 /// Connections accepted before other tasks get to run. Below tokio's budget of 128 operations, at which a full queue
 /// would look empty.
@@ -29,8 +30,8 @@ const TLS_BATCH_LEN: u32 = 4;
 /// During an overload, scheduler rounds between two clients that fill no vacancy. On a busy core, each such client
 /// displaces a connected one, which costs more than a call.
 const ROUNDS_PER_EXTRA_CLIENT: u32 = 4;
-/// An overload ends when the short queue is empty, and has not been full for this long.
-const CALM_TIME: Duration = Duration::from_secs(1);
+/// An empty queue doubles its length this often, which takes it from [`SHORT_BACKLOG`] to [`BACKLOG`] in a second.
+const GROW_EVERY: Duration = Duration::from_millis(125);
 
 /// Counts the clients that have closed their connection after getting their response.
 ///
@@ -98,30 +99,28 @@ impl AcceptQueue {
     async fn wait_for_client(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
         loop {
             self.update(|detector| detector.record_empty(Instant::now()));
-            let Some(calm_at) = self.detector.calm_at else { return self.listener.accept().await };
-            if let Ok(accepted) = tokio::time::timeout_at(calm_at, self.listener.accept()).await {
+            let Some(short) = self.detector.short else { return self.listener.accept().await };
+            if let Ok(accepted) = tokio::time::timeout_at(short.grows_at, self.listener.accept()).await {
                 return accepted;
             }
         }
     }
 
-    /// Updates the detector, and resizes the queue if an overload has begun or ended.
+    /// Updates the detector, and applies its queue length.
     fn update(&mut self, change: impl FnOnce(&mut OverloadDetector)) {
-        let was_overloaded = self.detector.is_overloaded();
+        let before = self.detector.backlog();
         change(&mut self.detector);
-        let backlog = match (was_overloaded, self.detector.is_overloaded()) {
-            (false, true) => {
-                tracing::warn!(
-                    "overloaded: clients connect faster than this node serves them; new connections wait"
-                );
-                SHORT_BACKLOG
-            }
-            (true, false) => {
-                tracing::info!("no longer overloaded");
-                BACKLOG
-            }
-            (false, false) | (true, true) => return,
-        };
+        let backlog = self.detector.backlog();
+        if backlog == before {
+            return;
+        }
+        if before == BACKLOG {
+            tracing::warn!(
+                "overloaded: clients connect faster than this node serves them; new connections wait"
+            );
+        } else if backlog == BACKLOG {
+            tracing::info!("no longer overloaded");
+        }
         self.overloaded.set(self.detector.is_overloaded().into());
         // On a listening socket, `listen` only changes the limit. Queued connections stay.
         if let Err(error) = SockRef::from(&self.listener).listen(backlog as i32) {
@@ -141,20 +140,31 @@ impl Drop for AcceptQueue {
 struct OverloadDetector {
     /// Connections accepted since the queue was last empty.
     streak: u32,
-    /// When the overload ends, unless the queue fills again. `None` without an overload.
-    calm_at: Option<Instant>,
-    /// The most connections that may still be queued from before the overload.
+    /// `None` without an overload.
+    short: Option<ShortQueue>,
+    /// The most connections that may still be queued from before the queue was shortened.
     old_queued: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ShortQueue {
+    backlog: u32,
+    /// From this time, the backlog doubles as soon as the queue is empty.
+    grows_at: Instant,
 }
 
 impl OverloadDetector {
     fn is_overloaded(&self) -> bool {
-        self.calm_at.is_some()
+        self.short.is_some()
+    }
+
+    fn backlog(&self) -> u32 {
+        self.short.map_or(BACKLOG, |short| short.backlog)
     }
 
     /// Returns how often other tasks should run before the next accept. During an overload they run before every
-    /// accept that fills no vacancy, so that the number of clients grows only while the node has time for them. The long
-    /// queue is emptied in batches first, because no new client can connect until then.
+    /// accept that fills no vacancy, so that the number of clients grows only while the node has time for them. A
+    /// queue that has just been shortened is emptied in batches first, because no new client can connect until then.
     fn rounds_before_accept(&self, batch_len: u32, vacancies: &Vacancies) -> u32 {
         if self.streak == 0 {
             0
@@ -168,20 +178,23 @@ impl OverloadDetector {
     fn record_accept(&mut self, now: Instant) {
         self.streak = self.streak.wrapping_add(1);
         self.old_queued = self.old_queued.saturating_sub(1);
-        match self.is_overloaded() {
-            false if self.streak > BACKLOG => {
-                self.calm_at = Some(now + CALM_TIME);
-                self.old_queued = BACKLOG;
+        let backlog = self.backlog();
+        // A burst can fill a short queue, but not twice in a row.
+        if self.streak > BACKLOG.min(2 * backlog) {
+            self.short = Some(ShortQueue { backlog: SHORT_BACKLOG, grows_at: now + GROW_EVERY });
+            if backlog > SHORT_BACKLOG {
+                self.old_queued = backlog;
             }
-            true if self.streak > SHORT_BACKLOG => self.calm_at = Some(now + CALM_TIME),
-            true | false => {}
         }
     }
 
     fn record_empty(&mut self, now: Instant) {
         self.streak = 0;
         self.old_queued = 0;
-        self.calm_at.take_if(|calm_at| *calm_at <= now);
+        if let Some(short) = self.short.take_if(|short| short.grows_at <= now) {
+            let grown = ShortQueue { backlog: 2 * short.backlog, grows_at: now + GROW_EVERY };
+            self.short = (grown.backlog < BACKLOG).then_some(grown);
+        }
     }
 }
 

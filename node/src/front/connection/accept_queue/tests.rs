@@ -61,32 +61,47 @@ fn overload_fills_a_batch_of_vacancies_without_yielding() {
 }
 
 #[test]
-fn overload_lasts_while_the_short_queue_fills() {
-    let mut now = Instant::now();
-    let mut detector = overloaded(now);
-    let mut after_pause = |count| {
-        now += CALM_TIME * 3 / 4;
-        detector.record_empty(now);
-        detector.accept_streak(count, now);
-        detector.is_overloaded()
-    };
-    assert!((0..10).all(|_| after_pause(SHORT_BACKLOG + 1)));
-    assert!(after_pause(SHORT_BACKLOG));
-    assert!(!after_pause(SHORT_BACKLOG));
-}
-
-#[test]
-fn overload_lasts_until_the_queue_is_empty_however_slowly_it_is_accepted() {
+fn overload_lasts_while_the_queue_is_never_empty() {
     let mut now = Instant::now();
     let mut detector = overloaded(now);
     detector.record_empty(now);
     for _ in 0..100 {
-        now += CALM_TIME / 2;
+        now += Duration::from_secs(1);
         detector.accept_streak(1, now);
-        assert!(detector.is_overloaded());
+        assert_eq!(detector.backlog(), SHORT_BACKLOG);
     }
-    detector.record_empty(now + CALM_TIME);
+}
+
+#[test]
+fn overload_ends_although_bursts_fill_the_short_queue() {
+    let mut now = Instant::now();
+    let mut detector = overloaded(now);
+    detector.record_empty(now);
+    let backlog_after_burst = |_| {
+        now += GROW_EVERY;
+        // Linux queues one connection more than the backlog.
+        detector.accept_streak(detector.backlog() + 1, now);
+        detector.record_empty(now);
+        detector.record_empty(now);
+        detector.backlog()
+    };
+    assert_eq!([(); 8].map(backlog_after_burst), [32, 64, 128, 256, 512, 1_024, 2_048, BACKLOG]);
     assert!(!detector.is_overloaded());
+}
+
+#[test]
+fn flood_shortens_a_queue_that_has_grown() {
+    let mut now = Instant::now();
+    let mut detector = overloaded(now);
+    while detector.backlog() < 256 {
+        now += GROW_EVERY;
+        detector.record_empty(now);
+    }
+    detector.accept_streak(512, now);
+    assert_eq!(detector.backlog(), 256);
+    detector.accept_streak(1, now);
+    assert_eq!(detector.backlog(), SHORT_BACKLOG);
+    assert_eq!(detector.accept_streak(256, now), 256 / BATCH_LEN, "the queued clients");
 }
 
 /// Returns how many of `count` clients the kernel admits while nothing accepts them, and empties the queue.
@@ -124,7 +139,7 @@ async fn queue_is_short_only_during_an_overload() {
     assert!(queue_len(&queue, 100).await < 50);
 
     tokio::time::pause();
-    assert!(tokio::time::timeout(2 * CALM_TIME, queue.accept()).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_secs(2), queue.accept()).await.is_err());
     assert_eq!(gauge.get(), 0);
     assert_eq!(queue_len(&queue, 100).await, 100);
 }
