@@ -3,8 +3,8 @@
 //! If clients connect faster than a node serves them, the queue stays full, and each connection waits until its client
 //! has given up. The node would then spend all its time on abandoned requests. Rejecting those requests would not help,
 //! because accepting and closing a connection costs about as much as a call. An overloaded node therefore shortens the
-//! queue: the kernel drops excess handshakes, and the clients' TCP retries them. The queue grows back
-//! while the node keeps emptying it, so that bursts which overflow only a short queue don't prolong the overload.
+//! queue: the kernel drops excess handshakes, and the clients' TCP retries them. The queue grows back while the
+//! node keeps emptying it, so that bursts which overflow only a short queue don't prolong the overload.
 
 use ringway_telemetry::Gauge;
 use socket2::SockRef;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 /// The usual length of the queue, for bursts of a few thousand connections.
 pub(super) const BACKLOG: u32 = 4_096;
-/// The length of a queue that the node fails to empty, so short that a queued client is still waiting when it is accepted.
+/// The length to which an overload cuts the queue, so that a queued client is still waiting when it is accepted.
 const SHORT_BACKLOG: u32 = 16;
 /// Connections accepted before other tasks get to run. Below tokio's budget of 128 operations, at which a full queue
 /// would look empty.
