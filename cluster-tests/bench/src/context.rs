@@ -35,7 +35,7 @@ pub struct Size {
 
 impl Size {
     /// The full run. Approximate seconds per case: `calls` 90, `hops` 132, `cores` 144, `https` 90, `bodies` 146,
-    /// `streams` 123, `takeover` 60, `scaling` 36, `growth` 54, `overload` 110, and 100 for the rest.
+    /// `streams` 123, `takeover` 60, `scaling` 36, `growth` 54, `overload` 140, and 100 for the rest.
     pub const FULL: Size = Size {
         rounds: 5,
         few_rounds: 3,

@@ -86,12 +86,13 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     Ok(())
 }
 
-/// Returns the calls per second of each round at saturation.
+/// Returns the calls per second of each round at saturation. The rounds last half as long as the overload, because a
+/// shared machine's speed changes every few seconds.
 async fn saturated_rates(bench: &Bench, owners: &[Owner]) -> anyhow::Result<Vec<f64>> {
     let load = ClusterLoad::new(owners, PEAK_CONNECTIONS, mixed::all_pairs);
     load.run(Pace::Closed { time: bench.size.warm_up }).await?;
     let mut rates = Vec::new();
-    for _ in 0..2 * bench.size.rounds {
+    for _ in 0..(bench.size.overload / 2).div_duration_f64(bench.size.measure).ceil() as usize {
         rates.push(load.run(Pace::Closed { time: bench.size.measure }).await?.per_second());
     }
     Ok(rates)
