@@ -240,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn unreachable_target_gives_502_until_replaced() {
-        let gone = SocketAddr::from(([127, 0, 0, 1], crate::real::upstream::free_port().unwrap()));
+        let gone = crate::real::ports::free_address().unwrap();
         let balancer = Balancer::start(vec![gone]).await.unwrap();
         assert_eq!(http::get(&balancer.url("/")).await.unwrap().status, 502);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

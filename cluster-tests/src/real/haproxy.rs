@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::process::{Process, Ready};
-use super::{places, prepared, upstream};
+use super::{places, ports, prepared};
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -22,7 +22,7 @@ impl Haproxy {
     pub async fn sticky(replicas: &[SocketAddr]) -> anyhow::Result<Haproxy> {
         let program = prepared::program("haproxy")?;
         let dir = places::scratch("haproxy")?;
-        let port = upstream::free_port()?;
+        let port = ports::free_port()?;
         let mut config = format!(
             "defaults
     mode http

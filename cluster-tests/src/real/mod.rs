@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod name_server;
 pub mod nginx;
 pub mod places;
+pub mod ports;
 pub mod prepared;
 pub mod process;
 pub mod prometheus;

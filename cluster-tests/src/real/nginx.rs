@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::https::Authority;
 use super::process::{Process, Ready};
 use super::route::Route;
-use super::{prepared, upstream};
+use super::{ports, prepared};
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -34,7 +34,7 @@ pub struct AccessLogEntry {
 impl Nginx {
     pub async fn start(server: SocketAddr) -> anyhow::Result<Nginx> {
         let authority = Authority::new();
-        let address = SocketAddr::from(([127, 0, 0, 1], upstream::free_port()?));
+        let address = ports::free_address()?;
         authority.renew();
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let temporary = temporary.map(|module| format!("{module}_temp_path {module};")).concat();

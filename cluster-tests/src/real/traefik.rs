@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::https::Authority;
 use super::process::{Process, Ready};
 use super::route::Route;
-use super::{prepared, upstream};
+use super::{ports, prepared};
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -41,7 +41,7 @@ impl Traefik {
         let authority = Authority::new();
         authority.renew();
         authority.write_pem("routes.yml", &config.to_string());
-        let address = SocketAddr::from(([127, 0, 0, 1], upstream::free_port()?));
+        let address = ports::free_address()?;
         Ok(Traefik { process: spawn(&authority, address).await?, authority, address })
     }
 

@@ -1,6 +1,6 @@
 //! Starts MCP servers as separate processes, to serve as a cluster's upstreams.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use tokio::process::Command;
 
 use super::process::{Process, Ready, wrapped_command};
-use super::{binaries, places, prepared};
+use super::{binaries, places, ports, prepared};
 
 /// server-everything starts in 0.4 s on an idle machine, but tests start many processes at once.
 const START_DEADLINE: Duration = Duration::from_secs(30);
@@ -160,23 +160,13 @@ async fn spawn_on_free_port(
     let dir = places::scratch(name)?;
     let mut last = None;
     for _ in 0..PORT_ATTEMPTS {
-        let port = free_port()?;
+        let port = ports::free_port()?;
         match start(port, &dir).await {
             Ok(process) => return Ok(Upstream { process, url: format!("http://127.0.0.1:{port}{path}") }),
             Err(error) => last = Some(error),
         }
     }
     Err(last.context("no attempt made")?)
-}
-
-/// Returns a port without a listener. It is left in `TIME_WAIT`, so for a minute the system does not assign it to
-/// another test that binds port 0.
-pub fn free_port() -> anyhow::Result<u16> {
-    let listener = TcpListener::bind(("0.0.0.0", 0)).context("finding a free port")?; // some servers bind all addresses
-    let port = listener.local_addr()?.port();
-    let _client = std::net::TcpStream::connect(("127.0.0.1", port))?;
-    drop(listener.accept()?);
-    Ok(port)
 }
 
 /// Returns the command line of server-everything over stdio.

@@ -8,10 +8,10 @@ use cluster_tests::real::binaries::{self, run_ringway};
 use cluster_tests::real::http::{self, HttpResponse};
 use cluster_tests::real::https::{Authority, Client};
 use cluster_tests::real::mcp::{self, POST_HEADERS};
-use cluster_tests::real::places;
 use cluster_tests::real::process::{Process, Ready};
-use cluster_tests::real::upstream::{self, Upstream};
+use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::{wait_for, wait_until};
+use cluster_tests::real::{places, ports};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -197,7 +197,7 @@ async fn cluster_serves_a_session_at_every_node() {
     std::fs::write(example.dir.join("key.pem"), key).unwrap();
 
     // The first node also needs a seed list that replaces the file's, so its port is chosen in advance.
-    let seed = format!("127.0.0.1:{}", upstream::free_port().unwrap());
+    let seed = ports::free_address().unwrap().to_string();
     let nodes = [
         example.start("a", &[("RINGWAY_SEEDS", &seed), ("RINGWAY_PEER", &seed)]).await,
         example.start("b", &[("RINGWAY_SEEDS", &seed)]).await,

@@ -4,8 +4,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use cluster_tests::real::ports::free_port;
 use cluster_tests::real::process::{Process, Ready, die_with_parent};
-use cluster_tests::real::upstream::free_port;
 use cluster_tests::real::{Balancer, Cost, Plan, Route, Upstream, http, places, prepared};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};

@@ -11,7 +11,7 @@ use cluster_tests::real::mcp::{POST_HEADERS, Session, call, initialize};
 use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::recorder::Recorder;
 use cluster_tests::real::wait::wait_until;
-use cluster_tests::real::{http, places, prepared, upstream};
+use cluster_tests::real::{http, places, ports, prepared};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::json;
@@ -183,7 +183,7 @@ async fn variable_without_the_setting_is_ignored_and_named() {
 #[ignore = "needs tinyproxy"]
 async fn calls_pass_through_tinyproxy() {
     let dir = places::scratch("tinyproxy").unwrap();
-    let address = SocketAddr::from(([127, 0, 0, 1], upstream::free_port().unwrap()));
+    let address = ports::free_address().unwrap();
     std::fs::write(dir.join("tinyproxy.conf"), format!("Listen 127.0.0.1\nPort {}\n", address.port()))
         .unwrap();
     let mut command = Command::new(prepared::program("tinyproxy").unwrap());

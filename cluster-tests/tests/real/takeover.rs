@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cluster_tests::real::mcp::{call, result_text};
-use cluster_tests::real::{Cluster, Gate, HttpResponse, Plan, Route, Session, Upstream, upstream, wait_for};
+use cluster_tests::real::{Cluster, Gate, HttpResponse, Plan, Route, Session, Upstream, ports, wait_for};
 use serde_json::{Value, json};
 
 use super::lost_and_found::{announced, other_than};
@@ -116,7 +116,7 @@ async fn lone_node_recovers_sessions_if_seeds_are_down() {
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);
     cluster.kill("a").await.unwrap();
     // A seed address that refuses connections.
-    let seed = format!("127.0.0.1:{}", upstream::free_port().unwrap());
+    let seed = ports::free_address().unwrap().to_string();
     cluster.add("a", &["--seed", &seed]).await.unwrap();
     let url = cluster.url("a");
     let counting = async || session.count(&url, 2).await;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_tests::real::{Cluster, Plan, Route, http, upstream};
+use cluster_tests::real::{Cluster, Plan, Route, http, ports};
 use futures_util::SinkExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -103,7 +103,7 @@ async fn rejected_upgrade_passes_as_normal_response() {
 
 #[tokio::test]
 async fn upgrade_to_unreachable_upstream_gets_503() {
-    let nobody = SocketAddr::from(([127, 0, 0, 1], upstream::free_port().unwrap()));
+    let nobody = ports::free_address().unwrap();
     let cluster = cluster(nobody).await;
     for owner in OWNERS {
         let key = key_of(&cluster, owner).await;

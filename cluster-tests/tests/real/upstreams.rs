@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, POST_HEADERS, call, initialize};
-use cluster_tests::real::{Cluster, Plan, Route, Session, http, server, upstream, wait_for, wait_until};
+use cluster_tests::real::{Cluster, Plan, Route, Session, http, ports, server, wait_for, wait_until};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -46,7 +46,7 @@ pub(crate) async fn cluster_over(version: &str, nodes: usize, urls: &[String]) -
 
 /// Returns a URL that refuses connections.
 pub(crate) async fn unreachable_url() -> String {
-    format!("http://127.0.0.1:{}", upstream::free_port().unwrap())
+    format!("http://127.0.0.1:{}", ports::free_port().unwrap())
 }
 
 /// Starts an HTTP/1.1 and HTTP/2 server with the handler `answer`, and returns its URL.

@@ -10,7 +10,7 @@ mod program;
 mod proxy;
 mod tls;
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::backend::RESPONSE_LEN;
@@ -21,8 +21,8 @@ use super::cores::CoreSet;
 use super::load::{self, Expect, Load};
 use super::nodes::{self, Nodes};
 use super::owned;
-use cluster_tests::real::Upstream;
 use cluster_tests::real::process::Process;
+use cluster_tests::real::{Upstream, ports};
 use program::Program;
 use proxy::{HttpVersion, ProxyConfig, TlsSide};
 
@@ -112,7 +112,7 @@ impl Peer {
             Product::HaproxyHopH2 => (haproxy, Some(HttpVersion::Two)),
         };
         let Some(program) = program else { return Ok(None) };
-        let [at, inner] = free_addresses()?;
+        let (at, inner) = (ports::free_address()?, ports::free_address()?);
         let mut processes = Vec::new();
         let places = match hop {
             None if product.has_tls_clients() => vec![(at, backend, TlsSide::Clients)],
@@ -202,12 +202,6 @@ impl Peer {
         let expect = Expect::CallResult { len, hops: self.hops };
         Load { at: self.address, trust: self.trust.clone(), requests, rotates: false, expect }
     }
-}
-
-/// Returns two unused addresses. If another process takes one first, the proxy fails at startup.
-fn free_addresses() -> anyhow::Result<[SocketAddr; 2]> {
-    let [one, other] = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
-    Ok([one.local_addr()?, other.local_addr()?])
 }
 
 #[cfg(test)]

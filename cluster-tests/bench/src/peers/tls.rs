@@ -1,10 +1,11 @@
 //! Starts the products that use TLS to their upstream or from their clients.
 
 use anyhow::Context as _;
+use cluster_tests::real::ports;
 
 use super::program::Program;
 use super::proxy::{HttpVersion, ProxyConfig, TlsSide};
-use super::{Peer, Product, Resources, free_addresses};
+use super::{Peer, Product, Resources};
 use crate::client::Client;
 use crate::context::Bench;
 use crate::cores::CoreSet;
@@ -19,7 +20,7 @@ impl Peer {
         bench: &Bench,
         ground: &Resources,
     ) -> anyhow::Result<Peer> {
-        let [server, at] = free_addresses()?;
+        let (server, at) = (ports::free_address()?, ports::free_address()?);
         let certificates = &ground.certificates;
         let http = HttpVersion::One;
         let allowed = ground.allowed;

@@ -11,9 +11,9 @@ use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::http_sse::SseClient;
 use cluster_tests::real::mcp::{Session, call, result_text};
 use cluster_tests::real::route::Route;
-use cluster_tests::real::upstream::{self, Upstream};
+use cluster_tests::real::upstream::Upstream;
 use cluster_tests::real::wait::wait_until;
-use cluster_tests::real::{http, marked, prepared};
+use cluster_tests::real::{http, marked, ports, prepared};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ async fn members_keep_their_state_while_all_nodes_are_replaced() {
     let mark = marked::new("member");
     let env = [(marked::VARIABLE, mark.as_str())];
     let server = Upstream::fixture().await.unwrap();
-    let dead = format!("http://127.0.0.1:{}/mcp", upstream::free_port().unwrap());
+    let dead = format!("http://127.0.0.1:{}/mcp", ports::free_port().unwrap());
     let routes = [
         Route::merge(&[("/file", "file_"), ("/dead", "dead_"), ("/saved", "saved_"), ("/http", "")]),
         Server::File.route(Scope::Session, &env).await.unwrap().at("/file"),
