@@ -32,6 +32,9 @@ const TLS_BATCH_LEN: u32 = 4;
 const ROUNDS_PER_EXTRA_CLIENT: u32 = 4;
 /// An empty queue doubles its length this often, which takes it from [`SHORT_BACKLOG`] to [`BACKLOG`] in a second.
 const GROW_EVERY: Duration = Duration::from_millis(125);
+/// The longest time that a burst keeps a short queue from emptying. A burst can refill such a queue many times, because
+/// clients connect faster than even an idle node accepts them.
+const BURST_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Counts the clients that have closed their connection after getting their response.
 ///
@@ -140,6 +143,8 @@ impl Drop for AcceptQueue {
 struct OverloadDetector {
     /// Connections accepted since the queue was last empty.
     streak: u32,
+    /// The time of the streak's first accept.
+    streak_began: Option<Instant>,
     /// `None` without an overload.
     short: Option<ShortQueue>,
     /// The most connections that may still be queued from before the queue was shortened.
@@ -179,8 +184,9 @@ impl OverloadDetector {
         self.streak = self.streak.wrapping_add(1);
         self.old_queued = self.old_queued.saturating_sub(1);
         let backlog = self.backlog();
-        // A burst can fill a short queue, but not twice in a row.
-        if self.streak > BACKLOG.min(2 * backlog) {
+        let streak_time = now - *self.streak_began.get_or_insert(now);
+        // A slow node needs longer for a burst, but the burst then fills the queue only once.
+        if self.streak > BACKLOG || (self.streak > 2 * backlog && streak_time > BURST_TIME_MAX) {
             self.short = Some(ShortQueue { backlog: SHORT_BACKLOG, grows_at: now + GROW_EVERY });
             if backlog > SHORT_BACKLOG {
                 self.old_queued = backlog;
@@ -190,6 +196,7 @@ impl OverloadDetector {
 
     fn record_empty(&mut self, now: Instant) {
         self.streak = 0;
+        self.streak_began = None;
         self.old_queued = 0;
         if let Some(short) = self.short.take_if(|short| short.grows_at <= now) {
             let grown = ShortQueue { backlog: 2 * short.backlog, grows_at: now + GROW_EVERY };

@@ -72,21 +72,37 @@ fn overload_lasts_while_the_queue_is_never_empty() {
     }
 }
 
-#[test]
-fn overload_ends_although_bursts_fill_the_short_queue() {
+/// Returns the backlog of an overloaded node after each of eight bursts. `burst_len` gets the backlog before the burst.
+fn backlogs_after_bursts(burst_time: Duration, burst_len: impl Fn(u32) -> u32) -> [u32; 8] {
     let mut now = Instant::now();
     let mut detector = overloaded(now);
     detector.record_empty(now);
-    let backlog_after_burst = |_| {
+    [(); 8].map(|()| {
         now += GROW_EVERY;
-        // Linux queues one connection more than the backlog.
-        detector.accept_streak(detector.backlog() + 1, now);
+        detector.record_accept(now);
+        now += burst_time;
+        detector.accept_streak(burst_len(detector.backlog()) - 1, now);
         detector.record_empty(now);
         detector.record_empty(now);
         detector.backlog()
-    };
-    assert_eq!([(); 8].map(backlog_after_burst), [32, 64, 128, 256, 512, 1_024, 2_048, BACKLOG]);
-    assert!(!detector.is_overloaded());
+    })
+}
+
+#[test]
+fn overload_ends_although_bursts_overflow_the_short_queue() {
+    let growing = [32, 64, 128, 256, 512, 1_024, 2_048, BACKLOG];
+    for len in [500, BACKLOG] {
+        assert_eq!(backlogs_after_bursts(BURST_TIME_MAX, |_| len), growing, "{len}");
+    }
+    // Linux queues one connection more than the backlog.
+    let on_slow_node = backlogs_after_bursts(10 * BURST_TIME_MAX, |backlog| backlog + 1);
+    assert_eq!(on_slow_node, growing);
+}
+
+#[test]
+fn overload_lasts_although_a_flood_pauses() {
+    assert_eq!(backlogs_after_bursts(2 * BURST_TIME_MAX, |_| 500), [SHORT_BACKLOG; 8]);
+    assert_eq!(backlogs_after_bursts(Duration::ZERO, |_| BACKLOG + 1), [SHORT_BACKLOG; 8]);
 }
 
 #[test]
@@ -99,6 +115,7 @@ fn flood_shortens_a_queue_that_has_grown() {
     }
     detector.accept_streak(512, now);
     assert_eq!(detector.backlog(), 256);
+    now += 2 * BURST_TIME_MAX;
     detector.accept_streak(1, now);
     assert_eq!(detector.backlog(), SHORT_BACKLOG);
     assert_eq!(detector.accept_streak(256, now), 256 / BATCH_LEN, "the queued clients");
