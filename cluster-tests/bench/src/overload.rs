@@ -86,8 +86,8 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     Ok(())
 }
 
-/// Returns the calls per second of each round at saturation. The rounds last half as long as the overload, because a
-/// shared machine's speed changes every few seconds.
+/// Returns the calls per second of each round at saturation. All rounds together last half as long as the overload,
+/// because a shared machine's speed changes every few seconds.
 async fn saturated_rates(bench: &Bench, owners: &[Owner]) -> anyhow::Result<Vec<f64>> {
     let load = ClusterLoad::new(owners, PEAK_CONNECTIONS, mixed::all_pairs);
     load.run(Pace::Closed { time: bench.size.warm_up }).await?;

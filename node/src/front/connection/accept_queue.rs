@@ -185,7 +185,7 @@ impl OverloadDetector {
         self.old_queued = self.old_queued.saturating_sub(1);
         let backlog = self.backlog();
         let streak_time = now - *self.streak_began.get_or_insert(now);
-        // A slow node needs longer for a burst, but the burst then fills the queue only once.
+        // On a slow node, a burst outlasts `BURST_TIME_MAX` but fills the queue only once.
         if self.streak > BACKLOG || (self.streak > 2 * backlog && streak_time > BURST_TIME_MAX) {
             self.short = Some(ShortQueue { backlog: SHORT_BACKLOG, grows_at: now + GROW_EVERY });
             if backlog > SHORT_BACKLOG {
