@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::ensure;
+use tokio::time::sleep;
 
 use super::load::Load;
 use super::schedule::UpstreamFault;
@@ -13,6 +15,11 @@ use crate::real::sticky::StickyBalancer;
 use crate::real::upstream::Upstream;
 use crate::real::wait;
 
+/// A node ends a session whose server forgets it five times in a row, each within 10 s (docs/failover.md#limits). To stay
+/// within that limit, the replicas get a rest after this many kills.
+const KILLS_IN_A_ROW_MAX: u32 = 4;
+const REST: Duration = Duration::from_secs(10);
+
 #[derive(Debug)]
 pub(super) struct Backend {
     /// The replicas, oldest first.
@@ -20,11 +27,13 @@ pub(super) struct Backend {
     balancer: StickyBalancer,
     /// A header value in the route, incremented to force a config reload.
     revision: u32,
+    kills_since_rest: u32,
 }
 
 impl Backend {
     pub(super) fn start(replicas: Vec<Upstream>) -> anyhow::Result<Backend> {
-        Ok(Backend { balancer: StickyBalancer::start(addresses(&replicas)?)?, replicas, revision: 0 })
+        let balancer = StickyBalancer::start(addresses(&replicas)?)?;
+        Ok(Backend { balancer, replicas, revision: 0, kills_since_rest: 0 })
     }
 
     pub(super) fn route(&self) -> Route {
@@ -72,6 +81,12 @@ impl Backend {
     async fn kill_oldest(&mut self, load: &Arc<Load>) -> anyhow::Result<()> {
         let process = &mut self.replicas[0].process;
         load.expect_loss_of(process.pid()).await?;
+        // Every session has recovered from the previous kill by now, so the rest counts for all of them.
+        if self.kills_since_rest == KILLS_IN_A_ROW_MAX {
+            sleep(REST).await;
+            self.kills_since_rest = 0;
+        }
+        self.kills_since_rest += 1;
         process.kill().await.map(drop)
     }
 
