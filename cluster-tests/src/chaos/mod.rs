@@ -154,16 +154,14 @@ struct FaultRunner<'a> {
 
 impl FaultRunner<'_> {
     async fn run_schedule(&mut self, schedule: Schedule) {
-        let end = Instant::now() + self.options.length;
-        sleep(self.options.pause).await;
-        for fault in schedule {
-            if Instant::now() >= end {
-                break;
-            }
+        let Options { count, length, pause, .. } = *self.options;
+        let length = if count.is_some() { Duration::MAX } else { length };
+        let start = Instant::now();
+        sleep(pause).await;
+        for fault in schedule.take(count.unwrap_or(usize::MAX)).take_while(|_| start.elapsed() < length) {
             self.run_fault(&fault).await;
-            sleep(self.options.pause.min(end.saturating_duration_since(Instant::now()))).await;
+            sleep(pause.min(length.saturating_sub(start.elapsed()))).await;
         }
-        sleep(end.saturating_duration_since(Instant::now())).await;
         if let Err(error) = self.testbed.wait_until_settled().await {
             self.log(&format!("all faults are undone, but: {error:#}"));
         }

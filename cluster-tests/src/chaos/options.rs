@@ -47,6 +47,9 @@ pub struct Options {
     /// How long to keep injecting faults; afterwards every session is checked once more
     #[arg(long = "for", value_name = "TIME", default_value = "60s", value_parser = time)]
     pub length: Duration,
+    /// Number of faults to inject, however long they take
+    #[arg(long, conflicts_with = "length")]
+    pub count: Option<usize>,
     /// Duration of freeze, partition, one-way, loss and busy faults
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
     pub hold: Duration,

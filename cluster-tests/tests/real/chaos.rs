@@ -8,8 +8,8 @@ use tokio::process::Command;
 
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Runs exactly one rollout, since it outlasts the fault window. Clients keep using a draining node for a second.
-const ROLLOUT: &str = "--faults rollout --drain-in 6s --pause 0s --for 1s --rate 40 --linger 1s";
+/// Clients keep using a draining node for a second.
+const ROLLOUT: &str = "--faults rollout --drain-in 6s --pause 0s --count 1 --rate 40 --linger 1s";
 
 #[tokio::test]
 async fn rolling_restart_fails_no_call() {
@@ -29,18 +29,15 @@ async fn rolling_restart_of_nine_nodes_fails_no_call() {
 #[ignore = "takes half a minute"]
 async fn upstream_faults_lose_no_live_session() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let run = async |faults: &str, length: &str| {
-        chaos(&format!(
-            "--nodes 3 --sessions 9 --rate 30 --pause 0s --down 1s --faults {faults} --for {length}"
-        ))
-        .await
-    };
-    // A separate run per fault ensures that each one happens, even on a slow machine.
-    let faults = "balancer-reload,balancer-restart,replica-kill,replica-rollout,address-change,config-reload";
+    let faults =
+        "kill,balancer-reload,balancer-restart,replica-kill,replica-rollout,address-change,config-reload";
+    // Two rounds, so that each fault also strikes sessions that have been through all the others.
+    let load = "--nodes 3 --sessions 9 --rate 30";
+    let report = chaos(&format!("{load} --pause 0s --down 1s --faults {faults} --count 14")).await;
     for fault in faults.split(',') {
-        assert!(run(fault, "500ms").await.contains(&format!("    {fault} ")), "there was no {fault}");
+        let has_row = report.lines().any(|line| line.split_whitespace().take(2).eq([fault, "2"]));
+        assert!(has_row, "{fault} did not occur twice: {report}");
     }
-    run(&format!("kill,{faults}"), "10s").await;
 }
 
 #[tokio::test]
@@ -72,7 +69,9 @@ async fn run(arguments: &str, more: &[&str]) -> String {
     die_with_parent(&mut chaos);
     let output = tokio::time::timeout(DEADLINE, chaos.output()).await.expect("it ends in time").unwrap();
     let report = String::from_utf8_lossy(&output.stdout).into_owned();
-    println!("{report}");
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
+    // The verdict comes first, because CI logs may cut long output.
+    let verdict = report.lines().last().unwrap_or_default();
+    println!("{verdict}\n{}{report}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(output.status.code(), Some(0), "{verdict}");
     report
 }
