@@ -32,6 +32,9 @@ const TLS_BATCH_LEN: u32 = 4;
 const ROUNDS_PER_EXTRA_CLIENT: u32 = 4;
 /// An empty queue doubles its length this often, which takes it from [`SHORT_BACKLOG`] to [`BACKLOG`] in a second.
 const GROW_EVERY: Duration = Duration::from_millis(125);
+/// The queue must stay non-empty this long before an overload begins. TCP retries dropped handshakes after a second, all
+/// at once. With a shorter time, those retries could start the next overload on a node that has time to serve them.
+const OVERLOADED_AFTER: Duration = Duration::from_secs(1);
 /// The longest time that a burst keeps a short queue from emptying. A burst can refill such a queue many times, because
 /// clients connect faster than even an idle node accepts them.
 const BURST_TIME_MAX: Duration = Duration::from_millis(500);
@@ -185,8 +188,13 @@ impl OverloadDetector {
         self.old_queued = self.old_queued.saturating_sub(1);
         let backlog = self.backlog();
         let streak_time = now - *self.streak_began.get_or_insert(now);
-        // On a slow node, a burst outlasts `BURST_TIME_MAX` but fills the queue only once.
-        if self.streak > BACKLOG || (self.streak > 2 * backlog && streak_time > BURST_TIME_MAX) {
+        // Time alone is not enough: on a slow node a burst lasts long, but fills the queue only once.
+        let is_flood = if self.is_overloaded() {
+            self.streak > BACKLOG || (self.streak > 2 * backlog && streak_time > BURST_TIME_MAX)
+        } else {
+            self.streak > BACKLOG && streak_time > OVERLOADED_AFTER
+        };
+        if is_flood {
             self.short = Some(ShortQueue { backlog: SHORT_BACKLOG, grows_at: now + GROW_EVERY });
             if backlog > SHORT_BACKLOG {
                 self.old_queued = backlog;

@@ -19,7 +19,8 @@ impl OverloadDetector {
 
 fn overloaded(now: Instant) -> OverloadDetector {
     let mut detector = OverloadDetector::default();
-    detector.accept_streak(BACKLOG + 1, now);
+    detector.accept_streak(BACKLOG, now - 2 * OVERLOADED_AFTER);
+    detector.accept_streak(1, now);
     assert!(detector.is_overloaded());
     detector
 }
@@ -30,6 +31,19 @@ fn bursts_that_fit_the_queue_are_no_overload() {
     for minute in 0..3 {
         let now = Instant::now() + Duration::from_secs(60 * minute);
         assert_eq!(detector.accept_streak(BACKLOG, now), 63);
+        assert!(!detector.is_overloaded());
+        detector.record_empty(now);
+    }
+}
+
+#[test]
+fn bursts_that_are_accepted_within_a_second_are_no_overload() {
+    let mut now = Instant::now();
+    let mut detector = OverloadDetector::default();
+    for _ in 0..3 {
+        detector.record_accept(now);
+        now += OVERLOADED_AFTER;
+        detector.accept_streak(3 * BACKLOG, now);
         assert!(!detector.is_overloaded());
         detector.record_empty(now);
     }
@@ -145,8 +159,13 @@ async fn queue_is_short_only_during_an_overload() {
 
     // One client always waits, so the queue is never empty.
     let mut waiting = connect();
-    for _ in 0..=BACKLOG {
+    for count in 0..=BACKLOG {
         assert_eq!(gauge.get(), 0);
+        if count == BACKLOG {
+            tokio::time::pause();
+            tokio::time::advance(OVERLOADED_AFTER).await;
+            tokio::time::resume();
+        }
         let accepted = std::mem::replace(&mut waiting, connect());
         queue.accept().await.expect("a client");
         SockRef::from(&accepted).set_linger(Some(Duration::ZERO)).expect("a socket"); // frees its port
