@@ -125,6 +125,9 @@ impl Options {
         if self.streams.is_some_and(|streams| streams > self.sessions) {
             return Err("--streams: more streams than --sessions".to_owned());
         }
+        if let Some(missing) = self.ringway.iter().chain(&self.fixture_mcp).find(|file| !file.is_file()) {
+            return Err(format!("no program {}", missing.display()));
+        }
         if self.has_upstream_faults() && self.upstream == Upstreams::Local {
             return Err("--faults: upstream faults need --upstream http".to_owned());
         }
@@ -193,6 +196,12 @@ mod tests {
             let words = ["chaos", "--faults", "kill,replica-kill", "--upstream", upstream];
             assert_eq!(Options::try_parse_from(words).unwrap().check().is_ok(), is_ok);
         }
+    }
+
+    #[test]
+    fn missing_program_is_a_usage_error() {
+        let options = Options::try_parse_from(["chaos", "--ringway", "nope"]).unwrap();
+        assert_eq!(options.check(), Err("no program nope".to_owned()));
     }
 
     #[test]

@@ -61,16 +61,21 @@ impl Report<'_> {
     pub(super) fn publish(&self) -> anyhow::Result<()> {
         let ledger = self.scene.ledger();
         println!("\n{}", self.table(&ledger));
+        let written = self.write_files(&ledger);
+        println!("verdict: {}", verdict(&ledger));
+        written
+    }
+
+    fn write_files(&self, ledger: &Ledger) -> anyhow::Result<()> {
         let default = || places::target().join("chaos").join("timeline.svg");
         let picture = self.options.svg.clone().unwrap_or_else(default);
         let timeline = self.scene.timeline();
-        write(&picture, &svg::draw(&timeline, &self.title(), &verdict(&ledger)))?;
+        write(&picture, &svg::draw(&timeline, &self.title(), &verdict(ledger)))?;
         println!("picture: {}", picture.display());
         if let Some(file) = &self.options.json {
-            write(file, &format!("{:#}\n", self.json(&ledger)))?;
+            write(file, &format!("{:#}\n", self.json(ledger)))?;
             println!("numbers: {}", file.display());
         }
-        println!("verdict: {}", verdict(&ledger));
         Ok(())
     }
 
