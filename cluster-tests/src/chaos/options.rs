@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use super::schedule::FaultKind;
 use super::state::StateOptions;
+use crate::real::binaries;
 
 /// Injects faults into a real cluster under load, and reports what its clients observed.
 ///
@@ -125,8 +126,8 @@ impl Options {
         if self.streams.is_some_and(|streams| streams > self.sessions) {
             return Err("--streams: more streams than --sessions".to_owned());
         }
-        if let Some(missing) = self.ringway.iter().chain(&self.fixture_mcp).find(|file| !file.is_file()) {
-            return Err(format!("no program {}", missing.display()));
+        for program in self.ringway.iter().chain(&self.fixture_mcp) {
+            binaries::find(program.clone()).map_err(|error| error.to_string())?;
         }
         if self.has_upstream_faults() && self.upstream == Upstreams::Local {
             return Err("--faults: upstream faults need --upstream http".to_owned());
@@ -200,8 +201,10 @@ mod tests {
 
     #[test]
     fn missing_program_is_a_usage_error() {
-        let options = Options::try_parse_from(["chaos", "--ringway", "nope"]).unwrap();
-        assert_eq!(options.check(), Err("no program nope".to_owned()));
+        for path in ["nope", "/"] {
+            let options = Options::try_parse_from(["chaos", "--ringway", path]).unwrap();
+            assert_eq!(options.check(), Err(format!("no program {path}")));
+        }
     }
 
     #[test]

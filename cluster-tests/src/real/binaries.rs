@@ -31,9 +31,10 @@ pub fn use_ringway(program: PathBuf) -> anyhow::Result<()> {
     RINGWAY.set(find(program)?).context("ringway is in use already")
 }
 
-/// Returns the absolute path of `program`.
+/// Returns the absolute path of `program`, which must be a file.
 pub fn find(program: PathBuf) -> anyhow::Result<PathBuf> {
-    program.canonicalize().with_context(|| format!("no program {}", program.display()))
+    let missing = || format!("no program {}", program.display());
+    Some(program.canonicalize().with_context(missing)?).filter(|path| path.is_file()).with_context(missing)
 }
 
 /// Returns the path of the fixture MCP server binary.
