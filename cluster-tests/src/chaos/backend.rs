@@ -16,9 +16,9 @@ use crate::real::upstream::Upstream;
 use crate::real::wait;
 
 /// A node ends a session whose server forgets it five times in a row, each within 10 s (docs/failover.md#limits). To stay
-/// within that limit, the replicas get a rest after this many kills.
+/// within that limit, the next kill waits for [`COOLDOWN`] after this many kills.
 const KILLS_IN_A_ROW_MAX: u32 = 4;
-const REST: Duration = Duration::from_secs(10);
+const COOLDOWN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Backend {
@@ -27,13 +27,13 @@ pub(super) struct Backend {
     balancer: StickyBalancer,
     /// A header value in the route, incremented to force a config reload.
     revision: u32,
-    kills_since_rest: u32,
+    kills_in_a_row: u32,
 }
 
 impl Backend {
     pub(super) fn start(replicas: Vec<Upstream>) -> anyhow::Result<Backend> {
         let balancer = StickyBalancer::start(addresses(&replicas)?)?;
-        Ok(Backend { balancer, replicas, revision: 0, kills_since_rest: 0 })
+        Ok(Backend { balancer, replicas, revision: 0, kills_in_a_row: 0 })
     }
 
     pub(super) fn route(&self) -> Route {
@@ -81,12 +81,12 @@ impl Backend {
     async fn kill_oldest(&mut self, load: &Arc<Load>) -> anyhow::Result<()> {
         let process = &mut self.replicas[0].process;
         load.expect_loss_of(process.pid()).await?;
-        // Every session has recovered from the previous kill by now, so the rest counts for all of them.
-        if self.kills_since_rest == KILLS_IN_A_ROW_MAX {
-            sleep(REST).await;
-            self.kills_since_rest = 0;
+        // Every session has recovered from the previous kill by now, so the cooldown covers all sessions.
+        if self.kills_in_a_row == KILLS_IN_A_ROW_MAX {
+            sleep(COOLDOWN).await;
+            self.kills_in_a_row = 0;
         }
-        self.kills_since_rest += 1;
+        self.kills_in_a_row += 1;
         process.kill().await.map(drop)
     }
 
