@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::real::{Cluster, Plan, http, wait_for};
+use cluster_tests::real::{Cluster, Plan, Route, http, mcp, wait_for};
 use serde_json::{Value, json};
 
 use super::prepare::{HttpSetup, counting_children, counting_cluster};
@@ -81,6 +81,62 @@ async fn dead_upstream_shows_in_list_metrics_and_events() {
     assert!(metric(&dead, "ringway_upstream_up").await < 3.0);
     assert!(metric(&dead, "ringway_upstream_failures_total").await > 0.0);
     assert_eq!(metric(&alive, "ringway_upstream_failures_total").await, 0.0);
+}
+
+#[tokio::test]
+async fn server_that_cannot_start_is_failing_and_clients_learn_why() {
+    let crashes = ["sh", "-c", "echo no such folder >&2; exit 3"].map(str::to_owned);
+    let per_caller = |route: Route| {
+        route.text("state", "caller").toml("sandbox", "false").table("auth", &[("header", "X-User")])
+    };
+    let missing = Route::command(&["no-such-program".to_owned()]);
+    let silent = Route::command(&["sleep", "600"].map(str::to_owned)).text("start_timeout", "2s");
+    let cases = [
+        (missing.clone(), "program that was not found", "can't start no-such-program"),
+        (per_caller(missing), "program that was not found", "can't start no-such-program"),
+        (Route::command(&crashes), "exited with status 3", "status 3 at its start; stderr: no such folder"),
+        (Route::command(&crashes).toml("state", "true"), "exited with status 3", "stderr: no such folder"),
+        (per_caller(Route::command(&crashes)), "exited with status 3", "stderr: no such folder"),
+        (silent, "did not answer its first request", "did not answer its first request"),
+    ];
+    let path = |number: usize| format!("/case{number}");
+    let routes: Vec<_> =
+        cases.iter().enumerate().map(|(number, case)| case.0.clone().at(&path(number))).collect();
+    let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
+
+    for (number, (_, cause, error)) in cases.iter().enumerate() {
+        let path = path(number);
+        let response =
+            mcp::post(&cluster.node("a").url(&path), &[("x-user", "ann")], mcp::initialize(1)).await;
+        let reply = response.reply().unwrap();
+        let message = reply["error"]["message"].as_str().unwrap();
+        assert!(message.contains(cause) && !message.contains("folder"), "{path}: {reply}");
+        assert_eq!(
+            reply["error"]["data"],
+            json!({"reason": "upstream_unreachable", "mayHaveRun": false}),
+            "{path}"
+        );
+
+        let listed = upstreams(&cluster, "b").await.unwrap();
+        let row = listed["upstreams"].as_array().unwrap().iter().find(|row| row["route"] == path).unwrap();
+        assert!(
+            row["state"] == "failing" && row["last_error"]["what"].as_str().unwrap().contains(error),
+            "{row}"
+        );
+    }
+    wait_for_event(&cluster, "b", "upstream_failing", "no-such-program (stdio)").await;
+    cluster.wait_for_total("ringway_upstream_up", &[("route", "/case0")], |up| up < 2.0).await;
+    let log = cluster.node("a").process.log();
+    assert!(!log.contains("Undelivered") && !log.contains("Some("), "{log}");
+}
+
+#[tokio::test]
+async fn server_at_a_wrong_path_is_failing() {
+    let HttpSetup { cluster: _, upstreams: servers } = counting_cluster(0, 1).await;
+    let url = servers[0].url.replace("/mcp", "/mpc");
+    let cluster = Cluster::start(1, std::slice::from_ref(&url)).await.unwrap();
+    assert_eq!(mcp::post(&cluster.url("a"), &[], mcp::initialize(1)).await.status, 404);
+    wait_for_state(&cluster, &url, "failing").await;
 }
 
 #[tokio::test]

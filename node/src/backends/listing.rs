@@ -2,25 +2,23 @@
 
 use super::routes::Backends;
 use proto::wire::{
-    LISTED_LEN_MAX, ListUpstreams, Ms, ReplicaError, ReplicaKey, ReplicaReport, UpstreamsListed,
+    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, UpstreamsListed,
 };
 use ringway_config::Route;
-use ringway_runtime::clock;
+use ringway_runtime::is_unprintable;
 use ringway_telemetry::UpstreamLabels;
 use ringway_upstream::{LastError, Replica};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::Arc;
 
 impl Backends {
     /// Returns the replicas of all routes, sorted, with duplicates merged. Duplicates arise if the configuration names
     /// a server twice, or if its entry changed while it still has sessions.
     pub(crate) fn replicas(&self) -> Vec<ReplicaReport> {
-        let now = clock::now();
         let mut all = BTreeMap::<ReplicaKey, ReplicaReport>::new();
         for route in self.served_routes().iter() {
             for replica in self.backend(route).replicas.all() {
-                let seen = replica_status(route.path.as_str().into(), &replica, now);
+                let seen = replica_report(route, &replica, self.upstreams.status(route, &replica));
                 match all.entry(seen.key()) {
                     Entry::Occupied(mut same) => same.get_mut().merge(&seen),
                     Entry::Vacant(free) => drop(free.insert(seen)),
@@ -56,20 +54,28 @@ pub(super) fn replica_labels(route: &Route, replica: &Replica) -> UpstreamLabels
     }
 }
 
-fn replica_status(route: Arc<str>, replica: &Replica, now: Ms) -> ReplicaReport {
+fn replica_report(
+    route: &Route,
+    replica: &Replica,
+    (state, error): (ReplicaState, Option<LastError>),
+) -> ReplicaReport {
     ReplicaReport {
-        route,
+        route: route.path.as_str().into(),
         upstream: replica.upstream.display_name(),
         address: replica.address,
-        state: replica.state(now),
+        state,
         sessions: u32::try_from(replica.sessions()).unwrap_or(u32::MAX),
-        last_error: replica.last_error().map(sanitize_error),
+        last_error: error.map(sanitize_error),
     }
 }
 
 fn sanitize_error(LastError { at, what }: LastError) -> ReplicaError {
     let age = at.elapsed().unwrap_or_default().as_secs();
     // Control characters could inject escape sequences into an operator's terminal.
-    let what = what.chars().filter(|c| !c.is_control()).take(LastError::LEN_MAX).collect::<String>();
+    let what = what
+        .chars()
+        .filter(|c| !c.is_control() && !is_unprintable(*c))
+        .take(LastError::LEN_MAX)
+        .collect::<String>();
     ReplicaError { what: what.into(), age_s: u32::try_from(age).unwrap_or(u32::MAX) }
 }

@@ -262,11 +262,17 @@ impl Backends {
         };
         let response = self.send_upstream(&at.0, request).await.map_err(harmless)?;
         let status = response.status();
-        if status == hyper::StatusCode::NOT_FOUND {
+        if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED)
+            && !at.0.upstream.is_local()
+        {
             at.0.diagnose(
-                "it answered initialize with 404",
+                &format!("it answered initialize with {}", status.as_u16()),
                 "if this lasts, check the path in the route's upstream",
             );
+            // A client may have asked for a path below the route's.
+            if target.split('?').next() == Some(&route.path) {
+                at.0.record_endpoint(false);
+            }
         }
         if status.is_server_error() {
             at.0.record_error(format!("it answered initialize with {status}"));

@@ -5,7 +5,7 @@ use super::upstream_session::{UpstreamSession, recorded_place};
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
 use proto::id::{RouteId, UpstreamPlace};
-use proto::wire::Record;
+use proto::wire::{Record, Refusal};
 use ringway_config::{Route, ServedRoutes};
 use ringway_http::cookies::Cookies;
 use ringway_merge::Gateway;
@@ -92,6 +92,11 @@ impl Backends {
     /// Returns a route only if it is in the current configuration.
     pub(crate) fn current_route(&self, id: RouteId) -> Option<Arc<Route>> {
         self.routes.load().served.configured_by_id(id).cloned()
+    }
+
+    /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
+    pub(crate) async fn explain(&self, route: &Route, refusal: Refusal) -> Refusal {
+        self.upstreams.explain(route, refusal).await
     }
 
     pub(crate) fn child_count(&self) -> usize {

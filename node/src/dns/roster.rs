@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use proto::core::view::Phase;
 use proto::id::NodeRef;
 use ringway_gossip::{Gossip, NodeReachability};
+use ringway_runtime::join_list;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -58,7 +59,11 @@ impl AddressBook {
             if ready != **before {
                 let added: Vec<_> = ready.iter().filter(|ip| before.binary_search(ip).is_err()).collect();
                 let removed: Vec<_> = before.iter().filter(|ip| ready.binary_search(ip).is_err()).collect();
-                tracing::info!(?added, ?removed, "the addresses for DNS answers have changed");
+                tracing::info!(
+                    added = join_list(added),
+                    removed = join_list(removed),
+                    "the addresses for DNS answers have changed"
+                );
                 self.ready.store(Arc::new(ready));
             }
         }

@@ -301,7 +301,7 @@ impl PendingPost {
         let report = session_request(&self.request, Method::PUT, affinity, error);
         match self.router.run(&report, Hop::Entry).await {
             Ok(_) => {
-                tracing::info!(?no_answer, "request of an HTTP+SSE client not served");
+                tracing::info!(%no_answer, "request of an HTTP+SSE client not served");
                 self.respond_to_post(errors::accepted(), "undelivered");
             }
             Err(_) => self.reject_post(no_answer),
@@ -317,7 +317,7 @@ impl PendingPost {
             }
         };
         if !self.respond_to_post(response, outcome) {
-            tracing::warn!(?no_answer, "can't notify an HTTP+SSE client that its request failed");
+            tracing::warn!(%no_answer, "can't notify an HTTP+SSE client that its request failed");
         }
     }
 

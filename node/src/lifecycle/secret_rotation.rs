@@ -148,10 +148,10 @@ impl SecretRotation {
         let is_due = warnings.reported_at.is_none_or(|at| at.elapsed() >= WARN_EVERY);
         if strangers > warnings.reported && is_due {
             let attempts = strangers - warnings.reported;
-            let last = self.bound.unauthenticated().last_source();
+            let last = self.bound.unauthenticated().last_source().map(|source| source.to_string());
             tracing::warn!(
                 attempts,
-                ?last,
+                last,
                 "rejected peers with none of this cluster's secrets: an outdated secret file, or a foreign sender"
             );
             warnings.reported = strangers;

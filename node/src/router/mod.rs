@@ -50,6 +50,15 @@ impl RouteError {
     }
 }
 
+impl std::fmt::Display for RouteError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Refused(refusal) => refusal.fmt(f),
+            Self::NotHere(not_here) => f.write_str(not_here.why.as_str()),
+        }
+    }
+}
+
 /// Internal header that carries [`DelayedByTakeover`] between nodes. Removed before it reaches a client.
 const TOOK_OVER: HeaderName = HeaderName::from_static("ringway-took-over");
 
@@ -219,7 +228,8 @@ impl Router {
                 ForwardOutcome::Response { response, sessions }
             }
             ForwardOutcome::NotHere(response) => {
-                tracing::debug!(peer = %member.name, why = ?response.why, hint = ?response.hint, "the node did not accept the forwarded request");
+                let hint = response.hint.map(|node| node.to_string());
+                tracing::debug!(peer = %member.name, why = response.why.as_str(), hint, "the node did not accept the forwarded request");
                 ForwardOutcome::NotHere(response)
             }
             other @ (ForwardOutcome::Refused(_) | ForwardOutcome::Unsent) => other,

@@ -149,7 +149,10 @@ impl<'a> OwnerSearch<'a> {
     }
 
     /// Continues the search after a rejection, if another node or a later attempt may succeed.
-    async fn handle_refusal(&mut self, node: NodeRef, refusal: Refusal) -> Result<(), RouteError> {
+    async fn handle_refusal(&mut self, node: NodeRef, mut refusal: Refusal) -> Result<(), RouteError> {
+        if node == self.router.cluster.me() {
+            refusal = self.router.sessions.backends.explain(&self.request.route, refusal).await;
+        }
         if let Refusal::Undelivered { reason: Reason::Moved, .. } = refusal {
             return match self.hop {
                 Hop::Forwarded { .. } => {

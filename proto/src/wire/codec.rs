@@ -53,7 +53,7 @@ impl fmt::Display for CodecError {
                 write!(f, "the message has format {version}, this node reads {FRAME_VERSION}")
             }
             Self::UnknownKind(kind) => write!(f, "unknown message number {kind}"),
-            Self::Unexpected(kind) => write!(f, "unexpected message {kind:?}"),
+            Self::Unexpected(kind) => write!(f, "unexpected message of kind {}", *kind as u8),
             Self::TooLong { len } => {
                 write!(f, "the payload has {len} bytes, at most {PAYLOAD_LEN_MAX} are accepted")
             }

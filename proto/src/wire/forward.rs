@@ -145,6 +145,18 @@ pub enum NotHereReason {
     NoUpstream,
 }
 
+impl NotHereReason {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NotMine => "not_mine",
+            Self::Parked => "parked",
+            Self::Draining => "draining",
+            Self::NoRoute => "no_route",
+            Self::NoUpstream => "no_upstream",
+        }
+    }
+}
+
 /// The value of [`Field::Entry`].
 pub(super) type EntryField = (Option<IpAddr>, bool);
 

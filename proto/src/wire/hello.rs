@@ -14,6 +14,16 @@ pub enum Lane {
     Streams,
 }
 
+impl Lane {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Control => "control",
+            Self::Calls => "calls",
+            Self::Streams => "streams",
+        }
+    }
+}
+
 /// The dialling node's identity and peer address. On a lifeline both ends send this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {

@@ -35,6 +35,15 @@ impl Refusal {
     }
 }
 
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Gone(why) => why.fmt(f),
+            Self::Undelivered { reason, .. } => reason.fmt(f),
+        }
+    }
+}
+
 /// Why a session does not exist. For logs, metrics and `ringway locate`; clients always get the same 404.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum GoneReason {
@@ -86,6 +95,43 @@ pub enum Reason {
     Limited(Limit),
     /// The token issuer's keys are not known yet, so callers can't be authenticated.
     KeysUnknown,
+    /// A stdio server did not start. Refines `UpstreamBroke` if `is_broken`, and `UpstreamUnreachable` otherwise, which is
+    /// what nodes before 0.4.0 receive.
+    NotStarted {
+        cause: StartFailure,
+        is_broken: bool,
+    },
+}
+
+/// Why a stdio server did not start. Clients see this, so it holds nothing of the command or its output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StartFailure {
+    NotFound,
+    NotPermitted,
+    /// The process could not be created for another reason.
+    NotSpawned,
+    /// The server exited with this status before its first response.
+    Exited(i32),
+    /// The server was killed by this signal before its first response.
+    Killed(i32),
+    /// The server did not respond within this time.
+    Silent {
+        seconds: u32,
+    },
+}
+
+/// Formats the predicate of a sentence about the server.
+impl fmt::Display for StartFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotFound => f.write_str("has a program that was not found"),
+            Self::NotPermitted => f.write_str("has a program that the node may not execute"),
+            Self::NotSpawned => f.write_str("could not be launched"),
+            Self::Exited(status) => write!(f, "exited with status {status}"),
+            Self::Killed(signal) => write!(f, "was killed by signal {signal}"),
+            Self::Silent { seconds } => write!(f, "did not answer its first request within {seconds} s"),
+        }
+    }
 }
 
 /// The limits on new sessions.
@@ -154,8 +200,8 @@ words!(Reason {
     Self::OwnerLost => "owner_lost",
     Self::OwnerUnreachable => "owner_unreachable",
     Self::OwnerBroke => "owner_broke",
-    Self::UpstreamUnreachable => "upstream_unreachable",
-    Self::UpstreamBroke => "upstream_broke",
+    Self::UpstreamUnreachable | Self::NotStarted { is_broken: false, .. } => "upstream_unreachable",
+    Self::UpstreamBroke | Self::NotStarted { is_broken: true, .. } => "upstream_broke",
     Self::UpstreamStatus(_) => "upstream_status",
     Self::UpstreamInvalid => "upstream_invalid",
     Self::Overloaded => "overloaded",
@@ -168,12 +214,32 @@ words!(Reason {
 
 impl WireMessage for Refusal {
     const KIND: FrameKind = FrameKind::Refused;
+
+    fn fallback(&self) -> Option<Self> {
+        let Self::Undelivered { reason: Reason::NotStarted { is_broken, .. }, may_have_run } = *self else {
+            return None;
+        };
+        let reason = if is_broken { Reason::UpstreamBroke } else { Reason::UpstreamUnreachable };
+        Some(Self::Undelivered { reason, may_have_run })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::wire::codec::tests::assert_golden;
+    use crate::wire::{WireVersion, codec};
+
+    #[test]
+    fn older_nodes_get_start_failure_without_its_cause() {
+        let reason = Reason::NotStarted { cause: StartFailure::Exited(3), is_broken: false };
+        let read_by = |version| {
+            codec::read::<Refusal>(&codec::encode_frame(&Refusal::not_run(reason), version).expect("short"))
+        };
+        assert_eq!(read_by(WireVersion::FIRST), Ok(Refusal::not_run(Reason::UpstreamUnreachable)));
+        assert_eq!(read_by(WireVersion::NEWEST), Ok(Refusal::not_run(reason)));
+        assert_eq!(reason.word(), Reason::UpstreamUnreachable.word());
+    }
 
     #[test]
     fn refusals_are_golden() {

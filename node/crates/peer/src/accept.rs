@@ -73,6 +73,9 @@ impl<H: Handler> PeerAcceptor<H> {
         };
         let hello = match tokio::time::timeout(GREETING_TIMEOUT, self.greet(&connection)).await {
             Ok(Ok(hello)) => hello,
+            Ok(Err(error)) if connection.close_reason().is_some() => {
+                return tracing::debug!(%from, %error, "a peer left before its greeting");
+            }
             Ok(Err(error)) => {
                 tracing::warn!(%from, %error, "an authenticated peer did not complete the greeting");
                 return close(&connection, CloseCode::BadHello, "greeting expected");

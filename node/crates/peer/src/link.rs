@@ -183,14 +183,14 @@ impl PeerLink {
         }
         let permit = pool.add(self.dial(bound, lane).await?);
         if pool.is_full() {
-            tracing::warn!(addr = %self.addr, ?lane, "requests in progress to a peer are near their limit");
+            tracing::warn!(addr = %self.addr, lane = lane.as_str(), "requests in progress to a peer are near their limit");
         }
         Ok(permit)
     }
 
     async fn dial(&self, bound: &PeerEndpoint, lane: Lane) -> Result<OutgoingConnection, DialError> {
         let dialled = dial(bound, &bound.greeting(), self.addr, lane).await?;
-        tracing::debug!(peer = %dialled.ack.name, addr = %self.addr, ?lane, "connected");
+        tracing::debug!(peer = %dialled.ack.name, addr = %self.addr, lane = lane.as_str(), "connected");
         let open = dialled.connection.clone();
         let peer = dialled.proof.peer.clone();
         let credentials = bound.watch_credentials();

@@ -96,7 +96,7 @@ pub(super) async fn run_tunnel(
         ended = send(outgoing, write) => ended,
         () = wait_for_revocation(bound.watch_credentials(), key) => Ok(()),
     };
-    tracing::debug!(%peer, ?ended, "tunnel closed");
+    tracing::debug!(%peer, error = ended.err().map(|error| error.to_string()), "tunnel closed");
 }
 
 pub(super) async fn receive(

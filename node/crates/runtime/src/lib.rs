@@ -27,5 +27,6 @@ pub use locked::MutexExt;
 pub use poll_on_wake::PollOnWake;
 pub use random::random;
 pub use text::{
-    BYTE_ORDER_MARK, decode_text, escape_unprintable, escape_unprintable_json, is_unprintable, strip_bom,
+    BYTE_ORDER_MARK, decode_text, escape_unprintable, escape_unprintable_json, is_unprintable, join_list,
+    strip_bom,
 };

@@ -1,7 +1,7 @@
 //! Decodes text files, and escapes untrusted text for display.
 
 use std::borrow::Cow;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
 /// The UTF-8 byte-order mark, which some programs prepend to text.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -21,6 +21,11 @@ pub fn decode_text(bytes: &[u8]) -> Result<&str, String> {
 /// Removes a leading byte-order mark, without validating the text.
 pub fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
+}
+
+/// Joins items with commas, for a log field or a message.
+pub fn join_list(items: impl IntoIterator<Item = impl Display>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns whether `c` is a control or format character, which can move the cursor, change colours, or hide or reorder

@@ -30,6 +30,7 @@ pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe
     let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, listen(&replica, &http, headers.clone())).await
     else {
         tracing::warn!(upstream = %http.url, "the upstream's first event names no usable URL for messages");
+        replica.record_error("its event stream names no URL for messages");
         return Err(Refusal::not_run(Reason::UpstreamUnreachable).into());
     };
     let (listening, endpoint, cookies) = opened?;

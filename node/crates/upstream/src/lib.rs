@@ -40,8 +40,8 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use pipe::{OpenPipeError, Pipe, PipeState};
 use proto::id::Principal;
-use proto::wire::{Reason, Refusal, StateContent, StateId, StateRef};
-use ringway_config::{ChildCommand, ServedRoutes, Upstream};
+use proto::wire::{Reason, Refusal, ReplicaState, StateContent, StateId, StateRef};
+use ringway_config::{ChildCommand, Route, ServedRoutes, Upstream};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -225,6 +225,36 @@ impl Upstreams {
             listed.extend((!served.is_former(at)).then(|| (route.path.clone(), command.clone())));
         }
         self.spares.configure(&self.launcher, listed.into_iter());
+    }
+
+    /// Returns a replica's state and last error. For a stdio server, these include how its children fare.
+    pub fn status(&self, route: &Route, replica: &Replica) -> (ReplicaState, Option<LastError>) {
+        let (state, error) = (replica.state(), replica.last_error());
+        let Some(command) = route.command().filter(|_| state != ReplicaState::Retired) else {
+            return (state, error);
+        };
+        let health = self.launcher.children.health(&route.path, command);
+        if health.is_failing() {
+            return (ReplicaState::Failing, health.last_error());
+        }
+        (state, error.into_iter().chain(health.last_error()).max_by_key(|error| error.at))
+    }
+
+    /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
+    pub async fn explain(&self, route: &Route, refusal: Refusal) -> Refusal {
+        let (Some(command), Refusal::Undelivered { reason, may_have_run }) = (route.command(), refusal)
+        else {
+            return refusal;
+        };
+        if !matches!(reason, Reason::UpstreamUnreachable | Reason::UpstreamBroke) {
+            return refusal;
+        }
+        let cause = self.launcher.children.health(&route.path, command).recent_start_failure().await;
+        let is_broken = reason == Reason::UpstreamBroke;
+        Refusal::Undelivered {
+            reason: cause.map_or(reason, |cause| Reason::NotStarted { cause, is_broken }),
+            may_have_run,
+        }
     }
 
     /// Returns the number of child processes, including those that are exiting.

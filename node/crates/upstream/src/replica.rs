@@ -50,6 +50,8 @@ pub struct Replica {
     /// The end of the cooldown after a failure to open a session.
     cooldown_until: AtomicU64,
     fails_health_check: AtomicBool,
+    /// Whether the last `initialize` found no MCP endpoint. Clients get that response, so it does not affect routing.
+    lacks_endpoint: AtomicBool,
     /// Whether an operator took the replica out of service, or the configuration no longer lists it.
     is_retired: AtomicBool,
     /// Whether DNS lists the address. Always true without DNS.
@@ -86,6 +88,7 @@ impl Replica {
             unreachable_since: AtomicU64::new(0),
             cooldown_until: AtomicU64::new(0),
             fails_health_check: AtomicBool::new(false),
+            lacks_endpoint: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             priority: AtomicU16::new(0),
@@ -126,12 +129,13 @@ impl Replica {
 
     // --- status and retirement ---
 
-    pub fn state(&self, now: Ms) -> ReplicaState {
+    /// Returns the state that operators see. A failure lasts until a success, not only for its cooldown.
+    pub fn state(&self) -> ReplicaState {
         if self.is_retired() || !self.is_listed() {
             ReplicaState::Retired
         } else if self.unreachable_since.load(Ordering::Relaxed) != 0 {
             ReplicaState::Unreachable
-        } else if self.is_excluded(now) || self.overdue.load(Ordering::Relaxed) > 0 {
+        } else if !self.is_responsive() || self.lacks_endpoint.load(Ordering::Relaxed) {
             ReplicaState::Failing
         } else {
             ReplicaState::Up
@@ -277,6 +281,13 @@ impl Replica {
         self.cooldown_until.store(0, Ordering::Relaxed);
     }
 
+    /// Records whether the configured URL is an MCP endpoint. Usually a single atomic load, since every call does this.
+    pub fn record_endpoint(&self, exists: bool) {
+        if self.lacks_endpoint.load(Ordering::Relaxed) == exists {
+            self.lacks_endpoint.store(!exists, Ordering::Relaxed);
+        }
+    }
+
     /// Records a failure to connect.
     pub fn record_unreachable(&self, now: Ms) {
         let _ = self.unreachable_since.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
@@ -367,6 +378,7 @@ pub(crate) mod tests {
         );
         let later = NOW + COOLDOWN_MS;
         assert!(!replica.is_excluded(later));
+        assert_eq!(replica.state(), ReplicaState::Failing, "until a session opens");
         assert!(replica.try_claim_trial(later) && !replica.try_claim_trial(later), "by one");
         assert!(replica.is_excluded(later), "until that one knows more");
         assert!(replica.try_claim_trial(later + COOLDOWN_MS), "it may never have said what it learned");

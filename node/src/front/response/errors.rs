@@ -196,6 +196,10 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
         (_, true) => "The request got no usable answer; it may have run",
         (_, false) => "The request could not be delivered and has not run",
     };
+    let message = match describe_server_failure(reason) {
+        Some(cause) => format!("{message}: {cause}"),
+        None => message.to_owned(),
+    };
     let mut data = json!({ "reason": reason.word(), "mayHaveRun": may_have_run });
     if let Reason::UpstreamStatus(status) = reason {
         data["status"] = json!(status);
@@ -207,7 +211,27 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
             data["retryAfterMs"] = json!(retry_after_ms);
         }
     }
-    error_body(calls, NOT_SERVED, message, Some(&data))
+    error_body(calls, NOT_SERVED, &message, Some(&data))
+}
+
+/// Describes how the server has failed, without its address, command or output.
+fn describe_server_failure(reason: Reason) -> Option<String> {
+    match reason {
+        Reason::NotStarted { cause, .. } => Some(format!("the server did not start; it {cause}")),
+        Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
+        Reason::UpstreamBroke => Some("the connection to the server broke".to_owned()),
+        Reason::UpstreamStatus(status) => Some(format!("the server answered with HTTP status {status}")),
+        Reason::UpstreamInvalid
+        | Reason::OwnerLost
+        | Reason::OwnerUnreachable
+        | Reason::OwnerBroke
+        | Reason::Overloaded
+        | Reason::Moved
+        | Reason::AnswerLost
+        | Reason::NoUpstream
+        | Reason::Limited(_)
+        | Reason::KeysUnknown => None,
+    }
 }
 
 fn undelivered_response(calls: &Calls, reason: Reason, may_have_run: bool) -> Response {

@@ -109,7 +109,7 @@ impl Bridges {
                         let form = if json { ResponseFormat::Json } else { ResponseFormat::Events };
                         let initialized = self.initialize(start, route.id, &headers, posted, form).await;
                         initialized.inspect_err(|refusal| {
-                            tracing::warn!(route = route.path, ?refusal, "the server did not open a session");
+                            tracing::warn!(route = route.path, %refusal, "the server did not open a session");
                         })
                     }
                     Ok((posted, form)) => self.post(&headers, posted, form).await,

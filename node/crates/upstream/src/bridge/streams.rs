@@ -290,7 +290,7 @@ impl Streams {
 
     fn handle_response(&mut self, id: &Id, message: Bytes, now: Instant) {
         let Some(call) = self.in_flight.remove(id) else {
-            tracing::debug!(?id, "dropped a response that matches no in-flight call");
+            tracing::debug!("dropped a response that matches no in-flight call");
             return;
         };
         // A client may have reused the token for a later call.

@@ -3,6 +3,7 @@
 use super::hub::Hub;
 use super::launcher::{LaunchSpec, Launcher};
 use super::profile::Profile;
+use crate::stdio::CommandHealth;
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel, StateStream};
 use ringway_runtime::MutexExt;
@@ -67,6 +68,10 @@ impl Hubs {
 
     fn network(&self) -> &dyn Network {
         self.launcher.states.network()
+    }
+
+    pub(super) fn health(&self, launch: &LaunchSpec) -> Arc<CommandHealth> {
+        self.launcher.children.health(&launch.route, &launch.command)
     }
 
     /// Connects to the hub at the owner of the caller's state. This node becomes the owner if there is none.

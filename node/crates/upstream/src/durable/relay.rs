@@ -7,6 +7,7 @@ use super::profile::{Profile, downgrade_response, requested_revision};
 use crate::pipe::{Pipe, ServerBoundMessage};
 use bytes::Bytes;
 use proto::id::Principal;
+use proto::wire::Reason;
 use ringway_mcp::{self as mcp, Calls, Id, NOT_SERVED, NotificationTarget, Rpc, modern};
 use ringway_state::FrameLink;
 use serde_json::json;
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Reconnect interval for a session that only listens.
 const LISTENER_RETRY: Duration = Duration::from_secs(2);
@@ -76,10 +77,11 @@ impl Relay {
     async fn run(mut self) -> Option<()> {
         loop {
             self.wait_for_demand().await?;
+            let began = Instant::now();
             match self.connect().await {
                 Ok(link) => self.forward(link).await?,
                 Err(_) if self.join.is_passive => {}
-                Err(why) => self.fail_all(&why).await?,
+                Err(why) => self.fail_all(&why, began).await?,
             }
         }
     }
@@ -227,10 +229,17 @@ impl Relay {
         };
     }
 
-    async fn fail_all(&mut self, why: &str) -> Option<()> {
+    /// Fails the pending requests after an attempt to connect, which started at `began`.
+    async fn fail_all(&mut self, why: &str, began: Instant) -> Option<()> {
         tracing::warn!(route = self.launch.route, caller = %self.join.caller, why, "can't reach the server of a caller");
-        let text = format!("The request was not run, because the server's state is unavailable: {why}");
-        let data = json!({ "reason": "state_unavailable", "mayHaveRun": false });
+        let (text, reason) = match self.hubs.health(&self.launch).start_failure_since(began) {
+            Some(cause) => {
+                (format!("the server did not start; it {cause}"), Reason::UpstreamUnreachable.word())
+            }
+            None => (format!("the server's state is unavailable: {why}"), "state_unavailable"),
+        };
+        let text = format!("The request was not run, because {text}");
+        let data = json!({ "reason": reason, "mayHaveRun": false });
         for request in std::mem::take(&mut self.pending) {
             self.output
                 .send(mcp::error_body(&Calls::One(request.id), NOT_SERVED, &text, Some(&data)))

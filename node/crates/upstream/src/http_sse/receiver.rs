@@ -46,10 +46,13 @@ pub(super) async fn listen(
         return Err(OpenPipeError::Response(response));
     }
     if !response.status().is_success() {
+        replica
+            .record_error(format!("it answered the request for its event stream with {}", response.status()));
         return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())).into());
     }
     let invalid = |what: &str| {
         tracing::warn!(upstream = %url, what, "the upstream does not speak HTTP+SSE");
+        replica.record_error("it does not speak HTTP+SSE; check the route's upstream and transport");
         Refusal::not_run(Reason::UpstreamInvalid)
     };
     if !mcp::is_event_stream(response.headers()) {

@@ -152,7 +152,7 @@ impl SseSender {
 
     /// Emits an error response for each call, in place of the server's.
     async fn fail_calls(&self, ids: Vec<Box<RawValue>>, refusal: Refusal, output: &mpsc::Sender<Bytes>) {
-        tracing::warn!(upstream = %self.replica, ?refusal, "the upstream did not accept a message");
+        tracing::warn!(upstream = %self.replica, %refusal, "the upstream did not accept a message");
         for error in error_responses(ids, refusal) {
             if output.send(error).await.is_err() {
                 return;

@@ -1,6 +1,7 @@
 //! Forwards one child process's messages, and handles its exit.
 
 use super::guarded::{GuardedChild, WardenReports};
+use super::health::ChildMonitor;
 use super::lines::{LineSplitter, LineTooLong, parse_message};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
 use crate::pipe::ServerBoundMessage;
@@ -8,6 +9,7 @@ use bytes::{Buf, Bytes};
 use ringway_mcp as mcp;
 use ringway_runtime::budget::pace;
 use std::pin::pin;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -21,6 +23,8 @@ const LINE_LEN_MAX: usize = 64 * 1024 * 1024 + 64 * 1024;
 const BLOCKED_WRITE_POLL: Duration = Duration::from_secs(1);
 /// How long to wait for the pipes to close after all processes have exited. An outside process may hold one open.
 const PIPE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a report of a child's exit waits for the rest of its stderr.
+const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Shutdown signals shared by the tasks of one child.
 #[derive(Debug, Default)]
@@ -31,12 +35,35 @@ struct ShutdownSignals {
     session_closed: CancellationToken,
     /// All processes of the session have exited.
     exited: CancellationToken,
+    /// The child's stderr has been read to its end.
+    stderr_closed: CancellationToken,
+    /// The side that ended the conversation first. The other side follows, so later signs prove nothing.
+    ended_by: OnceLock<Side>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Side {
+    Node,
+    Child,
+}
+
+impl ShutdownSignals {
+    /// Records that `side` has ended the conversation, and returns the side that did so first.
+    fn record_end(&self, side: Side) -> Side {
+        *self.ended_by.get_or_init(|| side)
+    }
+
+    fn close_session(&self) {
+        self.record_end(Side::Node);
+        self.session_closed.cancel();
+    }
 }
 
 /// Forwards messages between the child and its pipe, until all processes of the session have exited.
 pub(super) async fn serve(
     name: ChildLabel,
     child: GuardedChild,
+    monitor: ChildMonitor,
     messages: mpsc::Receiver<ServerBoundMessage>,
     output_tx: mpsc::Sender<Bytes>,
 ) {
@@ -44,17 +71,24 @@ pub(super) async fn serve(
     let signals = ShutdownSignals::default();
     let input = async {
         tokio::select! {
-            () = write_stdin(stdin, messages, &signals) => {}
+            () = write_stdin(stdin, messages, &monitor, &signals) => {}
             () = signals.stop.cancelled() => {}
+        }
+        if signals.record_end(Side::Node) == Side::Node {
+            monitor.record_stop();
         }
         hold.stop_child().await;
     };
     let output = async {
-        read_stdout(&name, stdout, output_tx, &signals).await;
+        read_stdout(&name, stdout, output_tx, &monitor, &signals).await;
         signals.stop.cancel();
     };
-    let mut talk = pin!(async { tokio::join!(input, output, log_stderr(&name, stderr, &signals.exited)) });
-    let mut end = pin!(wait_for_exit(&name, pid, reports, &signals));
+    let errors = async {
+        log_stderr(&name, stderr, &monitor, &signals.exited).await;
+        signals.stderr_closed.cancel();
+    };
+    let mut talk = pin!(async { tokio::join!(input, output, errors) });
+    let mut end = pin!(wait_for_exit(&name, pid, reports, &monitor, &signals));
     tokio::select! {
         _ = &mut talk => end.await,
         () = &mut end => {
@@ -70,20 +104,25 @@ pub(super) async fn serve(
 async fn write_stdin(
     mut stdin: pipe::Sender,
     mut messages: mpsc::Receiver<ServerBoundMessage>,
+    monitor: &ChildMonitor,
     signals: &ShutdownSignals,
 ) {
     while let Some(ServerBoundMessage { json, .. }) = messages.recv().await {
+        monitor.record_input();
         let mut line = json.chain(&b"\n"[..]);
         loop {
             match timeout(BLOCKED_WRITE_POLL, stdin.write_all_buf(&mut line)).await {
                 Ok(Ok(())) => break,
-                Ok(Err(_)) => return, // the child closed its stdin, most likely by exiting
-                Err(_) if messages.sender_strong_count() == 0 => return signals.session_closed.cancel(),
+                Ok(Err(_)) => {
+                    signals.record_end(Side::Child); // the child closed its stdin, most likely by exiting
+                    return;
+                }
+                Err(_) if messages.sender_strong_count() == 0 => return signals.close_session(),
                 Err(_) => {} // `line` retains the unwritten part
             }
         }
     }
-    signals.session_closed.cancel();
+    signals.close_session();
 }
 
 /// Forwards the child's messages until it closes its stdout.
@@ -91,10 +130,11 @@ async fn read_stdout(
     name: &ChildLabel,
     mut stdout: pipe::Receiver,
     output_tx: mpsc::Sender<Bytes>,
+    monitor: &ChildMonitor,
     signals: &ShutdownSignals,
 ) {
     let mut lines = LineSplitter::new(LINE_LEN_MAX);
-    let mut sink = MessageSink { output_tx: Some(output_tx), noise: InvalidOutputLogger::new(name) };
+    let mut sink = MessageSink { output_tx: Some(output_tx), monitor, noise: InvalidOutputLogger::new(name) };
     loop {
         loop {
             match lines.next_line() {
@@ -119,6 +159,7 @@ async fn read_stdout(
             () = signals.exited.cancelled() => return,
         };
         if !read.is_ok_and(|len| len > 0) {
+            signals.record_end(Side::Child);
             break;
         }
     }
@@ -132,6 +173,7 @@ async fn read_stdout(
 struct MessageSink<'a> {
     /// `None` once the receiver is gone. Stdout is still drained, so that the child can exit normally.
     output_tx: Option<mpsc::Sender<Bytes>>,
+    monitor: &'a ChildMonitor,
     noise: InvalidOutputLogger<'a>,
 }
 
@@ -154,6 +196,7 @@ impl MessageSink<'_> {
                 None => return self.noise.log(&line, "a line on stdout that is not JSON is dropped").await,
             },
         };
+        self.monitor.record_output(&message);
         let is_heard = tokio::select! {
             sent = output_tx.send(message) => sent.is_ok(),
             () = signals.session_closed.cancelled() => false,
@@ -173,11 +216,19 @@ impl MessageSink<'_> {
     }
 }
 
-/// Logs how the child exited, and waits until no process of the session is left.
-async fn wait_for_exit(name: &ChildLabel, pid: i32, mut reports: WardenReports, signals: &ShutdownSignals) {
+/// Reports how the child exited, and waits until no process of the session is left.
+async fn wait_for_exit(
+    name: &ChildLabel,
+    pid: i32,
+    mut reports: WardenReports,
+    monitor: &ChildMonitor,
+    signals: &ShutdownSignals,
+) {
     let ChildLabel { route, session } = name;
-    match reports.wait_exit_status(pid).await {
-        Some(status) if status.success() || signals.session_closed.is_cancelled() => {
+    let status = reports.wait_exit_status(pid).await;
+    let ended_by = signals.record_end(Side::Child);
+    match status {
+        Some(status) if status.success() || ended_by == Side::Node => {
             tracing::info!(target: "ringway::child", route, session, pid, %status, "child process exited");
         }
         Some(status) => {
@@ -191,5 +242,9 @@ async fn wait_for_exit(name: &ChildLabel, pid: i32, mut reports: WardenReports, 
         }
     }
     signals.stop.cancel();
+    if ended_by == Side::Child {
+        let _ = timeout(STDERR_DRAIN_TIMEOUT, signals.stderr_closed.cancelled()).await;
+        monitor.record_exit(status);
+    }
     reports.wait_all_exited().await;
 }

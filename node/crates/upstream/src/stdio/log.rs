@@ -1,5 +1,6 @@
 //! Logs a child's stderr, and stdout lines that are not valid messages.
 
+use super::health::ChildMonitor;
 use super::lines::LogLineSplitter;
 use super::rate_limit::{ByteRateLimiter, LineRateLimiter};
 use std::time::Instant;
@@ -27,10 +28,15 @@ pub(super) struct ChildLabel {
 }
 
 /// Logs the child's stderr until EOF, or until `dead` is cancelled.
-pub(super) async fn log_stderr(name: &ChildLabel, mut stderr: pipe::Receiver, dead: &CancellationToken) {
+pub(super) async fn log_stderr(
+    name: &ChildLabel,
+    mut stderr: pipe::Receiver,
+    monitor: &ChildMonitor,
+    dead: &CancellationToken,
+) {
     let mut cut = LogLineSplitter::new(LOG_LINE_LEN_MAX);
     let mut logger =
-        StderrLogger { name, limiter: LineRateLimiter::new(LOG_LINES_PER_SECOND, Instant::now()) };
+        StderrLogger { name, monitor, limiter: LineRateLimiter::new(LOG_LINES_PER_SECOND, Instant::now()) };
     let mut bytes = vec![0; LOG_LINE_LEN_MAX];
     let mut pace = ByteRateLimiter::new(LOG_BYTES_PER_SECOND, Instant::now());
     loop {
@@ -53,11 +59,13 @@ pub(super) async fn log_stderr(name: &ChildLabel, mut stderr: pipe::Receiver, de
 
 struct StderrLogger<'a> {
     name: &'a ChildLabel,
+    monitor: &'a ChildMonitor,
     limiter: LineRateLimiter,
 }
 
 impl StderrLogger<'_> {
     fn write(&mut self, line: &str) {
+        self.monitor.record_stderr(line);
         let ChildLabel { route, session } = self.name;
         if self.limiter.try_acquire(Instant::now()) {
             self.report_dropped();

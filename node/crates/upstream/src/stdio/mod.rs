@@ -25,6 +25,7 @@
 mod child;
 mod guarded;
 pub mod guardian;
+mod health;
 pub mod lines;
 mod log;
 mod processes;
@@ -33,12 +34,14 @@ mod rate_limit;
 use super::pipe::Pipe;
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
+use health::ChildMonitor;
+pub(crate) use health::CommandHealth;
 use log::ChildLabel;
 use ringway_config::ChildCommand;
 use ringway_runtime::MutexExt;
 use ringway_runtime::sys::{self, System};
 use ringway_state::Pause;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -68,13 +71,34 @@ pub(super) struct Children {
     running: TaskTracker,
     /// Numbers the children, for the log.
     last_number: AtomicU64,
+    /// The health of each route's latest command.
+    health: Mutex<HashMap<String, (ChildCommand, Arc<CommandHealth>)>>,
 }
 
 impl Children {
     pub(super) fn new() -> Self {
         let running = TaskTracker::new();
         running.close(); // required for `wait` to return; new tasks can still be added
-        Self { guardian: Mutex::default(), system: sys::current(), running, last_number: AtomicU64::new(0) }
+        Self {
+            guardian: Mutex::default(),
+            system: sys::current(),
+            running,
+            last_number: AtomicU64::new(0),
+            health: Mutex::default(),
+        }
+    }
+
+    /// Returns the health of a route's command, which starts afresh when the command changes.
+    pub(super) fn health(&self, route: &str, command: &ChildCommand) -> Arc<CommandHealth> {
+        let mut all = self.health.locked();
+        match all.get(route) {
+            Some((known, health)) if known == command => health.clone(),
+            Some(_) | None => {
+                let health = Arc::<CommandHealth>::default();
+                all.insert(route.to_owned(), (command.clone(), health.clone()));
+                health
+            }
+        }
     }
 
     /// Starts a child, with its state `folder` and the variables from its caller's headers.
@@ -86,13 +110,7 @@ impl Children {
         caller_env: &BTreeMap<String, String>,
     ) -> io::Result<(Pipe, ChildControl)> {
         let name = format!("child-{}", self.last_number.fetch_add(1, Ordering::Relaxed) + 1);
-        self.spawn_with_request(
-            route,
-            command,
-            &name,
-            &SpawnRequest::for_command(command, &name, folder, caller_env)?,
-        )
-        .await
+        self.spawn_named(route, command, &name, folder, caller_env).await
     }
 
     #[cfg(test)]
@@ -103,29 +121,28 @@ impl Children {
         name: &str,
         folder: Option<&str>,
     ) -> io::Result<Pipe> {
-        Ok(self
-            .spawn_with_request(
-                route,
-                command,
-                name,
-                &SpawnRequest::for_command(command, name, folder, &BTreeMap::new())?,
-            )
-            .await?
-            .0)
+        Ok(self.spawn_named(route, command, name, folder, &BTreeMap::new()).await?.0)
     }
 
-    /// Starts the child that `order` describes. `name` identifies it in the log, and errors name the program.
-    async fn spawn_with_request(
+    /// Starts a child. `name` identifies it in the log, and errors name the program.
+    async fn spawn_named(
         &self,
         route: &str,
         command: &ChildCommand,
         name: &str,
-        order: &SpawnRequest,
+        folder: Option<&str>,
+        caller_env: &BTreeMap<String, String>,
     ) -> io::Result<(Pipe, ChildControl)> {
-        let started = self.start_guarded(order).await;
-        let child = started.map_err(|error| {
-            io::Error::new(error.kind(), format!("can't start {}: {error}", command.program))
-        })?;
+        let health = self.health(route, command);
+        let starting = async {
+            let request = SpawnRequest::for_command(command, name, folder, caller_env)?;
+            let child = self.start_guarded(&request).await.map_err(|error| {
+                io::Error::new(error.kind(), format!("can't start {}: {error}", command.program))
+            })?;
+            io::Result::Ok((child, ChildMonitor::new(health.clone(), command, &request.launch)))
+        };
+        let (child, monitor) = starting.await.inspect_err(|error| health.record_spawn_error(error))?;
+
         let session = name;
         let program = &command.program;
         let pid = child.pid;
@@ -141,7 +158,7 @@ impl Children {
         };
         let ended = control.ended.clone().drop_guard();
         self.running.spawn(async move {
-            child::serve(name, child, messages, output_tx).await;
+            child::serve(name, child, monitor, messages, output_tx).await;
             drop(ended);
         });
         Ok((Pipe::new(to, from), control))

@@ -31,6 +31,7 @@ macro_rules! on_each_system {
 
 mod control;
 mod endings;
+mod health;
 mod logs;
 mod processes;
 

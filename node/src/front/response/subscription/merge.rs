@@ -210,7 +210,7 @@ impl<S: Subscriber> Subscription<S> {
             SourceReport::Unreachable => source.state = SourceState::Down,
             SourceReport::Refused { last, why } => end(last, why)?,
             SourceReport::Lost { last, keeps_ending } => {
-                tracing::debug!(replica = ?source.target, "a subscription has lost a source");
+                tracing::debug!("a subscription has lost a source");
                 source.state = SourceState::Down;
                 self.has_gap = true;
                 if !self.filter.can_catch_up()

@@ -1,0 +1,97 @@
+//! What operators and clients learn of children that fail.
+
+use super::*;
+use proto::wire::StartFailure;
+
+const REQUEST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"initialize"}"#;
+const RESPOND: &str = r#"read line; echo '{"jsonrpc":"2.0","id":1,"result":{}}'"#;
+
+/// Starts a child, sends it a request, and waits until the child has ended by itself.
+async fn run_to_end(children: &Children, command: &ChildCommand) -> Arc<CommandHealth> {
+    if let Ok(mut pipe) = children.start(ROUTE, command, SESSION, None).await {
+        let _ = pipe.to.send(Bytes::from_static(REQUEST.as_bytes()).into()).await;
+        while next(&mut pipe).await.is_some() {}
+    }
+    wait_all_exited(children).await;
+    children.health(ROUTE, command)
+}
+
+fn last_error(health: &CommandHealth) -> String {
+    health.last_error().expect("an error").what.to_string()
+}
+
+#[tokio::test]
+async fn failed_start_has_its_cause_and_stderr() {
+    let children = Children::new();
+    for (command, cause, error) in [
+        (
+            command("no-such-program", &[]),
+            StartFailure::NotFound,
+            "can't start no-such-program: No such file",
+        ),
+        (command("/dev/null", &[]), StartFailure::NotPermitted, "can't start /dev/null: Permission denied"),
+        (sh("exit 0"), StartFailure::Exited(0), "it exited with status 0 at its start"),
+        (sh("read line; kill -9 $$"), StartFailure::Killed(9), "it was killed by signal 9 at its start"),
+        (
+            sh(r"printf 'loading\nno such folder\n\n' >&2; exit 3"),
+            StartFailure::Exited(3),
+            "it exited with status 3 at its start; stderr: no such folder",
+        ),
+        (
+            sh(r"printf 'Error: no module\n  at load\nNode.js v20' >&2; exit 1"),
+            StartFailure::Exited(1),
+            "it exited with status 1 at its start; stderr: Error: no module ... Node.js v20",
+        ),
+    ] {
+        let health = run_to_end(&children, &command).await;
+        assert!(health.is_failing() && last_error(&health).starts_with(error), "{}", last_error(&health));
+        assert_eq!(health.recent_start_failure().await, Some(cause));
+    }
+}
+
+#[tokio::test]
+async fn successful_start_ends_the_failure() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("installed");
+    let command = sh(&format!("test -e {} || exit 1; {RESPOND}", file.display()));
+    let children = Children::new();
+    assert!(run_to_end(&children, &command).await.is_failing());
+    fs::write(file, "").expect("written");
+    assert!(!run_to_end(&children, &command).await.is_failing());
+}
+
+#[tokio::test]
+async fn crash_after_the_start_counts_for_a_while() {
+    let health =
+        run_to_end(&Children::new(), &sh(&format!("{RESPOND}; echo out of memory >&2; exit 7"))).await;
+    assert_eq!(last_error(&health), "it exited with status 7; stderr: out of memory");
+    assert!(health.is_failing() && health.recent_start_failure().await.is_none());
+    tokio::time::pause();
+    tokio::time::advance(TIMEOUT).await;
+    assert!(!health.is_failing());
+}
+
+#[tokio::test]
+async fn stopped_child_has_failed_only_if_it_was_overdue() {
+    for (start_timeout, is_failing) in [(TIMEOUT, false), (Duration::ZERO, true)] {
+        let command = ChildCommand { start_timeout, ..sh("read line; echo 1; read line; exit 1") };
+        let children = Children::new();
+        let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
+        send(&pipe, REQUEST).await;
+        next(&mut pipe).await;
+        drop(pipe);
+        wait_all_exited(&children).await;
+        assert_eq!(children.health(ROUTE, &command).is_failing(), is_failing);
+    }
+}
+
+#[tokio::test]
+async fn quoted_stderr_has_no_secrets() {
+    let mut file = tempfile::NamedTempFile::new().expect("a file");
+    io::Write::write_all(&mut file, b"token-from-a-file").expect("written");
+    let argument = format!("--token=${{file:{}}}", file.path().display());
+    let mut command = command("sh", &["-c", r#"echo "bad $KEY, $0" >&2; exit 1"#, &argument]);
+    command.env.insert("KEY".to_owned(), "a-literal-key".to_owned());
+    let error = last_error(&*run_to_end(&Children::new(), &command).await);
+    assert!(error.ends_with("stderr: bad ***, --token=***"), "{error}");
+}
