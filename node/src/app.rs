@@ -15,7 +15,8 @@ use crate::lifecycle::client_port::ClientPort;
 use crate::lifecycle::drain::{Drain, RunningListener};
 use crate::lifecycle::reload::{ConfigSource, Reloader};
 use crate::lifecycle::secret_rotation::SecretRotation;
-use crate::membership::effects::{DepartureTracker, EffectRunner};
+use crate::membership::departures::DepartureTracker;
+use crate::membership::effects::EffectRunner;
 use crate::membership::joining::{join, run_membership};
 use crate::membership::name_check::NameCheck;
 use crate::membership::retired_upstreams::RetiredUpstreams;
@@ -42,6 +43,7 @@ use ringway_runtime::budget::BUDGET;
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::sys::open_files;
 use ringway_state::maintenance::Maintenance;
+use ringway_state::restoration::Restoration;
 use ringway_state::{States, Store};
 use ringway_telemetry::{self as telemetry, AuditTrail, Metrics, RequestCounters, SpanExport};
 use std::net::SocketAddr;
@@ -193,7 +195,9 @@ impl Node {
 
         let peer_requests = TaskTracker::new();
         let peer_streams = CancellationToken::new();
+        let departures = Arc::new(DepartureTracker::default());
         let handler = PeerRequests {
+            departures: departures.clone(),
             router: router.clone(),
             cluster: cluster.clone(),
             sessions: sessions.clone(),
@@ -227,7 +231,6 @@ impl Node {
             Maintenance::run(sessions.backends.states().clone()),
         ));
         tasks.spawn(end_idle_sessions(sessions.clone()));
-        let ends = Arc::new(DepartureTracker::default());
         let runner = Arc::new(EffectRunner::new(
             cluster.clone(),
             sessions.clone(),
@@ -235,10 +238,10 @@ impl Node {
             sockets.bound.clone(),
             metrics.clone(),
             events.clone(),
-            ends.clone(),
+            departures.clone(),
         ));
         let names = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own: me.peer };
-        tasks.spawn(run_membership(Arc::new(names), me, (events.clone(), ends)));
+        tasks.spawn(run_membership(Arc::new(names), me, (events.clone(), departures)));
         start_membership(&runner, &gossip, seeds, sockets.bound, sockets.control, &mut tasks);
         let retired = Arc::<RetiredUpstreams>::default();
         tasks.spawn(retired.clone().sync(gossip.clone(), sessions.backends.clone()));
@@ -294,6 +297,8 @@ impl Node {
         };
         let clients = serve_clients(port, front);
         let admin = Admin {
+            restoration: Restoration::watch(sessions.backends.states()),
+            drain_signal: drain_signal.clone(),
             cluster,
             sessions,
             peers,
@@ -347,14 +352,14 @@ impl Node {
             }
             tokio::time::sleep(DRAIN_TIME.mul_f64(0.9)).await; // leaves time for the final steps
         };
-        self.drain.run(asked.unwrap_or(DRAIN_TIME), hurry).await;
+        let drained = self.drain.run(asked.unwrap_or(DRAIN_TIME), hurry).await;
         if let Some(audit) = self.audit {
             audit.flush();
         }
         if let Some(span_export) = self.span_export {
             span_export.flush().await;
         }
-        Ok(())
+        drained
     }
 }
 

@@ -55,6 +55,15 @@ impl DrainSchedule {
     }
 }
 
+/// What a finished drain has left behind.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DrainOutcome {
+    /// The number of sessions that can't continue.
+    pub(crate) lost: usize,
+    /// The number of durable states whose latest version no remaining node has confirmed.
+    pub(crate) kept: usize,
+}
+
 /// Tells listeners and streams about a drain. A stranded node also uses it to end its streams.
 #[derive(Debug, Default)]
 pub(crate) struct DrainSignal {
@@ -63,6 +72,7 @@ pub(crate) struct DrainSignal {
     last_request: Mutex<Option<Instant>>,
     streams_end: watch::Sender<Option<Spread>>,
     turns: AtomicU32,
+    outcome: watch::Sender<Option<DrainOutcome>>,
     /// One per core, because every request waits on it.
     aborted: PerCore<AbortSignal>,
 }
@@ -87,6 +97,17 @@ pub(crate) struct StreamTurn(u32);
 impl DrainSignal {
     pub(crate) fn begin(&self) {
         self.begun.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn end(&self, outcome: DrainOutcome) {
+        self.outcome.send_replace(Some(outcome));
+    }
+
+    /// Waits until the drain has ended.
+    pub(crate) async fn wait_outcome(&self) -> DrainOutcome {
+        let mut outcome = self.outcome.subscribe();
+        let ended = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| *outcome);
+        ended.expect("`self` holds the sender")
     }
 
     /// Ends the long-lived streams within this period. The client port must be closed, or their clients would return.

@@ -46,6 +46,10 @@ impl Network for StateNetwork {
         self.cluster.is_leased()
     }
 
+    fn is_draining(&self) -> bool {
+        matches!(self.cluster.phase(), Phase::Draining | Phase::Dead)
+    }
+
     fn is_awaiting_seeds(&self) -> bool {
         let missing = self
             .cluster

@@ -139,7 +139,7 @@ async fn never_idle_session_is_still_handed_over() {
     cluster.begin_drain("a", Duration::from_secs(16)).await.unwrap();
     let mut leaver = cluster.take("a").process;
     assert_eq!(leaver.wait(EXIT_TIMEOUT).await.unwrap().code(), Some(0));
-    assert!(leaver.log().contains("lost=0"), "the deadline came before the handover");
+    assert!(leaver.log().contains("inherited=0 lost=0"), "the deadline came before the handover");
     drop(running);
     callers.join_all().await;
     assert_eq!(session.count(&url, 9).await.unwrap(), 1);

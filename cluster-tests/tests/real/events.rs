@@ -133,6 +133,32 @@ async fn drain_reports_start_progress_end_and_no_death() {
 }
 
 #[tokio::test]
+async fn planned_stops_and_restarts_are_no_deaths() {
+    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    cluster.open_sessions(6).await;
+    let mut stopped = Vec::new();
+    for (name, deadline_s) in [("a", 10), ("b", 0)] {
+        cluster.begin_drain(name, Duration::from_secs(deadline_s)).await.unwrap();
+        let mut process = cluster.take(name).process;
+        assert!(process.wait(TIMEOUT).await.unwrap().success());
+        stopped.push(process.log());
+        cluster.join(name).await.unwrap();
+    }
+    let mut processes: Vec<_> = cluster.names().iter().map(|name| cluster.take(name).process).collect();
+    for process in &processes {
+        process.signal(libc::SIGTERM).unwrap();
+    }
+    for process in &mut processes {
+        assert!(process.wait(TIMEOUT).await.unwrap().success());
+        stopped.push(process.log());
+    }
+    for log in stopped {
+        assert!(log.contains(" lost=0"), "{log}");
+        assert!(!log.contains("has died") && !log.contains("declared this node dead"), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn resumed_stream_replays_only_missed_events() {
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let mut stream = listen(&cluster, "a", None).await;

@@ -42,6 +42,7 @@ async fn demo_serves_custom_server_on_every_node() {
     assert_eq!(demo.log(), "", "a healthy demo logs nothing");
     demo.signal(libc::SIGINT).unwrap();
     assert!(demo.wait(TIMEOUT).await.unwrap().success());
+    assert_eq!(demo.log(), "", "Ctrl-C is no failure");
 }
 
 #[tokio::test]

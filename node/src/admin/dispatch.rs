@@ -67,7 +67,7 @@ impl Admin {
                 )
             }
             Resource::State => state::handle(&self.sessions.backends, method, rest, request.body).await,
-            Resource::Drain => drain::drain(&self.drain_tx, request.body).await,
+            Resource::Drain => drain::drain(self, query, request.body).await,
         }
     }
 }

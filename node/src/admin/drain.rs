@@ -1,6 +1,8 @@
 //! `POST /v1/drain`: drains this node.
 
+use super::Admin;
 use super::respond::{error_response, json_response};
+use crate::drain_signal::DrainOutcome;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use ringway_http::request::IncomingBody;
@@ -8,7 +10,6 @@ use ringway_http::response::Response;
 use serde::Deserialize;
 use serde_json::json;
 use std::time::Duration;
-use tokio::sync::mpsc;
 
 /// Deadline if the request specifies none.
 const DRAIN_S_DEFAULT: u64 = 60;
@@ -21,8 +22,8 @@ struct DrainRequest {
     deadline_s: Option<u64>,
 }
 
-/// Starts the drain, after which the process exits.
-pub(super) async fn drain(drain_tx: &mpsc::Sender<Duration>, body: IncomingBody) -> Response {
+/// Starts the drain, after which the process exits. With `wait=1` in the query, responds with the drain's outcome.
+pub(super) async fn drain(admin: &Admin, query: &str, body: IncomingBody) -> Response {
     let Ok(body) = Limited::new(body, DRAIN_BODY_LEN_MAX).collect().await else {
         return error_response(StatusCode::BAD_REQUEST, "expected a short JSON object: {\"deadline_s\": 60}");
     };
@@ -34,7 +35,14 @@ pub(super) async fn drain(drain_tx: &mpsc::Sender<Duration>, body: IncomingBody)
     match asked.map(|asked| asked.deadline_s.unwrap_or(DRAIN_S_DEFAULT)) {
         Ok(deadline_s) if deadline_s <= DRAIN_S_MAX => {
             // A request during a drain has no effect.
-            let _ = drain_tx.try_send(Duration::from_secs(deadline_s));
+            let _ = admin.drain_tx.try_send(Duration::from_secs(deadline_s));
+            if form_urlencoded::parse(query.as_bytes()).any(|(key, value)| key == "wait" && value == "1") {
+                let DrainOutcome { lost, kept } = admin.drain_signal.wait_outcome().await;
+                return json_response(
+                    StatusCode::OK,
+                    &json!({ "draining": false, "lost": lost, "kept": kept }),
+                );
+            }
             json_response(StatusCode::ACCEPTED, &json!({ "draining": true, "deadline_s": deadline_s }))
         }
         Ok(_) => error_response(StatusCode::BAD_REQUEST, "deadline_s must be at most 86400 (a day)"),

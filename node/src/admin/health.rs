@@ -7,12 +7,16 @@ use hyper::StatusCode;
 use proto::core::view::Phase;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_state::restoration::{self, Restoration};
 use ringway_telemetry::{Metrics, MetricsFormat, PhaseLabels, StateLabels};
 
 pub(super) fn readiness_response(admin: &Admin) -> Response {
     let unready = |why: &str| text_response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", why.to_owned());
     match admin.cluster.phase() {
-        Phase::Active if admin.cluster.is_leased() => text_response(StatusCode::OK, "text/plain", "ready\n"),
+        Phase::Active if admin.cluster.is_leased() => match explain_restoration(admin) {
+            Some(why) => unready(&why),
+            None => text_response(StatusCode::OK, "text/plain", "ready\n"),
+        },
         Phase::Active => {
             let what = "parked: this node has no lease, because too few other nodes answer it";
             match &admin.cluster.missing_witnesses()[..] {
@@ -26,6 +30,24 @@ pub(super) fn readiness_response(admin: &Admin) -> Response {
         Phase::Joining => unready(&admin.cluster.join_status().borrow().explain()),
         Phase::Draining | Phase::Dead => unready("draining\n"),
     }
+}
+
+/// Explains why a node that started with an empty disk is not ready yet. `None` if the node is ready.
+fn explain_restoration(admin: &Admin) -> Option<String> {
+    let waits_for = match *admin.restoration.borrow() {
+        Restoration::Listing => "the other nodes to list their saved states".to_owned(),
+        Restoration::Copying(states) => format!("the missing copies of {states} saved states"),
+        Restoration::Ended => return None,
+    };
+    // Only stdio servers have state.
+    let can_have_state =
+        admin.sessions.backends.served_routes().iter().any(|route| route.command().is_some());
+    can_have_state.then(|| {
+        let limit_s = restoration::WAIT_MAX.as_secs();
+        format!(
+            "restoring: this node started with an empty disk, and waits up to {limit_s} s for {waits_for}\n"
+        )
+    })
 }
 
 /// Renders the metrics, after refreshing the gauges that are computed on demand.

@@ -4,7 +4,7 @@ use super::Admin;
 use crate::cluster::Cluster;
 use proto::core::protocol::POINTS_PER_NODE;
 use proto::core::view::Phase;
-use ringway_state::maintenance::count_unconfirmed;
+use ringway_state::handover::count_unconfirmed;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 

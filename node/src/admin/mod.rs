@@ -24,14 +24,16 @@ pub(crate) use guard::{AdminGuard, BearerToken};
 
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
+use crate::drain_signal::DrainSignal;
 use crate::events::Events;
 use crate::membership::retired_upstreams::RetiredUpstreams;
 use crate::sessions::Sessions;
 use ringway_peer::Peers;
+use ringway_state::restoration::Restoration;
 use ringway_telemetry::Metrics;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 #[derive(Debug)]
 pub(crate) struct Admin {
@@ -43,6 +45,8 @@ pub(crate) struct Admin {
     pub(crate) queries: Arc<ClusterQueries>,
     /// Requests a drain with the given timeout.
     pub(crate) drain_tx: mpsc::Sender<Duration>,
+    pub(crate) drain_signal: Arc<DrainSignal>,
+    pub(crate) restoration: watch::Receiver<Restoration>,
     pub(crate) guard: AdminGuard,
     pub(crate) retired: Arc<RetiredUpstreams>,
     /// One permit per event listener, [`LISTENERS_MAX`] in all.

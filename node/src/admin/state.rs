@@ -9,13 +9,18 @@ use proto::core::state::{StartingPoint, StateSurvey};
 use proto::id::Nonce;
 use proto::wire::{StateContent, StateHead, StateId, StateLabel};
 use ringway_auth::named::principal_for_name;
-use ringway_http::file_body::file_body;
+use ringway_http::file_body::{ChunkReader, written_body};
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
+use ringway_state::operations::Export;
 use ringway_state::{Result, StateError, States, caller_state_id, operations};
 use serde_json::{Value, json};
 use std::io;
-use tokio::io::AsyncWriteExt;
+use std::time::Duration;
+
+/// How long the rest of a rejected upload is read and discarded. Most clients read the response only after they have
+/// sent their request, and would see a reset instead of the error.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list_states(states: &States, short_id: impl Fn(Nonce) -> String) -> Value {
     let (all, unreachable) = operations::list(states).await;
@@ -66,10 +71,18 @@ fn state_json(
 }
 
 /// Exports, imports or deletes the state `name`, which is percent-encoded.
-pub(super) async fn handle(backends: &Backends, method: &Method, name: &str, body: IncomingBody) -> Response {
+pub(super) async fn handle(
+    backends: &Backends,
+    method: &Method,
+    name: &str,
+    mut body: IncomingBody,
+) -> Response {
     let query = format!("name={}", name.replace('+', "%2B").replace('&', "%26"));
     let name: String = form_urlencoded::parse(query.as_bytes()).map(|(_, name)| name).collect();
-    Box::pin(execute(backends, method, name.trim(), body)).await.unwrap_or_else(|failure| {
+    let result = Box::pin(execute(backends, method, name.trim(), &mut body)).await;
+    let discarding = async { while let Some(Ok(_)) = body.frame().await {} };
+    let _ = tokio::time::timeout(DISCARD_TIMEOUT, discarding).await;
+    result.unwrap_or_else(|failure| {
         let status = match &failure {
             StateError::NotFound => StatusCode::NOT_FOUND,
             StateError::TooLarge(_) | StateError::NodeFull => StatusCode::PAYLOAD_TOO_LARGE,
@@ -80,6 +93,7 @@ pub(super) async fn handle(backends: &Backends, method: &Method, name: &str, bod
             | StateError::NoLease
             | StateError::Fenced
             | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
+            StateError::Io(_) if failure.is_disk_full() => StatusCode::INSUFFICIENT_STORAGE,
             StateError::Damaged | StateError::FolderGone | StateError::Io(_) => {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
@@ -92,28 +106,41 @@ async fn execute(
     backends: &Backends,
     method: &Method,
     name: &str,
-    mut body: IncomingBody,
+    body: &mut IncomingBody,
 ) -> Result<Response> {
     let states = backends.states();
     let (id, label) = resolve(backends, name).await?;
     let done = match *method {
         Method::DELETE => operations::delete(states, id).await.map(|()| "deleted")?,
-        Method::PUT => {
-            let mut file = tokio::fs::File::from_std(states.store().scratch_file()?);
-            while let Some(frame) = body.frame().await {
-                let frame = frame.map_err(|_| io::Error::other("the upload was interrupted"))?;
-                file.write_all(&frame.into_data().unwrap_or_default()).await?;
-            }
-            file.flush().await?;
-            operations::import(states, id, label, file.into_std().await).await.map(|()| "imported")?
-        }
+        Method::PUT => import(states, id, label, body).await.map(|()| "imported")?,
         _ => {
-            let file = operations::export(states, id, true).await?;
-            return Ok(text_response(StatusCode::OK, "application/x-tar", "").map(|_| file_body(file.into())));
+            let export = Export::from_cluster(states, id).await?;
+            let archive = written_body(|body| export.write_to(body));
+            return Ok(text_response(StatusCode::OK, "application/x-tar", "").map(|_| archive));
         }
     };
     tracing::info!(state = %id, "an operator has {done} a state");
     Ok(json_response(StatusCode::OK, &json!({ "id": id.to_string(), done: true })))
+}
+
+/// Imports an archive while it is uploaded.
+async fn import(
+    states: &States,
+    id: StateId,
+    label: Option<StateLabel>,
+    body: &mut IncomingBody,
+) -> Result<()> {
+    let (chunks, archive) = ChunkReader::new();
+    let uploading = async move {
+        while let Some(frame) = body.frame().await {
+            let chunk = frame.map(|frame| frame.into_data().unwrap_or_default());
+            let chunk = chunk.map_err(|_| io::Error::other("the upload was interrupted"));
+            if chunks.send(chunk).await.is_err() {
+                break; // the archive is rejected
+            }
+        }
+    };
+    tokio::join!(operations::import(states, id, label, archive), uploading).0
 }
 
 /// Resolves a state id, a session id, or `ROUTE:CALLER`.

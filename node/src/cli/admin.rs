@@ -65,6 +65,17 @@ impl AdminClient {
         Ok(value)
     }
 
+    /// Like [`Self::fetch`], for a request that the node answers only when its work is done.
+    pub(super) async fn fetch_without_timeout(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> anyhow::Result<Value> {
+        let body = self.body_of(self.send(method, path, full(body), &[]).await?).await?;
+        Ok(serde_json::from_slice(&body.collect().await?.to_bytes())?)
+    }
+
     /// Sends one request and returns its status and body, whatever the status.
     pub(super) async fn request(
         &self,

@@ -59,8 +59,13 @@ async fn run_demo(args: &DemoArgs) -> anyhow::Result<()> {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };
-    let mut ending: JoinSet<()> = parts.into_iter().map(|part| part.process.terminate(END_TIME)).collect();
-    while ending.join_next().await.is_some() {}
+    // The servers go last, or the draining nodes would report them as failing.
+    let (servers, nodes) =
+        parts.into_iter().partition::<Vec<_>, _>(|part| matches!(part.kind, DemoRole::Server));
+    for group in [nodes, servers] {
+        let ending: JoinSet<()> = group.into_iter().map(|part| part.process.terminate(END_TIME)).collect();
+        ending.join_all().await;
+    }
     let _ = std::fs::remove_dir_all(state_dir(&cluster));
     failed
 }

@@ -4,12 +4,13 @@ use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table;
-use anyhow::bail;
+use anyhow::{Context, bail};
 use hyper::Method;
 use serde_json::{Value, json};
 use std::io::{self, IsTerminal, Write};
+use std::pin::pin;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Grace period beyond the deadline, for a busy machine.
@@ -45,45 +46,61 @@ enum ProgressStyle {
 
 async fn drain(admin: &AdminClient, deadline_s: u64, style: ProgressStyle) -> anyhow::Result<()> {
     let node = wait_own_entry(admin).await?;
-    let (name, incarnation) = (&node["name"], &node["incarnation"]);
-    admin.fetch(Method::POST, "/v1/drain", json!({ "deadline_s": deadline_s }).to_string()).await?;
+    let name = str_or_dash(&node["name"]);
     let began = Instant::now();
-    let mut last = None;
-    let mut kept = 0;
-    // A node that stops responding has left. An active node with another incarnation is its replacement.
-    while let Ok(found) = fetch_own_entry(admin).await {
-        let now = found.unwrap_or_default();
-        let sessions = now["sessions"].as_u64();
-        if now["incarnation"] != *incarnation && matches!(member_phase(&now), "joining" | "active") {
-            break;
+    let mut last_kept = 0;
+    let draining = async {
+        let body = json!({ "deadline_s": deadline_s }).to_string();
+        let mut request = pin!(admin.fetch_without_timeout(Method::POST, "/v1/drain?wait=1", body));
+        let mut following = pin!(follow(admin, &node, style, &mut last_kept));
+        tokio::select! {
+            response = &mut request => {
+                if response.is_ok() {
+                    following.await;
+                }
+                response
+            }
+            () = &mut following => request.await,
         }
-        kept = now["kept"].as_u64().unwrap_or(kept);
-        if sessions.is_some() && (sessions != last || style == ProgressStyle::InPlace) {
-            let elapsed = began.elapsed().as_secs_f64();
-            print_progress(
-                style,
-                &json!({ "name": name, "phase": "draining", "sessions": sessions }),
-                elapsed,
-            );
-            last = sessions;
-        }
-        if began.elapsed() > Duration::from_secs(deadline_s) + GRACE {
-            bail!("{} is still running {} s after its deadline", str_or_dash(name), GRACE.as_secs());
-        }
-        tokio::time::sleep(POLL_EVERY).await;
-    }
+    };
+    let Ok(response) = timeout(Duration::from_secs(deadline_s) + GRACE, draining).await else {
+        bail!("{name} is still running {} s after its deadline", GRACE.as_secs());
+    };
+    let response = response.with_context(|| format!("{name} has not confirmed the end of its drain"))?;
+
+    // A node before 0.4.0 responds at once, without the outcome.
+    let kept = response["kept"].as_u64().unwrap_or(last_kept);
     let seconds = began.elapsed().as_secs_f64();
     print_progress(
         style,
         &json!({ "name": name, "phase": "left", "seconds": seconds, "kept": kept }),
         seconds,
     );
-    if kept > 0 && style != ProgressStyle::Json {
-        table::print_line(&format!(
-            "keep its state_dir: no remaining node has confirmed {kept} of its states"
-        ));
+    if kept > 0 {
+        bail!("keep its state_dir: no remaining node has confirmed {kept} of its states");
     }
     Ok(())
+}
+
+/// Prints the progress until the node has left, and keeps `kept` at the node's last count of unconfirmed states.
+async fn follow(admin: &AdminClient, node: &Value, style: ProgressStyle, kept: &mut u64) {
+    let began = Instant::now();
+    let mut printed = Value::Null;
+    // A node that stops responding has left. An active node with another incarnation is its replacement.
+    while let Ok(found) = fetch_own_entry(admin).await {
+        let now = found.unwrap_or_default();
+        if now["incarnation"] != node["incarnation"] && matches!(member_phase(&now), "joining" | "active") {
+            return;
+        }
+        *kept = now["kept"].as_u64().unwrap_or(*kept);
+        let progress =
+            json!({ "name": node["name"], "phase": "draining", "sessions": now["sessions"], "kept": *kept });
+        if now["sessions"].is_u64() && (progress != printed || style == ProgressStyle::InPlace) {
+            print_progress(style, &progress, began.elapsed().as_secs_f64());
+            printed = progress;
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
 }
 
 /// Waits for the node's own member entry, which is missing for a few hundred milliseconds while it becomes a new
@@ -113,12 +130,17 @@ fn print_progress(style: ProgressStyle, progress: &Value, elapsed: f64) {
         return;
     }
     let name = str_or_dash(&progress["name"]);
-    let (is_last, text) = match (member_phase(progress), progress["sessions"].as_u64()) {
-        ("left", _) => (true, format!("{name} left after {elapsed:.1} s")),
-        (_, Some(1)) => (false, format!("{name} is draining: 1 session left")),
-        (_, sessions) => {
-            (false, format!("{name} is draining: {} sessions left", sessions.unwrap_or_default()))
-        }
+    let count = |key: &str, noun: &str| match progress[key].as_u64().unwrap_or_default() {
+        1 => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    };
+    let is_last = member_phase(progress) == "left";
+    let text = if is_last {
+        format!("{name} left after {elapsed:.1} s")
+    } else if progress["kept"] == 0 {
+        format!("{name} is draining: {} left", count("sessions", "session"))
+    } else {
+        format!("{name} is draining: {} and {} left", count("sessions", "session"), count("kept", "state"))
     };
     if style == ProgressStyle::Lines {
         table::print_line(&text);

@@ -129,6 +129,8 @@ enum Command {
     #[command(hide = true)]
     Guardian,
     /// Drain a node and wait until it has left: its sessions move to other nodes, its calls finish
+    ///
+    /// Fails unless the remaining nodes have confirmed every saved state of the node.
     Drain {
         /// Drain timeout, in seconds or with a unit (5min); requests still in flight then are aborted
         #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = drain::parse_deadline)]

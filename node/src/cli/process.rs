@@ -36,6 +36,7 @@ impl DemoChild {
         let (flags, server) = args.split_at(args.iter().position(|arg| arg == "--").unwrap_or(args.len()));
         command.args(flags).arg("--exit-with-stdin").args(server);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command.process_group(0); // Ctrl-C reaches only the demo, which then stops its processes in order
         sys::current().kill_with_parent(command.as_std_mut()); // a stopped process can't read its stdin
         let mut child = command.spawn().with_context(|| format!("can't start ringway {}", args.join(" ")))?;
         let stdout = child.stdout.take().context("the child has no stdout")?;

@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use ringway_http::body::full;
 use ringway_http::file_body::file_body;
-use ringway_state::operations;
+use ringway_state::operations::Export;
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::io::Write;
@@ -139,7 +139,9 @@ fn export(target: &Target, path: &Path) -> Result<(), CliError> {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&partial);
         let mut file = file.with_context(|| format!("can't write {}", path.display()))?;
         if Path::new(&target.state).is_file() {
-            operations::export_file(target.state.as_ref(), &file).context(target.state.clone())?;
+            Export::from_file(target.state.as_ref())
+                .and_then(|export| export.write_to(&file))
+                .context(target.state.clone())?;
         } else {
             let mut body = admin.transfer(Method::GET, &target.path(), full("")).await?;
             while let Some(frame) = body.frame().await {

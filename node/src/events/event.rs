@@ -51,9 +51,12 @@ pub(crate) enum Event {
         from: String,
         sessions: usize,
     },
-    /// The others declared this node dead; it continues as a new incarnation, without `lost` sessions.
+    /// The others declared this node dead; it continues as a new incarnation.
     Reborn {
         incarnation: u64,
+        /// The number of sessions that continue at other nodes.
+        moved: usize,
+        /// The number of sessions that ended with their owner.
         lost: usize,
     },
     /// This node has acquired its lease and may serve sessions.
@@ -70,9 +73,11 @@ pub(crate) enum Event {
         sessions: usize,
         busy: usize,
     },
-    /// `lost` counts the sessions that no other node has taken over.
     DrainEnded {
         took: Duration,
+        /// The number of sessions that were not handed over in time, and that other nodes take over as after a crash.
+        inherited: usize,
+        /// The number of sessions that were not handed over and can't continue.
         lost: usize,
         /// The number of durable states whose latest version is only on this node's disk.
         kept: usize,
@@ -185,15 +190,17 @@ impl Event {
             Self::Died { name, how } => json!({ "name": name, "how": how.as_str() }),
             Self::Verdict { over, heirs } => json!({ "name": over, "heirs": heirs }),
             Self::Takeover { from, sessions } => json!({ "from": from, "sessions": sessions }),
-            Self::Reborn { incarnation, lost } => json!({ "incarnation": incarnation, "lost": lost }),
+            Self::Reborn { incarnation, moved, lost } => {
+                json!({ "incarnation": incarnation, "moved": moved, "lost": lost })
+            }
             Self::Leased => json!({}),
             Self::Parked { waits_for } => json!({ "waits_for": waits_for }),
             Self::DrainBegan { deadline, sessions } => {
                 json!({ "deadline_s": deadline.as_secs_f64(), "sessions": sessions })
             }
             Self::DrainProgress { sessions, busy } => json!({ "sessions": sessions, "busy": busy }),
-            Self::DrainEnded { took, lost, kept } => {
-                json!({ "seconds": took.as_secs_f64(), "lost": lost, "kept": kept })
+            Self::DrainEnded { took, inherited, lost, kept } => {
+                json!({ "seconds": took.as_secs_f64(), "inherited": inherited, "lost": lost, "kept": kept })
             }
             Self::SessionEnded { session, route } => {
                 json!({ "session": session, "route": route, "by": "operator" })

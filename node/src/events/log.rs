@@ -2,7 +2,9 @@
 
 use super::Event;
 use proto::wire::ReplicaState;
+use ringway_runtime::join_list;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tracing::{info, warn};
 
 pub(super) fn log_event(event: &Event) {
@@ -16,29 +18,48 @@ pub(super) fn log_event(event: &Event) {
         Event::Left { name } => info!(kind, %name, "a node has left"),
         Event::Died { name, how } => warn!(kind, %name, how = how.as_str(), "a node has died"),
         Event::Verdict { over, heirs } => {
-            info!(kind, name = over, ?heirs, "a node has ended (dead or drained); its heirs own its sessions")
+            info!(
+                kind,
+                name = over,
+                heirs = join_list(heirs),
+                "a node has ended (dead or drained); its heirs own its sessions"
+            )
         }
         Event::Takeover { from, sessions } => info!(kind, from, sessions, "took over sessions"),
-        Event::Reborn { incarnation, lost } => {
+        Event::Reborn { incarnation, moved, lost } => {
             warn!(
                 kind,
-                incarnation, lost, "the cluster declared this node dead; continuing as a new incarnation"
+                incarnation,
+                moved,
+                lost,
+                "the cluster declared this node dead; continuing as a new incarnation"
             );
         }
         Event::Leased => info!(kind, "lease acquired; serving sessions"),
         Event::Parked { waits_for } => {
-            warn!(kind, ?waits_for, "lease lost, too few nodes answer; serving no session until enough do")
+            warn!(
+                kind,
+                waits_for = join_list(waits_for),
+                "lease lost, too few nodes answer; serving no session until enough do"
+            )
         }
         Event::DrainBegan { deadline, sessions } => info!(kind, ?deadline, sessions, "draining"),
         Event::DrainProgress { sessions, busy } => info!(kind, sessions, busy, "draining"),
-        Event::DrainEnded { took, lost, kept: 0 } => info!(kind, ?took, lost, "drained"),
-        Event::DrainEnded { took, lost, kept } => warn!(
-            kind,
-            ?took,
-            lost,
-            kept,
-            "drained; keep state_dir: no remaining node has confirmed some states"
-        ),
+        Event::DrainEnded { took, inherited, lost, kept } => {
+            let took = Duration::from_millis(took.as_millis() as u64);
+            if *kept == 0 {
+                info!(kind, ?took, inherited, lost, "drained");
+            } else {
+                warn!(
+                    kind,
+                    ?took,
+                    inherited,
+                    lost,
+                    kept,
+                    "drained; keep state_dir: no remaining node has confirmed some states"
+                );
+            }
+        }
         Event::SessionEnded { session, route } => info!(kind, session, route, "an operator ended a session"),
         Event::UpstreamChanged { route, upstream, address, state, error } => {
             let address = format_address(address);

@@ -5,13 +5,14 @@
 //! them; then the client port closes, and clients' streams are ended one by one. When all that is done or the deadline
 //! passes, the cluster agrees that this node has ended.
 
-use crate::drain_signal::{DrainSchedule, DrainSignal};
+use crate::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use crate::events::{Event, Events};
 use crate::membership::effects::EffectRunner;
+use crate::sessions::LeftBehind;
 use crate::sessions::table::RemainingSessions;
 use proto::core::view::Phase;
 use ringway_gossip::Gossip;
-use ringway_state::maintenance;
+use ringway_state::handover;
 use ringway_telemetry::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,6 +28,10 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// New calls of sessions that are never idle are alternately held and served for this long. Most calls take less, so
 /// the session becomes idle; entry nodes wait 10 s.
 const HOLD_PERIOD: Duration = Duration::from_secs(3);
+/// Even with a deadline of 0, the other nodes get this long to learn of the drain, or they would report a death.
+const NOTICE_TIME: Duration = Duration::from_millis(200);
+/// Time for the admin endpoint to send its last responses, which carry the drain's outcome.
+const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The components that a drain needs.
 pub(crate) struct Drain {
@@ -71,7 +76,10 @@ impl RunningListener {
 
 impl Drain {
     /// Drains the node within `time`, or sooner if `hurry` completes.
-    pub(crate) async fn run(mut self, time: Duration, hurry: impl Future<Output = ()>) {
+    ///
+    /// # Errors
+    /// If other nodes remain, and have not confirmed all of this node's states.
+    pub(crate) async fn run(mut self, time: Duration, hurry: impl Future<Output = ()>) -> anyhow::Result<()> {
         let began = Instant::now();
         let schedule = DrainSchedule::new(began, time);
         let sessions = self.runner.cluster.sessions().load(Ordering::Relaxed);
@@ -99,9 +107,15 @@ impl Drain {
         self.drain_signal.abort_requests();
         let _ = tokio::time::timeout(schedule.step, self.clients.close()).await;
 
+        if !is_alone {
+            tokio::time::sleep_until(began + NOTICE_TIME).await;
+        }
+
         let states = runner.sessions.backends.states();
-        let _ = tokio::time::timeout(schedule.step, maintenance::drain(states)).await;
-        let kept = maintenance::count_unconfirmed(states);
+        let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
+        let kept = handover::count_unconfirmed(states);
+        let has_heir = handover::has_heir(states);
+        let LeftBehind { inherited, lost } = runner.sessions.takeover.count_left_behind();
         let me = cluster.me();
         runner.execute(cluster.resign());
         let mut worlds = cluster.watch_topology();
@@ -111,8 +125,8 @@ impl Drain {
             // Requests still on their way to this node are redirected meanwhile.
             tokio::time::sleep(schedule.step / 2).await;
         }
-        let lost = remaining.borrow().map_or(0, |remaining| remaining.all);
-        self.events.emit(Event::DrainEnded { took: began.elapsed(), lost, kept });
+        self.events.emit(Event::DrainEnded { took: began.elapsed(), inherited, lost, kept });
+        self.drain_signal.end(DrainOutcome { lost, kept });
         cluster.set_phase(Phase::Dead); // so that periodic gossip reports it too
         self.gossip.announce_phase(Phase::Dead).await;
         if !is_alone {
@@ -123,7 +137,16 @@ impl Drain {
         peers.close();
         // Children that take longer are stopped by their guardian after this node exits.
         let last = async { tokio::join!(peers.closed(), runner.sessions.backends.close_bridged()) };
-        let _ = tokio::time::timeout(schedule.step, last).await;
+        let _ = tokio::join!(
+            tokio::time::timeout(schedule.step, last),
+            tokio::time::timeout(LAST_RESPONSES_TIMEOUT, self.operators.close()),
+        );
+        // Stopping a cluster's last node is no failure of that node.
+        anyhow::ensure!(
+            kept == 0 || !has_heir,
+            "the drain has failed: no remaining node has confirmed {kept} of the saved states; keep state_dir, and start this node again"
+        );
+        Ok(())
     }
 
     /// Completes when no client and no other node needs this node.

@@ -1,18 +1,19 @@
 //! Applies membership changes and verdicts: closes connections to ended nodes, takes over their sessions, and emits
 //! events.
 
+use super::departures::{DepartureKind, DepartureTracker};
 use crate::cluster::{Cluster, Topology};
 use crate::events::{DeathDetection, Event, Events};
-use crate::sessions::Sessions;
+use crate::sessions::{LeftBehind, Sessions};
 use proto::core::lease::Effect;
-use proto::core::view::{Phase, View};
+use proto::core::view::Phase;
 use proto::id::{NodeRef, Tag};
 use proto::wire::{LeaseMessage, LeaseMessageBody, Verdict, WireVersion, codec};
 use ringway_gossip::members::Census;
 use ringway_peer::{PeerEndpoint, Peers};
 use ringway_runtime::MutexExt;
 use ringway_telemetry::Metrics;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -79,14 +80,17 @@ impl EffectRunner {
                 }
                 Effect::Gone(node) => self.report_exit(node, self.classify_exit(node)),
                 Effect::Reborn { was, heir } => {
-                    let lost = self.sessions.takeover.reincarnate(heir, &self.cluster.topology().succession);
+                    let LeftBehind { inherited: moved, lost } =
+                        self.sessions.takeover.reincarnate(heir, &self.cluster.topology().succession);
                     self.spawn_takeover();
                     let now = self.cluster.me();
                     tracing::debug!(%was, %now, heir, lost, "reborn");
                     match self.cluster.phase() {
+                        // A restart within a second of a drain has to skip the incarnation that the drain ended with.
+                        Phase::Joining if heir => {}
                         Phase::Joining | Phase::Active => {
                             self.metrics.reborn.inc();
-                            self.events.emit(Event::Reborn { incarnation: now.inc.0, lost });
+                            self.events.emit(Event::Reborn { incarnation: now.inc.0, moved, lost });
                         }
                         // Part of a drain, which reports its own events.
                         Phase::Draining | Phase::Dead => {}
@@ -170,19 +174,23 @@ impl EffectRunner {
 
     fn is_leaving(&self, node: NodeRef) -> bool {
         let world = self.cluster.topology();
-        world.view.by_tag(node.tag).is_some_and(|member| match member.phase {
-            Phase::Draining => member.node.inc >= node.inc,
-            // A drained node finishes as a new incarnation that owns nothing and announces its departure.
-            Phase::Dead => member.node.inc > node.inc,
-            Phase::Joining | Phase::Active => false,
-        })
+        self.departures.drain_stage(node).is_some()
+            || world.view.by_tag(node.tag).is_some_and(|member| match member.phase {
+                Phase::Draining => member.node.inc >= node.inc,
+                // A drained node finishes as a new incarnation that owns nothing and announces its departure.
+                Phase::Dead => member.node.inc > node.inc,
+                Phase::Joining | Phase::Active => false,
+            })
     }
 
     /// Reports a verdict. This node's own end is reported elsewhere (`Reborn`, `DrainEnded`).
     fn report_verdict(&self, verdict: &Verdict) {
         let over = verdict.over;
         let name = self.cluster.name_of(over);
-        let is_no_event = self.departures.is_unreported(over);
+        // A starting node that only raises its incarnation has not ended in any sense that matters to operators.
+        let is_raise =
+            verdict.heirs.iter().any(|heir| heir.tag == over.tag) && !self.departures.has_met(over);
+        let is_no_event = is_raise || self.departures.is_unreported(over);
         if over.tag != self.cluster.me().tag {
             // Usually reported already, unless other nodes detected the departure first.
             let left = self.is_leaving(over);
@@ -224,74 +232,9 @@ impl EffectRunner {
         let note = LeaseMessage { from: self.cluster.me(), to, say };
         let sent = codec::encode_frame(&note, reads).map(|frame| self.peers.send_control(at, &frame));
         if !matches!(sent, Ok(Ok(()))) {
-            tracing::warn!(?note, "control message too large to send");
+            tracing::warn!(%to, "control message too large to send");
         }
     }
-}
-
-/// Reports each node's departure once, although it is detected in several ways and in any order.
-#[derive(Debug, Default)]
-pub(crate) struct DepartureTracker {
-    /// Ended incarnations, each with whether an event was emitted for it.
-    known: Mutex<VecDeque<(NodeRef, bool)>>,
-    /// Incarnations that this node has seen as members, as opposed to those that ended before it joined.
-    met: Mutex<BTreeSet<NodeRef>>,
-}
-
-impl DepartureTracker {
-    /// The maximum number of incarnations tracked; equals the limit on verdicts.
-    const KNOWN_MAX: usize = proto::core::protocol::VERDICTS_MAX;
-
-    /// Emits an event for the node's departure, unless it is already recorded.
-    fn report(&self, events: &Events, world: &Topology, node: NodeRef, end: DepartureKind) {
-        let Some(member) = world.view.by_tag(node.tag) else {
-            return; // never a member here
-        };
-        let name = member.name.clone();
-        let is_known = self.met.locked().contains(&node);
-        if self.record(node, is_known) && is_known {
-            events.emit(match end {
-                DepartureKind::Left => Event::Left { name },
-                DepartureKind::Died(how) => Event::Died { name, how },
-            });
-        }
-    }
-
-    fn record_members(&self, view: &View) {
-        let mut met = self.met.locked();
-        met.extend(view.members().iter().map(|member| member.node));
-        while met.len() > Self::KNOWN_MAX {
-            // Sorted by tag and then incarnation, so a node's earliest incarnation is evicted first.
-            let is_past = |node: &&NodeRef| view.get(**node).is_none();
-            let Some(past) = met.iter().find(is_past).copied() else { break };
-            met.remove(&past);
-        }
-    }
-
-    /// Records a node's departure. Returns `false` if it was already recorded.
-    fn record(&self, node: NodeRef, is_reported: bool) -> bool {
-        let mut known = self.known.locked();
-        let is_first = known.iter().all(|(other, _)| *other != node);
-        if is_first {
-            if known.len() == Self::KNOWN_MAX {
-                known.pop_front();
-            }
-            known.push_back((node, is_reported));
-        }
-        is_first
-    }
-
-    /// Returns whether this incarnation's end goes unreported: it ended before this node joined, or was the final
-    /// incarnation of a draining node.
-    fn is_unreported(&self, node: NodeRef) -> bool {
-        self.known.locked().contains(&(node, false))
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum DepartureKind {
-    Left,
-    Died(DeathDetection),
 }
 
 /// Updates the cluster from gossip's census, emits events, and closes connections to dead nodes.

@@ -1,8 +1,8 @@
 //! Joins the cluster: checks that this node's name is free, announces the node, and activates it once another node is
 //! found or the seed timeout passes.
 
+use super::departures::DepartureTracker;
 use super::effects;
-use super::effects::DepartureTracker;
 use super::name_check::NameCheck;
 use crate::cluster::Cluster;
 use crate::events::Events;

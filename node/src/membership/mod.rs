@@ -2,6 +2,7 @@
 //! under a unique name ([`name_check`]), sharing operators' decisions ([`forgotten_machines`],
 //! [`retired_upstreams`]), and reacting when nodes join, leave or die ([`effects`]).
 
+pub(crate) mod departures;
 pub(crate) mod effects;
 pub(crate) mod forgotten_machines;
 pub(crate) mod joining;

@@ -6,6 +6,7 @@ mod forwarded;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::events::Events;
+use crate::membership::departures::DepartureTracker;
 use crate::newer_version;
 use crate::router::{RouteError, Router};
 use crate::sessions::Sessions;
@@ -36,6 +37,7 @@ pub(crate) struct PeerRequests {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
+    pub(crate) departures: Arc<DepartureTracker>,
     pub(crate) queries: Arc<ClusterQueries>,
     /// Responses that outlive their request's task, which a drain waits for.
     pub(crate) background_tasks: TaskTracker,
@@ -138,6 +140,7 @@ impl Handler for PeerRequests {
     }
 
     fn handle_event(&self, news: &EventNotice<'_>) {
+        self.departures.record_event(&self.cluster.topology().view, news);
         self.events.handle_peer_event(news);
     }
 

@@ -64,6 +64,7 @@ use saving::StateSaver;
 use std::sync::Arc;
 use sweeper::Sweeper;
 use table::SessionTable;
+pub(crate) use takeover::LeftBehind;
 use takeover::Takeover;
 
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use crate::routed_request::RoutedRequest;
 use proto::core::records::SessionHolding;
 use proto::core::recovery::{RecordRecovery, RecoveryResult};
 use proto::core::ring::Position;
+use proto::core::routing::OnLoss;
 use proto::core::succession::Succession;
 use proto::id::{NodeRef, Nonce, SessionId};
 use proto::wire::{
@@ -24,6 +25,15 @@ use tokio::sync::Semaphore;
 
 /// Number of lost sessions closed between two yields.
 const CLOSE_BATCH: usize = 256;
+
+/// What becomes of the sessions that an incarnation still owns when it ends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LeftBehind {
+    /// The number of sessions that continue at other nodes.
+    pub(crate) inherited: usize,
+    /// The number of sessions that can't continue.
+    pub(crate) lost: usize,
+}
 
 /// Moves sessions into and out of the table when their owner changes.
 #[derive(Debug)]
@@ -225,12 +235,27 @@ impl Takeover {
         self.table.hold_new_calls(holds_new_calls);
     }
 
-    /// Continues as a new incarnation. Returns the number of sessions lost.
-    pub(crate) fn reincarnate(&self, heir: bool, succession: &Succession) -> usize {
-        let lost = self.table.reincarnate(self.cluster.me(), heir, succession);
-        let count = lost.len();
+    /// Counts the sessions that a drain has not handed over, at its end.
+    pub(crate) fn count_left_behind(&self) -> LeftBehind {
+        let has_heir = self.cluster.topology().view.active().next().is_some();
+        // Without an heir, a restarted cluster can still continue a session from its id or its saved state.
+        let is_lost = |record: &&Arc<Record>| {
+            record.keep_s == 0 || !(has_heir || record.birth.upstream.is_some() || record.has_state())
+        };
+        self.table.records(|records, _| {
+            let lost = records.owned().filter(is_lost).count();
+            let all = records.owned().count() + records.unacked_handovers();
+            LeftBehind { inherited: if has_heir { all - lost } else { 0 }, lost }
+        })
+    }
+
+    /// Continues as a new incarnation, and closes the sessions that this node no longer owns.
+    pub(crate) fn reincarnate(&self, heir: bool, succession: &Succession) -> LeftBehind {
+        let left = self.table.reincarnate(self.cluster.me(), heir, succession);
+        let lost = left.iter().filter(|live| live.route().on_loss == OnLoss::Expire).count();
+        let count = LeftBehind { inherited: left.len() - lost, lost };
         tokio::spawn(async move {
-            for some in lost.chunks(CLOSE_BATCH) {
+            for some in left.chunks(CLOSE_BATCH) {
                 some.iter().for_each(|live| live.close());
                 tokio::task::yield_now().await;
             }

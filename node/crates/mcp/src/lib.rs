@@ -1,4 +1,4 @@
-//! The parts of MCP that a gateway must understand, as pure functions over bytes and headers.
+//! The parts of MCP that a gateway must understand: parsers of bytes and headers, and bodies that apply them.
 
 mod buffer;
 mod called;

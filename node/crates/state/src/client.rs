@@ -8,6 +8,7 @@ use super::network::{FrameLink, Network, StatePeer};
 use super::transfer::{self, Reply, StoreRequest};
 use bytes::Bytes;
 use proto::core::state::{HolderReport, StateSurvey};
+use proto::id::NodeRef;
 use proto::wire::{ChunkHash, StateHead, StateId, StateStream};
 use std::io;
 use std::sync::Arc;
@@ -95,18 +96,19 @@ impl HolderClient {
         self.collect_reports(self.members(), &StoreRequest::Look(id)).await
     }
 
-    /// Stores a version of `copy` at `peer`. `new` holds the chunks that the peer probably lacks.
+    /// Stores a version of `copy` at `peer`, which becomes a holder if it is among `holder_nodes`. `new` holds the chunks
+    /// that the peer probably lacks.
     pub(super) async fn put(
         &self,
         peer: &StatePeer,
         copy: &Arc<LocalCopy>,
         head: StateHead,
-        is_holder: bool,
+        holder_nodes: Vec<NodeRef>,
         new: Vec<Bytes>,
     ) -> Result<()> {
-        let mut link = self
-            .start_request(peer, &StoreRequest::Put { id: copy.id, head, is_holder, chunks: new.len() })
-            .await?;
+        let is_holder = holder_nodes.contains(&peer.node);
+        let request = StoreRequest::Put { id: copy.id, head, is_holder, holder_nodes, chunks: new.len() };
+        let mut link = self.start_request(peer, &request).await?;
         transfer::send_all(&link, new).await;
         transfer::serve_chunks(&mut link, copy).await
     }

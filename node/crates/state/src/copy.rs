@@ -10,7 +10,6 @@ use proto::wire::{StateHead, StateId, StateVersion};
 use ringway_runtime::MutexExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use tokio::time::Instant;
 
 /// This node's copy of one state. [`Self::close`] and methods that return a `Result` may block on the disk.
 #[derive(Debug)]
@@ -32,8 +31,16 @@ pub(super) struct CopyStatus {
     pub(super) released: StateVersion,
     /// Whether this node wrote the version and no backup has stored it.
     pub(super) is_unconfirmed: bool,
-    /// When the version was stored, if this process stored it.
-    pub(super) stored_at: Option<Instant>,
+    /// The incarnations that the owner sent the version to. A later incarnation of a holder may have an empty disk.
+    pub(super) holder_nodes: Vec<NodeRef>,
+    pub(super) confirmation: Confirmation,
+}
+
+/// The nodes that have confirmed a version during this node's drain.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Confirmation {
+    pub(super) version: StateVersion,
+    pub(super) by: Vec<NodeRef>,
 }
 
 impl LocalCopy {
@@ -58,6 +65,11 @@ impl LocalCopy {
         })
     }
 
+    /// Takes the pack out of a temporary copy.
+    pub(super) fn take_pack(&self) -> Result<Pack> {
+        self.pack.locked().take().ok_or(StateError::NotFound)
+    }
+
     pub(super) fn status(&self) -> CopyStatus {
         self.status.locked().clone()
     }
@@ -76,6 +88,10 @@ impl LocalCopy {
 
     pub(super) fn mark_unconfirmed(&self) {
         self.status.locked().is_unconfirmed = true;
+    }
+
+    pub(super) fn set_confirmation(&self, confirmation: Confirmation) {
+        self.status.locked().confirmation = confirmation;
     }
 
     /// Runs `work` on the pack, creating its file if needed.
@@ -132,6 +148,7 @@ impl LocalCopy {
         head: StateHead,
         content: Option<&CompleteVersion>,
         holder: Option<NodeRef>,
+        holder_nodes: Vec<NodeRef>,
     ) -> Result<()> {
         self.with_pack(|pack| {
             let before = self.status().stored;
@@ -157,9 +174,9 @@ impl LocalCopy {
                 stored,
                 is_damaged: false,
                 is_unconfirmed: false,
-                stored_at: Some(Instant::now()),
+                holder_nodes,
                 current_in: holder.filter(|_| version > status.released),
-                ..*status
+                ..std::mem::take(&mut *status)
             };
             drop(status);
             if let Some(Err(error)) = content.map(|content| pack.compact(&content.chunks)) {
@@ -186,7 +203,12 @@ impl LocalCopy {
                 let stored = StoredMetadata { head: Some(head), has_data: false, ..stored };
                 pack.clear(stored.clone())?;
                 let mut status = self.status.locked();
-                *status = CopyStatus { stored, is_damaged: false, current_in: None, ..*status };
+                *status = CopyStatus {
+                    stored,
+                    is_damaged: false,
+                    current_in: None,
+                    ..std::mem::take(&mut *status)
+                };
             }
             Ok(())
         })

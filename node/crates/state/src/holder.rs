@@ -49,6 +49,8 @@ pub struct Holder {
     awaited: Mutex<Vec<(NodeName, NodeRef)>>,
     /// Whether this node started with saved state, or has reached most of its cluster.
     knows_cluster: AtomicBool,
+    /// Cloned by each transfer that fills a new copy on this node.
+    fills: Arc<()>,
 }
 
 impl Holder {
@@ -77,6 +79,7 @@ impl Holder {
             copies: Mutex::new(copies),
             owned: Mutex::default(),
             in_use: Mutex::default(),
+            fills: Arc::default(),
         })
     }
 
@@ -154,6 +157,11 @@ impl Holder {
         !self.knows_cluster.load(Relaxed)
     }
 
+    /// Returns whether this node is receiving a state of which it is not a holder yet.
+    pub(super) fn is_filling(&self) -> bool {
+        Arc::strong_count(&self.fills) > 1
+    }
+
     pub(super) fn count_outcome(&self, outcome: &'static str) {
         self.metrics.saved_states.get_or_create(&OutcomeLabels { outcome }).inc();
     }
@@ -207,6 +215,7 @@ impl Holder {
             is_wanted: self.in_use.locked().contains(&id),
             unsaved_ms: unsaved_since.map_or(0, |since| since.elapsed().as_millis() as u64),
             awaited: self.awaited().into_iter().map(|(name, _)| name).collect(),
+            is_leaving: self.network.is_draining(),
         }
     }
 
@@ -239,8 +248,11 @@ impl Holder {
                 run_blocking(move || copy.accept_claim(claim, seen)).await?;
                 return reports(vec![id]);
             }
-            StoreRequest::Put { id, head, is_holder, chunks } => {
-                self.put(link, id, head, is_holder, chunks).await?
+            StoreRequest::Put { id, head, is_holder, mut holder_nodes, chunks } => {
+                if holder_nodes.is_empty() {
+                    holder_nodes = self.members_named(&head.holders);
+                }
+                self.put(link, id, head, is_holder, holder_nodes, chunks).await?
             }
             StoreRequest::Fetch(id) => transfer::serve_chunks(link, &self.copy(id)).await?,
             StoreRequest::Release { id, last } => self.copy(id).release(last),
@@ -260,6 +272,11 @@ impl Holder {
         Ok(Reply::Done)
     }
 
+    fn members_named(&self, names: &[NodeName]) -> Vec<NodeRef> {
+        let members = self.network.others().into_iter().chain([self.network.me()]);
+        members.filter(|peer| names.contains(&peer.name)).map(|peer| peer.node).collect()
+    }
+
     fn find_by_session(&self, nonce: Nonce) -> Vec<StateId> {
         self.copies
             .locked()
@@ -275,12 +292,14 @@ impl Holder {
         id: StateId,
         head: StateHead,
         is_holder: bool,
+        holder_nodes: Vec<NodeRef>,
         chunks: usize,
     ) -> Result<()> {
         if self.store.is_volatile && head.label.content == StateContent::Folder {
             return Err(io::Error::other("state_dir can't be written to").into());
         }
         let holder = is_holder.then(|| self.network.me().node);
+        let _fill = (!is_holder).then(|| self.fills.clone());
         let copy = self.copy(id);
         if copy.status().stored.fences(head.version) {
             return Err(StateError::Fenced);
@@ -291,6 +310,6 @@ impl Holder {
             Some(root) => Some(transfer::pull(link, &copy, root).await?),
             None => None,
         };
-        run_blocking(move || copy.commit(head, content.as_ref(), holder)).await
+        run_blocking(move || copy.commit(head, content.as_ref(), holder, holder_nodes)).await
     }
 }

@@ -9,6 +9,7 @@
 //! | [`states`] | makes this node the owner; [`proto::core::state`] decides from which version |
 //! | [`checkout`] | lends a state to one server |
 //! | [`maintenance`], [`operations`] | background work, and operators' commands |
+//! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
 
 mod checkout;
 mod client;
@@ -16,11 +17,13 @@ mod copy;
 mod disk;
 mod error;
 mod folder;
+pub mod handover;
 mod holder;
 pub mod maintenance;
 mod network;
 pub mod operations;
 mod replication;
+pub mod restoration;
 mod states;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;

@@ -1,21 +1,20 @@
 //! Background work on states that no server uses: replaces lost copies, drops surplus ones, and applies retention.
 
-use super::copy::LocalCopy;
+use super::copy::{CopyStatus, LocalCopy};
 use super::disk::store::Roster;
 use super::error::{Result, StateError, run_blocking};
 use super::folder::working;
+use super::handover;
 use super::network::StatePeer;
 use super::states::{OpenMode, States};
 use super::transfer::StoreRequest;
 use super::volume::unix_time;
 use proto::core::records::BACKUPS;
 use proto::core::state::{StateSurvey, StoredMetadata};
-use proto::id::NodeRef;
 use proto::wire::{StateContent, StateHead, StateId, StateVersion};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -24,7 +23,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// How often copies are checked while membership is stable and no work is due.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-const CONCURRENT_MAX: usize = 8;
+pub(super) const CONCURRENT_MAX: usize = 8;
 /// How long a repair waits for a second new backup.
 const FILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A pack unchanged for this long is closed, or removed if it has no version.
@@ -33,8 +32,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const TOMBSTONE_S: u64 = 30 * 24 * 3_600;
 /// How long a tombstone is retained if every node that ever had a copy was notified.
 const TOMBSTONE_WITHOUT_STRAYS_S: u64 = 10;
-/// A drain gives up after this long without progress.
-const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A copy's last observed version and its maintenance schedule.
 struct CopySchedule {
@@ -47,25 +44,16 @@ struct CopySchedule {
 pub struct Maintenance {
     states: Arc<States>,
     members: Vec<StatePeer>,
-    /// When each member's incarnation was first seen.
-    joined: HashMap<NodeRef, Instant>,
     schedules: HashMap<StateId, CopySchedule>,
 }
 
 impl Maintenance {
     pub async fn run(states: Arc<States>) {
-        let mut this =
-            Self { states, members: Vec::new(), joined: HashMap::new(), schedules: HashMap::new() };
+        let mut this = Self { states, members: Vec::new(), schedules: HashMap::new() };
         let mut next = Instant::now();
-        loop {
+        while !this.states.network().is_draining() {
             let members = this.states.client.members();
             if members != this.members {
-                this.joined = members
-                    .iter()
-                    .map(|peer| {
-                        (peer.node, this.joined.get(&peer.node).copied().unwrap_or_else(Instant::now))
-                    })
-                    .collect();
                 broadcast_ended(&this.states);
                 this.members = members;
                 this.schedules.values_mut().for_each(|seen| seen.due = None);
@@ -79,6 +67,7 @@ impl Maintenance {
             let _ = persist_roster(&this.states).await;
             sleep(TICK).await;
         }
+        handover::run(&this.states).await
     }
 
     /// Maintains the copies that are due, and returns the next due time.
@@ -89,6 +78,9 @@ impl Maintenance {
         let mut idle = Vec::new();
         for copy in states.holder().copies() {
             tokio::task::coop::consume_budget().await;
+            if states.network().is_draining() {
+                break;
+            }
             let stored = copy.status().stored;
             let version = (stored.term(), stored.head.as_ref().map(|head| head.version));
             let mut seen =
@@ -112,7 +104,8 @@ impl Maintenance {
                     if *at <= Instant::now() && states.network().is_leased() {
                         *at = Instant::now() + *pause;
                         *pause = RETRY_MAX.min(*pause * 2);
-                        tending.spawn(maintain_copy(states.clone(), copy));
+                        let states = states.clone();
+                        tending.spawn(async move { maintain_copy(&states, copy).await });
                     }
                 }
             }
@@ -142,26 +135,19 @@ impl Maintenance {
             return is_outdated(head);
         }
         let active = self.members.iter().filter(|peer| peer.is_active).count();
-        let staying = count_staying(head, &self.members);
         let status = copy.status();
-        // A restarted holder may have come back with an empty disk.
-        let has_restarted = |peer: &StatePeer| {
-            head.holders.contains(&peer.name) && self.joined.get(&peer.node).copied() > status.stored_at
-        };
-        if !self.members[0].is_active {
-            return active > 0 && head.version > status.released && (staying == 0 || status.is_unconfirmed);
-        }
-        !copy.is_current_in(self.members[0].node)
-            || status.is_unconfirmed
-            || staying < head.holders.len().max(active.min(BACKUPS + 1))
-            || is_expired(&self.states, head)
-            || self.members.iter().any(has_restarted)
+        let staying = holders(&status, &self.members).filter(|peer| peer.is_active).count();
+        self.members[0].is_active
+            && (!copy.is_current_in(self.members[0].node)
+                || status.is_unconfirmed
+                || staying < head.holders.len().max(active.min(BACKUPS + 1))
+                || is_expired(&self.states, head))
     }
 }
 
-/// Returns the number of holders that are active members.
-fn count_staying(head: &StateHead, members: &[StatePeer]) -> usize {
-    members.iter().filter(|peer| peer.is_active && head.holders.contains(&peer.name)).count()
+/// Returns the members that hold the copy's version, and have not restarted since.
+fn holders<'a>(status: &'a CopyStatus, members: &'a [StatePeer]) -> impl Iterator<Item = &'a StatePeer> {
+    members.iter().filter(|peer| status.holder_nodes.contains(&peer.node))
 }
 
 /// Returns whether a tombstone or pointer is old enough to remove.
@@ -188,11 +174,11 @@ fn is_expired(states: &States, head: &StateHead) -> bool {
         && policy.retention.is_some_and(|time| has_passed(time.as_secs()))
 }
 
-async fn maintain_copy(states: Arc<States>, copy: Arc<LocalCopy>) {
+/// Brings one state to its number of copies, drops a surplus copy, or applies the retention.
+pub(super) async fn maintain_copy(states: &States, copy: Arc<LocalCopy>) -> Result<()> {
     let id = copy.id;
-    if let Err(error) = try_maintain_copy(&states, copy).await {
-        tracing::debug!(state = %id, %error, "maintenance of a saved state failed");
-    }
+    let result = try_maintain_copy(states, copy).await;
+    result.inspect_err(|error| tracing::debug!(state = %id, %error, "maintenance of a saved state failed"))
 }
 
 async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>) -> Result<()> {
@@ -269,7 +255,7 @@ fn broadcast_ended(states: &States) {
 }
 
 /// Persists the membership that a restarted cluster can't learn from gossip.
-async fn persist_roster(states: &States) -> Result<()> {
+pub(super) async fn persist_roster(states: &States) -> Result<()> {
     let network = states.network();
     let store = states.store().clone();
     let me = network.me();
@@ -298,49 +284,11 @@ async fn persist_roster(states: &States) -> Result<()> {
 pub fn update_gauges(states: &States) {
     let holder = states.holder();
     let members = states.client.members();
-    let living =
-        |head: &StateHead| members.iter().filter(|peer| head.holders.contains(&peer.name)).count().max(1);
+    let statuses = holder.copies().into_iter().map(|copy| copy.status());
+    let held = statuses.filter(|status| status.stored.has_data);
+    let copies_min = held.map(|status| holders(&status, &members).count().max(1)).min();
     let unsaved = holder.ownerships().iter().filter_map(|ownership| *ownership.unsaved_since.locked()).min();
     holder.metrics.state_len.set(holder.folders_len().cast_signed());
-    holder.metrics.state_copies_min.set(held_heads(states).iter().map(living).min().unwrap_or(0) as i64);
+    holder.metrics.state_copies_min.set(copies_min.unwrap_or(0) as i64);
     holder.metrics.state_unsaved.set(unsaved.map_or(0, |since| since.elapsed().as_secs().cast_signed()));
-}
-
-fn held_heads(states: &States) -> Vec<StateHead> {
-    let stored = states.holder().copies().into_iter().map(|copy| copy.status().stored);
-    stored.filter(|stored| stored.has_data).filter_map(|stored| stored.head).collect()
-}
-
-/// Counts the states whose latest version no remaining node has confirmed.
-pub fn count_unconfirmed(states: &States) -> usize {
-    let others = states.network().others();
-    let is_unconfirmed = |copy: &&Arc<LocalCopy>| {
-        let status = copy.status();
-        let is_unsaved = states.holder().is_unsaved(copy.id);
-        let head = status
-            .stored
-            .head
-            .filter(|head| status.stored.has_data && head.label.content != StateContent::RecordOnly);
-        head.is_some_and(|head| {
-            head.version > status.released
-                && (is_unsaved || status.is_unconfirmed || count_staying(&head, &others) == 0)
-        })
-    };
-    states.holder().copies().iter().filter(is_unconfirmed).count() + states.kept_folders.load(Relaxed)
-}
-
-/// Stops all servers, and waits until the remaining nodes have every state or progress stalls.
-pub async fn drain(states: &States) {
-    states.stopping.cancel();
-    let _ = persist_roster(states).await;
-    let mut least = (usize::MAX, Instant::now());
-    while least.1.elapsed() < DRAIN_STALL_TIMEOUT {
-        let has_heir = states.network().others().iter().any(|peer| peer.is_active);
-        match states.holder().ownerships().len() + if has_heir { count_unconfirmed(states) } else { 0 } {
-            0 => return,
-            left if left < least.0 => least = (left, Instant::now()),
-            _ => {}
-        }
-        sleep(TICK / 10).await;
-    }
 }

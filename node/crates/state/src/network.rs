@@ -31,6 +31,9 @@ pub trait Network: Debug + Send + Sync {
 
     fn is_leased(&self) -> bool;
 
+    /// Returns whether this node has begun to drain.
+    fn is_draining(&self) -> bool;
+
     /// Returns whether this node is still waiting for seeds that lead to no member.
     fn is_awaiting_seeds(&self) -> bool;
 

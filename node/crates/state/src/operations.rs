@@ -1,11 +1,12 @@
 //! Operator commands for states: list, export, import and delete.
 
 use super::copy::LocalCopy;
-use super::disk::chunks::{self, VersionLookup};
+use super::disk::chunks::{self, CompleteVersion, VersionLookup};
 use super::disk::pack::Pack;
 use super::error::{Result, StateError, run_blocking};
 use super::folder::archive::{self, ExportMetadata};
 use super::folder::scan::Snapshot;
+use super::folder::unpack::unpack;
 use super::folder::working::WorkingFolder;
 use super::holder::PAGE_SIZE;
 use super::states::{OpenMode, States};
@@ -13,9 +14,9 @@ use super::transfer::StoreRequest;
 use super::volume::Draft;
 use proto::core::state::StateSurvey;
 use proto::id::NodeName;
-use proto::wire::{Manifest, StateContent, StateId, StateLabel};
+use proto::wire::{FileEntry, Manifest, StateContent, StateHead, StateId, StateLabel};
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -42,43 +43,77 @@ pub async fn list(states: &States) -> (BTreeMap<StateId, StateSurvey>, Vec<NodeN
     (all, silent)
 }
 
-/// Exports the newest reachable version as a tar archive, while the state's server keeps running.
-pub async fn export(states: &States, id: StateId, has_details: bool) -> Result<File> {
-    let store = states.store().clone();
-    let (copy, file) =
-        run_blocking(move || Ok((Arc::new(LocalCopy::new_temporary(id, &store)?), store.scratch_file()?)))
-            .await?;
-    for _ in 0..EXPORT_ATTEMPTS {
-        let survey = states.client.survey(id).await?;
-        let head = survey.newest().ok_or(StateError::NotFound)?;
-        let manifest = match states.client.fetch(&copy, head.root.ok_or(StateError::NotFound)?).await {
-            Err(StateError::Damaged) => continue,
-            fetched => fetched?.manifest,
-        };
-        let details =
-            has_details.then(|| ExportMetadata { label: Some(head.label.clone()), text: manifest.text });
-        return run_blocking(move || {
-            copy.with_pack(|pack| {
-                archive::write(&manifest.files, details.as_ref(), &file, &mut |hash| pack.read(hash))
-            })?;
-            Ok(file)
-        })
-        .await;
-    }
-    Err(StateError::Damaged)
+/// One version of a state, ready to be written as a tar archive.
+#[derive(Debug)]
+pub struct Export {
+    pack: Pack,
+    files: Arc<[FileEntry]>,
+    /// `None` omits the metadata file, which nodes of 0.2.0 don't know.
+    pub metadata: Option<ExportMetadata>,
 }
 
-/// Exports a `.state` or `.kept` file as a tar archive, without a running node.
-pub fn export_file(path: &Path, to: &File) -> Result<()> {
-    let mut pack = Pack::read_only(path)?;
-    let head = pack.stored().head.clone().filter(|_| pack.stored().has_data).ok_or(StateError::NotFound)?;
-    let VersionLookup::Complete(complete) =
-        chunks::load_version(&mut pack, head.root.ok_or(StateError::NotFound)?)?
-    else {
-        return Err(StateError::Damaged);
-    };
-    let details = ExportMetadata { label: Some(head.label), text: complete.manifest.text };
-    archive::write(&complete.manifest.files, Some(&details), to, &mut |hash| pack.read(hash))
+impl Export {
+    /// Reads the newest reachable version, while the state's server keeps running. Only a node without an intact copy of
+    /// that version needs disk space, to fetch one.
+    pub async fn from_cluster(states: &States, id: StateId) -> Result<Self> {
+        let mut fetched: Option<Arc<LocalCopy>> = None;
+        for _ in 0..EXPORT_ATTEMPTS {
+            let survey = states.client.survey(id).await?;
+            let head = survey.newest().ok_or(StateError::NotFound)?.clone();
+            let root = head.root.ok_or(StateError::NotFound)?;
+            let (store, wanted) = (states.store().clone(), head.clone());
+            let reading = run_blocking(move || {
+                let path = store.pack_path(id)?.ok_or(StateError::NotFound)?;
+                Self::from_pack(Pack::read_only(&path)?, wanted)
+            });
+            if let Ok(export) = reading.await {
+                return Ok(export);
+            }
+
+            let copy = match &fetched {
+                Some(copy) => copy.clone(),
+                None => {
+                    let store = states.store().clone();
+                    let copy = run_blocking(move || LocalCopy::new_temporary(id, &store)).await?;
+                    fetched.insert(Arc::new(copy)).clone()
+                }
+            };
+            match states.client.fetch(&copy, root).await {
+                Err(StateError::Damaged) => continue,
+                fetched => fetched?,
+            };
+            return run_blocking(move || Self::from_pack(copy.take_pack()?, head)).await;
+        }
+        Err(StateError::Damaged)
+    }
+
+    /// Reads a `.state` or `.kept` file, without a running node.
+    pub fn from_file(path: &Path) -> Result<Self> {
+        let pack = Pack::read_only(path)?;
+        let head =
+            pack.stored().head.clone().filter(|_| pack.stored().has_data).ok_or(StateError::NotFound)?;
+        Self::from_pack(pack, head)
+    }
+
+    /// Verifies all chunks first, because an error during the download could no longer name its cause.
+    fn from_pack(mut pack: Pack, head: StateHead) -> Result<Self> {
+        let root = head.root.ok_or(StateError::NotFound)?;
+        let VersionLookup::Complete(CompleteVersion { manifest, .. }) =
+            chunks::load_version(&mut pack, root)?
+        else {
+            return Err(StateError::Damaged);
+        };
+        for hash in manifest.chunks() {
+            pack.read(&hash)?;
+        }
+        let metadata = Some(ExportMetadata { label: Some(head.label), text: manifest.text });
+        Ok(Self { pack, files: manifest.files, metadata })
+    }
+
+    /// Writes the archive. Blocks on the disk and on `to`.
+    pub fn write_to(mut self, to: impl Write) -> Result<()> {
+        archive::write(&self.files, self.metadata.as_ref(), to, &mut |hash| self.pack.read(hash))
+    }
 }
 
 /// An unpacked archive, ready to be saved as a state.
@@ -89,11 +124,12 @@ pub struct UnpackedArchive {
 }
 
 impl UnpackedArchive {
-    pub async fn new(states: &States, file: Arc<File>) -> Result<Self> {
+    /// Unpacks `archive`, which is read on a blocking thread, up to a state of `len_max` bytes.
+    pub async fn new(states: &States, archive: impl Read + Send + 'static, len_max: u64) -> Result<Self> {
         let store = states.store().clone();
         run_blocking(move || {
             let folder = WorkingFolder::create(&store)?;
-            Ok(Self { details: archive::unpack(&file, folder.path())?, folder: Some(folder) })
+            Ok(Self { details: unpack(archive, folder.path(), len_max)?, folder: Some(folder) })
         })
         .await
     }
@@ -108,21 +144,39 @@ impl UnpackedArchive {
             None => Ok(Snapshot::default()),
         })
         .await?;
-        draft.head.len = snapshot.len + text.as_ref().map_or(0, |text| text.len() as u64);
+        let len = snapshot.len + text.as_ref().map_or(0, |text| text.len() as u64);
+        if len > len_max {
+            return Err(StateError::TooLarge(len_max));
+        }
+        draft.head.len = len;
         draft.touch();
         draft.save(Manifest { files: snapshot.files, text, record }).await
     }
 }
 
 /// Replaces a state, or creates it if `label` or the archive identifies its session or caller.
-pub async fn import(states: &States, id: StateId, label: Option<StateLabel>, file: File) -> Result<()> {
-    let unpacked = UnpackedArchive::new(states, file.into()).await?;
-    let known = states.client.survey(id).await?.newest().map(|head| head.label.clone());
+pub async fn import(
+    states: &States,
+    id: StateId,
+    label: Option<StateLabel>,
+    archive: impl Read + Send + 'static,
+) -> Result<()> {
+    let known = states.client.survey(id).await?.newest().map(|head| head.label.clone()).or(label);
+    let route_limit = |label: &StateLabel| states.policy(&label.route).unwrap_or_default().len_max;
+    // An export names its route only at its end.
+    let len_max = known.as_ref().map_or_else(|| states.largest_route_limit(), route_limit);
+    let unpacked = match UnpackedArchive::new(states, archive, len_max.min(states.len_max)).await {
+        Err(StateError::TooLarge(limit)) if limit == states.len_max && limit < len_max => {
+            Err(StateError::NodeFull)
+        }
+        unpacked => unpacked,
+    }?;
+
     let is_its_own = |label: &StateLabel| {
         label.session.is_some()
             || label.caller.is_some_and(|caller| super::states::caller_state_id(&label.route, caller) == id)
     };
-    let label = known.or(label).or(unpacked.details.label.clone().filter(is_its_own));
+    let label = known.or(unpacked.details.label.clone().filter(is_its_own));
     let label =
         label.filter(|label| label.content != StateContent::RecordOnly).ok_or(StateError::NotFound)?;
     let volume = states.open(id, OpenMode::Overwrite(&label)).await?;
@@ -130,7 +184,7 @@ pub async fn import(states: &States, id: StateId, label: Option<StateLabel>, fil
     let mut draft = volume.draft().await;
     let record = draft.manifest().await.ok().and_then(|manifest| manifest.record);
     draft.head.is_incomplete = false;
-    unpacked.save_as(&mut draft, states.policy(&label.route).unwrap_or_default().len_max, record).await
+    unpacked.save_as(&mut draft, route_limit(&label), record).await
 }
 
 pub async fn delete(states: &States, id: StateId) -> Result<()> {

@@ -110,7 +110,7 @@ impl Replication {
         let saved = self.save_with_retries(head, payload).await;
         if matches!(saved, Err(StateError::NoLease | StateError::Unconfirmed(_))) {
             head.version.seq += 1;
-            self.store(head, payload, None).await?; // unacknowledged, but survives a restart
+            self.store(head, payload, None, vec![self.claimed_as]).await?; // unacknowledged, but survives a restart
             self.copy.mark_unconfirmed();
         }
         saved
@@ -172,7 +172,7 @@ impl Replication {
         for peer in others.into_iter().take(lacking) {
             head.version.seq += 1;
             self.filling.push(peer.node);
-            self.fills.spawn(self.put(peer, head, false, Vec::new()));
+            self.fills.spawn(self.put(peer, head, Vec::new(), Vec::new()));
         }
         self.written_to != self.backups.iter().map(|peer| peer.node).collect::<Vec<_>>()
             || !self.copy.is_current_in(self.claimed_as)
@@ -232,11 +232,12 @@ impl Replication {
         head.version.seq += 1;
         let began = Instant::now();
         let mut pending = self.backups.clone();
+        let holder_nodes = [&[self.claimed_as][..], &self.written_to].concat();
         let mut puts: JoinSet<_> = pending
             .iter()
-            .map(|peer| self.put(peer.clone(), head, true, payload.new_chunks.clone()))
+            .map(|peer| self.put(peer.clone(), head, holder_nodes.clone(), payload.new_chunks.clone()))
             .collect();
-        self.store(head, payload, Some(self.claimed_as)).await?;
+        self.store(head, payload, Some(self.claimed_as), holder_nodes).await?;
         let mut limit = Duration::MAX;
         while let Ok(Some(Ok((peer, result)))) = timeout(limit, puts.join_next()).await {
             match result {
@@ -253,26 +254,32 @@ impl Replication {
         Ok(self.healthy_backups().count() == self.backups.len())
     }
 
-    async fn store(&self, head: &StateHead, payload: &VersionContent, holder: Option<NodeRef>) -> Result<()> {
+    async fn store(
+        &self,
+        head: &StateHead,
+        payload: &VersionContent,
+        holder: Option<NodeRef>,
+        holder_nodes: Vec<NodeRef>,
+    ) -> Result<()> {
         let copy = self.copy.clone();
         let head = head.clone();
         let complete = payload.complete.clone();
         let holder = holder.or(copy.status().current_in);
-        run_blocking(move || copy.commit(head, complete.as_deref(), holder)).await
+        run_blocking(move || copy.commit(head, complete.as_deref(), holder, holder_nodes)).await
     }
 
     fn put(
         &self,
         peer: StatePeer,
         head: &StateHead,
-        is_holder: bool,
+        holder_nodes: Vec<NodeRef>,
         new: Vec<Bytes>,
     ) -> impl Future<Output = (StatePeer, Result<()>)> + use<> {
         let client = self.client.clone();
         let copy = self.copy.clone();
         let head = head.clone();
         async move {
-            let result = client.put(&peer, &copy, head, is_holder, new).await;
+            let result = client.put(&peer, &copy, head, holder_nodes, new).await;
             (peer, result)
         }
     }

@@ -102,6 +102,13 @@ impl States {
         self.policies.locked().get(route).copied()
     }
 
+    /// Returns the highest size limit of any route with a folder, or the default limit if there is no such route.
+    pub(super) fn largest_route_limit(&self) -> u64 {
+        let policies = self.policies.locked();
+        let limits = policies.values().filter(|policy| policy.scope.is_some()).map(|policy| policy.len_max);
+        limits.max().unwrap_or(StatePolicy::default().len_max)
+    }
+
     /// Opens a state, retrying while the cluster changes or another node owns it.
     pub async fn open(&self, id: StateId, expect: OpenMode<'_>) -> Result<Arc<Volume>> {
         let began = Instant::now();

@@ -21,6 +21,9 @@ pub struct NetworkState {
     pub(crate) slow: String,
     /// Nodes that were reborn and consider all others dead.
     pub(crate) thawed: String,
+    pub(crate) draining: String,
+    /// Draining nodes that the others still consider active.
+    pub(crate) unannounced: String,
     pub(crate) forgotten: String,
     pub(crate) misses_seeds: bool,
     /// Bytes sent to stores.
@@ -43,7 +46,7 @@ impl Network for FakeNetwork {
     fn me(&self) -> StatePeer {
         let rebirths = u64::from(self.is_thawed()) << 32;
         let node = NodeRef { inc: Incarnation(self.me.node.inc.0 + rebirths), ..self.me.node };
-        StatePeer { node, ..self.me.clone() }
+        StatePeer { node, is_active: !self.is_draining(), ..self.me.clone() }
     }
 
     fn others(&self) -> Vec<StatePeer> {
@@ -51,11 +54,17 @@ impl Network for FakeNetwork {
             return Vec::new();
         }
         let world = self.world.locked();
-        world.up.values().map(|(peer, _)| peer.clone()).filter(|peer| peer.name != self.me.name).collect()
+        let others = world.up.iter().filter(|(_, (peer, _))| peer.name != self.me.name);
+        let is_active = |name| !world.draining.contains(name) || world.unannounced.contains(name);
+        others.map(|(name, (peer, _))| StatePeer { is_active: is_active(*name), ..peer.clone() }).collect()
     }
 
     fn is_leased(&self) -> bool {
         true
+    }
+
+    fn is_draining(&self) -> bool {
+        self.world.locked().draining.contains(self.me.name.as_str())
     }
 
     fn is_awaiting_seeds(&self) -> bool {
@@ -125,6 +134,14 @@ impl Cluster {
             world.up.insert(letter, (me, Arc::downgrade(&states)));
             self.nodes.insert(letter, states);
         }
+    }
+
+    /// Replaces a node at once with one of the same name and an empty disk.
+    #[cfg(test)]
+    pub(crate) fn restart_empty(&mut self, name: char) {
+        fs::rename(self.disk(name), tempfile::tempdir_in(&self.dir).expect("a directory").keep()).ok();
+        self.world().draining.retain(|other| other != name);
+        self.start(&name.to_string());
     }
 
     /// Kills nodes and waits for their background tasks to end. Needs a paused clock.

@@ -1,9 +1,13 @@
+mod archives;
+mod rollouts;
+
 use super::maintenance::Maintenance;
+use super::operations::Export;
 use super::test_util::{Cluster, ROUTE, file, id};
 use super::*;
 use ringway_config::StatePolicy;
 use std::fs;
-use std::io::Read;
+use std::io::{Cursor, Read};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,6 +29,13 @@ async fn write(checkout: &mut Checkout, content: impl AsRef<[u8]>) -> Result<()>
 impl Cluster {
     async fn write(&self, node: char, content: &str) {
         write(&mut self.check_out(node).await.expect("open"), content).await.expect("saved");
+    }
+
+    async fn export(&self, node: char) -> Vec<u8> {
+        let mut archive = Vec::new();
+        let export = Export::from_cluster(self.node(node), id()).await.expect("readable");
+        export.write_to(&mut archive).expect("written");
+        archive
     }
 
     fn pack(&self, node: char) -> PathBuf {
@@ -97,9 +108,9 @@ async fn returning_forgotten_node_sets_its_copy_aside() {
     let files = cluster.node('c').store().files().expect("a store");
     let kept =
         files.iter().find(|path| path.extension().is_some_and(|end| end == "kept")).expect("a kept copy");
-    let archive = tempfile::tempfile().expect("a file");
-    operations::export_file(kept, &archive).expect("readable");
-    operations::import(cluster.node('b'), id(), None, archive).await.expect("imported");
+    let mut archive = Vec::new();
+    Export::from_file(kept).expect("readable").write_to(&mut archive).expect("written");
+    operations::import(cluster.node('b'), id(), None, Cursor::new(archive)).await.expect("imported");
     assert_eq!(cluster.read('a').await, "new");
 }
 
@@ -148,10 +159,10 @@ async fn save_needs_backup_and_skipped_backup_is_stale() {
     write(&mut checkout, "one").await.expect("saved");
     cluster.world().silent = "bc".into();
     assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Unconfirmed(_))));
-    assert_eq!(maintenance::count_unconfirmed(cluster.node('a')), 1);
+    assert!(cluster.node('a').holder().copy(id()).status().is_unconfirmed);
     cluster.world().silent = "c".into();
     write(&mut checkout, "three").await.expect("saved");
-    assert_eq!(maintenance::count_unconfirmed(cluster.node('a')), 0);
+    assert!(!cluster.node('a').holder().copy(id()).status().is_unconfirmed);
     drop(checkout);
     cluster.world().silent.clear();
     cluster.kill("ab").await;
@@ -267,9 +278,8 @@ async fn small_change_replicates_few_bytes() {
     write(&mut checkout, &data).await.expect("saved");
     assert!((1..200_000).contains(&cluster.world().sent));
 
-    let mut export = operations::export(cluster.node('c'), id(), false).await.expect("exported");
-    std::io::Seek::rewind(&mut export).expect("a file");
-    let mut archive = tar::Archive::new(export);
+    let export = cluster.export('c').await;
+    let mut archive = tar::Archive::new(&export[..]);
     let mut exported = Vec::new();
     let mut entry = archive.entries().expect("tar").flatten().next().expect("a file");
     entry.read_to_end(&mut exported).expect("whole");

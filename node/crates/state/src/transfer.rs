@@ -37,6 +37,9 @@ pub(super) enum StoreRequest {
         id: StateId,
         head: StateHead,
         is_holder: bool,
+        /// The incarnations of the head's holders. Nodes before 0.4.0 don't send them.
+        #[serde(default)]
+        holder_nodes: Vec<NodeRef>,
         chunks: usize,
     },
     /// Starts a download, which the requester drives with [`Reply::Need`].

@@ -57,7 +57,7 @@ function words(event) {
     case 'died': return `has died: ${DEATHS[event.how] ?? event.how}`;
     case 'verdict': return event.heirs?.length ? `has ended; its sessions go to ${list(event.heirs)}` : 'has ended, without heirs';
     case 'takeover': return `has taken over ${plural(event.sessions, 'session')} from ${event.from}`;
-    case 'reborn': return `was declared dead and continues as a new incarnation; it lost ${plural(event.lost, 'session')}`;
+    case 'reborn': return `was declared dead and continues as a new incarnation${event.moved > 0 ? `; ${plural(event.moved, 'session')} moved` : ''}${event.lost > 0 ? `; ${plural(event.lost, 'session')} lost` : ''}`;
     case 'leased': return 'has acquired its lease and serves sessions';
     case 'parked': return 'has lost its lease and serves no session: too few other nodes answer it';
     case 'drain_began': return `has begun to drain ${plural(event.sessions, 'session')}, within ${duration(event.deadline_s)}`;

@@ -14,9 +14,10 @@ use proto::wire::{
     FetchFolder, FolderCopy, Record, RecordUpdate, SAVED_TEXT_LEN_MAX, SavedText, StateContent, StateRef,
     WireVersion,
 };
+use ringway_http::file_body::FileReader;
 use ringway_peer::Peers;
 use ringway_runtime::MutexExt;
-use ringway_state::operations::{self, UnpackedArchive};
+use ringway_state::operations::{Export, UnpackedArchive};
 use ringway_state::{OpenMode, Result, StateError, States, random_state_id};
 use std::collections::HashMap;
 use std::fs::File;
@@ -186,7 +187,7 @@ impl LegacyState {
             let archive = self.fetch(FetchFolder { nonce: record.nonce, version }).await?;
             is_whole &= archive.as_ref().is_some_and(|(about, _)| about.version >= version);
             if let Some((_, file)) = archive {
-                unpacked = UnpackedArchive::new(self.states(), file).await?;
+                unpacked = UnpackedArchive::new(self.states(), FileReader::new(file), u64::MAX).await?;
             }
         }
         unpacked.details.text = record.saved_text().map(|saved| saved.text);
@@ -243,7 +244,11 @@ impl LegacyState {
         let Some(RecordUpdate::Live(record)) = self.table.recall(request.nonce) else { return None };
         let about =
             record.folder_copy().filter(|about| is_new_enough(about) && !record.has_legacy_state())?;
-        let file = operations::export(self.states(), record.state()?.id, false).await.ok()?;
+        let mut export = Export::from_cluster(self.states(), record.state()?.id).await.ok()?;
+        export.metadata = None;
+        let file = self.states().store().scratch_file().ok()?;
+        let writing = tokio::task::spawn_blocking(move || export.write_to(&file).map(|()| file));
+        let file = writing.await.ok()?.ok()?;
         let archive = Some((FolderCopy { len: file.metadata().ok()?.len(), ..about }, Arc::new(file)));
         slot.archive.locked().clone_from(&archive);
         archive

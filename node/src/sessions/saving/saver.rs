@@ -8,7 +8,7 @@ use crate::sessions::table::live::LiveSession;
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Manifest, Reason, Record, Refusal, StateContent, StateLabel, StateRef};
 use ringway_peer::Peers;
-use ringway_state::{OpenMode, Result, StateError, States, Volume, maintenance};
+use ringway_state::{OpenMode, Result, StateError, States, Volume, handover};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -222,7 +222,7 @@ impl StateSaver {
     pub(crate) async fn drain(self: &Arc<Self>) {
         self.sync().await;
         self.backends.hubs().wait_drained().await;
-        maintenance::drain(&self.states).await;
+        handover::finish(&self.states).await;
     }
 }
 

@@ -8,6 +8,7 @@
 //!
 //! Otherwise an absent node may have a newer version, and the new owner waits for it.
 
+use super::records::BACKUPS;
 use crate::id::NodeName;
 use crate::wire::{StateHead, StateVersion};
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,21 @@ pub struct HolderReport {
     pub unsaved_ms: u64,
     /// Members from before the node's restart that have not been seen since.
     pub awaited: Vec<NodeName>,
+    /// The node is draining. Nodes before 0.4.0 don't report this.
+    #[serde(default)]
+    pub is_leaving: bool,
+}
+
+impl HolderReport {
+    /// Returns whether a draining node may discard its copy of `version`: this node stays, and has that version, a later
+    /// one or a later deletion.
+    ///
+    /// Two nodes that begin to drain at once can't rely on each other, because each asks only after it has begun.
+    pub fn confirms(&self, version: StateVersion) -> bool {
+        let is_enough =
+            |head: &StateHead| head.version >= version && (self.stored.has_data || head.root.is_none());
+        !self.is_leaving && self.stored.head.as_ref().is_some_and(is_enough)
+    }
 }
 
 /// The reports of all live members about one state.
@@ -112,6 +128,18 @@ impl StateSurvey {
         let reports =
             self.reports.iter().filter(|report| report.node == *name || report.former_names.contains(name));
         reports.max_by_key(|report| report.stored.term())
+    }
+
+    /// Returns whether the `active` nodes hold fewer copies of the state than they should, and can make more.
+    pub fn lacks_copies(&self, active: &[NodeName], is_forgotten: impl Fn(&NodeName) -> bool) -> bool {
+        let can_copy = match self.decide(None, is_forgotten) {
+            StartingPoint::From { head, .. } => head.is_some(),
+            StartingPoint::WaitFor(_) | StartingPoint::Damaged => false,
+        };
+        let is_copy = |report: &&HolderReport| {
+            report.is_current && report.stored.has_data && active.contains(&report.node)
+        };
+        can_copy && self.reports.iter().filter(is_copy).count() < active.len().min(BACKUPS + 1)
     }
 
     /// Chooses the version to continue from. `expected` is a node known to have stored the state, and `is_forgotten`

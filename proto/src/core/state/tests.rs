@@ -18,6 +18,7 @@ fn empty(node: &str) -> HolderReport {
         is_wanted: false,
         unsaved_ms: 0,
         awaited: Vec::new(),
+        is_leaving: false,
     }
 }
 
@@ -29,6 +30,37 @@ fn copy(node: &str, seq: u64, holders: &str) -> HolderReport {
         ..StateHead::default()
     };
     HolderReport { stored: StoredMetadata { claim: None, head: Some(head), has_data: true }, ..empty(node) }
+}
+
+#[test]
+fn only_a_staying_node_with_the_data_confirms() {
+    let version = copy("a", 5, "ab").stored.head.expect("a head").version;
+    let without_data = |seq, root| {
+        let mut report = copy("b", seq, "ab");
+        report.stored.has_data = false;
+        report.stored.head.as_mut().expect("a head").root = root;
+        report
+    };
+    for confirming in [copy("b", 5, "ab"), copy("b", 6, "b"), without_data(6, None)] {
+        assert!(confirming.confirms(version), "{confirming:?}");
+        assert!(!HolderReport { is_leaving: true, ..confirming }.confirms(version));
+    }
+    for other in [empty("b"), copy("b", 4, "ab"), without_data(6, Some([0; 32])), without_data(4, None)] {
+        assert!(!other.confirms(version), "{other:?}");
+    }
+}
+
+#[test]
+fn state_lacks_copies_only_if_more_can_be_made() {
+    let current = |node| HolderReport { is_current: true, ..copy(node, 5, "abc") };
+    let lacks = |reports: &[HolderReport], active| {
+        StateSurvey { reports: reports.to_vec(), silent: Vec::new() }.lacks_copies(&names(active), |_| false)
+    };
+    assert!(lacks(&[current("a"), current("b")], "abc"));
+    assert!(!lacks(&[current("a"), current("b")], "ab"));
+    assert!(!lacks(&[current("a"), current("b"), current("c")], "abcde"));
+    assert!(lacks(&[current("a"), current("b"), current("c")], "bcd"), "a is draining");
+    assert!(!lacks(&[copy("a", 5, "abc")], "ad"), "the state waits for b and c");
 }
 
 fn decide(reports: &[HolderReport], expected: &str, forgotten: &str) -> String {

@@ -174,7 +174,8 @@ impl Pack {
     /// Makes `stored` and all added chunks durable.
     pub(crate) fn commit(&mut self, stored: StoredMetadata) -> Result<()> {
         if self.open()?.backing.is_unlinked() {
-            tracing::warn!(file = ?self.path, "the file of a state was removed; writing it again");
+            let file = self.path.as_ref().map(|path| path.display().to_string());
+            tracing::warn!(file, "the file of a state was removed; writing it again");
             let open = self.open()?;
             let chunks: Vec<_> =
                 open.index.iter().filter(|(_, (at, _))| *at <= open.end).map(|(hash, _)| *hash).collect();

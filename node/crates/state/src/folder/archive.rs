@@ -1,21 +1,17 @@
-//! Converts states to and from tar archives, for operators and for 0.2.0 nodes.
+//! Writes a state as a tar archive, for operators and for 0.2.0 nodes.
 
 use super::restore::ChunkSource;
 use crate::error::Result;
 use proto::wire::{Extent, FileEntry, FileKind, StateLabel};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
-use std::path::{Component, Path};
 use std::sync::Arc;
 use tar::{EntryType, Header};
 
-const METADATA_FILE: &str = ".ringway-state.json";
-/// The length of the two empty blocks that end an archive.
-const END_LEN: usize = 1_024;
+pub(super) const METADATA_FILE: &str = ".ringway-state.json";
+const WRITE_LEN: usize = 64 * 1024;
 
 /// The label and text that an export includes besides the files.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -27,10 +23,10 @@ pub struct ExportMetadata {
 pub(crate) fn write(
     files: &[FileEntry],
     details: Option<&ExportMetadata>,
-    to: &File,
+    to: impl Write,
     source: ChunkSource<'_>,
 ) -> Result<()> {
-    let mut archive = tar::Builder::new(BufWriter::new(to));
+    let mut archive = tar::Builder::new(BufWriter::with_capacity(WRITE_LEN, to));
     let header = |kind, mode, modified: i64, len| {
         let mut header = Header::new_gnu();
         header.set_entry_type(kind);
@@ -73,51 +69,6 @@ pub(crate) fn write(
         )?;
     }
     Ok(archive.into_inner()?.flush()?)
-}
-
-/// Unpacks an archive into an empty directory.
-pub(crate) fn unpack(mut file: &File, dir: &Path) -> io::Result<ExportMetadata> {
-    verify(file)?;
-    file.rewind()?;
-    let mut archive = tar::Archive::new(BufReader::new(file));
-    archive.unpack(dir)?;
-    let path = dir.join(METADATA_FILE);
-    if !path.symlink_metadata().is_ok_and(|found| found.is_file()) {
-        return Ok(ExportMetadata::default());
-    }
-    let details = serde_json::from_slice(&fs::read(&path)?)?;
-    fs::remove_file(path).map(|()| details)
-}
-
-/// Rejects archives that the tar crate would silently unpack only in part.
-fn verify(mut file: &File) -> io::Result<()> {
-    let invalid = |why: String| Err(io::Error::new(io::ErrorKind::InvalidData, why));
-    let mut end = [1; END_LEN];
-    let _ = file.read_exact_at(&mut end, file.metadata()?.len().saturating_sub(END_LEN as u64));
-    if end != [0; END_LEN] {
-        return invalid("the file is not a complete, uncompressed tar archive".to_owned());
-    }
-    file.rewind()?;
-    for entry in tar::Archive::new(file).entries_with_seek()? {
-        let mut entry = entry?;
-        let path = entry.path()?;
-        if path.components().any(|part| part == Component::ParentDir) {
-            return invalid(format!("the archive's member {path:?} has \"..\" in its path"));
-        }
-        let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
-        if extensions.any(|pax| pax.key_bytes().starts_with(b"GNU.sparse")) {
-            return invalid(
-                "sparse files in a pax archive are not supported; use tar --format=gnu".to_owned(),
-            );
-        }
-    }
-    // The entries end at the first empty block, which may be a damaged header.
-    for byte in BufReader::new(file).bytes() {
-        if byte? != 0 {
-            return invalid("the archive is damaged: it has data after an empty block".to_owned());
-        }
-    }
-    Ok(())
 }
 
 struct FileReader<'a> {

@@ -5,4 +5,5 @@ pub(super) mod restore;
 pub(super) mod scan;
 #[cfg(test)]
 mod tests;
+pub(super) mod unpack;
 pub(super) mod working;

@@ -29,7 +29,7 @@ const READ_LEN: u64 = 1024 * 1024;
 const PATH_LEN_MAX: usize = libc::PATH_MAX as usize - 256;
 const DEPTH_MAX: usize = 200;
 /// Bytes that each entry counts toward the size limit, besides its data.
-const ENTRY_OVERHEAD: u64 = 128;
+pub(super) const ENTRY_OVERHEAD: u64 = 128;
 
 /// The contents of a folder at one point in time.
 #[derive(Debug, Default)]

@@ -1,10 +1,12 @@
 use super::restore::restore;
 use super::scan::Snapshot;
+use super::unpack::unpack;
 use super::{archive, working};
 use crate::disk::pack::Pack;
 use crate::tests::noise;
 use std::cell::RefCell;
 use std::fs::{self, File, Permissions};
+use std::io::Seek;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
@@ -49,11 +51,33 @@ fn rejects_truncated_archive() -> TestResult {
     let dir = tempfile::tempdir()?;
     fs::write(dir.path().join("a"), noise(2_048, 0))?;
     let pack = RefCell::new(Pack::create(None, Default::default())?);
-    let file = tempfile::tempfile()?;
-    archive::write(&scan(dir.path(), &pack)?.files, None, &file, &mut |hash| pack.borrow_mut().read(hash))?;
-    for (len, is_whole) in [(3_584, true), (2_560, false), (1_000, false), (0, false)] {
-        file.set_len(len)?;
-        assert_eq!(archive::unpack(&file, tempfile::tempdir()?.path()).is_ok(), is_whole, "{len}");
+    let mut bytes = Vec::new();
+    archive::write(&scan(dir.path(), &pack)?.files, None, &mut bytes, &mut |hash| {
+        pack.borrow_mut().read(hash)
+    })?;
+    for (len, is_whole) in [(3_584, true), (3_072, false), (2_560, false), (1_000, false), (0, false)] {
+        assert_eq!(unpack(&bytes[..len], tempfile::tempdir()?.path(), u64::MAX).is_ok(), is_whole, "{len}");
+    }
+    Ok(())
+}
+
+#[test]
+fn archive_writes_nothing_through_a_link() -> TestResult {
+    let outside = tempfile::tempdir()?;
+    fs::write(outside.path().join("file"), "outside")?;
+    for (target, member, is_valid) in [("", "link/file", false), ("file", "link", true)] {
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_size(0);
+        let mut link = header.clone();
+        link.set_entry_type(tar::EntryType::Symlink);
+        archive.append_link(&mut link, "link", outside.path().join(target))?;
+        archive.append_data(&mut header, member, std::io::empty())?;
+        assert_eq!(
+            unpack(&archive.into_inner()?[..], tempfile::tempdir()?.path(), u64::MAX).is_ok(),
+            is_valid
+        );
+        assert_eq!(fs::read_to_string(outside.path().join("file"))?, "outside");
     }
     Ok(())
 }
@@ -72,7 +96,10 @@ fn rejects_archive_that_would_unpack_partly() -> TestResult {
         }
         archive.into_inner()
     };
-    let unpack = |file: &File| archive::unpack(file, tempfile::tempdir()?.path());
+    let unpack = |mut file: &File| {
+        file.rewind()?;
+        unpack(file, tempfile::tempdir()?.path(), u64::MAX)
+    };
     unpack(&archive_of(&["a", "b"])?)?;
     assert!(unpack(&archive_of(&["a", "../b"])?).is_err());
     for header_at in [0, 1_024] {

@@ -1,0 +1,125 @@
+//! Tests drains and rolling updates whose nodes return with empty disks, as pods without volumes do.
+
+use std::collections::BTreeSet;
+use std::process::Stdio;
+use std::time::Duration;
+
+use cluster_tests::chaos::state::{Client, Scope, Server};
+use cluster_tests::real::{Cluster, Cost, Plan, binaries, http, wait_until};
+use ring::rand::{SecureRandom, SystemRandom};
+use tokio::process::Command;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+async fn start_cluster(nodes: usize) -> Cluster {
+    let per_session = Server::File.route(Scope::Session, &[]).await.unwrap();
+    let per_caller = Server::File.route(Scope::Caller, &[]).await.unwrap().at("/notes");
+    let per_caller = per_caller.toml("sandbox", "false").table("auth", &[("header", "X-User")]);
+    Plan::nodes(nodes).routes(&[per_session, per_caller]).start().await.unwrap()
+}
+
+async fn write_a_state(cluster: &Cluster) {
+    let client = Client::new(Server::File, None).open(cluster.listen("a")).await.unwrap();
+    client.write(cluster.listen("a"), 1).await.unwrap();
+}
+
+/// Returns an archive with one file of `len` random bytes.
+fn random_archive(len: usize) -> Vec<u8> {
+    let mut data = vec![0; len];
+    SystemRandom::new().fill(&mut data).unwrap();
+    let mut header = tar::Header::new_gnu();
+    header.set_size(len as u64);
+    header.set_mode(0o600);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut header, "data", &data[..]).unwrap();
+    archive.into_inner().unwrap()
+}
+
+/// Returns the ids of the states that have this many copies.
+async fn states_with(cluster: &Cluster, name: &str, copies: usize) -> BTreeSet<String> {
+    let listed = cluster.admin_json(name, "/v1/state").await.unwrap();
+    let states = listed["states"].as_array().unwrap().iter();
+    let complete = states.filter(|state| state["copies"].as_array().unwrap().len() == copies);
+    complete.map(|state| state["id"].to_string()).collect()
+}
+
+/// The states are large enough that restoring a node takes longer than an idle node's drain. `RINGWAY_ROLLOUT_BYTES` sets
+/// their size.
+#[tokio::test]
+#[ignore = "copies hundreds of megabytes"]
+async fn rolling_update_with_empty_disks_keeps_idle_states() {
+    const STATES: usize = 300;
+    let _cpu = Cost::TwoCores.reserve().await;
+    let len = std::env::var("RINGWAY_ROLLOUT_BYTES").map_or(400_000, |len| len.parse().unwrap());
+    let mut cluster = start_cluster(3).await;
+    for user in 0..STATES {
+        let url = cluster.node("a").admin_url(&format!("/v1/state/%2Fnotes:u{user}"));
+        let response = http::request("PUT", &url, &[], random_archive(len)).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+    }
+    wait_until("three copies each", TIMEOUT, async || states_with(&cluster, "a", 3).await.len() == STATES)
+        .await;
+    let before = states_with(&cluster, "a", 3).await;
+
+    for name in ["c", "b", "a"] {
+        assert!(cluster.drain(name, Duration::from_secs(60)).await.unwrap().success());
+        std::fs::remove_dir_all(cluster.state_home(name)).unwrap();
+        cluster.add(name, &[]).await.unwrap();
+        let is_ready =
+            async || cluster.admin(name, "/readyz").await.is_ok_and(|response| response.status == 200);
+        wait_until("the node is ready", TIMEOUT, is_ready).await;
+        assert_eq!(states_with(&cluster, name, 3).await.len(), STATES, "once {name} is ready");
+    }
+    assert_eq!(states_with(&cluster, "a", 3).await, before);
+
+    for name in cluster.names() {
+        cluster.kill(&name).await.unwrap();
+        std::fs::remove_dir_all(cluster.state_home(&name)).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn drain_fails_unless_a_remaining_node_has_the_state() {
+    let mut cluster = start_cluster(1).await;
+    write_a_state(&cluster).await;
+    // The new node can't store anything, because its directory is gone by the time that `a` responds.
+    cluster.freeze("a").unwrap();
+    cluster.add("b", &[]).await.unwrap();
+    std::fs::remove_dir_all(cluster.state_home("b")).unwrap();
+    cluster.thaw("a").unwrap();
+    cluster.wait_for_phase("a", "active", &["a", "b"]).await;
+    let readiness = cluster.admin("b", "/readyz").await.unwrap();
+    assert_eq!(readiness.status, 503, "{}", readiness.text());
+
+    let drained = cluster.run_cli("a", &["drain", "--deadline", "4"]).await.assert_code(1);
+    assert!(drained.stderr.contains("no remaining node has confirmed 1 of its states"), "{}", drained.stderr);
+    assert_eq!(cluster.take("a").process.wait(TIMEOUT).await.unwrap().code(), Some(1));
+}
+
+#[tokio::test]
+async fn only_the_last_nodes_drain_reports_its_state() {
+    let mut cluster = start_cluster(2).await;
+    write_a_state(&cluster).await;
+    for (name, code) in [("a", 0), ("b", 1)] {
+        cluster.run_cli(name, &["drain"]).await.assert_code(code);
+        assert!(cluster.take(name).process.wait(TIMEOUT).await.unwrap().success(), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn drain_fails_if_the_node_is_killed_meanwhile() {
+    let mut cluster = start_cluster(2).await;
+    let mut command = Command::new(binaries::ringway().await.unwrap());
+    command.args(["drain", "--admin", &cluster.node("a").admin_url("")]);
+    let draining = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // Requests keep the drain waiting for the clients to leave.
+    wait_until("the drain has begun", TIMEOUT, async || {
+        let _ = http::get(&cluster.url("a")).await;
+        cluster.node("a").process.log().contains("drain_began")
+    })
+    .await;
+    cluster.kill("a").await.unwrap();
+    let output = draining.wait_with_output().await.unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && stderr.contains("has not confirmed the end"), "{stderr}");
+}

@@ -1,0 +1,120 @@
+//! Hands a draining node's states to the nodes that remain.
+//!
+//! The holders in a state's head are only names, and a node of that name may have restarted with an empty disk. A copy
+//! therefore counts only after its holder has confirmed it, in its current incarnation and during this drain.
+
+use super::copy::{Confirmation, LocalCopy};
+use super::error::{Result, StateError};
+use super::maintenance::{self, CONCURRENT_MAX};
+use super::network::StatePeer;
+use super::states::States;
+use super::transfer::StoreRequest;
+use proto::core::state::HolderReport;
+use proto::wire::{StateContent, StateHead};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Stops all servers, and waits until the remaining nodes have confirmed every state, or no node remains.
+///
+/// The caller sets the deadline.
+pub async fn finish(states: &States) {
+    states.stopping.cancel();
+    let _ = maintenance::persist_roster(states).await;
+    while !states.holder().ownerships().is_empty()
+        || (has_heir(states) && unconfirmed(states).next().is_some())
+    {
+        sleep(POLL_INTERVAL / 2).await;
+    }
+}
+
+/// Returns whether another active node can store states.
+pub fn has_heir(states: &States) -> bool {
+    !remaining_nodes(states).is_empty()
+}
+
+/// Counts the states whose latest version no remaining node has confirmed.
+pub fn count_unconfirmed(states: &States) -> usize {
+    // A session's own record moves with the session.
+    let with_content = unconfirmed(states).filter(|(_, head)| head.label.content != StateContent::RecordOnly);
+    with_content.count() + states.kept_folders.load(Relaxed)
+}
+
+/// Hands over the states of a draining node, each as soon as no server on this node uses it. Never returns.
+pub(super) async fn run(states: &Arc<States>) {
+    loop {
+        let mut handovers = JoinSet::new();
+        let mut has_failed = false;
+        for (copy, head) in unconfirmed(states).take_while(|_| has_heir(states)) {
+            if states.stopping.is_cancelled() || states.holder().ownership(copy.id).is_none() {
+                handovers.spawn(hand_over(states.clone(), copy, head));
+            }
+            while handovers.len() >= CONCURRENT_MAX {
+                has_failed |= !matches!(handovers.join_next().await, Some(Ok(Ok(()))));
+            }
+        }
+        has_failed |= handovers.join_all().await.iter().any(Result::is_err);
+        sleep(if has_failed { RETRY_DELAY } else { POLL_INTERVAL }).await;
+    }
+}
+
+/// Has a remaining node confirm the copy, after transferring the copy if necessary.
+async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -> Result<()> {
+    let mut holders = remaining_nodes(&states);
+    holders.retain(|peer| head.holders.contains(&peer.name));
+    // A copy that is not current would wait for this node to return.
+    if confirm(&states, &copy, holders, |report| report.is_current).await {
+        return Ok(());
+    }
+
+    let transfer = maintenance::maintain_copy(&states, copy.clone()).await;
+    // While a state waits for absent nodes, no copy can become current.
+    let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_)));
+    confirm(&states, &copy, remaining_nodes(&states), |report| is_waiting || report.is_current).await;
+    transfer
+}
+
+/// Asks `peers` whether they have this node's version, and records those that do. Returns whether any does.
+async fn confirm(
+    states: &States,
+    copy: &LocalCopy,
+    peers: Vec<StatePeer>,
+    accepts: impl Fn(&HolderReport) -> bool,
+) -> bool {
+    let Some(version) = copy.status().stored.head.map(|head| head.version) else { return false };
+    let mut by = Vec::new();
+    for (peer, reply) in states.client.call_all(peers, &StoreRequest::Look(copy.id)).await {
+        if reply.iter().flatten().any(|(_, report)| report.confirms(version) && accepts(report)) {
+            by.push(peer.node);
+        }
+    }
+    let is_confirmed = !by.is_empty();
+    copy.set_confirmation(Confirmation { version, by });
+    is_confirmed
+}
+
+fn remaining_nodes(states: &States) -> Vec<StatePeer> {
+    states.network().others().into_iter().filter(|peer| peer.is_active).collect()
+}
+
+/// Lists the copies that must not be discarded yet, with their heads.
+fn unconfirmed(states: &States) -> impl Iterator<Item = (Arc<LocalCopy>, StateHead)> {
+    let me = states.network().me().name;
+    let remaining = remaining_nodes(states);
+    states.holder().copies().into_iter().filter_map(move |copy| {
+        let status = copy.status();
+        let head = status.stored.head.filter(|_| status.stored.has_data)?;
+        let Confirmation { version, by } = status.confirmation;
+        // The owner that wrote a later version has it too, and answers for it in its own drain.
+        let is_covered = head.version <= version || head.holders.first() != Some(&me);
+        let is_confirmed = is_covered
+            && remaining.iter().any(|peer| by.contains(&peer.node))
+            && !states.holder().is_unsaved(copy.id);
+        (!is_confirmed).then_some((copy, head))
+    })
+}

@@ -1,0 +1,107 @@
+//! Keeps a node that starts with an empty disk unready until the cluster's states have their copies again.
+//!
+//! A rollout replaces the next node as soon as this one is ready. Without the wait, each step would remove a copy of the
+//! states that had not been restored yet.
+
+use super::operations;
+use super::states::States;
+use proto::core::state::StateSurvey;
+use proto::id::NodeName;
+use proto::wire::StateId;
+use ringway_runtime::Backoff;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// The longest wait, counted from when the node is active.
+pub const WAIT_MAX: Duration = Duration::from_secs(300);
+/// The wait ends after this long without progress, because a node whose disk is full would otherwise keep every new node
+/// unready for the whole limit.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_MIN: Duration = Duration::from_millis(25);
+/// Each poll lists all states at all nodes.
+const POLL_MAX: Duration = Duration::from_secs(1);
+
+/// How far the cluster has restored the copies that were missing when this node started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restoration {
+    /// Not all members have listed their states yet.
+    Listing,
+    /// This many states have too few copies.
+    Copying(usize),
+    /// The copies are restored, or the node has stopped waiting for them.
+    Ended,
+}
+
+impl Restoration {
+    /// Starts following the restoration, if this node's disk is empty and can take copies.
+    pub fn watch(states: &Arc<States>) -> watch::Receiver<Self> {
+        if states.store().is_volatile || !states.holder().copies().is_empty() {
+            return watch::channel(Self::Ended).1;
+        }
+        let (progress, receiver) = watch::channel(Self::Listing);
+        let states = states.clone();
+        tokio::spawn(async move {
+            wait(&states, &progress).await;
+            progress.send_replace(Self::Ended);
+        });
+        receiver
+    }
+}
+
+async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
+    let network = states.network();
+    while !(network.me().is_active && network.is_leased()) {
+        sleep(POLL_MIN).await;
+    }
+
+    let began = Instant::now();
+    let mut progressed_at = began;
+    let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
+    // `None` until all members have responded. The set only shrinks, so new states don't prolong the wait.
+    let mut waiting: Option<BTreeSet<StateId>> = None;
+    while began.elapsed() < WAIT_MAX && progressed_at.elapsed() < STALL_TIMEOUT {
+        let before = waiting.as_ref().map(BTreeSet::len);
+        let (mut lacking, is_complete) = list_lacking(states).await;
+        if let Some(waiting) = &waiting {
+            lacking.retain(|id| waiting.contains(id));
+        }
+        if is_complete {
+            if lacking.is_empty() {
+                if before.is_some() {
+                    tracing::info!("the copies of saved state are restored; this node is ready");
+                }
+                return;
+            }
+            if before.is_none() {
+                tracing::info!(
+                    states = lacking.len(),
+                    "not ready until saved states have their copies again"
+                );
+            }
+            progress.send_replace(Restoration::Copying(lacking.len()));
+            waiting = Some(lacking);
+        }
+        if waiting.as_ref().map(BTreeSet::len) != before || states.holder().is_filling() {
+            progressed_at = Instant::now();
+        }
+        sleep(backoff.next_delay()).await;
+    }
+    tracing::warn!(
+        states = waiting.map(|waiting| waiting.len()),
+        "ready, although saved states may lack copies; see `ringway state` before you replace another node"
+    );
+}
+
+/// Returns the states that should get more copies, and whether all members have responded.
+async fn list_lacking(states: &States) -> (BTreeSet<StateId>, bool) {
+    let members = states.client.members().into_iter();
+    let active: Vec<NodeName> = members.filter(|peer| peer.is_active).map(|peer| peer.name).collect();
+    let (surveys, silent) = operations::list(states).await;
+    let lacks_copies =
+        |survey: &StateSurvey| survey.lacks_copies(&active, |name| states.network().is_forgotten(name));
+    let lacking = surveys.into_iter().filter(|(_, survey)| lacks_copies(survey)).map(|(id, _)| id);
+    (lacking.collect(), !silent.iter().any(|name| active.contains(name)))
+}

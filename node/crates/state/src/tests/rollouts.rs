@@ -1,0 +1,166 @@
+//! Drains, and restarts with an empty disk.
+
+use crate::maintenance::{Maintenance, update_gauges};
+use crate::restoration::{Restoration, STALL_TIMEOUT};
+use crate::test_util::{Cluster, ROUTE};
+use crate::{OpenMode, caller_state_id, handover};
+use proptest::prelude::*;
+use proto::id::Principal;
+use proto::wire::{Manifest, StateId, StateLabel};
+use std::collections::HashMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+const DEADLINE: Duration = Duration::from_secs(30);
+
+impl Cluster {
+    fn spawn_maintenance(&self, node: char) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(Maintenance::run(self.node(node).clone())))
+    }
+
+    /// Drains a node without stopping it, and returns the number of states that no other node has confirmed.
+    async fn drain(&self, node: char) -> usize {
+        self.world().draining.push(node);
+        let _maintenance = self.spawn_maintenance(node);
+        let _ = timeout(DEADLINE, handover::finish(self.node(node))).await;
+        handover::count_unconfirmed(self.node(node))
+    }
+
+    async fn save_text(&self, node: char, caller: u8, text: &str) -> StateId {
+        let caller = Principal([caller; 16]);
+        let label = StateLabel { route: ROUTE.to_owned(), caller: Some(caller), ..StateLabel::default() };
+        let volume = self.node(node).open(caller_state_id(ROUTE, caller), OpenMode::OrCreate(&label)).await;
+        let volume = volume.expect("open");
+        let mut draft = volume.draft().await;
+        draft.manifest().await.expect("readable");
+        draft.save(Manifest { text: Some(text.into()), ..Manifest::default() }).await.expect("saved");
+        volume.id
+    }
+
+    async fn text(&self, node: char, id: StateId) -> String {
+        let volume = self.node(node).open(id, OpenMode::Existing).await.expect("open");
+        let mut draft = volume.draft().await;
+        assert!(!draft.head.is_incomplete);
+        draft.manifest().await.expect("readable").text.expect("a text").to_string()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_holder_does_not_count_as_a_copy() {
+    let mut cluster = Cluster::new("abc");
+    cluster.write('a', "one").await;
+    cluster.restart_empty('b');
+    cluster.restart_empty('c');
+    update_gauges(cluster.node('a'));
+    assert_eq!(cluster.node('a').holder().metrics.state_copies_min.get(), 1);
+
+    assert_eq!(cluster.drain('a').await, 0);
+    cluster.kill("a").await;
+    assert_eq!(cluster.read('b').await, "one");
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_without_a_confirmation_reports_the_state() {
+    let cluster = Cluster::new("abc");
+    cluster.write('a', "one").await;
+    cluster.world().silent = "bc".into();
+    assert_eq!(cluster.drain('a').await, 1);
+    cluster.world().silent = "b".into();
+    assert_eq!(cluster.drain('a').await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn confirmation_ends_with_the_holders_incarnation() {
+    let mut cluster = Cluster::new("ab");
+    cluster.write('a', "one").await;
+    assert_eq!(cluster.drain('a').await, 0);
+    cluster.restart_empty('b');
+    assert_eq!(handover::count_unconfirmed(cluster.node('a')), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn draining_nodes_do_not_confirm_each_other() {
+    let cluster = Cluster::new("ab");
+    cluster.write('a', "one").await;
+    cluster.world().draining.push('b');
+    cluster.world().unannounced.push('b');
+    assert_eq!(cluster.drain('a').await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_owners_writes_do_not_prolong_a_drain() {
+    let cluster = Cluster::new("ab");
+    let mut checkout = cluster.check_out('b').await.expect("open");
+    super::write(&mut checkout, "one").await.expect("saved");
+    assert_eq!(cluster.drain('a').await, 0);
+    super::write(&mut checkout, "two").await.expect("saved");
+    assert_eq!(handover::count_unconfirmed(cluster.node('a')), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_node_is_unready_until_it_has_its_copies() {
+    let mut cluster = Cluster::new("abc");
+    cluster.write('a', "one").await;
+    assert_eq!(*Restoration::watch(cluster.node('c')).borrow(), Restoration::Ended, "its disk is intact");
+
+    cluster.restart_empty('c');
+    let began = Instant::now();
+    let mut restoration = Restoration::watch(cluster.node('c'));
+    sleep(STALL_TIMEOUT / 2).await;
+    assert_eq!(*restoration.borrow(), Restoration::Copying(1));
+    let _maintenance = cluster.spawn_maintenance('a');
+    restoration.wait_for(|now| *now == Restoration::Ended).await.expect("an end");
+    assert!(began.elapsed() < STALL_TIMEOUT);
+    assert_eq!(cluster.holders("abc"), "abc");
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_member_keeps_empty_node_unready_for_a_limited_time() {
+    let cluster = Cluster::new("abc");
+    cluster.world().silent.push('a');
+    let began = Instant::now();
+    Restoration::watch(cluster.node('c')).wait_for(|now| *now == Restoration::Ended).await.expect("an end");
+    assert!((STALL_TIMEOUT..STALL_TIMEOUT * 2).contains(&began.elapsed()));
+}
+
+/// One step of a rollout: the node to replace, the pause before that in milliseconds, and the caller who writes first.
+type Step = (usize, u64, u8);
+
+/// Replaces nodes without waiting for readiness, and checks that every acknowledged write is still there.
+async fn roll_out(names: &str, steps: &[Step]) {
+    let mut cluster = Cluster::new(names);
+    let names: Vec<_> = names.chars().collect();
+    let mut running: HashMap<_, _> =
+        names.iter().map(|name| (*name, cluster.spawn_maintenance(*name))).collect();
+    let mut expected = HashMap::new();
+    for caller in 0..4 {
+        expected.insert(cluster.save_text(names[0], caller, "first").await, "first".to_owned());
+    }
+    for (number, (node, pause_ms, caller)) in steps.iter().enumerate() {
+        let name = names[node % names.len()];
+        let text = number.to_string();
+        expected.insert(cluster.save_text(name, *caller, &text).await, text);
+        sleep(Duration::from_millis(*pause_ms)).await;
+        running.remove(&name);
+        assert_eq!(cluster.drain(name).await, 0);
+        cluster.restart_empty(name);
+        running.insert(name, cluster.spawn_maintenance(name));
+    }
+    for (id, text) in expected {
+        assert_eq!(cluster.text(names[0], id).await, text);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn drains_alone_preserve_every_write(
+        names in proptest::sample::select(vec!["ab", "abc", "abcde"]),
+        steps in proptest::collection::vec((0..5usize, prop_oneof![Just(0), 0..1_500u64], 3..6u8), 3..8),
+    ) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        runtime.expect("a runtime").block_on(roll_out(names, &steps));
+    }
+}

@@ -1,0 +1,112 @@
+//! Tells a node that has left from a node that has died, and reports each departure once.
+
+use crate::cluster::Topology;
+use crate::events::{DeathDetection, Event, Events};
+use proto::core::view::View;
+use proto::id::{NodeRef, Tag};
+use proto::wire::EventNotice;
+use ringway_runtime::MutexExt;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Mutex;
+
+/// Reports each node's departure once, although it is detected in several ways and in any order.
+#[derive(Debug, Default)]
+pub(crate) struct DepartureTracker {
+    /// Ended incarnations, each with whether an event was emitted for it.
+    known: Mutex<VecDeque<(NodeRef, bool)>>,
+    /// Incarnations that this node has seen as members, as opposed to those that ended before it joined.
+    met: Mutex<BTreeSet<NodeRef>>,
+    /// The last reported drain of each member, with the incarnation that was current then. A node sends these events at
+    /// once, whereas gossip may take longer than a short drain.
+    drains: Mutex<BTreeMap<Tag, (NodeRef, DrainStage)>>,
+}
+
+impl DepartureTracker {
+    /// The maximum number of incarnations tracked; equals the limit on verdicts.
+    const KNOWN_MAX: usize = proto::core::protocol::VERDICTS_MAX;
+
+    /// Records another node's event, if it is about that node's drain.
+    pub(crate) fn record_event(&self, view: &View, event: &EventNotice<'_>) {
+        let stage = match event.kind {
+            "drain_began" => DrainStage::Begun,
+            "drain_ended" => DrainStage::Ended,
+            _ => return,
+        };
+        let mut drains = self.drains.locked();
+        drains.retain(|tag, _| view.by_tag(*tag).is_some());
+        if let Some(member) = view.members().iter().find(|member| member.name == event.by) {
+            drains.insert(member.node.tag, (member.node, stage));
+        }
+    }
+
+    /// Returns the stage of the drain that has ended, or will end, this incarnation.
+    pub(super) fn drain_stage(&self, node: NodeRef) -> Option<DrainStage> {
+        let (reporter, stage) = *self.drains.locked().get(&node.tag)?;
+        // A drained node finishes as a new incarnation, which sends the last event.
+        (reporter.inc >= node.inc).then_some(stage)
+    }
+
+    /// Emits an event for the node's departure, unless it is already recorded.
+    pub(super) fn report(&self, events: &Events, world: &Topology, node: NodeRef, end: DepartureKind) {
+        let Some(member) = world.view.by_tag(node.tag) else {
+            return; // never a member here
+        };
+        let name = member.name.clone();
+        // However the end was noticed: when all nodes drain at once, no verdict precedes their exits.
+        let end = if self.drain_stage(node) == Some(DrainStage::Ended) { DepartureKind::Left } else { end };
+        let is_known = self.has_met(node);
+        if self.record(node, is_known) && is_known {
+            events.emit(match end {
+                DepartureKind::Left => Event::Left { name },
+                DepartureKind::Died(how) => Event::Died { name, how },
+            });
+        }
+    }
+
+    pub(super) fn has_met(&self, node: NodeRef) -> bool {
+        self.met.locked().contains(&node)
+    }
+
+    pub(super) fn record_members(&self, view: &View) {
+        let mut met = self.met.locked();
+        met.extend(view.members().iter().map(|member| member.node));
+        while met.len() > Self::KNOWN_MAX {
+            // Sorted by tag and then incarnation, so a node's earliest incarnation is evicted first.
+            let is_past = |node: &&NodeRef| view.get(**node).is_none();
+            let Some(past) = met.iter().find(is_past).copied() else { break };
+            met.remove(&past);
+        }
+    }
+
+    /// Records a node's departure. Returns `false` if it was already recorded.
+    pub(super) fn record(&self, node: NodeRef, is_reported: bool) -> bool {
+        let mut known = self.known.locked();
+        let is_first = known.iter().all(|(other, _)| *other != node);
+        if is_first {
+            if known.len() == Self::KNOWN_MAX {
+                known.pop_front();
+            }
+            known.push_back((node, is_reported));
+        }
+        is_first
+    }
+
+    /// Returns whether this incarnation's end goes unreported: it ended before this node joined, or was the final
+    /// incarnation of a draining node.
+    pub(super) fn is_unreported(&self, node: NodeRef) -> bool {
+        self.known.locked().contains(&(node, false))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DepartureKind {
+    Left,
+    Died(DeathDetection),
+}
+
+/// How far a node's drain has come, by its own events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DrainStage {
+    Begun,
+    Ended,
+}
