@@ -34,6 +34,13 @@ async fn upgrades_from_0_2_0_and_rolls_back() {
     upgrade_three_nodes("0.2.0").await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn upgrades_from_0_3_0_and_rolls_back() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    upgrade_three_nodes("0.3.0").await;
+}
+
 async fn upgrade_three_nodes(version: &str) {
     let release = prepared::ringway(version).unwrap();
     let (cluster, _upstreams) = start_cluster(3, &release).await;
@@ -95,12 +102,14 @@ async fn nodes_of_0_1_0_take_over_from_current() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn takeovers_work_with_0_2_0() {
+async fn takeovers_work_with_0_2_0_and_0_3_0() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let second = prepared::ringway("0.2.0").unwrap();
     let current = ringway().await.unwrap();
-    assert_takeover("0.2.0", &second, &current).await;
-    assert_takeover("0.2.0", &current, &second).await;
+    for version in ["0.2.0", "0.3.0"] {
+        let release = prepared::ringway(version).unwrap();
+        assert_takeover(version, &release, &current).await;
+        assert_takeover(version, &current, &release).await;
+    }
 }
 
 #[tokio::test]

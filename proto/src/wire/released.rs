@@ -26,41 +26,51 @@ fn v0_1_formats_are_unchanged() {
     assert_unchanged(&now, include_str!("released.txt"));
 }
 
+/// Formats the kind and type of each message, and then the number and type of each field.
+macro_rules! additions {
+    ($tracer:ident: $($message:ty),+; $($field:expr => $value:ty),+ $(,)?) => {
+        [
+            $(format!("Kind {} {}\n", <$message>::KIND as u8, json(&trace!($tracer: $message)[0]))),+,
+            $(format!("Field {} {}\n", $field as u32, json(&trace!($tracer: $value)[0]))),+
+        ].concat()
+    };
+}
+
 #[test]
 fn v0_2_additions_are_unchanged() {
     let mut tracer = tracer();
-    let mut now = String::new();
     let _ = trace!(tracer: IpAddr, SocketAddr, ReplicaState);
-    macro_rules! messages {
-        ($($type:ty),+) => {$(
-            now += &format!("Kind {} {}\n", <$type>::KIND as u8, json(&trace!(tracer: $type)[0]));
-        )+};
-    }
-    messages!(
-        ListUpstreams,
-        UpstreamsListed,
-        AcquireCall,
-        AcquireCallResponse,
-        GetHistory,
-        History,
-        FetchFolder,
-        FolderFetched
+    let additions = additions!(tracer:
+        ListUpstreams, UpstreamsListed, AcquireCall, AcquireCallResponse, GetHistory, History, FetchFolder, FolderFetched;
+        Field::OfRecords => Vec<record::RecordFields>,
+        Field::UpstreamPlace => (u64, UpstreamPlace),
+        Field::Entry => forward::EntryField,
+        Field::Upstream => String,
+        Field::SavedText => SavedText,
+        Field::FolderCopy => FolderCopy,
+        Field::Servers => listing::ServersField,
     );
-    for (field, [format]) in [
-        (Field::OfRecords, trace!(tracer: Vec<record::RecordFields>)),
-        (Field::UpstreamPlace, trace!(tracer: (u64, UpstreamPlace))),
-        (Field::Entry, trace!(tracer: forward::EntryField)),
-        (Field::Upstream, trace!(tracer: String)),
-        (Field::SavedText, trace!(tracer: SavedText)),
-        (Field::FolderCopy, trace!(tracer: FolderCopy)),
-        (Field::Servers, trace!(tracer: listing::ServersField)),
-    ] {
-        now += &format!("Field {} {}\n", field as u32, json(&format));
-    }
+    assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_2_0.txt"));
+}
+
+#[test]
+fn v0_3_additions_are_unchanged() {
+    let mut tracer = tracer();
+    let _ = trace!(tracer: StateContent);
+    let additions = additions!(tracer:
+        StateStream, ListReplicas, ReplicasListed;
+        Field::State => StateRef,
+        Field::Members => Vec<MemberSession>,
+    );
+    assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_3_0.txt"));
+}
+
+/// Formats the traced types that 0.1.0 lacks.
+fn format_added_types(tracer: Tracer) -> String {
     let earlier = registry();
     let mut added = tracer.registry().expect("every variant of every enum was met");
     added.retain(|name, _| !earlier.contains_key(name));
-    assert_unchanged(&(now + &format_registry(&added)), include_str!("released_0_2_0.txt"));
+    format_registry(&added)
 }
 
 fn assert_unchanged(now: &str, released: &str) {
@@ -108,6 +118,7 @@ fn registry() -> Registry {
         Phase,
         SocketAddr,
         Reason,
+        StartFailure,
         Limit,
         LeaseMessageBody,
         VetoReason,
