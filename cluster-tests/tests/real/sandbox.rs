@@ -1,7 +1,8 @@
 //! Tests what a stdio server can access of its node and of other servers.
 
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_tests::real::{Cluster, Plan, Session, binaries, places, system, wait_until};
@@ -115,6 +116,116 @@ async fn sandbox_hides_folders_secrets_and_admin_port() {
     ann.0.delete(&ann.1).await.unwrap();
     let is_gone = async || !fs::exists(&temporary).unwrap();
     wait_until("the temporary file is removed", Duration::from_secs(30), is_gone).await;
+}
+
+/// Renames a new file with this mode over `path`, as system tools do.
+fn replace(path: &Path, text: &str, mode: u32) {
+    let new = path.with_file_name("next");
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&new, text).unwrap();
+    fs::set_permissions(&new, fs::Permissions::from_mode(mode)).unwrap();
+    fs::rename(new, path).unwrap();
+}
+
+/// Serves a sandboxed shell from a node with its own `/etc`, which has hidden files. Also returns that directory.
+async fn start_with_own_etc(wrapper: &[&str]) -> (Cluster, PathBuf) {
+    let etc = places::scratch("etc").unwrap();
+    for file in ["hosts", "private.conf", "ringway/token", "ringway/ca.pem", "keys/v1/key"] {
+        replace(&etc.join(file), "first", 0o644);
+    }
+    symlink("../keys/v1/key", etc.join("ringway/key")).unwrap();
+    let config = format!(
+        "[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\nsandbox = true\n\
+         env = {{ A = '${{file:/etc/ringway/token}}', B = '${{file:/etc/ringway/key}}' }}"
+    );
+    let mount = r#"mount --bind "$0" /etc && exec "$@""#;
+    let under = [wrapper, &["unshare", "--mount", "sh", "-c", mount, etc.to_str().unwrap()]].concat();
+    let under = under.into_iter().map(str::to_owned).collect();
+    (Plan::nodes(1).config(config).wrapper("a", under).start().await.unwrap(), etc)
+}
+
+async fn wait_for_log(cluster: &Cluster, text: &str) {
+    let is_logged = async || cluster.node("a").process.log().contains(text);
+    wait_until(&format!("the log says {text:?}"), Duration::from_secs(30), is_logged).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root, and Linux 6.7 with Landlock"]
+async fn sandbox_reads_changed_files_of_etc_as_root() {
+    let (cluster, etc) = start_with_own_etc(&[]).await;
+    let shell = Shell::open(&cluster, "/mcp").await;
+    for (file, mode) in [
+        ("hosts", 0o644),
+        ("hosts", 0o644),
+        ("private.conf", 0o600),
+        ("ringway/ca.pem", 0o640),
+        ("resolv.conf", 0o644),
+        ("ssl/certs/bundle.crt", 0o644),
+    ] {
+        replace(&etc.join(file), file, mode);
+        assert_eq!(shell.run(&format!("cat /etc/{file}")).await, file);
+    }
+    for command in [
+        "cd /etc/ssl && cat ../hosts",
+        "ln -s /etc/hosts $TMPDIR/link && cat $TMPDIR/link",
+        "grep -rh . /etc/ssl | sed s/.*/hosts/", // opens files relative to a descriptor
+    ] {
+        assert_eq!(shell.run(&format!("set -o pipefail; {command}")).await, "hosts", "{command}");
+    }
+    assert!(!shell.succeeds("echo a >>/etc/hosts").await);
+    assert!(!cluster.node("a").process.log().contains("can't read"));
+}
+
+#[tokio::test]
+#[ignore = "needs root, and Linux 6.7 with Landlock"]
+async fn sandbox_hides_rotated_files_of_etc_as_root() {
+    let (cluster, etc) = start_with_own_etc(&[]).await;
+    let shell = Shell::open(&cluster, "/mcp").await;
+    let assert_denied = async |files: &[&str]| {
+        for file in files {
+            assert!(shell.succeeds(&format!("test -f /etc/{file}")).await, "{file} is missing");
+            assert!(!shell.succeeds(&format!("cat /etc/{file}")).await, "{file} is readable");
+        }
+    };
+
+    fs::rename(etc.join("ringway/token"), etc.join("former-token")).unwrap();
+    for file in ["ringway/token", "ringway/token.new", "ringway/staged", "ringway.new/token", "v2/key"] {
+        replace(&etc.join(file), "second", 0o644);
+    }
+    replace(&etc.join("staged"), "second", 0o640);
+    fs::hard_link(etc.join("ringway/token"), etc.join("hard-link")).unwrap();
+    symlink("ringway/token", etc.join("symlink")).unwrap();
+    fs::remove_file(etc.join("ringway/key")).unwrap();
+    symlink("../v2/key", etc.join("ringway/key")).unwrap();
+    assert_denied(&["ringway/token", "former-token", "hard-link", "symlink"]).await;
+    assert_denied(&["ringway/key", "keys/v1/key", "v2/key"]).await;
+    assert_denied(&["ringway/token.new", "ringway.new/token", "ringway/staged", "staged"]).await;
+    wait_for_log(&cluster, "can't read /etc/ringway/staged until it restarts").await;
+    wait_for_log(&cluster, "can't read /etc/staged until it restarts").await;
+
+    fs::rename(etc.join("ringway"), etc.join("former")).unwrap();
+    fs::rename(etc.join("ringway.new"), etc.join("ringway")).unwrap();
+    assert_denied(&["ringway/token", "former/token"]).await;
+}
+
+/// Runs its arguments under a seccomp filter that allows everything and has a listener, as some container runtimes do.
+const WITH_LISTENER: &str = "
+import ctypes, os, struct, sys
+allow = ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0x7fff0000))
+seccomp = {'x86_64': 317, 'aarch64': 277}[os.uname().machine]
+os.set_inheritable(ctypes.CDLL(None).syscall(seccomp, 1, 8, struct.pack('HP', 1, ctypes.addressof(allow))), True)
+os.execvp(sys.argv[1], sys.argv[1:])";
+
+#[tokio::test]
+#[ignore = "needs root, Python, and Linux 6.7 with Landlock"]
+async fn sandbox_without_listener_reports_change_as_root() {
+    let (cluster, etc) = start_with_own_etc(&["python3", "-c", WITH_LISTENER]).await;
+    let shell = Shell::open(&cluster, "/mcp").await;
+    assert_eq!(shell.run("cat /etc/hosts").await, "first");
+    assert!(!cluster.node("a").process.log().contains("can't read"));
+    replace(&etc.join("hosts"), "second", 0o644);
+    wait_for_log(&cluster, "can't read the files that have just changed in /etc").await;
+    assert!(!shell.succeeds("cat /etc/ringway/token").await);
 }
 
 #[tokio::test]

@@ -84,8 +84,14 @@ pub trait System: Debug + Sync {
     /// Does the slow part of [`confine`](Self::confine) once for all future forks of this process.
     fn prepare_sandbox(&self, _admin_port: u16) {}
 
-    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`.
-    fn confine(&self, _command: &mut Command, _sandbox: &Sandbox, _own: &[PathBuf]) -> io::Result<()> {
+    /// Runs the command in a sandbox, with access to the `own` directories in `state_dir`. The process must
+    /// have one thread until it has spawned the command.
+    fn confine(
+        &self,
+        _command: &mut Command,
+        _sandbox: &Sandbox,
+        _own: &[PathBuf],
+    ) -> io::Result<Option<FileBroker>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -124,12 +130,16 @@ pub trait System: Debug + Sync {
 }
 
 /// The paths and the port that a sandbox hides from a child process.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sandbox {
     pub state_dir: PathBuf,
     pub files: BTreeSet<PathBuf>,
     pub admin_port: u16,
 }
+
+/// Opens files for the processes in a sandbox, which wait until it runs. The spawning process calls it on a new thread,
+/// with a function that logs a problem.
+pub type FileBroker = Box<dyn FnOnce(&dyn Fn(&str)) + Send>;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Clock {

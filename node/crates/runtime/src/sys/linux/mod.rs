@@ -5,7 +5,7 @@ mod init;
 mod procfs;
 mod sandbox;
 
-use super::system::{Clock, ProcessUsage, Sandbox, System};
+use super::system::{Clock, FileBroker, ProcessUsage, Sandbox, System};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
@@ -107,7 +107,12 @@ impl System for Linux {
         sandbox::prepare(admin_port);
     }
 
-    fn confine(&self, command: &mut Command, sandbox: &Sandbox, own: &[PathBuf]) -> io::Result<()> {
+    fn confine(
+        &self,
+        command: &mut Command,
+        sandbox: &Sandbox,
+        own: &[PathBuf],
+    ) -> io::Result<Option<FileBroker>> {
         sandbox::confine(command, sandbox, own)
     }
 

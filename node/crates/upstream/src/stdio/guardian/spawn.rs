@@ -5,8 +5,8 @@ use super::wire::SpawnRequest;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
-use ringway_runtime::sys::{self, Sandbox};
-use std::io;
+use ringway_runtime::sys::{self, FileBroker, Sandbox};
+use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -37,8 +37,9 @@ pub(super) fn spawn(
         }
         command.current_dir(cwd).env("PWD", std::path::absolute(cwd)?);
     }
+    let mut broker = None;
     if let Some(sandbox) = &launch.sandbox {
-        confine(&mut command, order, sandbox, dirs)
+        broker = confine(&mut command, order, sandbox, dirs)
             .inspect_err(|error| eprintln!("can't set up a child's sandbox: {error}"))?;
     }
     command.args(&launch.arguments).envs(&launch.env).process_group(0);
@@ -46,7 +47,21 @@ pub(super) fn spawn(
     sys::current().kill_with_parent(&mut command);
     // SAFETY: the closure makes one system call and does not allocate.
     unsafe { command.pre_exec(|| Ok(SigSet::empty().thread_set_mask()?)) };
-    Ok(Pid::from_raw(command.spawn()?.id().cast_signed()))
+    let child = Pid::from_raw(command.spawn()?.id().cast_signed());
+    if let Some(broker) = broker {
+        start_broker(broker, child)?; // after an error, the child dies with this process
+    }
+    Ok(child)
+}
+
+/// Runs the broker on its own thread, so that a hung file system can't keep the warden from ending the child.
+fn start_broker(broker: FileBroker, child: Pid) -> io::Result<()> {
+    let log = move |problem: &str| {
+        // A single write, because all wardens share this pipe to the node's log.
+        let _ =
+            io::stderr().write_all(format!("the sandboxed server with pid {child} {problem}\n").as_bytes());
+    };
+    std::thread::Builder::new().spawn(move || broker(&log)).map(drop)
 }
 
 fn confine(
@@ -54,7 +69,7 @@ fn confine(
     order: &SpawnRequest,
     sandbox: &Sandbox,
     dirs: &mut ChildDirectories,
-) -> io::Result<()> {
+) -> io::Result<Option<FileBroker>> {
     let temporary = dirs.create_temporary(&sandbox.state_dir)?;
     command.env("TMPDIR", &temporary);
     let mut own: Vec<_> = order.folder.iter().cloned().chain([temporary]).collect();

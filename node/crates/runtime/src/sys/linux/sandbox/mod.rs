@@ -1,11 +1,17 @@
 //! The sandbox for child processes. It uses Landlock and seccomp, which need no privileges and work in containers.
 
+mod broker;
 mod files;
+mod hidden;
+mod late_files;
+mod listener;
 mod network;
 
 pub(super) use network::prepare;
 
-use crate::sys::system::Sandbox;
+use crate::sys::system::{FileBroker, Sandbox};
+use hidden::HiddenPaths;
+use late_files::LateFiles;
 use nix::errno::Errno;
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -23,9 +29,15 @@ pub(super) fn check() -> Result<(), String> {
 }
 
 #[expect(unsafe_code, reason = "the compiler can't check code that runs between fork and exec")]
-pub(super) fn confine(command: &mut Command, sandbox: &Sandbox, own: &[PathBuf]) -> io::Result<()> {
+pub(super) fn confine(
+    command: &mut Command,
+    sandbox: &Sandbox,
+    own: &[PathBuf],
+) -> io::Result<Option<FileBroker>> {
+    let hidden = HiddenPaths::resolve(sandbox)?;
+    let (file_rules, allowed) = files::build_ruleset(&hidden, own)?;
     // The large ruleset comes last, because the kernel copies all earlier rules for each layer.
-    let mut layers = vec![files::build_ruleset(sandbox, own)?, network::ruleset(sandbox.admin_port)?];
+    let mut layers = vec![file_rules, network::ruleset(sandbox.admin_port)?];
     let filter = network::build_seccomp_filter().map_err(io::Error::other)?;
     let enter = move || {
         for layer in layers.drain(..) {
@@ -36,7 +48,7 @@ pub(super) fn confine(command: &mut Command, sandbox: &Sandbox, own: &[PathBuf])
     };
     // SAFETY: the closure only makes system calls and does not allocate.
     unsafe { command.pre_exec(enter) };
-    Ok(())
+    LateFiles::new(sandbox, hidden, allowed).map(|files| broker::attach(command, files)).transpose()
 }
 
 /// Drops all but [`KEPT_CAPABILITIES`]. With no_new_privs, exec does not restore them.
