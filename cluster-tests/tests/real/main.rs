@@ -76,6 +76,8 @@ mod storm;
 mod stranger;
 mod streams;
 mod stuck_log;
+#[cfg(target_os = "linux")]
+mod systemd;
 mod takeover;
 mod tcp_only;
 mod tidy;
