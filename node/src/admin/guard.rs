@@ -1,6 +1,6 @@
 //! Access control for the admin endpoint. Without a token, anyone who reaches the address has access.
 //!
-//! Cross-site browser requests are rejected: mutating requests are checked by `MergeBase`, and without a token DNS
+//! Cross-site browser requests are rejected: mutating requests are checked by `Origin`, and without a token DNS
 //! rebinding is detected by `Host`.
 
 use crate::events::{Event, Events};

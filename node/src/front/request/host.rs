@@ -1,5 +1,5 @@
 //! Validates the `Host` header against DNS rebinding. A web page whose name resolves to loopback has the node's origin,
-//! so browsers let it read every response, and send no `MergeBase` with a GET. Only `Host` reveals such a request.
+//! so browsers let it read every response, and send no `Origin` with a GET. Only `Host` reveals such a request.
 //!
 //! The check is on if the node listens on loopback. Other nodes are called by public names, which a sidecar may forward
 //! over loopback, so they check only if `allowed_hosts` is set.

@@ -1,4 +1,4 @@
-//! Validates `MergeBase` against DNS rebinding (MCP, transports: "Servers MUST validate the `MergeBase` header"), and adds
+//! Validates `Origin` against DNS rebinding (MCP, transports: "Servers MUST validate the `Origin` header"), and adds
 //! CORS headers for allowed origins.
 
 use hyper::header::{self, HeaderName, HeaderValue};
@@ -18,7 +18,7 @@ const ALLOW_PRIVATE_NETWORK: HeaderName = HeaderName::from_static("access-contro
 /// Two hours, the longest that Chromium caches a preflight.
 const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("7200");
 
-/// Returns whether the request has no `MergeBase`, or a loopback or configured one. Over TLS a page of the same host is
+/// Returns whether the request has no `Origin`, or a loopback or configured one. Over TLS a page of the same host is
 /// allowed too. Without TLS, `Host` proves nothing: in a rebinding attack it names the attacker, like the origin.
 pub(crate) fn is_allowed(request: &Request, allowed: &[String], is_tls: bool) -> bool {
     let mut origins = request.headers.get_all(header::ORIGIN);
