@@ -111,6 +111,11 @@ impl Zone {
         let (ttl_s, data) = match query.query_type {
             RecordType::A => (self.ttl_s, sample_addresses(ready.iter().filter(|ip| ip.is_ipv4()))),
             RecordType::AAAA => (self.ttl_s, sample_addresses(ready.iter().filter(|ip| ip.is_ipv6()))),
+            // A subset of the records is a valid answer (RFC 8482, 4.1). BIND would cache "no data" for all types.
+            RecordType::ANY => {
+                let has_ipv4 = ready.iter().any(IpAddr::is_ipv4);
+                (self.ttl_s, sample_addresses(ready.iter().filter(|ip| ip.is_ipv4() == has_ipv4)))
+            }
             RecordType::SOA => (self.ttl_s, vec![RData::SOA(self.soa.clone())]),
             RecordType::NS => (NS_TTL_S, self.servers.iter().cloned().map(NS).map(RData::NS).collect()),
             _ => return Vec::new(),

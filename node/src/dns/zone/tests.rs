@@ -77,6 +77,15 @@ fn answers_with_the_addresses_of_one_family() {
 }
 
 #[test]
+fn any_gets_the_addresses_of_one_family() {
+    for (ready, expected) in [(v4(3), v4(3)), (v6(2), v6(2)), ([v6(8), v4(8)].concat(), v4(8))] {
+        let response = query_udp(&query(NAME, RecordType::ANY), &ready);
+        assert_eq!(BTreeSet::from_iter(addresses(&response)), BTreeSet::from_iter(expected));
+        assert!(response.authorities.is_empty() && !response.truncation, "{response}");
+    }
+}
+
+#[test]
 fn every_address_comes_first_sometimes() {
     let first = (0..1_000).map(|_| {
         let answer = addresses(&query_udp(&query(NAME, RecordType::A), &v4(20)));
@@ -104,7 +113,7 @@ fn answers_soa_and_ns() {
 
 #[test]
 fn other_types_have_no_data() {
-    for record_type in [RecordType::AAAA, RecordType::HTTPS, RecordType::ANY, RecordType::Unknown(65_280)] {
+    for record_type in [RecordType::AAAA, RecordType::HTTPS, RecordType::Unknown(65_280)] {
         assert_negative(&query_udp(&query(NAME, record_type), &v4(1)), ResponseCode::NoError);
     }
 }
