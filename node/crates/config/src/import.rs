@@ -6,6 +6,7 @@ mod secrets;
 mod server;
 #[cfg(test)]
 mod tests;
+mod toml_text;
 mod values;
 
 use crate::merge::MEMBERS_MAX;

@@ -3,6 +3,7 @@
 
 use hyper::header;
 use ringway_http::headers::Headers;
+use ringway_runtime::is_unprintable;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricsFormat {
@@ -46,11 +47,27 @@ impl MetricsFormat {
     /// Converts OpenMetrics to this format. In Prometheus' own format, descriptions of counters have the suffix
     /// `_total`, and there are no units and no end marker.
     pub(super) fn convert(self, text: String) -> String {
+        let text = escape_label_values(&text);
         match self {
             Self::OpenMetrics => text,
             Self::Plain => to_prometheus_text(&text),
         }
     }
+}
+
+/// Spells out unprintable characters, so that the text is safe for a terminal. Only label values can contain such
+/// characters, and the library escapes only their quotes, backslashes and line feeds.
+fn escape_label_values(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c != '\n' && is_unprintable(c) {
+            escaped.push('\\'); // the formats write a backslash as two
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 fn to_prometheus_text(text: &str) -> String {
@@ -98,6 +115,14 @@ mod tests {
             assert_eq!(asked(plain), MetricsFormat::Plain, "{plain}");
         }
         assert_eq!(MetricsFormat::negotiate(&Headers::new()), MetricsFormat::Plain);
+    }
+
+    #[test]
+    fn unprintable_label_values_are_escaped() {
+        for format in [MetricsFormat::Plain, MetricsFormat::OpenMetrics] {
+            let text = format.convert("a{x=\"\r\u{1b}\u{9b}\u{202e}\u{e9}\"} 1\n".to_owned());
+            assert_eq!(text, concat!(r#"a{x="\\r\\u{1b}\\u{9b}\\u{202e}"#, "\u{e9}\"} 1\n"));
+        }
     }
 
     #[test]

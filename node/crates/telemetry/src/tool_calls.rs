@@ -6,6 +6,7 @@ use super::labels::{ToolCallLabels, ToolLabels};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
+use ringway_runtime::escape_unprintable;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -131,7 +132,8 @@ impl ToolCalls {
             return None;
         }
         let series = tools.entry(tool.to_owned()).or_insert_with(|| {
-            let (route, tool) = (route.to_owned(), tool.to_owned());
+            // Names that are rendered alike must share their series, since a duplicate is invalid.
+            let (route, tool) = (route.to_owned(), escape_unprintable(tool).into_owned());
             let counter = |outcome: CallOutcome| {
                 let labels =
                     ToolCallLabels { route: route.clone(), tool: tool.clone(), outcome: outcome.as_str() };
@@ -170,6 +172,16 @@ mod tests {
         assert_eq!((of("echo", CallOutcome::Success), of("echo", CallOutcome::Error)), (1, 1));
         assert_eq!(of("broken", CallOutcome::ToolError), 1);
         assert_eq!(calls.known.read().expect("whole")["/x"].len(), 3);
+    }
+
+    #[test]
+    fn names_that_render_alike_share_a_series() {
+        let calls = ToolCalls::default();
+        for tool in ["\u{1b}", "\\u{1b}"] {
+            calls.count("/x", tool, CallOutcome::Success, Duration::ZERO);
+        }
+        let labels = ToolCallLabels { route: "/x".into(), tool: "\\u{1b}".into(), outcome: "success" };
+        assert_eq!(calls.calls.get(&labels).map(|counter| counter.get()), Some(2));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Converts one server's entry into the settings of a route.
 
+use super::toml_text::format_value;
 use super::values::{Converter, fill};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
@@ -188,7 +189,7 @@ fn tool_rules(entry: &mut Entry) -> Result<String, String> {
         return Ok(String::new());
     }
     let rule = |names: Vec<String>, rest: &str| {
-        (!names.is_empty()).then(|| format!("{{ name = {}{rest} }}", Toml::from(names)))
+        (!names.is_empty()).then(|| format!("{{ name = {}{rest} }}", format_value(&names.into())))
     };
     let rules: Vec<_> = [rule(denied, ", deny = true"), rule(allowed, "")].into_iter().flatten().collect();
     Ok(format!("tools = [{}]\n", rules.join(", ")))
@@ -201,7 +202,7 @@ fn is_tool_filter(key: &str) -> bool {
 }
 
 fn line(key: &str, value: Option<impl Into<Toml>>) -> String {
-    value.map(|value| format!("{key} = {}\n", value.into())).unwrap_or_default()
+    value.map(|value| format!("{key} = {}\n", format_value(&value.into()))).unwrap_or_default()
 }
 
 impl Entry {

@@ -295,3 +295,16 @@ proptest! {
         prop_assert_eq!(launch.env, BTreeMap::from([(text.clone(), text)]));
     }
 }
+
+#[test]
+fn unprintable_text_is_escaped_and_keeps_its_value() {
+    for odd in ["\u{9b}", "a'\"\\\n\r\t\u{1b}\u{7f}\u{202e}\u{e0041}\u{e9}"] {
+        let entry =
+            json!({ "command": "x", "args": [odd], "env": { odd: odd }, "excludeTools": [odd], odd: 1 });
+        let imported = convert_server(&entry);
+        let printed = imported.toml.replace('\n', "");
+        assert!(!printed.contains(ringway_runtime::is_unprintable), "{printed:?}");
+        let route = &routes(&imported)[0];
+        assert_eq!([&route["command"][1], &route["env"][odd], &route["tools"][0]["name"][0]], [odd; 3]);
+    }
+}
