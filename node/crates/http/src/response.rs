@@ -96,12 +96,12 @@ impl From<hyper::Response<BodyStream>> for Response {
     }
 }
 
+/// Leaves out the upstream's HTTP version: a proxy sends its own (RFC 9110, 6.2).
 impl From<Response> for hyper::Response<BodyStream> {
     fn from(response: Response) -> Self {
-        let (ResponseHead { status, version, headers, extensions }, body) = response.into_parts();
+        let (ResponseHead { status, headers, extensions, .. }, body) = response.into_parts();
         let mut response = Self::new(body);
         *response.status_mut() = status;
-        *response.version_mut() = version;
         *response.headers_mut() = (&headers).into();
         *response.extensions_mut() = extensions;
         response

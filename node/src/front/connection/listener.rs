@@ -213,6 +213,36 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn http_1_0_upstream_does_not_change_version_or_framing() {
+        for (error, is_complete) in [(None, true), (Some(BodyError::Upstream), false)] {
+            let listener = bind(([127, 0, 0, 1], 0).into(), limits(10, None), None).await.expect("a port");
+            let mut client = TcpStream::connect(listener.addr).await.expect("a listening port");
+            let respond = move |_, _, _| async move {
+                let mut has_paused = false;
+                let rest = poll_body(move |cx| {
+                    if std::mem::replace(&mut has_paused, true) {
+                        return Poll::Ready(error.map(Err));
+                    }
+                    cx.waker().wake_by_ref();
+                    Poll::Pending // lets hyper send the head
+                });
+                let mut response = Response::new(with_prefix("start".into(), rest));
+                response.parts_mut().0.version = hyper::Version::HTTP_10;
+                response
+            };
+            tokio::spawn(listener.run(respond, CancellationToken::new()));
+            client
+                .write_all(b"PUT / HTTP/1.1\r\nconnection: close\r\n\r\n")
+                .await
+                .expect("an open connection");
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.expect("text");
+            assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("chunked"), "{response}");
+            assert_eq!(response.ends_with("start\r\n0\r\n\r\n"), is_complete, "{response}");
+        }
+    }
+
+    #[tokio::test]
     async fn stop_between_batches_still_accepts_queued_connections() {
         let mut listener = bind(([127, 0, 0, 1], 0).into(), limits(200, None), None).await.expect("a port");
         let connect = |_| std::net::TcpStream::connect(listener.addr).expect("a listening port");

@@ -92,7 +92,7 @@ impl<'a> H2Request<'a> {
             }
             RequestBody::Streaming(_) => upload.insert(Upload::new(stream, body)).run_until(response).await,
         };
-        let mut response = match response {
+        let response = match response {
             Ok(response) => response,
             Err(error) if is_unprocessed(&error) => {
                 return Err(refused(error, upload.and_then(Upload::rewind)));
@@ -115,7 +115,6 @@ impl<'a> H2Request<'a> {
                 response.headers().get(header::CONTENT_LENGTH).and_then(|len| parse_length(len.as_bytes()))
             }
         };
-        *response.version_mut() = Version::default(); // the client's connection has its own version
         Ok(response
             .map(|stream| H2Body { stream, remaining, upload, _permit: permit }.into_body_stream())
             .into())
