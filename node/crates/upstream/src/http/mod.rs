@@ -23,7 +23,7 @@ use fast_path::BufferedRequest;
 use http_2::Negotiated;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
-use hyper::body::Body;
+use hyper::body::{Body, Frame};
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
 use pool::{Pool, SendFailure};
@@ -31,13 +31,14 @@ use proto::wire::{Reason, Refusal};
 use redirects::RedirectCache;
 use ringway_config::{HttpServer, UpstreamUrl, redacted};
 use ringway_http::body;
-use ringway_http::body::{BodyError, IntoBodyStream};
+use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
 use ringway_http::headers::{FORWARDED_PROTO, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_http::upgrade::is_upgrade_request;
 use ringway_runtime::out_of_line;
 use std::sync::Arc;
+use std::task::Poll;
 use streaming::{PooledBody, Sender};
 
 /// The HTTP client for one replica, with its connection pools.
@@ -222,14 +223,23 @@ impl HttpClient {
         // For an upgrade, the client's data follows the response; it is not the request's body.
         let body = if is_upgrade { Some(body::full(Bytes::new())) } else { payload.take() };
         // A body consumed by an earlier attempt can't be resent, and that attempt may have run.
-        let body = body.ok_or(Refusal::maybe_run(Reason::UpstreamUnreachable))?;
+        let mut body = body.ok_or(Refusal::maybe_run(Reason::UpstreamUnreachable))?;
         match body.size_hint().exact() {
             // hyper writes no length for an empty body, but some servers require one (411).
             Some(0) if framing::needs_length(&method, 0) => {
                 headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
             }
             Some(_) => drop(headers.remove(header::CONTENT_LENGTH)), // hyper writes its own
-            None => {}
+            None if headers.contains_key(header::CONTENT_LENGTH) => {}
+            // Without this header, hyper drops such a body of a GET or HEAD.
+            None => {
+                if matches!(method, Method::GET | Method::HEAD) {
+                    body = wait_for_data(body).await;
+                }
+                if !body.is_end_stream() {
+                    headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+                }
+            }
         }
         let mut request = hyper::Request::new(body);
         *request.method_mut() = method;
@@ -281,4 +291,17 @@ impl HttpClient {
             }
         }
     }
+}
+
+/// Waits until `body` has data or has ended. An HTTP/2 client may end an empty body after its head, and some servers
+/// reject a chunked GET.
+async fn wait_for_data(mut body: BodyStream) -> BodyStream {
+    while let Some(frame) = body.frame().await {
+        match frame.map(Frame::into_data) {
+            Ok(Ok(data)) if !data.is_empty() => return body::with_prefix(data, body),
+            Ok(_) => {}
+            Err(error) => return body::poll_body(move |_| Poll::Ready(Some(Err(error)))),
+        }
+    }
+    body::full(Bytes::new())
 }

@@ -7,7 +7,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use ringway_config::{HttpVersion, ServerSettings};
-use ringway_http::body::{BodyStream, full, pending_body, with_guard, with_prefix};
+use ringway_http::body::{full, pending_body, with_guard, with_prefix};
 use std::future::pending;
 use std::io;
 use std::time::Duration;
@@ -109,6 +109,32 @@ async fn content_length_describes_the_body() {
             let response =
                 with_timeout(http.send_mcp("/", method.clone(), headers.clone_to_extend(), &payload)).await;
             assert_eq!(read(response).await, Ok(expected.into()), "{version:?} {method} {payload:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn body_of_unknown_length_arrives_with_any_method() {
+    for version in VERSIONS {
+        let (arrived, mut arrivals) = mpsc::channel(1);
+        let http = serve(version, 100, move |request: Request<Incoming>| {
+            let arrived = arrived.clone();
+            async move {
+                let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
+                let body = request.collect().await.expect("a complete body").to_bytes();
+                arrived.send((body, is_chunked)).await.expect("the test waits");
+                full("")
+            }
+        })
+        .await;
+        let methods = [Method::GET, Method::HEAD, Method::DELETE, Method::OPTIONS, Method::POST];
+        for (method, len) in methods.map(|method| (method, 9)).into_iter().chain([(Method::GET, 0)]) {
+            let payload = chunked(pattern(len));
+            with_timeout(http.send_mcp("/", method.clone(), Headers::new(), &payload))
+                .await
+                .expect("a response");
+            let expected = (pattern(len), len > 0 && version == HttpVersion::Http1);
+            assert_eq!(arrivals.recv().await, Some(expected), "{version:?} {method}");
         }
     }
 }
