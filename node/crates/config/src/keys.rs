@@ -43,6 +43,7 @@ pub(super) const KEYS: &[Key] = &[
     reload("header_timeout"),
     reload("body_timeout"),
     reload("send_timeout"),
+    reload("keep_alive_timeout"),
     reload("max_sessions"),
     reload("new_sessions_per_second"),
     reload("max_buffered_bytes"),

@@ -2,7 +2,7 @@
 
 use super::raw::{ConfigErrors, ConfigTable, Located};
 use super::route::Route;
-use super::time::read_duration;
+use super::time::read_timeout;
 use ringway_runtime::budget;
 use ringway_runtime::sys::open_files;
 use std::num::NonZeroU32;
@@ -20,14 +20,17 @@ const HEADER_TIME_DEFAULT: Duration = Duration::from_secs(10);
 const BODY_TIME_DEFAULT: Duration = Duration::from_secs(60);
 /// How long a client may stall without reading its response.
 const SEND_TIME_DEFAULT: Duration = Duration::from_secs(60);
+/// A balancer must close an idle connection first, because a request that it sends into a closing connection fails.
+/// Balancers keep idle connections for 60 s, for 600 s, or, if so configured, for about an hour.
+const KEEP_ALIVE_DEFAULT: Duration = Duration::from_secs(75 * 60);
 /// New sessions per second. Each needs an upstream handshake; a Python or Node.js server manages a few hundred per
 /// second.
 const NEW_SESSIONS_DEFAULT: NonZeroU32 = NonZeroU32::new(1_000).expect("not zero");
 /// Enough for a few dozen browser profiles.
 const STATE_LEN_MAX_DEFAULT: u64 = 8 * 1024 * 1024 * 1024;
-/// The valid range of timeouts.
-const TIME_MIN: Duration = Duration::from_millis(100);
-const TIME_MAX: Duration = Duration::from_secs(3_600);
+/// Upper bounds of timeouts.
+const TIME_MAX_HOURS: u64 = 1;
+const KEEP_ALIVE_MAX_HOURS: u64 = 24;
 
 /// Limits on client connections.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +41,8 @@ pub struct Limits {
     pub header_time_max: Duration,
     pub body_time_max: Duration,
     pub send_time_max: Duration,
+    /// Time without a request after which a connection is closed.
+    pub idle_time_max: Duration,
 }
 
 impl Default for Limits {
@@ -48,6 +53,7 @@ impl Default for Limits {
             header_time_max: HEADER_TIME_DEFAULT,
             body_time_max: BODY_TIME_DEFAULT,
             send_time_max: SEND_TIME_DEFAULT,
+            idle_time_max: KEEP_ALIVE_DEFAULT,
         }
     }
 }
@@ -94,19 +100,12 @@ pub(super) fn read(table: &mut ConfigTable<'_>, m: &mut ConfigErrors) -> (Limits
     let default = Limits::default();
     let connections_max = read_positive(table, "max_connections", m);
     let connections_per_client_max = read_positive(table, "max_connections_per_client", m);
-    let mut timeout = |key, default| {
-        let Some(Located { value, place }) = read_duration(key, table.take_string(key, m), m) else {
-            return default;
-        };
-        if !(TIME_MIN..=TIME_MAX).contains(&value) {
-            m.add(place, format!("{key} must be between \"100ms\" and \"1h\""));
-        }
-        value
-    };
+    let mut timeout = |key, hours_max| read_timeout(table, key, hours_max, m).map(|timeout| timeout.value);
     let limits = Limits {
-        header_time_max: timeout("header_timeout", default.header_time_max),
-        body_time_max: timeout("body_timeout", default.body_time_max),
-        send_time_max: timeout("send_timeout", default.send_time_max),
+        header_time_max: timeout("header_timeout", TIME_MAX_HOURS).unwrap_or(default.header_time_max),
+        body_time_max: timeout("body_timeout", TIME_MAX_HOURS).unwrap_or(default.body_time_max),
+        send_time_max: timeout("send_timeout", TIME_MAX_HOURS).unwrap_or(default.send_time_max),
+        idle_time_max: timeout("keep_alive_timeout", KEEP_ALIVE_MAX_HOURS).unwrap_or(default.idle_time_max),
         connections_max: connections_max.unwrap_or(default.connections_max),
         connections_per_client_max,
     };

@@ -1,7 +1,9 @@
 //! Parses durations with a unit, such as "90s" or "1h30m".
 
-use super::raw::{ConfigErrors, Located};
+use super::raw::{ConfigErrors, ConfigTable, Located};
 use std::time::Duration;
+
+const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 pub(super) fn read_duration(
     key: &str,
@@ -11,6 +13,20 @@ pub(super) fn read_duration(
     let Located { value, place } = raw?;
     let time = parse_duration(&value).map_err(|what| m.add(place, format!("{key} {what}")));
     Some(Located { value: time.ok()?, place })
+}
+
+/// Reads a timeout between [`TIMEOUT_MIN`] and `hours_max`.
+pub(super) fn read_timeout(
+    table: &mut ConfigTable<'_>,
+    key: &'static str,
+    hours_max: u64,
+    errors: &mut ConfigErrors,
+) -> Option<Located<Duration>> {
+    let timeout = read_duration(key, table.take_string(key, errors), errors)?;
+    if !(TIMEOUT_MIN..=Duration::from_secs(hours_max * 3_600)).contains(&timeout.value) {
+        errors.add(timeout.place, format!("{key} must be between \"100ms\" and \"{hours_max}h\""));
+    }
+    Some(timeout)
 }
 
 /// Parses a duration of at most `u64::MAX` milliseconds, which can be added to any `Instant`.

@@ -39,8 +39,11 @@ pub(in crate::front) const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_se
 /// Why the fast path stopped serving a connection.
 pub(in crate::front) enum FastPathExit {
     Closed,
-    /// hyper must take over, starting with these bytes.
-    Hyper(BytesMut),
+    /// hyper must take over, starting with the bytes `read` of a request that began at `since`.
+    Hyper {
+        read: BytesMut,
+        since: Instant,
+    },
     /// The response may last for hours, and is the last on its connection.
     LongLived(Response),
 }
@@ -60,16 +63,20 @@ where
 {
     let mut buffer = BytesMut::new();
     loop {
-        let mut deadline = None;
+        let mut partial_since = None;
         let request = loop {
             if buffer.is_empty() {
                 buffer = BytesMut::new(); // frees the previous request's buffer
             }
             match take_request(&mut buffer) {
                 Ok(Some(request)) => break request,
-                Ok(None) if buffer.len() > LEN_MAX => return FastPathExit::Hyper(buffer),
+                Ok(None) if buffer.len() > LEN_MAX => return hand_over(buffer, partial_since),
+                // An empty line after a body does not begin a request (RFC 9112, 2.2).
+                Ok(None) if !buffer.is_empty() && buffer.iter().all(|byte| b"\r\n".contains(byte)) => {
+                    buffer = BytesMut::new();
+                }
                 Ok(None) => {}
-                Err(NeedsHyper) => return FastPathExit::Hyper(buffer),
+                Err(NeedsHyper) => return hand_over(buffer, partial_since),
             }
             let read = if buffer.is_empty() {
                 tokio::select! {
@@ -78,16 +85,16 @@ where
                     () = &mut shutdown => return close(socket).await,
                 }
             } else {
-                let deadline = *deadline.get_or_insert_with(|| Instant::now() + read_timeout);
+                let deadline = *partial_since.get_or_insert_with(Instant::now) + read_timeout;
                 match tokio::time::timeout_at(deadline, read_more(socket, &mut buffer)).await {
                     Ok(read) => read,
-                    Err(_) => return FastPathExit::Hyper(buffer),
+                    Err(_) => return hand_over(buffer, partial_since),
                 }
             };
             match read {
                 Ok(1..) => {}
                 // Let hyper handle a truncated request.
-                Ok(0) if !buffer.is_empty() => return FastPathExit::Hyper(buffer),
+                Ok(0) if !buffer.is_empty() => return hand_over(buffer, partial_since),
                 Ok(0) => return close(socket).await,
                 Err(_) => return FastPathExit::Closed,
             }
@@ -112,6 +119,10 @@ where
             Err(_) => return FastPathExit::Closed,
         }
     }
+}
+
+fn hand_over(read: BytesMut, partial_since: Option<Instant>) -> FastPathExit {
+    FastPathExit::Hyper { read, since: partial_since.unwrap_or_else(Instant::now) }
 }
 
 async fn close(socket: &mut Socket) -> FastPathExit {

@@ -4,7 +4,6 @@
 use super::accept_queue::{AcceptQueue, BACKLOG};
 use super::server::Server;
 use super::table::{ConnectionTable, RequestGuard};
-use hyper_util::server::graceful::GracefulShutdown;
 use ringway_config::Limits;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -126,7 +125,6 @@ impl Listener {
             self.overloaded.clone(),
         );
         let mut stop = pin!(stop);
-        let connections = GracefulShutdown::new();
         let tasks = TaskTracker::new();
         let table = &self.table;
         let least_loaded = CoreBalancer::default();
@@ -163,14 +161,13 @@ impl Listener {
             let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
             let permit = table.admit(from).unwrap_or_else(|full| table.reject(from, full));
             let server = server.clone();
-            let watcher = connections.watcher();
             let token = tasks.token();
             // A socket is tied to the runtime that registered it.
             match stream.into_std() {
                 Ok(stream) => least_loaded.spawn(move || async move {
                     let _token = token;
                     match TcpStream::from_std(stream) {
-                        Ok(stream) => server.serve_connection(stream, from, permit, watcher).await,
+                        Ok(stream) => server.serve_connection(stream, from, permit).await,
                         Err(error) => tracing::warn!(%error, "can't serve a connection"),
                     }
                 }),
@@ -183,7 +180,6 @@ impl Listener {
         Box::pin(async move {
             tokio::time::sleep(ACCEPT_GRACE).await;
             server.close_when_idle();
-            connections.shutdown().await;
             tasks.close();
             tasks.wait().await;
         })

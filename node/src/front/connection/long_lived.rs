@@ -3,6 +3,7 @@
 //!
 //! HTTP/1.1 only, where a connection carries one response at a time. The connection is closed afterwards.
 
+use super::partial_head::HeadTracker;
 use super::socket::Socket;
 use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
@@ -16,7 +17,7 @@ use ringway_runtime::MutexExt;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::Notify;
@@ -42,8 +43,8 @@ impl LentSocket {
         })
     }
 
-    pub(in crate::front) fn io(self: &Arc<Self>) -> TokioIo<LentIo> {
-        TokioIo::new(LentIo(self.clone()))
+    pub(super) fn io(self: &Arc<Self>, heads: HeadTracker) -> TokioIo<LentIo> {
+        TokioIo::new(LentIo { lent: self.clone(), heads })
     }
 
     /// Returns the response for hyper to send, or diverts a long-lived one to the caller of
@@ -134,17 +135,27 @@ fn write_head(status: StatusCode, mut headers: Headers) -> Vec<u8> {
 
 /// hyper's handle to the lent socket. The lock is never contended: nothing else uses the socket until this is dropped.
 #[derive(Debug)]
-pub(in crate::front) struct LentIo(Arc<LentSocket>);
+pub(super) struct LentIo {
+    lent: Arc<LentSocket>,
+    heads: HeadTracker,
+}
 
 impl AsyncRead for LentIo {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.socket.locked()).poll_read(cx, buf)
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut *self.lent.socket.locked()).poll_read(cx, buf))?;
+        self.heads.observe(&buf.filled()[before..]);
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for LentIo {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0.socket.locked()).poll_write(cx, buf)
+        Pin::new(&mut *self.lent.socket.locked()).poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -152,19 +163,19 @@ impl AsyncWrite for LentIo {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0.socket.locked()).poll_write_vectored(cx, bufs)
+        Pin::new(&mut *self.lent.socket.locked()).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.socket.locked().is_write_vectored()
+        self.lent.socket.locked().is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.socket.locked()).poll_flush(cx)
+        Pin::new(&mut *self.lent.socket.locked()).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.socket.locked()).poll_shutdown(cx)
+        Pin::new(&mut *self.lent.socket.locked()).poll_shutdown(cx)
     }
 }
 

@@ -5,6 +5,7 @@ pub(super) mod early_reject;
 pub(super) mod fast_path;
 pub(in crate::front) mod listener;
 pub(super) mod long_lived;
+mod partial_head;
 mod server;
 mod socket;
 pub(in crate::front) mod table;

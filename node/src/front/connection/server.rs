@@ -3,6 +3,7 @@
 use super::early_reject::{EarlyReject, discard_input};
 use super::fast_path::{FastPathExit, PARTIAL_REQUEST_TIMEOUT};
 use super::long_lived::LentSocket;
+use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
 use super::{fast_path, long_lived};
@@ -11,7 +12,6 @@ use hyper::service::service_fn;
 use hyper::{StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::server::graceful::Watcher;
 use ringway_http::body::with_guard;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -27,15 +27,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Head size at which hyper itself responds 431, without a body. Twice [`ringway_http::request::HEAD_LEN_MAX`], so that
 /// moderately oversized heads get a response that states the reason.
 const HEADERS_LEN_MAX: usize = 2 * ringway_http::request::HEAD_LEN_MAX;
-/// Idle timeout of a connection. It exceeds the 60 s of balancers, which must close first: a request sent into a
-/// closing connection is reset.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// HTTP/2 pings detect clients that vanish without closing.
 const PING_EVERY: Duration = Duration::from_secs(20);
 const PONG_TIME_MAX: Duration = Duration::from_secs(20);
@@ -54,11 +53,7 @@ const SEND_BUFFER_LEN: usize = 64 * 1024;
 /// Returns hyper's settings for all connections of a listener.
 fn http_builder() -> auto::Builder<TokioExecutor> {
     let mut http_builder = auto::Builder::new(TokioExecutor::new());
-    http_builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
-        .max_buf_size(HEADERS_LEN_MAX);
+    http_builder.http1().header_read_timeout(None).max_buf_size(HEADERS_LEN_MAX);
     http_builder
         .http2()
         .timer(TokioTimer::new())
@@ -105,7 +100,7 @@ where
         self.stop.cancel();
     }
 
-    /// Closes the connections that hyper does not serve, each after its request in flight.
+    /// Closes each connection after its requests in flight.
     pub(super) fn close_when_idle(&self) {
         self.closing.iter().for_each(CancellationToken::cancel);
     }
@@ -116,7 +111,6 @@ where
         stream: TcpStream,
         from: IpAddr,
         permit: ConnectionPermit,
-        watcher: Watcher,
     ) {
         let handle = permit.handle(self.tls.is_some());
         let closes = permit.must_close();
@@ -156,8 +150,8 @@ where
             () = &mut closes => return,
             () = &mut header_timeout => None,
         };
-        let read = match left {
-            Some(FastPathExit::Hyper(read)) => read,
+        let (read, since) = match left {
+            Some(FastPathExit::Hyper { read, since }) => (read, since),
             Some(FastPathExit::Closed) => return,
             // A separate task needs less memory.
             Some(FastPathExit::LongLived(response)) => {
@@ -172,15 +166,15 @@ where
         let lent = LentSocket::new(socket);
         let rejection = {
             let mut serving =
-                out_of_line(|| self.clone().serve_hyper(lent.clone(), from, handle.clone(), watcher));
+                out_of_line(|| self.clone().serve_hyper(lent.clone(), from, handle.clone(), since));
             tokio::select! {
                 biased;
-                () = &mut serving => None,
+                rejection = &mut serving => rejection,
                 () = &mut closes => match handle.limit_to_report() {
                     Some(full) => Some(EarlyReject::Full(full)),
                     None => return,
                 },
-                // hyper's own timeout starts only once it has detected the HTTP version.
+                // The first head is timed from the accept, whatever the HTTP version.
                 () = &mut header_timeout => Some(EarlyReject::SlowHead),
                 () = lent.wait_for_long_lived() => None,
             }
@@ -200,7 +194,7 @@ where
     ) {
         match (response, rejection) {
             (Some(response), _) => drop(self.tasks.spawn(long_lived::serve(socket, response))),
-            (None, Some(rejection)) if socket.speaks_http_1() => {
+            (None, Some(rejection)) if socket.speaks_http_1() && !socket.is_write_blocked() => {
                 out_of_line(|| handle.close_after(rejection.send(socket))).await
             }
             (None, Some(_)) => {}
@@ -227,7 +221,7 @@ where
         let over = pin!(async {
             tokio::select! {
                 () = self.closing.local().cancelled() => {}
-                () = handle.idle_for(IDLE_TIMEOUT) => {}
+                () = handle.idle_for(|limits| limits.idle_time_max) => {}
             }
         });
         let handler = |request| async move {
@@ -247,20 +241,23 @@ where
         tokio::time::sleep(HANDSHAKE_GRACE).await;
     }
 
-    /// Serves one connection with hyper.
+    /// Serves one connection with hyper, starting with a request that began at `since`. Returns the rejection to send
+    /// if a head is too slow.
     async fn serve_hyper(
         self: Arc<Self>,
         lent: Arc<LentSocket>,
         from: IpAddr,
         handle: ConnectionHandle,
-        watcher: Watcher,
-    ) {
-        let io = lent.io();
+        since: Instant,
+    ) -> Option<EarlyReject> {
+        let (heads, partial_since) = HeadTracker::new(since);
+        let io = lent.io(heads);
         let shared = self.clone();
+        let requests = handle.clone();
         let service = service_fn(move |request: hyper::Request<Incoming>| {
             let version = request.version();
             let lender = lent.clone();
-            let guard = handle.begin_request();
+            let guard = requests.begin_request();
             // If a body follows, the code that reads it calls `mark_complete`.
             let admitted = if request.body().is_end_stream() { guard.mark_complete() } else { Ok(()) };
             let answering = admitted.map(|()| (shared.handler)(from, guard.clone(), request.into()));
@@ -276,9 +273,70 @@ where
                 Ok::<hyper::Response<_>, Infallible>(lender.divert_long_lived(version, response).await.into())
             }
         });
-        let connection = self.http_builder.serve_connection_with_upgrades(io, service).into_owned();
-        if let Err(error) = watcher.watch(connection).await {
+        let mut connection = pin!(self.http_builder.serve_connection_with_upgrades(io, service).into_owned());
+        let must_close = pin!(async {
+            tokio::select! {
+                () = self.closing.local().cancelled() => {}
+                () = wait_for_idle_timeout(&handle, partial_since.clone()) => {}
+            }
+        });
+        let serving = async {
+            tokio::select! {
+                biased;
+                served = &mut connection => return served,
+                () = PollOnWake::new(must_close) => {}
+            }
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        };
+        let slow_head = pin!(wait_for_header_timeout(&self.table, &handle, partial_since.clone()));
+        let served = tokio::select! {
+            biased;
+            served = serving => served,
+            () = PollOnWake::new(slow_head) => return Some(EarlyReject::SlowHead),
+        };
+        if let Err(error) = served {
             tracing::debug!(%error, "a client's connection ended in an error");
+        }
+        None
+    }
+}
+
+/// Completes when the connection has been idle for `keep_alive_timeout`, and no request head is arriving.
+async fn wait_for_idle_timeout(
+    handle: &ConnectionHandle,
+    mut partial_since: watch::Receiver<Option<Instant>>,
+) {
+    loop {
+        handle.idle_for(|limits| limits.idle_time_max).await;
+        if partial_since.borrow_and_update().is_none() || partial_since.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Completes when a request head has been incomplete for `header_timeout`.
+async fn wait_for_header_timeout(
+    table: &ConnectionTable,
+    handle: &ConnectionHandle,
+    mut partial_since: watch::Receiver<Option<Instant>>,
+) {
+    loop {
+        let since = *partial_since.borrow_and_update();
+        let timeout = async {
+            let Some(since) = since else { return std::future::pending().await };
+            tokio::time::sleep_until(since + table.limits().header_time_max).await;
+            // hyper reads the rest of a pipelined head only after the previous response.
+            handle.idle_for(|limits| limits.header_time_max).await;
+        };
+        tokio::select! {
+            biased;
+            changed = partial_since.changed() => {
+                if changed.is_err() {
+                    return std::future::pending().await; // hyper has released the connection
+                }
+            }
+            () = timeout => return,
         }
     }
 }
@@ -305,3 +363,6 @@ async fn tls_handshake(
     }
     tls.accept(paced).await
 }
+
+#[cfg(test)]
+mod tests;

@@ -61,6 +61,14 @@ impl Socket {
         self.prefix_len > 0 && self.prefix != HTTP_2
     }
 
+    /// Returns whether the last write had to wait for the client, so that a response may be partly sent.
+    pub(in crate::front) fn is_write_blocked(&self) -> bool {
+        match &self.kind {
+            SocketKind::Plain(tcp) => tcp.stall_timer.is_some(),
+            SocketKind::Tls(tls) => tls.get_ref().0.stall_timer.is_some(),
+        }
+    }
+
     /// Pushes back bytes so that they are read again.
     pub(in crate::front) fn unread(&mut self, read: BytesMut) {
         self.pushed_back = read;

@@ -269,14 +269,22 @@ fn limits_are_parsed_and_validated() {
 
     let found = errors_by_line(
         "name = \"a\"\nmax_connections = 0\nmax_connections_per_client = \"x\"\nheader_timeout = \"1ms\"\n\
-         body_timeout = 60\nsend_timeout = \"1h30m\"\nmax_sessions = 0\nnew_sessions_per_second = 0",
+         body_timeout = 60\nsend_timeout = \"1h30m\"\nkeep_alive_timeout = \"25h\"\nmax_sessions = 0\n\
+         new_sessions_per_second = 0",
     );
     let at: Vec<_> = found.iter().map(|(place, _)| *place).collect();
-    assert_eq!(at, (2..=8).map(Some).collect::<Vec<_>>(), "{found:#?}");
+    assert_eq!(at, (2..=9).map(Some).collect::<Vec<_>>(), "{found:#?}");
     let limits = crate::keys::KEYS.iter().map(|key| key.name).skip_while(|key| *key != "max_connections");
     for ((_, what), key) in found.iter().zip(limits) {
         assert!(what.contains(key), "{what:?} does not name {key}");
     }
+}
+
+#[test]
+fn keep_alive_outlasts_balancers_unless_set() {
+    let seconds = |text| read(text).expect("valid").limits.idle_time_max.as_secs();
+    assert!(seconds("") > 3_600);
+    assert_eq!(seconds("keep_alive_timeout = \"2h\""), 7_200);
 }
 
 #[test]

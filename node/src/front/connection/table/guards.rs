@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// How soon an idle connection notices that a reload has shortened its timeout.
+const LIMITS_REREAD_INTERVAL: Duration = Duration::from_secs(60);
+
 /// A connection's slot in the table; released on drop.
 #[derive(Debug)]
 pub(in crate::front) struct ConnectionPermit {
@@ -96,16 +99,19 @@ impl ConnectionHandle {
         }
     }
 
-    /// Completes when the connection has had no request for `time`.
-    pub(in crate::front) async fn idle_for(&self, time: Duration) {
+    /// Completes when the connection has had no request for the time that `select` takes from the current limits.
+    pub(in crate::front) async fn idle_for(&self, select: fn(Limits) -> Duration) {
         let HandleInner { table, connection, .. } = &*self.0;
-        let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let mut left_ms = time_ms;
-        while left_ms > 0 {
-            tokio::time::sleep(Duration::from_millis(left_ms)).await;
+        loop {
+            let is_busy = connection.in_flight.load(Ordering::Relaxed) & !EVICTED > 0
+                || connection.is_receiving_body.load(Ordering::Relaxed);
             let idle_ms = table.now_ms().saturating_sub(connection.idle_since.load(Ordering::Relaxed));
-            let is_served = connection.in_flight.load(Ordering::Relaxed) & !EVICTED > 0;
-            left_ms = if is_served { time_ms } else { time_ms.saturating_sub(idle_ms) };
+            let idle = if is_busy { Duration::ZERO } else { Duration::from_millis(idle_ms) };
+            let left = select(table.limits()).saturating_sub(idle);
+            if left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(left.min(LIMITS_REREAD_INTERVAL)).await;
         }
     }
 

@@ -21,6 +21,7 @@ pub(in crate::front) fn limits(connections_max: usize, connections_per_client_ma
         header_time_max: time,
         body_time_max: time,
         send_time_max: time,
+        ..Limits::default()
     }
 }
 
