@@ -236,7 +236,8 @@ fn read_upstreams(
         if of_servers.is_some() {
             m.add(
                 of_servers,
-                "headers, authorization, upstream_tls, http_version and health_check are for upstreams; a command has env",
+                "headers, authorization, upstream_tls, http_version, upstream_keep_alive_timeout and health_check \
+                 are for upstreams; a command has env",
             );
         }
         if let Some(transport) = transport {

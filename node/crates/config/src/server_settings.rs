@@ -2,11 +2,18 @@
 
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, StringOrTable};
 use super::template::{Template, ValueSource};
+use super::time::read_timeout;
 use hyper::header::{self, HeaderName, HeaderValue};
 use ringway_http::tls::client::{Authorities, ClientIdentity};
 use ringway_http::tls::server::TlsFiles;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Long enough for a client that polls every 4 s. Short, because a NAT or firewall may drop an idle connection
+/// silently, and a call that is lost there can't be repeated.
+const KEEP_ALIVE_DEFAULT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_MAX_HOURS: u64 = 1;
 
 /// Connection settings shared by all servers of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +33,8 @@ pub struct ServerSettings {
     /// The path of a GET that a healthy server answers with a status below 400.
     pub health_check: Option<String>,
     pub http_version: HttpVersion,
+    /// Idle time after which a connection is not reused, however long the server keeps it open.
+    pub idle_time_max: Duration,
 }
 
 /// The HTTP version of requests to a route's servers.
@@ -60,6 +69,7 @@ impl Default for ServerSettings {
             tls_name: None,
             health_check: None,
             http_version: HttpVersion::Auto,
+            idle_time_max: KEEP_ALIVE_DEFAULT,
         }
     }
 }
@@ -95,8 +105,8 @@ impl HeaderTemplate {
     }
 }
 
-/// Reads a route's `headers`, `authorization`, `upstream_tls`, `http_version` and `health_check`, with paths starting
-/// at the folder `relative_to`. Also returns the location of the first of these settings.
+/// Reads a route's connection settings, with paths starting at the folder `relative_to`. Also returns the location of
+/// the first of these settings.
 pub(super) fn read(
     table: &mut ConfigTable<'_>,
     relative_to: Option<&Path>,
@@ -109,12 +119,14 @@ pub(super) fn read(
     let tls = table.take_string_or_table("upstream_tls", "upstream_tls", m);
     let check = table.take_string("health_check", m);
     let version = table.take_string("http_version", m);
+    let keep_alive = read_timeout(table, "upstream_keep_alive_timeout", KEEP_ALIVE_MAX_HOURS, m);
     let lines = [
         headers.as_ref().map(|at| at.place),
         authorization.as_ref().map(|at| at.place),
         tls.as_ref().map(|at| at.place),
         check.as_ref().map(|at| at.place),
         version.as_ref().map(|at| at.place),
+        keep_alive.as_ref().map(|at| at.place),
     ];
     let headers = headers.map(|at| read_headers(at.value, &relative_to, m)).unwrap_or_default();
     let mut settings = ServerSettings { headers, ..ServerSettings::default() };
@@ -145,6 +157,9 @@ pub(super) fn read(
             Some(version) => settings.http_version = version,
             None => m.add(place, format!("http_version {value:?} is not \"auto\", \"1.1\" or \"2\"")),
         }
+    }
+    if let Some(keep_alive) = keep_alive {
+        settings.idle_time_max = keep_alive.value;
     }
     (settings, lines.into_iter().flatten().next().flatten())
 }
@@ -263,6 +278,12 @@ mod tests {
     }
 
     #[test]
+    fn reads_upstream_keep_alive_timeout() {
+        let settings = settings("upstream_keep_alive_timeout = \"1m\"").expect("valid");
+        assert_eq!(settings.idle_time_max, Duration::from_secs(60));
+    }
+
+    #[test]
     fn errors_do_not_leak_header_values() {
         for (text, what) in [
             ("headers = { Authorization = \"s3cret ${env:RINGWAY_NOT_SET}\" }", "RINGWAY_NOT_SET is not set"),
@@ -274,6 +295,7 @@ mod tests {
             ("headers = { Content-Length = \"7\" }", "itself sets"),
             ("authorization = \"no\"", "neither \"pass\" nor \"drop\""),
             ("http_version = \"3\"", "\"1.1\" or \"2\""),
+            ("upstream_keep_alive_timeout = \"0s\"", "between \"100ms\" and \"1h\""),
             ("health_check = \"health\"", "not a path"),
             ("upstream_tls = \"ca.pem\"", "expected {"),
             ("upstream_tls = { cert = \"a.pem\" }", "needs both"),

@@ -1,6 +1,7 @@
 //! Opens connections to a server: TCP or TLS, directly or through a proxy, or a Unix socket.
 
 use super::credentials::Credentials;
+use super::keep_alive::KeepAlive;
 use crate::reachability::{Reachability, UNKNOWN_NAME_REMEDY, is_local_resource_error};
 use hyper::http::uri::Scheme;
 use ringway_config::{HttpServer, HttpVersion, ServerAddress, Upstream};
@@ -44,6 +45,7 @@ pub(super) struct Dialer {
     proxy_hint: Option<&'static str>,
     credentials: Arc<Credentials>,
     reach: Arc<Reachability>,
+    pub(super) keep_alive: Arc<KeepAlive>,
 }
 
 #[derive(Debug)]
@@ -85,7 +87,8 @@ impl Dialer {
             HttpVersion::Auto if tls_name.is_none() => HttpVersion::Http1, // negotiation needs TLS
             version @ (HttpVersion::Auto | HttpVersion::Http1 | HttpVersion::Http2) => version,
         };
-        Self { target, tls_name, version, proxy_hint: proxy_hint(server), credentials, reach }
+        let keep_alive = KeepAlive::new(server.settings.idle_time_max);
+        Self { target, tls_name, version, proxy_hint: proxy_hint(server), credentials, reach, keep_alive }
     }
 
     pub(super) fn scheme(&self) -> Scheme {

@@ -6,15 +6,15 @@
 //! plus a buffer while a chunk header is incomplete.
 
 use super::dial::UpstreamSocket;
-use super::framing::{Framing, HEAD_LEN_MAX, malformed_error, needs_length, parse_head};
+use super::framing::{Framing, HEAD_LEN_MAX, is_persistent, malformed_error, needs_length, parse_head};
 use super::pool::{Pool, Reusable, SendFailure};
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
-use hyper::{Method, StatusCode, Version, header};
+use hyper::{Method, StatusCode, header};
 use ringway_config::HttpVersion;
 use ringway_http::body::{BodyError, IntoBodyStream, full};
 use ringway_http::headers;
-use ringway_http::headers::Headers;
+use ringway_http::headers::{FieldValue, Headers};
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::read_more::poll_read_more;
 use ringway_http::response::{Response, ResponseHead};
@@ -70,10 +70,14 @@ pub(super) async fn send(
 ) -> Result<Response, SendFailure> {
     let (head, body) = request.encode();
     let written = (&*head, body);
-    while let Some(stream) = pool.take() {
+    while let Some((stream, age)) = pool.take() {
         match exchange(pool, stream, written, request.method).await {
             // The server has just closed this idle connection, so try the next.
-            Err(SendFailure::Unreachable(..)) => {}
+            Err(SendFailure::Unreachable(..)) => pool.server.keep_alive.record_close(age),
+            Err(failure) => {
+                pool.server.keep_alive.record_close(age);
+                return Err(failure);
+            }
             answered => return answered,
         }
     }
@@ -81,7 +85,9 @@ pub(super) async fn send(
     let connected = out_of_line(|| pool.server.connect(HttpVersion::Http1)).await;
     let stream = connected.map_err(|error| SendFailure::Unreachable(error, ()))?;
     stream.limit_retransmissions();
-    exchange(pool, stream, written, request.method).await
+    let response = exchange(pool, stream, written, request.method).await?;
+    pool.server.keep_alive.record_header(response.headers().get("keep-alive").map(FieldValue::as_bytes));
+    Ok(response)
 }
 
 /// Returns whether `target` is an absolute path without spaces or control characters.
@@ -131,7 +137,8 @@ async fn exchange(
         // With another framing, the length is invalid and must not be forwarded (RFC 9112, 6.3).
         head.headers.remove(header::CONTENT_LENGTH);
     }
-    let is_reusable = head.version == Version::HTTP_11 && !has_connection_close(&head.headers);
+    let is_reusable =
+        is_persistent(head.version, head.headers.get_all(header::CONNECTION).map(FieldValue::as_bytes));
     let body = match framing {
         // The whole body arrived with the head.
         Framing::Length(len) if len <= buffer.len() as u64 => {
@@ -147,12 +154,6 @@ async fn exchange(
         }
     };
     Ok(Response::from_parts(head, body))
-}
-
-/// Returns whether the server will close the connection after this response.
-fn has_connection_close(headers: &Headers) -> bool {
-    let lists = headers.get_all(header::CONNECTION).filter_map(|list| list.to_str().ok());
-    lists.flat_map(|list| list.split(',')).any(|one| one.trim().eq_ignore_ascii_case("close"))
 }
 
 /// Reads the final response head. Also returns the bytes read beyond it.

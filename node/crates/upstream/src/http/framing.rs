@@ -35,6 +35,12 @@ pub(super) fn needs_length(method: &Method, body_len: u64) -> bool {
     body_len > 0 || !matches!(*method, Method::GET | Method::HEAD | Method::DELETE)
 }
 
+/// Returns whether the server keeps the connection open after a response with this version and these `Connection` lines.
+pub(super) fn is_persistent<'a>(version: Version, connection: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut options = connection.flat_map(|line| line.split(|byte| *byte == b','));
+    version == Version::HTTP_11 && !options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"close"))
+}
+
 /// How the end of a body is delimited (RFC 9112, 6.3).
 #[derive(Debug, PartialEq, Eq)]
 pub enum Framing {

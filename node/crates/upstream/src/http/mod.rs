@@ -1,12 +1,13 @@
 //! The client for HTTP upstreams. [`dial`] opens connections with the configured [`credentials`]. Over HTTP/1.1,
 //! [`fast_path`] sends small buffered requests and [`streaming`] the rest; [`http_2`] sends all if the route or the
-//! server chooses HTTP/2.
+//! server chooses HTTP/2. [`keep_alive`] decides how long idle connections are reused.
 
 pub(super) mod credentials;
 pub(super) mod dial;
 mod fast_path;
 pub mod framing;
 mod http_2;
+mod keep_alive;
 mod pool;
 mod redirects;
 mod streaming;

@@ -2,20 +2,18 @@
 //! handles for [`streaming`](super::streaming).
 
 use super::dial::Dialer;
+use super::keep_alive;
 use proto::wire::Ms;
+use ringway_runtime::MutexExt;
 use ringway_runtime::cores::PerCore;
-use ringway_runtime::{MutexExt, clock};
 use std::io;
 use std::sync::{Arc, Mutex};
 
-/// Idle timeout, a second below the shortest common server default (5 s in Node and uvicorn), so that requests don't
-/// race with the server's close.
-pub(super) const IDLE_MAX: Ms = 4_000;
 /// Limit on idle connections per core; further ones are closed.
 const IDLE_COUNT_MAX: usize = 256;
 
 /// A connection that may serve another request.
-pub(super) trait Reusable {
+pub(super) trait Reusable: Send + 'static {
     /// Returns whether the server has neither closed the connection nor sent unsolicited data.
     fn is_open(&mut self) -> bool;
     /// Returns whether the previous exchange has finished.
@@ -55,25 +53,37 @@ impl<C: Reusable> Pool<C> {
     }
 
     /// Takes an idle connection, if necessary from another core, since some servers serve only one connection at a
-    /// time.
-    pub(super) fn take(&self) -> Option<C> {
-        let others = || self.idle.iter().find_map(Self::take_from)?.move_to_this_core();
-        Self::take_from(self.idle.local()).or_else(others)
+    /// time. Also returns how long the connection has been idle.
+    pub(super) fn take(&self) -> Option<(C, Ms)> {
+        self.take_from(self.idle.local()).or_else(|| {
+            let (connection, age) = self.idle.iter().find_map(|idle| self.take_from(idle))?;
+            Some((connection.move_to_this_core()?, age))
+        })
     }
 
-    fn take_from(idle: &Mutex<Vec<IdleConnection<C>>>) -> Option<C> {
+    fn take_from(&self, idle: &Mutex<Vec<IdleConnection<C>>>) -> Option<(C, Ms)> {
+        let keep_alive = &self.server.keep_alive;
         let mut idle = idle.locked();
+        let now = keep_alive::now();
+        let age = |idle: &IdleConnection<C>| now.saturating_sub(idle.since);
+
         // Sorted by age: the expired ones come first.
-        let now = clock::coarse_now();
-        let old = idle.iter().take_while(|idle| now.saturating_sub(idle.since) >= IDLE_MAX).count();
-        idle.drain(..old);
+        let limit = keep_alive.limit();
+        let expired_count = idle.iter().take_while(|idle| age(idle) >= limit).count();
+        for expired in idle.drain(..expired_count).rev() {
+            let age = age(&expired);
+            keep_alive.discard(expired.connection, age);
+        }
+
         let mut at = idle.len();
         while at > 0 {
             at -= 1;
+            let age = age(&idle[at]);
             if !idle[at].connection.is_open() {
                 idle.remove(at);
-            } else if idle[at].connection.is_ready() {
-                return Some(idle.remove(at).connection);
+                keep_alive.record_close(age);
+            } else if idle[at].connection.is_ready() && age < keep_alive.limit() {
+                return Some((idle.remove(at).connection, age));
             }
         }
         None
@@ -82,7 +92,7 @@ impl<C: Reusable> Pool<C> {
     pub(super) fn put_back(&self, mut connection: C) {
         let mut idle = self.idle.local().locked();
         if idle.len() < IDLE_COUNT_MAX && connection.is_open() {
-            idle.push(IdleConnection { connection, since: clock::coarse_now() });
+            idle.push(IdleConnection { connection, since: keep_alive::now() });
         }
     }
 }

@@ -2,10 +2,12 @@
 //! concurrent reads and writes.
 
 use super::dial::Dialer;
+use super::framing::is_persistent;
 use super::pool::{Pool, Reusable, SendFailure};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use ringway_config::HttpVersion;
@@ -36,22 +38,31 @@ pub(super) async fn send(
     pool: &Arc<Pool<Sender>>,
     mut request: Request<BodyStream>,
 ) -> Result<Response<PooledBody>, SendFailure<Unsent>> {
-    while let Some(sender) = pool.take() {
+    while let Some((sender, age)) = pool.take() {
         match exchange(pool, sender, request).await {
             Ok(response) => return Ok(response),
             // hyper returns the request unsent if the server had closed an idle connection.
             Err((_, Some(unsent))) => request = *unsent,
-            Err((error, None)) => return Err(SendFailure::Broken(io::Error::other(error))),
+            // The client's upload failed, which says nothing about the server.
+            Err((error, None)) if error.is_user() => {
+                return Err(SendFailure::Broken(io::Error::other(error)));
+            }
+            Err((error, None)) => {
+                pool.server.keep_alive.record_close(age);
+                return Err(SendFailure::Broken(io::Error::other(error)));
+            }
         }
     }
     let sender = match connect(&pool.server).await {
         Ok(sender) => sender,
         Err(error) => return Err(SendFailure::Unreachable(error, Box::new(request))),
     };
-    exchange(pool, sender, request).await.map_err(|(error, unsent)| match unsent {
+    let response = exchange(pool, sender, request).await.map_err(|(error, unsent)| match unsent {
         Some(unsent) => SendFailure::Unreachable(io::Error::other(error), unsent),
         None => SendFailure::Broken(io::Error::other(error)),
-    })
+    })?;
+    pool.server.keep_alive.record_header(response.headers().get("keep-alive").map(HeaderValue::as_bytes));
+    Ok(response)
 }
 
 async fn exchange(
@@ -61,8 +72,10 @@ async fn exchange(
 ) -> Result<Response<PooledBody>, (hyper::Error, Option<Unsent>)> {
     match sender.try_send_request(request).await {
         Ok(response) => {
-            let stays_http = response.status() != StatusCode::SWITCHING_PROTOCOLS;
-            let return_to = stays_http.then(|| (sender, pool.clone()));
+            let connection = response.headers().get_all(header::CONNECTION).iter().map(HeaderValue::as_bytes);
+            let is_reusable = response.status() != StatusCode::SWITCHING_PROTOCOLS
+                && is_persistent(response.version(), connection);
+            let return_to = is_reusable.then(|| (sender, pool.clone()));
             Ok(response.map(|body| PooledBody { body, return_to }))
         }
         Err(mut error) => {

@@ -11,6 +11,7 @@ use ringway_http::body::{full, pending_body, with_guard, with_prefix};
 use std::future::pending;
 use std::io;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,6 +25,13 @@ pub(super) async fn client(http_version: HttpVersion) -> (Arc<HttpClient>, TcpLi
         UpstreamUrl::parse(&format!("http://{}", listener.local_addr().expect("bound"))).expect("a URL");
     let server = HttpServer { url, settings: ServerSettings { http_version, ..Default::default() }.into() };
     (Arc::new(HttpClient::new(&server, Credentials::for_server(&server), None, Arc::default())), listener)
+}
+
+/// Returns a dialer that is never asked to connect.
+pub(super) fn dialer(idle_time_max: Duration) -> Arc<Dialer> {
+    let url = UpstreamUrl::parse("unix:/absent").expect("a URL");
+    let server = HttpServer { url, settings: ServerSettings { idle_time_max, ..Default::default() }.into() };
+    Arc::new(Dialer::new(&server, Credentials::for_server(&server), None, Arc::default()))
 }
 
 pub(super) async fn post(
@@ -263,5 +271,30 @@ async fn forwarded_proto_http_is_not_sent_over_tls() {
             _ = with_timeout(listener.accept()) => {}
         }
         assert_eq!(headers.get(FORWARDED_PROTO).is_some(), is_sent, "{scheme} {claim}");
+    }
+}
+
+#[tokio::test]
+async fn header_raises_and_broken_call_lowers_the_reuse_limit() {
+    // The fast path, and hyper.
+    for payload in [message, || RequestBody::streaming(full("{}"))] {
+        let (http, listener) = client(HttpVersion::Http1).await;
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            for response in ["HTTP/1.1 200 OK\r\nKeep-Alive: timeout=60\r\ncontent-length: 0\r\n\r\n", ""] {
+                while stream.read_u8().await.expect("a request") != b'}' {}
+                stream.write_all(response.as_bytes()).await.expect("an open connection");
+            }
+            listener
+        });
+        read(post(http.clone(), "/", payload()).await).await.expect("a body");
+        assert_eq!(http.server.keep_alive.limit(), 5_000);
+
+        tokio::task::yield_now().await; // hyper's task gets ready for the next request
+        let broken = post(http.clone(), "/", payload()).await;
+        assert_eq!(broken.err(), Some(Refusal::maybe_run(Reason::UpstreamBroke)));
+        assert!(http.server.keep_alive.limit() <= 500);
+        let listener = server.await.expect("no panic").into_std().expect("a socket");
+        assert!(listener.accept().is_err(), "the call was repeated");
     }
 }

@@ -3,16 +3,18 @@
 use super::socket::{H2Socket, LastRead};
 use crate::http::dial::CONNECT_TIMEOUT;
 use crate::http::framing::HEAD_LEN_MAX;
-use crate::http::pool::IDLE_MAX;
+use crate::http::keep_alive::{self, KeepAlive, PROBE_TIME};
+use crate::http::pool::Reusable;
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use h2::{Ping, PingPong};
+use proto::wire::Ms;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,7 +30,7 @@ const STREAMS_MAX: usize = 100;
 /// connection when the overhead of unread small frames exceeds half of this window.
 const CONNECTION_WINDOW: u32 = 16 * STREAMS_MAX as u32 * STREAM_WINDOW;
 
-/// Idle time after which a connection gets a PING, or is closed if it has no streams.
+/// Idle time after which a connection with streams gets a PING.
 pub(super) const PING_AFTER: Duration = Duration::from_secs(20);
 /// Idle time between further PINGs until the next response. gRPC-style servers allow one per 5 minutes.
 pub(super) const PING_AGAIN_AFTER: Duration = Duration::from_secs(310);
@@ -41,12 +43,15 @@ pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct H2Connection {
     sender: SendRequest<Bytes>,
     usage: Arc<ConnectionUsage>,
+    keep_alive: Arc<KeepAlive>,
 }
 
 #[derive(Debug, Default)]
 struct ConnectionUsage {
     last_read: LastRead,
     streams: AtomicUsize,
+    /// When the last stream ended, which starts the server's idle timeout.
+    unused_since: AtomicU64,
     /// A large request body may fill the server's connection window, which would block the bodies of new requests.
     has_bulk_request: AtomicBool,
     has_refused: AtomicBool,
@@ -73,6 +78,7 @@ impl H2Connection {
     pub(super) async fn handshake(
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         other_streams: usize,
+        keep_alive: Arc<KeepAlive>,
     ) -> io::Result<Self> {
         let usage = Arc::<ConnectionUsage>::default();
         let handshake = Builder::new()
@@ -93,26 +99,36 @@ impl H2Connection {
         });
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the HTTP/2 handshake timed out");
         let is_open = timeout(CONNECT_TIMEOUT, settings).await.map_err(late)??;
+        usage.unused_since.store(keep_alive::now(), Relaxed);
         if is_open {
             let usage = usage.clone();
+            let unused_max = keep_alive.limit_max + PROBE_TIME;
             tokio::spawn(async move {
                 // Errors reach the requests through their streams, also when the driver is dropped.
                 tokio::select! {
                     biased;
                     _ = driver => {}
-                    () = usage.keep_alive(pings) => {}
+                    () = usage.keep_alive(pings, unused_max) => {}
                 }
             });
         }
-        Ok(Self { sender, usage })
+        Ok(Self { sender, usage, keep_alive })
     }
 
     /// Returns false after GOAWAY, a refused stream or an error, and for an idle connection without streams.
     pub(super) fn is_usable(&mut self) -> bool {
-        let ready = self.sender.poll_ready(&mut Context::from_waker(Waker::noop()));
-        matches!(ready, Poll::Ready(Ok(())))
+        self.is_open()
             && !self.usage.has_refused.load(Relaxed)
-            && (self.streams() > 0 || !self.is_idle())
+            && self.usage.unused_for().is_none_or(|age| age < self.keep_alive.limit() && !self.is_idle())
+    }
+
+    /// Drops a connection that is not usable, and learns the server's idle timeout from it.
+    pub(super) fn discard(self) {
+        if let Some(age) = self.usage.unused_for()
+            && !self.usage.has_refused.load(Relaxed)
+        {
+            self.keep_alive.clone().discard(self, age);
+        }
     }
 
     pub(super) fn streams(&self) -> usize {
@@ -128,7 +144,7 @@ impl H2Connection {
     /// Returns whether nothing was read for so long that a NAT may have dropped the connection. A request lost there
     /// could not be retried, so it gets a new connection.
     fn is_idle(&self) -> bool {
-        self.usage.last_read.elapsed() >= Duration::from_millis(IDLE_MAX)
+        self.usage.last_read.elapsed() >= Duration::from_millis(self.keep_alive.limit_max)
     }
 
     pub(super) fn reserve(&self, is_bulk: bool) -> StreamSlot {
@@ -139,15 +155,38 @@ impl H2Connection {
     }
 }
 
+impl Reusable for H2Connection {
+    fn is_open(&mut self) -> bool {
+        matches!(self.sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())))
+    }
+
+    fn is_ready(&self) -> bool {
+        self.is_available()
+    }
+
+    fn move_to_this_core(self) -> Option<Self> {
+        Some(self) // the connection's task stays on its core
+    }
+}
+
 impl ConnectionUsage {
-    /// Sends PINGs while the connection is idle. Returns once it is unused or dead.
-    async fn keep_alive(&self, mut pings: PingPong) {
+    /// Returns the time since the last stream ended, or `None` while there are streams.
+    fn unused_for(&self) -> Option<Ms> {
+        let is_unused = self.streams.load(Acquire) == 0;
+        is_unused.then(|| keep_alive::now().saturating_sub(self.unused_since.load(Relaxed)))
+    }
+
+    /// Sends PINGs while the connection is idle. Returns once it is dead, or has been unused for `unused_max`.
+    async fn keep_alive(&self, mut pings: PingPong, unused_max: Ms) {
         loop {
             self.last_read.wait_idle_for(PING_AFTER).await;
-            if self.streams.load(Relaxed) == 0 {
+            let unused_for = self.unused_for();
+            if unused_for.is_some_and(|age| age >= unused_max) {
                 return;
             }
-            if self.has_pinged.load(Relaxed) && self.last_read.elapsed() < PING_AGAIN_AFTER {
+            let has_pinged_recently =
+                self.has_pinged.load(Relaxed) && self.last_read.elapsed() < PING_AGAIN_AFTER;
+            if unused_for.is_some() || has_pinged_recently {
                 sleep(PING_AFTER).await;
                 continue;
             }
@@ -180,7 +219,8 @@ impl StreamPermit {
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        self.0.streams.fetch_sub(1, Relaxed);
+        self.0.unused_since.store(keep_alive::now(), Relaxed);
+        self.0.streams.fetch_sub(1, Release);
     }
 }
 

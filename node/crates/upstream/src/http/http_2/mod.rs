@@ -130,7 +130,9 @@ impl H2Client {
 
     fn checkout(&self, is_bulk: bool) -> SlotCheckout {
         let mut state = self.state.locked();
-        state.open.retain_mut(H2Connection::is_usable);
+        for unusable in state.open.extract_if(.., |connection| !connection.is_usable()) {
+            unusable.discard();
+        }
         if let Some(connection) = state.open.iter().find(|connection| connection.is_available()) {
             return SlotCheckout::Ready(connection.reserve(is_bulk));
         }
@@ -183,7 +185,9 @@ impl H2Client {
         }
         stream.limit_retransmissions();
         let other_streams = self.state.locked().open.iter().map(H2Connection::streams).sum();
-        H2Connection::handshake(stream, other_streams).await.map(Negotiated::Http2)
+        H2Connection::handshake(stream, other_streams, self.server.keep_alive.clone())
+            .await
+            .map(Negotiated::Http2)
     }
 }
 

@@ -3,6 +3,7 @@
 use super::connection::{PING_AFTER, PING_AGAIN_AFTER, PING_TIMEOUT};
 use super::upload::REPLAY_LEN_MAX;
 use super::*;
+use crate::http::keep_alive::KeepAlive;
 use crate::http::tests::{chunked, client, message, pattern, post, read, with_timeout};
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::BodyError;
@@ -113,9 +114,13 @@ async fn result(call: Call) -> Result<Response, Refusal> {
 
 /// Opens an in-memory connection, for tests with a paused clock.
 async fn in_memory() -> (H2Connection, ScriptedServer<DuplexStream>) {
+    in_memory_with(KeepAlive::new(Duration::from_secs(5))).await
+}
+
+async fn in_memory_with(keep_alive: Arc<KeepAlive>) -> (H2Connection, ScriptedServer<DuplexStream>) {
     let (client, server) = tokio::io::duplex(4096);
     let (connection, peer) =
-        tokio::join!(H2Connection::handshake(client, 0), ScriptedServer::handshake(server));
+        tokio::join!(H2Connection::handshake(client, 0, keep_alive), ScriptedServer::handshake(server));
     (connection.expect("a handshake"), peer)
 }
 
@@ -299,6 +304,19 @@ async fn idle_connection_takes_no_requests() {
     assert!(!connection.is_available() && connection.is_usable());
     peer.sync().await;
     assert!(connection.is_available());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unused_connection_is_reused_at_a_proven_age() {
+    let keep_alive = KeepAlive::new(Duration::from_secs(60));
+    for is_proven in [false, true] {
+        let (mut connection, _peer) = in_memory_with(keep_alive.clone()).await;
+        drop(connection.reserve(false));
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(connection.is_usable(), is_proven);
+        connection.discard();
+        sleep(Duration::from_secs(3)).await; // the server keeps the connection open
+    }
 }
 
 #[tokio::test(start_paused = true)]
