@@ -144,7 +144,7 @@ impl Node {
                 "without a cluster secret no other node can join, and sessions without saved state end with this process"
             );
         }
-        for warning in config.permission_warnings().into_iter().chain(config.rule_warnings()) {
+        for warning in config.permission_warnings().iter().chain(&config.warnings) {
             tracing::warn!("{warning}");
         }
         BUDGET.set_limit(config.buffered_len_max);

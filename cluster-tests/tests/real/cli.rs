@@ -59,6 +59,22 @@ async fn example_config_is_valid() {
 }
 
 #[tokio::test]
+async fn check_warns_and_exits_with_0() {
+    for (text, warning) in [
+        ("", "warning: the file is empty"),
+        ("\u{feff} \n", "warning: the file is empty"),
+        (
+            "[[route]]\npath = '/a'\ncommand = 'npx -y s3cret'",
+            "warning: command of /a: the program \"npx ...\"",
+        ),
+    ] {
+        let path = write_config(text).await;
+        let said = run_ringway(&["check", path.to_str().unwrap()]).await.unwrap().assert_code(0);
+        assert!(said.stdout.contains(warning) && !said.stdout.contains("s3cret"), "{}", said.stdout);
+    }
+}
+
+#[tokio::test]
 async fn reports_all_config_errors_with_line_numbers() {
     let mistakes = EXAMPLE
         .replace("listen = \"0.0.0.0:8080\"", "lissten = \"0.0.0.0:8080\"")

@@ -3,7 +3,7 @@
 use super::runtime::CliError;
 use proto::id::ClusterSecret;
 use ringway_config::{self as config, Flags, Variables};
-use ringway_runtime::{escape_unprintable, strip_bom};
+use ringway_runtime::escape_unprintable;
 use ringway_state::Store;
 use std::path::Path;
 
@@ -16,9 +16,6 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
         eprintln!("ringway: the environment variable {name} is not a Ringway setting");
     }
     match config::load_file(Some((file, &text)), flags) {
-        Ok(_) if strip_bom(&text).trim_ascii().is_empty() => {
-            Err(CliError::Usage(format!("{shown}: the file is empty")))
-        }
         Ok(config) => {
             let state_dir = &config.state_folders.parent;
             let has_state = config.routes.iter().any(|route| route.keeps_state());
@@ -43,11 +40,14 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             if has_state {
                 print_line(&format!("state is kept in {}", state_dir.display()));
             }
-            config
-                .rule_warnings()
-                .chain(config.member_warnings())
-                .chain(state_warning)
-                .for_each(|warning| print_line(&format!("warning: {warning}")));
+            if !config.file_has_settings {
+                print_line("warning: the file is empty; a running node does not apply such a file");
+            }
+            for warning in
+                config.warnings.iter().cloned().chain(config.member_warnings()).chain(state_warning)
+            {
+                print_line(&format!("warning: {warning}"));
+            }
             for route in config.routes {
                 let upstreams: Vec<_> = route.upstreams.iter().map(ToString::to_string).collect();
                 print_line(&format!("{} -> {}", route.path, upstreams.join(", ")));

@@ -127,7 +127,7 @@ impl Reloader {
         self.connections.set_limits(config.limits);
         BUDGET.set_limit(config.buffered_len_max);
         self.has_settings = config.file_has_settings;
-        config.rule_warnings().for_each(|warning| tracing::warn!("{warning}"));
+        config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         self.warn_needs_restart(&config.fixed_settings());
         self.front.store(Arc::new(front.reconfigured(
             routes.clone(),

@@ -6,7 +6,7 @@ use super::route::Route;
 use super::routes::RouteShorthand;
 use super::{
     AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, dns, isolated, limits,
-    parse_secrets, routes, token,
+    parse_secrets, routes, token, warnings,
 };
 use crate::log_filter::parse_log_filter;
 use clap::ValueEnum;
@@ -134,6 +134,7 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
             limits,
             buffered_len_max,
             file_has_settings,
+            warnings: Vec::new(),
             new_sessions,
             state_folders,
             private: flags.private,
@@ -150,7 +151,11 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
             otlp,
             otlp_sample,
         })
-        .inspect(|loaded| loaded.register_private(config)),
+        .map(|mut loaded| {
+            loaded.register_private(config);
+            loaded.warnings.extend(warnings::find(&loaded.routes));
+            loaded
+        }),
         _ => {
             errs.0.sort_by_key(|mistake| (mistake.place.is_none(), mistake.place));
             Err(errs)

@@ -42,10 +42,8 @@ impl ChildCommand {
         let word =
             |text: &String| self.template(text).expand(folder).map_err(|why| format!("command: {why}"));
         let private = self.private.snapshot();
-        let own = self.sources();
         let mut env = BTreeMap::new();
-        let mut withheld = private.variables;
-        withheld.retain(|name| !own.contains(&ValueSource::Env(name.clone())));
+        let mut withheld = self.withheld_variables();
         for (name, text) in &self.env {
             let value = self.template(text).expand_for(folder, caller_env);
             match value.map_err(|why| format!("env: {name}: {why}"))? {
@@ -72,13 +70,21 @@ impl ChildCommand {
         })
     }
 
+    /// Returns the variables that only other routes refer to.
+    pub(super) fn withheld_variables(&self) -> BTreeSet<String> {
+        let own = self.sources();
+        let mut withheld = self.private.snapshot().variables;
+        withheld.retain(|name| !own.contains(&ValueSource::Env(name.clone())));
+        withheld
+    }
+
     pub(super) fn sources(&self) -> Vec<ValueSource> {
         let texts = [&self.program].into_iter().chain(&self.arguments).chain(self.env.values());
         let templates: Vec<_> = texts.chain(&self.cwd).map(|text| self.template(text)).collect();
         templates.iter().flat_map(Template::sources).cloned().collect()
     }
 
-    fn template(&self, text: &str) -> Template {
+    pub(super) fn template(&self, text: &str) -> Template {
         Template::parse(text, &self.base)
     }
 

@@ -20,6 +20,7 @@ mod log_filter;
 mod merge;
 mod outgoing_proxy;
 mod private;
+mod program;
 mod raw;
 mod route;
 mod routes;
@@ -37,6 +38,7 @@ mod tool_rules;
 mod upstream;
 mod url;
 mod variables;
+mod warnings;
 
 pub use addresses::OwnAddress;
 pub use affinity::{AffinityKey, Protocol, is_mirrored};
@@ -135,17 +137,11 @@ pub struct Config {
     pub otlp_sample: f64,
     /// False without a file, and for a file of only white space and comments.
     pub file_has_settings: bool,
+    /// Likely mistakes that don't make the configuration invalid. `ringway check` prints them, and a node logs them.
+    pub warnings: Vec<String>,
 }
 
 impl Config {
-    /// Returns warnings about tool rules that have no effect.
-    pub fn rule_warnings(&self) -> impl Iterator<Item = String> {
-        self.routes.iter().flat_map(|route| {
-            let conflicts = rule_conflicts::find_conflicts(route.tools.as_deref().unwrap_or_default());
-            conflicts.into_iter().map(|conflict| format!("tools of {}: {conflict}", route.path))
-        })
-    }
-
     /// Returns warnings about members that lack their merged route's `auth`.
     pub fn member_warnings(&self) -> impl Iterator<Item = String> {
         merge::open_member_warnings(&self.routes)

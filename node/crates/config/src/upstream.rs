@@ -53,7 +53,7 @@ impl From<UpstreamUrl> for HttpServer {
     }
 }
 
-/// How to start a child process. References are unexpanded, so `program` may be logged.
+/// How to start a child process. References are unexpanded, so [`Self::display_program`] may be logged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChildCommand {
     pub program: String,
@@ -142,7 +142,7 @@ impl fmt::Display for Upstream {
             Self::Http(server) => server.url.fmt(f),
             Self::HttpSse(server) => write!(f, "{} (HTTP+SSE)", server.url),
             // Without the arguments, which may hold secrets.
-            Self::Stdio(command) => write!(f, "{} (stdio)", command.program),
+            Self::Stdio(command) => write!(f, "{} (stdio)", command.display_program()),
             Self::Merged => f.write_str("merged"),
         }
     }

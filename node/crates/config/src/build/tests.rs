@@ -6,6 +6,7 @@ use proto::core::routing::OnLoss;
 use std::time::Duration;
 
 mod references;
+mod warnings;
 
 fn read(text: &str) -> Result<Config, ConfigErrors> {
     load(Some((Path::new("node.toml"), text)), Flags::default())

@@ -1,0 +1,97 @@
+//! Checks whether a route's program could be started, without starting it.
+
+use super::launch::Launch;
+use super::template::{STATE_PLACEHOLDER, ValueSource};
+use super::upstream::ChildCommand;
+use nix::unistd::{AccessFlags, access};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// What `execvp` searches if `PATH` is not set.
+const DEFAULT_PATH: &str = "/bin:/usr/bin";
+/// Linux reads this much of a script's first line.
+const SHEBANG_LEN_MAX: u64 = 256;
+
+impl ChildCommand {
+    /// Returns the program as it may be shown. A command line that was written as one string may hold secrets, and is
+    /// shortened to its first word.
+    pub fn display_program(&self) -> String {
+        let is_path = self.program.starts_with(['/', '.', '~', '$']) && !self.program.contains(" -");
+        if is_path { self.program.clone() } else { first_word(&self.program) }
+    }
+
+    /// Returns why the program can't be started. The text contains no arguments and no values of references.
+    pub(super) fn program_warning(&self) -> Option<String> {
+        let launch = self.launch(None, &Default::default()).ok()?;
+        let problem = find_problem(&self.candidates(&launch)?)?;
+
+        let mut warning = format!("the program {:?} {problem}", first_word(&self.program));
+        if problem == NOT_FOUND && !launch.program.contains('/') {
+            warning += if launch.env.contains_key("PATH") { " in the route's PATH" } else { " in PATH" };
+        }
+        if problem == NOT_FOUND && launch.program.contains(char::is_whitespace) {
+            warning +=
+                r#"; no shell splits the command, so write one string per word: ["npx", "-y", "NAME"]"#;
+        }
+        Some(warning)
+    }
+
+    /// Returns the files that a start would try, or `None` if these depend on the request or on the state folder.
+    fn candidates(&self, launch: &Launch) -> Option<Vec<PathBuf>> {
+        let cwd = launch.cwd.clone().unwrap_or_default();
+        let mut files = Vec::new();
+        if launch.program.contains('/') {
+            files.push(cwd.join(&launch.program));
+        } else {
+            let template = self.template(self.env.get("PATH").map_or("", String::as_str));
+            if template.sources().any(|source| matches!(source, ValueSource::Header(_))) {
+                return None;
+            }
+            let path = launch.env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
+            let path = path.unwrap_or_else(|| DEFAULT_PATH.into());
+            files.extend(std::env::split_paths(&path).map(|dir| cwd.join(dir).join(&launch.program)));
+        }
+        let is_in_state = files.iter().any(|file| file.to_string_lossy().contains(STATE_PLACEHOLDER));
+        (!is_in_state).then_some(files)
+    }
+}
+
+const NOT_FOUND: &str = "was not found";
+
+/// Returns why none of the `files` can be executed.
+fn find_problem(files: &[PathBuf]) -> Option<&'static str> {
+    let mut problem = NOT_FOUND;
+    for file in files.iter().filter(|file| !matches!(file.try_exists(), Ok(false))) {
+        problem = if !is_executable(file) {
+            "is not an executable file"
+        } else if interpreter(file).is_some_and(|interpreter| !is_executable(&interpreter)) {
+            "is a script whose interpreter (#!) was not found"
+        } else {
+            return None;
+        };
+    }
+    Some(problem)
+}
+
+fn is_executable(file: &Path) -> bool {
+    file.is_file() && access(file, AccessFlags::X_OK).is_ok()
+}
+
+/// Returns the absolute path in a script's `#!` line. As for the kernel, a carriage return belongs to the path.
+fn interpreter(file: &Path) -> Option<PathBuf> {
+    let mut start = Vec::new();
+    File::open(file).ok()?.take(SHEBANG_LEN_MAX).read_to_end(&mut start).ok()?;
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    let path = str::from_utf8(line).ok()?.split([' ', '\t']).find(|word| !word.is_empty())?;
+    path.starts_with('/').then(|| path.into())
+}
+
+/// Shortens text with white space to its first word, without the value if that word assigns a variable.
+fn first_word(text: &str) -> String {
+    match text.trim_start().split_once(char::is_whitespace) {
+        Some((word, _)) => format!("{} ...", word.split_inclusive('=').next().unwrap_or_default()),
+        None => text.to_owned(),
+    }
+}
