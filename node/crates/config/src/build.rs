@@ -8,6 +8,7 @@ use super::{
     AdminToken, ClusterName, Collector, Config, Flags, LogFormat, audit, auth, dns, isolated, limits,
     parse_secrets, routes, token, warnings,
 };
+use crate::literal_references::LiteralReferences;
 use crate::log_filter::parse_log_filter;
 use clap::ValueEnum;
 use hyper::Uri;
@@ -98,7 +99,9 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
     let peers_behind_proxy = table.take_boolean("peers_behind_proxy", m).is_some_and(|at| at.value);
     let isolated = table.take_boolean("isolated", m).filter(|at| at.value);
     let threads = limits::read_positive(&mut table, "threads", m);
-    let mut routes = routes::read(table.take_tables("route", "a route", m), short, (auth, beside), m);
+    let mut literals = LiteralReferences::new(&flags.private);
+    let route_tables = table.take_tables("route", "a route", m);
+    let mut routes = routes::read(route_tables, short, (auth, beside), &mut literals, m);
     routes::attach_hidden(&mut routes, &flags.private, &state_folders.parent, m);
     let buffered_len_max = limits::buffered_len_max(&mut table, &routes, m);
     table.finish(m);
@@ -134,7 +137,7 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
             limits,
             buffered_len_max,
             file_has_settings,
-            warnings: Vec::new(),
+            warnings: literals.warnings,
             new_sessions,
             state_folders,
             private: flags.private,

@@ -16,6 +16,7 @@ mod isolated;
 mod keys;
 mod launch;
 mod limits;
+mod literal_references;
 mod log_filter;
 mod merge;
 mod outgoing_proxy;

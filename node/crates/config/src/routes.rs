@@ -2,6 +2,7 @@
 
 use super::auth::AuthSetting;
 use super::command::CommandSettings;
+use super::literal_references::LiteralReferences;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::{
@@ -37,12 +38,15 @@ pub(super) fn read(
     tables: Vec<Located<ConfigTable<'_>>>,
     short: Option<RouteShorthand>,
     (auth, base_dir): (Option<AuthSetting>, Option<&Path>),
+    literals: &mut LiteralReferences,
     m: &mut ConfigErrors,
 ) -> Vec<Route> {
     let default = auth.and_then(|asked| asked.auth);
     let mut routes: Vec<Route> = Vec::new();
     for at in tables {
-        let Some(route) = read_route(at.value, at.place, (default.as_ref(), base_dir), m) else { continue };
+        let Some(route) = read_route(at.value, at.place, (default.as_ref(), base_dir), literals, m) else {
+            continue;
+        };
         // Compare ids, because nodes identify routes by id.
         if let Some(twin) = routes.iter().find(|earlier| earlier.id == route.id) {
             m.add(at.place, format!("the routes {:?} and {:?} can't be told apart", twin.path, route.path));
@@ -54,11 +58,15 @@ pub(super) fn read(
         let (place, upstreams) = match short {
             RouteShorthand::Upstreams(listed) => (
                 listed.first().and_then(|first| first.place),
-                parse_upstreams(listed, Upstream::Http, &Arc::default(), base_dir, m),
+                parse_upstreams(listed, Upstream::Http, &Arc::default(), base_dir, literals, m),
             ),
-            RouteShorthand::Command(words) => {
-                (None, child_command(words).map(|child| stdio_upstream(child, None, m)).into_iter().collect())
-            }
+            RouteShorthand::Command(words) => (
+                None,
+                child_command(words)
+                    .map(|child| stdio_upstream(child, None, literals, m))
+                    .into_iter()
+                    .collect(),
+            ),
         };
         let short = Route { auth: default, ..mcp_route("/mcp".into(), upstreams) };
         let before = routes.len();
@@ -119,13 +127,14 @@ fn read_route(
     mut table: ConfigTable<'_>,
     place: Option<Location>,
     (default, base_dir): (Option<&Arc<Auth>>, Option<&Path>),
+    literals: &mut LiteralReferences,
     m: &mut ConfigErrors,
 ) -> Option<Route> {
     let path = read_path(&mut table, place, m);
     let members = merge::read(&mut table, place, m);
     let upstreams = match members {
         Some(_) => vec![Upstream::Merged],
-        None => read_upstreams(&mut table, place, base_dir, m),
+        None => read_upstreams(&mut table, place, base_dir, literals, m),
     };
     let mut route = mcp_route(path.clone().unwrap_or_default(), upstreams);
     route.members = members.unwrap_or_default();
@@ -223,6 +232,7 @@ fn read_upstreams(
     table: &mut ConfigTable<'_>,
     place: Option<Location>,
     base_dir: Option<&Path>,
+    literals: &mut LiteralReferences,
     m: &mut ConfigErrors,
 ) -> Vec<Upstream> {
     let urls = table.take_strings("upstream", m);
@@ -252,7 +262,7 @@ fn read_upstreams(
         if child.is_none() {
             m.add(command.place, "command: expected a program and its arguments, found an empty array");
         }
-        return child.map(|child| stdio_upstream(child, command.place, m)).into_iter().collect();
+        return child.map(|child| stdio_upstream(child, command.place, literals, m)).into_iter().collect();
     }
     if let Some(command) = command {
         m.add(command.place, "the route names both a command and an upstream: write a route for each");
@@ -275,7 +285,14 @@ fn read_upstreams(
             Upstream::Http
         }
     };
-    parse_upstreams(urls.map(|at| at.value).unwrap_or_default(), kind, &Arc::new(settings), base_dir, m)
+    parse_upstreams(
+        urls.map(|at| at.value).unwrap_or_default(),
+        kind,
+        &Arc::new(settings),
+        base_dir,
+        literals,
+        m,
+    )
 }
 
 fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
@@ -306,17 +323,29 @@ fn parse_upstreams(
     kind: fn(HttpServer) -> Upstream,
     settings: &Arc<ServerSettings>,
     base_dir: Option<&Path>,
+    literals: &mut LiteralReferences,
     m: &mut ConfigErrors,
 ) -> Vec<Upstream> {
     let parse = |at: Located<String>| {
         let base = at.place.and_then(Location::line).and(base_dir).unwrap_or(Path::new(""));
-        UpstreamUrl::expand(&at.value, base).map_err(|error| m.add(at.place, error)).ok()
+        let url = UpstreamUrl::expand(&at.value, base).or_else(|error| {
+            // If the plain text is no URL either, the first error names the cause.
+            UpstreamUrl::expand(&literals.escape("upstream", &at.value, base, at.place), base)
+                .map_err(|_| error)
+        });
+        url.map_err(|error| m.add(at.place, error)).ok()
     };
     let server = |url| HttpServer { url, settings: settings.clone() };
     listed.into_iter().filter_map(parse).map(server).map(kind).collect()
 }
 
-fn stdio_upstream(command: ChildCommand, place: Option<Location>, m: &mut ConfigErrors) -> Upstream {
+fn stdio_upstream(
+    mut command: ChildCommand,
+    place: Option<Location>,
+    literals: &mut LiteralReferences,
+    m: &mut ConfigErrors,
+) -> Upstream {
+    literals.escape_command(&mut command, place);
     if let Err(what) = command.launch(None, &Default::default()) {
         m.add(place, what);
     }

@@ -163,6 +163,26 @@ impl ValueSource {
     }
 }
 
+/// Escapes the references in `text` that `select` chooses, so that [`Template::parse`] reads them as plain text.
+pub(super) fn escape_references(text: &str, base: &Path, mut select: impl FnMut(&Segment) -> bool) -> String {
+    let mut escaped = String::new();
+    let mut rest = text;
+    while let Some((before, inside)) = rest.split_once("${") {
+        escaped.push_str(before);
+        rest = inside;
+        let reference = inside.split_once('}').filter(|_| !before.ends_with('$'));
+        match reference.and_then(|(inner, after)| Some((parse_reference(inner, base)?, inner, after))) {
+            None => escaped.push_str("${"),
+            Some((reference, ..)) if select(&reference) => escaped.push_str("$${"),
+            Some((_, inner, after)) => {
+                escaped += &format!("${{{inner}}}");
+                rest = after;
+            }
+        }
+    }
+    escaped + rest
+}
+
 /// Reads a file, trimming the line ends that editors and secret stores add. A blank file is an error: it usually
 /// results from a failed token renewal.
 fn read_file(path: &Path) -> Result<String, String> {

@@ -57,16 +57,63 @@ fn expanded_url_is_not_shown() {
 #[test]
 fn reference_errors_name_their_cause() {
     for (settings, cause) in [
-        ("command = ['a', '${env:RINGWAY_UNSET}']", "RINGWAY_UNSET is not set"),
+        ("command = 'a'\ncwd = '${env:RINGWAY_UNSET}'", "RINGWAY_UNSET is not set"),
         ("upstream = '${env:RINGWAY_UNSET}'", "RINGWAY_UNSET is not set"),
-        ("command = 'a'\nenv = { A = '${file:absent}' }", "env: A: /absent"),
-        ("command = ['a', '${header:From:-a}']", "only in env"),
+        ("command = 'a'\nenv = { A = '${file:dev/null}' }", "env: A: /dev/null: the file is empty"),
+        ("command = 'a'\ncwd = '${header:From:-a}'", "only in env"),
         ("command = 'a'\ncwd = 'absent'", "no such directory"),
         ("command = 'a'\ncwd = '{state}'", "state = true"),
         ("upstream = 'http://a'\nsandbox = true", "for a command"),
     ] {
         let error = route(settings, &Flags::default()).expect_err(settings);
         assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn reference_without_a_value_stays_text_with_a_warning() {
+    let home = std::env::var("HOME").expect("tests have a home");
+    for (text, cause) in [
+        ("${header:From}", "only in env"),
+        ("${header:From:-s3cret}", "only in env"),
+        ("${env:RINGWAY_UNSET}", "RINGWAY_UNSET is not set"),
+        ("${file:absent}", "/absent does not exist"),
+    ] {
+        let settings = format!("command = ['sh', '{text} ${{env:HOME}} ${text}']");
+        assert_eq!(
+            launch(&settings, &Flags::default(), &Headers::new()).arguments,
+            [format!("{text} {home} {text}")]
+        );
+        let url = format!("upstream = 'http://a/?k={text}'");
+        let upstream = route(&url, &Flags::default()).expect("valid");
+        assert_eq!(*upstream.name(), format!("http://a/?k={text}"));
+
+        for settings in [settings, url] {
+            let text = format!("[[route]]\npath = '/mcp'\n{settings}");
+            let warnings =
+                load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid").warnings;
+            let [warning] = &warnings[..] else { panic!("{warnings:?}") };
+            assert!(
+                warning.starts_with("line 3") && warning.contains(cause) && !warning.contains("s3cret"),
+                "{warning}"
+            );
+        }
+    }
+    let launch =
+        launch("command = 'a'\nenv = { A = '${env:RINGWAY_UNSET}' }", &Flags::default(), &Headers::new());
+    assert_eq!(launch.env["A"], "${env:RINGWAY_UNSET}");
+}
+
+#[test]
+fn reload_fails_if_a_referenced_file_has_disappeared() {
+    let file = std::env::temp_dir().join(format!("ringway-token-{}", std::process::id()));
+    for settings in ["command = ['a', '${file:FILE}']", "upstream = 'http://a/${file:FILE}'"] {
+        let settings = settings.replace("FILE", &file.to_string_lossy());
+        let flags = Flags::default();
+        std::fs::write(&file, "token").expect("writable");
+        route(&settings, &flags).expect("valid");
+        std::fs::remove_file(&file).expect("removable");
+        assert!(route(&settings, &flags).expect_err("no file").contains("ringway-token"));
     }
 }
 

@@ -1,0 +1,63 @@
+//! Keeps references without a value as plain text in `command`, `env` and `upstream`, with a warning. Version 0.2.0 had
+//! no references there, and passed such text on: a shell may expand `${env:NAME}` itself.
+
+use super::private::HiddenResources;
+use super::raw::Location;
+use super::template::{self, Segment, ValueSource};
+use super::upstream::ChildCommand;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+pub(super) struct LiteralReferences {
+    /// Files that an earlier configuration of this node referred to. If such a file disappears, a reload must fail
+    /// instead of replacing a token with plain text.
+    known_files: BTreeSet<PathBuf>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl LiteralReferences {
+    pub(super) fn new(private: &HiddenResources) -> Self {
+        Self { known_files: private.snapshot().files, warnings: Vec::new() }
+    }
+
+    pub(super) fn escape_command(&mut self, command: &mut ChildCommand, place: Option<Location>) {
+        for word in [&mut command.program].into_iter().chain(&mut command.arguments) {
+            *word = self.escape("command", word, &command.base, place);
+        }
+        for value in command.env.values_mut() {
+            *value = self.escape("env", value, &command.base, place);
+        }
+    }
+
+    /// Escapes the references that have no value in `text`, which belongs to the setting `key`.
+    pub(super) fn escape(&mut self, key: &str, text: &str, base: &Path, place: Option<Location>) -> String {
+        template::escape_references(text, base, |reference| {
+            let Some(problem) = self.find_problem(key, reference) else { return false };
+            let place = place.map(|place| format!("{place}: ")).unwrap_or_default();
+            self.warnings.push(format!(
+                "{place}{key}: {problem}, so the reference is passed on as plain text; write $${{...}} if that is meant"
+            ));
+            true
+        })
+    }
+
+    fn find_problem(&self, key: &str, reference: &Segment) -> Option<String> {
+        match reference {
+            Segment::Reference(ValueSource::Header(name), _) if key != "env" => {
+                Some(format!("${{header:{name}}} works only in env"))
+            }
+            Segment::Reference(ValueSource::Env(name), None) if std::env::var_os(name).is_none() => {
+                Some(format!("the environment variable {name} is not set"))
+            }
+            Segment::Reference(ValueSource::File(path), None) if self.has_never_existed(path) => {
+                Some(format!("the file {} does not exist", path.display()))
+            }
+            Segment::Reference(..) | Segment::Text(_) => None,
+        }
+    }
+
+    fn has_never_existed(&self, path: &Path) -> bool {
+        matches!(path.try_exists(), Ok(false))
+            && !std::path::absolute(path).is_ok_and(|path| self.known_files.contains(&path))
+    }
+}
