@@ -103,7 +103,7 @@ impl Bench {
     /// Builds the node if necessary and detects cores and installed programs.
     pub(super) async fn new(size: Size) -> anyhow::Result<Bench> {
         if cfg!(debug_assertions) {
-            progress("debug build: the results are meaningless; use --release");
+            progress("debug build: the results are meaningless; use --profile dist");
         }
         progress("building the node if necessary");
         binaries::ringway().await?;

@@ -1,4 +1,4 @@
-//! Compares Ringway with the installed proxies: `cargo run --release -p bench`. Prints a Markdown report, and saves it
+//! Compares Ringway with the installed proxies: `cargo run --profile dist -p bench`. Prints a Markdown report, and saves it
 //! with JSON and an SVG chart. Exits with 0 whatever the figures are.
 
 use std::path::PathBuf;

@@ -49,7 +49,7 @@ then decides.
 {{- $settings := include "ringway.settings" . | fromJson }}
 {{- $fixed := omit $settings "route" "upstream" "auth" "trusted_proxies" "allowed_origins" "allowed_hosts" "log" "log_format"
       "max_connections" "max_connections_per_client" "max_sessions" "max_buffered_bytes" "new_sessions_per_second"
-      "header_timeout" "body_timeout" "send_timeout" }}
+      "header_timeout" "body_timeout" "send_timeout" "keep_alive_timeout" }}
 {{- hasKey $settings "Error" | ternary .Values.config (toJson $fixed) | sha256sum }}
 {{- end }}
 

@@ -136,12 +136,13 @@ impl<H: Handler> PeerAcceptor<H> {
     }
 }
 
-/// Returns whether the handshake failed because one end rejected the other, as opposed to a network error.
+/// Returns whether TLS at one end rejected the other end. Other errors also occur between members: a dialler may give up,
+/// or continue after a partition with a handshake that this node has already dropped.
 fn is_refusal(error: &ConnectionError) -> bool {
+    let is_tls_alert = |code: TransportErrorCode| (0x100..0x200).contains(&u64::from(code)); // RFC 9000, 20.1
     match error {
-        ConnectionError::TransportError(_) => true,
-        // A dialler that gives up, for example on an overloaded node, closes with this code.
-        ConnectionError::ConnectionClosed(close) => close.error_code != TransportErrorCode::APPLICATION_ERROR,
+        ConnectionError::TransportError(error) => is_tls_alert(error.code),
+        ConnectionError::ConnectionClosed(close) => is_tls_alert(close.error_code),
         ConnectionError::VersionMismatch
         | ConnectionError::ApplicationClosed(_)
         | ConnectionError::Reset
@@ -174,5 +175,8 @@ mod tests {
         let abandoned = handshake_error(1, true).await;
         assert!(matches!(abandoned, ConnectionError::ConnectionClosed(_)), "{abandoned:?}");
         assert!(!is_refusal(&abandoned));
+        for code in [TransportErrorCode::PROTOCOL_VIOLATION, TransportErrorCode::NO_ERROR] {
+            assert!(!is_refusal(&ConnectionError::TransportError(code.into())));
+        }
     }
 }

@@ -2,8 +2,7 @@
 //! request that is larger, chunked, an upgrade or malformed, hyper takes over the connection with the bytes read so
 //! far.
 //!
-//! A request costs one read and usually one write. hyper accounted for a fifth of the cost of a call
-//! (docs/performance.md).
+//! A request costs one read and usually one write.
 
 mod writer;
 

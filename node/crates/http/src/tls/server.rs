@@ -141,8 +141,8 @@ impl CertReloader {
             match self.files.config_from_contents(&contents) {
                 Ok(settings) => {
                     self.current.send_replace(settings);
-                    let files: Vec<_> = self.watched.paths().collect();
-                    tracing::info!(?files, "the TLS certificate was reloaded");
+                    let files = ringway_runtime::join_list(self.watched.paths().map(|path| path.display()));
+                    tracing::info!(files, "the TLS certificate was reloaded");
                 }
                 Err(error) => tracing::error!(
                     %error,

@@ -102,11 +102,11 @@ async fn watch_files(credentials: Weak<Credentials>, files: Vec<std::path::PathB
     loop {
         watched.changed().await;
         let Some(credentials) = credentials.upgrade() else { return };
-        let files: Vec<_> = watched.paths().collect();
+        let files = ringway_runtime::join_list(watched.paths().map(|path| path.display()));
         match LoadedCredentials::read(&credentials.settings, credentials.is_tls) {
             Ok(current) => {
                 *credentials.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(current);
-                tracing::info!(?files, "the headers and certificates for an upstream were reloaded");
+                tracing::info!(files, "the headers and certificates for an upstream were reloaded");
             }
             Err(error) => {
                 tracing::error!(error, "an upstream's new settings can't be used; keeping the previous ones")

@@ -137,7 +137,7 @@ impl Children {
         let starting = async {
             let request = SpawnRequest::for_command(command, name, folder, caller_env)?;
             let child = self.start_guarded(&request).await.map_err(|error| {
-                io::Error::new(error.kind(), format!("can't start {}: {error}", command.program))
+                io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
             })?;
             io::Result::Ok((child, ChildMonitor::new(health.clone(), command, &request.launch)))
         };
