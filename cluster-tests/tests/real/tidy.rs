@@ -13,7 +13,7 @@ const WRAPPED: [(&str, &str); 5] = [
     ("hashring", "proto/src/core/ring.rs"),
     ("h2", "node/crates/upstream/src/http/http_2/"),
     ("cookie", "node/crates/http/src/cookies.rs"),
-    ("tar", "node/crates/state/src/folder/archive.rs"),
+    ("tar", "node/crates/state/src/folder/archive"),
 ];
 
 /// A module by its path in its crate.

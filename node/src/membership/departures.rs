@@ -1,13 +1,19 @@
 //! Tells a node that has left from a node that has died, and reports each departure once.
 
-use crate::cluster::Topology;
+use crate::cluster::{Cluster, Topology};
 use crate::events::{DeathDetection, Event, Events};
 use proto::core::view::View;
 use proto::id::{NodeRef, Tag};
 use proto::wire::EventNotice;
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Longer than the last steps of a drain, in which the node announces its end.
+const DRAIN_END_WAIT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reports each node's departure once, although it is detected in several ways and in any order.
 #[derive(Debug, Default)]
@@ -61,6 +67,39 @@ impl DepartureTracker {
                 DepartureKind::Died(how) => Event::Died { name, how },
             });
         }
+    }
+
+    /// Reports a draining node that is gone before its verdict has arrived. The node may have been killed, or may have
+    /// continued as the incarnation that finishes its drain, which takes a moment to become known.
+    pub(super) fn report_when_known(
+        self: &Arc<Self>,
+        events: &Arc<Events>,
+        cluster: &Arc<Cluster>,
+        node: NodeRef,
+    ) {
+        let Some(name) = cluster.topology().view.by_tag(node.tag).map(|member| member.name.clone()) else {
+            return;
+        };
+        let is_known = self.has_met(node);
+        if !(self.record(node, is_known) && is_known) {
+            return;
+        }
+        let (tracker, events, cluster) = (self.clone(), events.clone(), cluster.clone());
+        tokio::spawn(async move {
+            let has_finished = || {
+                let successor = cluster.topology().view.by_tag(node.tag).map(|member| member.node.inc);
+                tracker.drain_stage(node) == Some(DrainStage::Ended) || successor == Some(node.inc.reborn())
+            };
+            let deadline = Instant::now() + DRAIN_END_WAIT;
+            while !has_finished() && Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
+            events.emit(if has_finished() {
+                Event::Left { name }
+            } else {
+                Event::Died { name, how: DeathDetection::Proven }
+            });
+        });
     }
 
     pub(super) fn has_met(&self, node: NodeRef) -> bool {

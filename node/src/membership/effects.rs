@@ -86,7 +86,7 @@ impl EffectRunner {
                     let now = self.cluster.me();
                     tracing::debug!(%was, %now, heir, lost, "reborn");
                     match self.cluster.phase() {
-                        // A restart within a second of a drain has to skip the incarnation that the drain ended with.
+                        // A starting node has only raised its incarnation above that of its predecessor.
                         Phase::Joining if heir => {}
                         Phase::Joining | Phase::Active => {
                             self.metrics.reborn.inc();
@@ -147,7 +147,11 @@ impl EffectRunner {
             true => self.close_connections(node),
             false => self.peers.disconnect(|other| other == node, |_| false),
         }
-        self.departures.report(&self.events, &self.cluster.topology(), node, end);
+        if matches!(end, DepartureKind::Died(_)) && self.is_leaving(node) {
+            self.departures.report_when_known(&self.events, &self.cluster, node);
+        } else {
+            self.departures.report(&self.events, &self.cluster.topology(), node, end);
+        }
     }
 
     /// Classifies a process exit: the node left cleanly if it was draining and its verdict came first.

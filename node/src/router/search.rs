@@ -161,6 +161,14 @@ impl<'a> OwnerSearch<'a> {
                 Hop::Entry => self.pause().await,
             };
         }
+        // This attempt may have used a caller's server at the node that was tried before, and only that node knows why
+        // the server did not start.
+        if refusal == Refusal::not_run(Reason::UpstreamUnreachable)
+            && let Some(earlier @ Refusal::Undelivered { reason: Reason::NotStarted { .. }, .. }) =
+                self.refused
+        {
+            refusal = earlier;
+        }
         // A session that certainly was not opened at one node may be opened at the next.
         let may_open_elsewhere = matches!(self.request.affinity, Affinity::Open)
             && refusal.is_retryable()

@@ -6,7 +6,6 @@ use super::disk::pack::Pack;
 use super::error::{Result, StateError, run_blocking};
 use super::folder::archive::{self, ExportMetadata};
 use super::folder::scan::Snapshot;
-use super::folder::unpack::unpack;
 use super::folder::working::WorkingFolder;
 use super::holder::PAGE_SIZE;
 use super::states::{OpenMode, States};
@@ -129,7 +128,7 @@ impl UnpackedArchive {
         let store = states.store().clone();
         run_blocking(move || {
             let folder = WorkingFolder::create(&store)?;
-            Ok(Self { details: unpack(archive, folder.path(), len_max)?, folder: Some(folder) })
+            Ok(Self { details: archive::unpack(archive, folder.path(), len_max)?, folder: Some(folder) })
         })
         .await
     }

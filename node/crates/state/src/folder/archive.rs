@@ -1,4 +1,8 @@
-//! Writes a state as a tar archive, for operators and for 0.2.0 nodes.
+//! Converts states to and from tar archives, for operators and for 0.2.0 nodes.
+
+mod unpack;
+
+pub(crate) use unpack::unpack;
 
 use super::restore::ChunkSource;
 use crate::error::Result;
@@ -10,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use tar::{EntryType, Header};
 
-pub(super) const METADATA_FILE: &str = ".ringway-state.json";
+const METADATA_FILE: &str = ".ringway-state.json";
 const WRITE_LEN: usize = 64 * 1024;
 
 /// The label and text that an export includes besides the files.

@@ -5,5 +5,4 @@ pub(super) mod restore;
 pub(super) mod scan;
 #[cfg(test)]
 mod tests;
-pub(super) mod unpack;
 pub(super) mod working;

@@ -1,6 +1,6 @@
+use super::archive::unpack;
 use super::restore::restore;
 use super::scan::Snapshot;
-use super::unpack::unpack;
 use super::{archive, working};
 use crate::disk::pack::Pack;
 use crate::tests::noise;

@@ -1,8 +1,8 @@
 //! Unpacks a tar archive while it arrives, within a size limit.
 
-use super::archive::{ExportMetadata, METADATA_FILE};
-use super::scan::ENTRY_OVERHEAD;
+use super::{ExportMetadata, METADATA_FILE};
 use crate::error::{Result, StateError};
+use crate::folder::scan::ENTRY_OVERHEAD;
 use std::cell::Cell;
 use std::error::Error;
 use std::fs::{self, File, Permissions};
@@ -27,7 +27,7 @@ const COPY_LEN: u64 = 64 * PAGE_LEN as u64;
 
 /// Unpacks an archive into an empty directory, and returns its metadata.
 ///
-/// Sizes count as in a [scan](super::scan): zeros become holes and are free. Fails with [`StateError::TooLarge`] before
+/// Sizes count as in a [scan](crate::folder::scan): zeros become holes and are free. Fails with [`StateError::TooLarge`] before
 /// more than `len_max` bytes are on disk.
 pub(crate) fn unpack(archive: impl Read, dir: &Path, len_max: u64) -> Result<ExportMetadata> {
     let allowance = Cell::new(HEADERS_LEN_MAX);
