@@ -129,9 +129,9 @@ class Session:
         """The SDK keeps quiet about a GET or DELETE that was refused, and about a notification answered 404."""
         if method == "GET" and status == 200:
             self.listening.set()
-        # A stream that ends with its session is asked for again, and that is refused: not an error any more.
-        refused = status >= 400 and not (method == "GET" and (status == 405 or self.closing))
-        if refused:
+        # The SDK reopens its stream and answers the server's requests while its DELETE is in flight.
+        follows_delete = self.closing and (method == "GET" or (method, status) == ("POST", 404))
+        if status >= 400 and not follows_delete and (method, status) != ("GET", 405):
             self.report.fail(f"{self.name}: {method} answered {status}")
 
     async def run(self):
