@@ -39,6 +39,7 @@ use ringway_peer::{
     ControlInbox, Greeting, LifelineEvent, Lifelines, PeerAcceptor, PeerEndpoint, Peers, accept_tcp,
     manage_tunnels,
 };
+use ringway_runtime::boxed;
 use ringway_runtime::budget::BUDGET;
 use ringway_runtime::priority::with_priority;
 use ringway_runtime::sys::open_files;
@@ -71,7 +72,14 @@ const ADMIN_CONNECTIONS_MAX: usize = 256;
 const GOSSIP_INBOX: usize = 1_024;
 
 /// Background tasks that run as long as the node. The first error stops the node.
-type Tasks = JoinSet<anyhow::Result<()>>;
+#[derive(Debug, Default)]
+struct Tasks(JoinSet<anyhow::Result<()>>);
+
+impl Tasks {
+    fn spawn(&mut self, task: impl Future<Output = anyhow::Result<()>> + Send + 'static) {
+        self.0.spawn(boxed(task));
+    }
+}
 
 /// A running node, with all addresses bound and all components started.
 pub(crate) struct Node {
@@ -152,7 +160,7 @@ impl Node {
         let mut sockets = Sockets::bind(&config).await?;
         let me = own_member(&config, &sockets);
         let ready_line = sockets.ready_line(&me.name);
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::default();
         let (metrics, span_export) = start_telemetry(&config, &mut sockets, &me);
         let (events, news) = Events::new(me.name.clone(), metrics.clone());
         let events = Arc::new(events);
@@ -337,7 +345,7 @@ impl Node {
         let (failed, asked) = tokio::select! {
             () = &mut stop => (None, None),
             Some(time) = self.drain_rx.recv() => (None, Some(time)),
-            ended = self.tasks.join_next() => (ended, None),
+            ended = self.tasks.0.join_next() => (ended, None),
         };
         match failed {
             Some(Ok(Err(error))) => return Err(error),

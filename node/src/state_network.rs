@@ -80,7 +80,9 @@ impl Network for StateNetwork {
         self.cluster.request_probe(to); // gets an unresponsive node declared dead, which ends the wait
         if let Some(at) = self.cluster.topology().view.get(to).map(|member| member.peer) {
             let peers = self.peers.clone();
-            tokio::spawn(async move { peers.run_state_stream(to, at, stream, theirs.to, theirs.from).await });
+            ringway_runtime::spawn(async move {
+                peers.run_state_stream(to, at, stream, theirs.to, theirs.from).await
+            });
         }
         ours
     }

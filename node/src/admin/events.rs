@@ -30,7 +30,7 @@ pub(super) fn stream_events(events: &Events, permits: &Arc<Semaphore>, headers: 
     let last_id = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse().ok());
     let (last, mut live) = events.subscribe(last_id);
     let (tx, rx) = mpsc::channel(BUFFERED_EVENTS_MAX);
-    tokio::spawn(async move {
+    ringway_runtime::spawn(async move {
         // Some clients wait for the body's first bytes.
         let _ = tx.send(Bytes::from_static(b": events of this cluster\n\n")).await;
         for event in last {

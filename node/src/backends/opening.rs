@@ -195,7 +195,7 @@ impl Backends {
         check_challenge(&refused.at.0, headers, refused.response.headers());
         for replica in self.backend(route).token_issuers(route, headers, &refused.at.0) {
             let opening = self.clone().open_with_timeout(handshake.clone(), OpeningGuard::new(replica));
-            match timeout_at(deadline, tokio::spawn(with_current(opening))).await {
+            match timeout_at(deadline, ringway_runtime::spawn(with_current(opening))).await {
                 Ok(Ok(Ok(opened))) => return opened,
                 Ok(_) => {}
                 Err(_) => break,

@@ -85,7 +85,7 @@ impl Backends {
     pub(crate) fn spawn_deletes(self: &Arc<Self>, endings: impl IntoIterator<Item = SessionToDelete>) {
         for ending in endings {
             let backends = self.clone();
-            tokio::spawn(async move { backends.delete_session(ending).await });
+            ringway_runtime::spawn(async move { backends.delete_session(ending).await });
         }
     }
 

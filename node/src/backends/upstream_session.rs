@@ -2,10 +2,11 @@
 //! whether or not the client handles cookies.
 
 use super::choice::SessionCountGuard;
-use hyper::header::{HeaderValue, SET_COOKIE};
+use hyper::header::HeaderValue;
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::{Record, StateRef};
 use ringway_http::cookies::Cookies;
+use ringway_http::headers::name;
 use ringway_http::headers::{Headers, SESSION_ID};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
@@ -94,7 +95,7 @@ impl UpstreamSession {
 
     /// Applies a response's `Set-Cookie` headers. Returns whether the record needs an update.
     pub(crate) fn update_cookies(&self, response: &Headers) -> bool {
-        if self.cookies.get().is_none() && !response.contains_key(SET_COOKIE) {
+        if self.cookies.get().is_none() && !response.contains_key(name::SET_COOKIE) {
             return false;
         }
         let cookies = self.cookies.get_or_init(Box::default);

@@ -74,7 +74,7 @@ async fn serve(config: Config, file: Option<WatchedFiles>, flags: Flags) -> anyh
     let mut interrupt = signal(SignalKind::interrupt())?;
     let source = ConfigSource { file, flags, hangups: signal(SignalKind::hangup())? };
     cores::start(config.threads).context("threads for the cores")?;
-    tokio::spawn(memory::release_unused_pages());
+    ringway_runtime::spawn(memory::release_unused_pages());
     let node = tokio::select! {
         node = Node::start(config, source) => node?,
         // Startup may be waiting for the node's own name to resolve.

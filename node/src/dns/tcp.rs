@@ -34,7 +34,7 @@ pub(super) async fn serve(
             oldest.abort();
             let _ = oldest.await;
         }
-        connections.push_back(tokio::spawn(serve_connection(stream, respond.clone())));
+        connections.push_back(ringway_runtime::spawn(serve_connection(stream, respond.clone())));
     }
 }
 

@@ -41,7 +41,7 @@ impl RequestQueue {
 
     fn start_or_enqueue(&self, is_overloaded: bool) -> Option<oneshot::Receiver<()>> {
         let queue = self.0.local();
-        queue.has_task.call_once(|| drop(tokio::spawn(queue.clone().run_rounds())));
+        queue.has_task.call_once(|| drop(ringway_runtime::spawn(queue.clone().run_rounds())));
         queue.update(|round| round.start_or_enqueue(is_overloaded))
     }
 }

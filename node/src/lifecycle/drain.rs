@@ -62,7 +62,7 @@ impl RunningListener {
         run: impl FnOnce(CancellationToken) -> F,
     ) -> Self {
         let stop = CancellationToken::new();
-        Self { task: tokio::spawn(run(stop.clone())), stop }
+        Self { task: ringway_runtime::spawn(run(stop.clone())), stop }
     }
 
     /// Stops accepting, and waits until the last connection has ended.

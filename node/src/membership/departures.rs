@@ -85,7 +85,7 @@ impl DepartureTracker {
             return;
         }
         let (tracker, events, cluster) = (self.clone(), events.clone(), cluster.clone());
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             let has_finished = || {
                 let successor = cluster.topology().view.by_tag(node.tag).map(|member| member.node.inc);
                 tracker.drain_stage(node) == Some(DrainStage::Ended) || successor == Some(node.inc.reborn())

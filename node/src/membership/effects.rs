@@ -108,7 +108,7 @@ impl EffectRunner {
     /// Takes over inherited sessions in a separate task, so that beats are not delayed.
     fn spawn_takeover(&self) {
         let (cluster, sessions, events) = (self.cluster.clone(), self.sessions.clone(), self.events.clone());
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             let tell = |from, sessions| {
                 if sessions > 0 {
                     events.emit(Event::Takeover { from: cluster.name_of(from), sessions });
@@ -126,7 +126,7 @@ impl EffectRunner {
         }
         // A draining node still redirects the requests that are in flight to it.
         let peers = self.peers.clone();
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             tokio::time::sleep(DRAIN_CLOSE_DELAY).await;
             peers.disconnect(|node| node == over, |_| false);
         });

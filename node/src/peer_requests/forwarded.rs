@@ -7,13 +7,13 @@ use crate::router::RouteError;
 use crate::{newer_version, routed_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header;
 use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{self, CodecError, NotHere, NotHereReason, Reason, Refusal, RequestKind, StreamCode};
 use ringway_config::Protocol;
 use ringway_http::body::BodyStream;
 use ringway_http::headers::Headers;
+use ringway_http::headers::name;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
@@ -224,7 +224,7 @@ impl PeerRequests {
         let is_resumable = mcp::is_event_stream(response.headers());
         let (mut head, mut body) = response.into_parts();
         if body.as_full().is_some() {
-            head.headers.remove(header::CONTENT_LENGTH); // the entry node writes its own
+            head.headers.remove(name::CONTENT_LENGTH); // the entry node writes its own
         }
         let Ok(frame) = self.head_frame(head, &mut body, &writer) else {
             call.retain_undelivered(UndeliveredCall::Lost);

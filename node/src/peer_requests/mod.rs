@@ -118,12 +118,12 @@ impl PeerRequests {
         let backends = &self.sessions.backends;
         let (ours, theirs) = FrameLink::pair();
         match stream {
-            StateStream::Store => tokio::spawn(backends.states().holder().clone().serve(ours)),
-            StateStream::Server(route) => tokio::spawn(
+            StateStream::Store => ringway_runtime::spawn(backends.states().holder().clone().serve(ours)),
+            StateStream::Server(route) => ringway_runtime::spawn(
                 backends.hubs().clone().serve(backends.route_path(route).unwrap_or_default(), ours),
             ),
         };
-        tokio::spawn(relay_frames(reader, writer, theirs.to, theirs.from));
+        ringway_runtime::spawn(relay_frames(reader, writer, theirs.to, theirs.from));
     }
 
     fn log_undecodable(&self, error: &FrameError, what: &str) {

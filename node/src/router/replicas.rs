@@ -49,7 +49,7 @@ impl ReplicaLists {
         let mut lists = self.0.locked();
         let list = lists.entry(poller.route).or_insert_with(|| {
             let list = watch::Sender::default();
-            tokio::spawn(poller.run(self.clone(), list.clone()));
+            ringway_runtime::spawn(poller.run(self.clone(), list.clone()));
             list
         });
         list.subscribe()

@@ -53,7 +53,7 @@ pub(super) async fn delete_ended(table: Arc<SessionTable>, gateway: Arc<dyn Gate
             let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let client = client.clone();
             let headers = headers.clone();
-            tokio::spawn(async move {
+            ringway_runtime::spawn(async move {
                 if ended.why == GoneReason::Deleted {
                     client.delete(&member, &headers).await;
                 } else {

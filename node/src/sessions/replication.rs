@@ -53,7 +53,7 @@ impl Replicator {
             for parcel in parcels {
                 let Ok(permit) = permits.clone().acquire_owned().await else { break };
                 let replicator = self.clone();
-                tokio::spawn(async move {
+                ringway_runtime::spawn(async move {
                     replicator.send_parcel(parcel).await;
                     drop(permit);
                 });

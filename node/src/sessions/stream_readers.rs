@@ -274,7 +274,7 @@ pub(super) mod tests {
         let readers = Arc::<StreamReaders>::default();
         let mut first = admit(&readers, Some(SessionStream::Standalone));
         first.await_turn().await.expect("nobody is before it");
-        let over = tokio::spawn(async move { (first.ended().await, first) });
+        let over = ringway_runtime::spawn(async move { (first.ended().await, first) });
         tokio::task::yield_now().await;
         let mut newer = admit(&readers, Some(SessionStream::Standalone));
         let (why, first) = over.await.expect("it does not panic");

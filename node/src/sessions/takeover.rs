@@ -254,7 +254,7 @@ impl Takeover {
         let left = self.table.reincarnate(self.cluster.me(), heir, succession);
         let lost = left.iter().filter(|live| live.route().on_loss == OnLoss::Expire).count();
         let count = LeftBehind { inherited: left.len() - lost, lost };
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             for some in left.chunks(CLOSE_BATCH) {
                 some.iter().for_each(|live| live.close());
                 tokio::task::yield_now().await;

@@ -55,7 +55,7 @@ impl OpenQueue {
                         state.waiting.remove(&displaced);
                     }
                     if !std::mem::replace(&mut state.is_driven, true) {
-                        tokio::spawn(self.clone().drive());
+                        ringway_runtime::spawn(self.clone().drive());
                     }
                     QueuePlace { turns: self.clone(), key, ticket }
                 }

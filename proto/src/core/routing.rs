@@ -82,6 +82,7 @@ pub enum RoutingDecision {
     Refuse(Refusal),
 }
 
+#[inline]
 pub fn decide(target: RoutingTarget<'_>, context: &RoutingContext<'_>) -> RoutingDecision {
     match target {
         RoutingTarget::Open { chosen } => route_new_session(chosen, context),

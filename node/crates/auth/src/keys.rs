@@ -263,7 +263,7 @@ pub(crate) mod tests {
     /// Looks up a key as if for a token that arrives now.
     fn find(keys: &Arc<IssuerKeys>, kid: &'static str) -> impl Future<Output = bool> + use<> {
         let (keys, arrival) = (keys.clone(), keys.known());
-        let task = tokio::spawn(async move {
+        let task = ringway_runtime::spawn(async move {
             let mut known = arrival.clone();
             while known
                 .set
@@ -282,7 +282,7 @@ pub(crate) mod tests {
         let uri = format!("http://{}/jwks", listener.local_addr().expect("bound")).parse().expect("a URL");
         let keys = Arc::new(IssuerKeys::new(&Jwks::Url(uri), None).expect("nothing is read yet"));
         let kept = keys.clone();
-        tokio::spawn(async move { kept.refresh().await });
+        ringway_runtime::spawn(async move { kept.refresh().await });
         (listener, keys)
     }
 

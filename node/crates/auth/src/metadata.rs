@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 const WELL_KNOWN: &str = "/.well-known/oauth-protected-resource";
 
 /// Returns the path of the route whose metadata is at `path`: the part after the well-known prefix, or "/".
+#[inline]
 pub fn resource_path(path: &str) -> Option<&str> {
     match path.strip_prefix(WELL_KNOWN)? {
         "" => Some("/"),

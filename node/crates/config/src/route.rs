@@ -53,6 +53,7 @@ impl Route {
     }
 
     /// Returns this MCP route's endpoint at `path`, ignoring a trailing slash.
+    #[inline]
     pub fn endpoint(&self, path: &str) -> Option<Endpoint> {
         match path {
             _ if !self.speaks_mcp() => None,

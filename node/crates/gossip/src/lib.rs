@@ -79,7 +79,7 @@ impl Gossip {
         let chitchat = handle.chitchat();
         let ended = handle.termination_watcher();
         let watched = members::watch(chitchat.clone(), cluster.clone(), announced.clone(), publish);
-        let watching = tokio::spawn(async move {
+        let watching = ringway_runtime::spawn(async move {
             tokio::select! {
                 () = watched => {}
                 () = limit::watch(chitchat) => {}
@@ -90,8 +90,12 @@ impl Gossip {
                 }
             }
         });
-        let seeding =
-            tokio::spawn(seeds::contact_missing_seeds(handle.clone(), seeds, me.peer, census.clone()));
+        let seeding = ringway_runtime::spawn(seeds::contact_missing_seeds(
+            handle.clone(),
+            seeds,
+            me.peer,
+            census.clone(),
+        ));
         let cluster = cluster.clone();
         Ok(Self { handle, census, cluster, announced, tasks: vec![watching, seeding] })
     }

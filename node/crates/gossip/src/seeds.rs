@@ -56,7 +56,10 @@ impl SeedResolver {
         let names =
             seeds.into_iter().enumerate().filter(|(_, seed)| seed.resolution == SeedResolution::Pending);
         let resolving = names.map(|(at, seed)| {
-            AbortOnDropHandle::new(tokio::spawn(resolve(seed.name, resolution_setter(resolved.clone(), at))))
+            AbortOnDropHandle::new(ringway_runtime::spawn(resolve(
+                seed.name,
+                resolution_setter(resolved.clone(), at),
+            )))
         });
         let _resolving = resolving.collect();
         Self { resolved, _resolving }

@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use hyper::header::{HOST, HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use ringway_runtime::{BoxFuture, boxed};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,34 +18,36 @@ use tokio::net::TcpStream;
 
 /// Sends a request with an absolute URI. Without `tls`, an `https://` server is verified with the system's CAs.
 /// If no connection is made, the error's kind is `NotConnected`.
-pub async fn send(
+pub fn send(
     mut request: Request<BodyStream>,
     tls: Option<&Connector>,
-) -> io::Result<Response<Incoming>> {
-    let uri = std::mem::take(request.uri_mut());
-    let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
-    let host_header = HeaderValue::from_str(authority.as_str().rsplit('@').next().unwrap_or_default());
-    request.headers_mut().insert(HOST, host_header.map_err(io::Error::other)?);
-    // Web application firewalls block requests without a user agent.
-    let agent = HeaderValue::from_static(concat!("ringway/", env!("CARGO_PKG_VERSION")));
-    request.headers_mut().entry(USER_AGENT).or_insert(agent);
-    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    *request.uri_mut() = format!("{}{query}", uri.path()).parse().map_err(io::Error::other)?;
+) -> BoxFuture<'_, io::Result<Response<Incoming>>> {
+    boxed(async move {
+        let uri = std::mem::take(request.uri_mut());
+        let authority = uri.authority().ok_or_else(|| io::Error::other("the URL has no host"))?;
+        let host_header = HeaderValue::from_str(authority.as_str().rsplit('@').next().unwrap_or_default());
+        request.headers_mut().insert(HOST, host_header.map_err(io::Error::other)?);
+        // Web application firewalls block requests without a user agent.
+        let agent = HeaderValue::from_static(concat!("ringway/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(USER_AGENT).or_insert(agent);
+        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        *request.uri_mut() = format!("{}{query}", uri.path()).parse().map_err(io::Error::other)?;
 
-    let (address, is_tls) = server_address(&uri);
-    let stream = match proxy::select(&address, is_tls) {
-        Some(proxy) => proxy.connect(&address).await,
-        None => TcpStream::connect(&address).await,
-    };
-    let stream = stream.map_err(|error| {
-        io::Error::new(io::ErrorKind::NotConnected, with_hint(format!("{address}: {error}"), &uri))
-    })?;
-    if !is_tls {
-        return send_over(stream, request).await;
-    }
-    let tls = tls.cloned().map_or_else(|| Connector::new(&Authorities::system_roots(), None), Ok);
-    let host = authority.host().trim_matches(['[', ']']);
-    send_over(tls.map_err(io::Error::other)?.connect(host, stream, false).await?, request).await
+        let (address, is_tls) = server_address(&uri);
+        let stream = match proxy::select(&address, is_tls) {
+            Some(proxy) => proxy.connect(&address).await,
+            None => TcpStream::connect(&address).await,
+        };
+        let stream = stream.map_err(|error| {
+            io::Error::new(io::ErrorKind::NotConnected, with_hint(format!("{address}: {error}"), &uri))
+        })?;
+        if !is_tls {
+            return send_over(stream, request).await;
+        }
+        let tls = tls.cloned().map_or_else(|| Connector::new(&Authorities::system_roots(), None), Ok);
+        let host = authority.host().trim_matches(['[', ']']);
+        send_over(tls.map_err(io::Error::other)?.connect(host, stream, false).await?, request).await
+    })
 }
 
 /// Like [`send`], but reads the response, whatever its status. `timeout` covers the whole exchange.
@@ -85,6 +88,6 @@ async fn send_over(
 ) -> io::Result<Response<Incoming>> {
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
-    tokio::spawn(connection); // ends with the response
+    ringway_runtime::spawn(connection); // ends with the response
     sender.send_request(request).await.map_err(io::Error::other)
 }

@@ -2,9 +2,10 @@
 //! since the node's `Authenticator` removes them unless they come from a trusted proxy.
 
 use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, FieldValue, Headers, NameSet};
+use crate::headers::name;
 use arrayvec::ArrayString;
 use hyper::Uri;
-use hyper::header::{self, HeaderName};
+use hyper::header::HeaderName;
 use smallvec::SmallVec;
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
@@ -49,11 +50,11 @@ pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
             .retain(|name| ![FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR].iter().any(|own| name == own));
     }
     // Every part below is from a header value, an authority or an address, and so is valid.
-    let own_host = || headers.get(header::HOST).map(FieldValue::as_bytes);
+    let own_host = || headers.get(name::HOST).map(FieldValue::as_bytes);
     let authority = || uri.authority().map(|authority| authority.as_str().as_bytes()); // HTTP/2
     let host = proxy_host.as_ref().map(String::as_bytes).or_else(own_host).or_else(authority);
     let host = host.map(SmallVec::<[u8; 64]>::from_slice);
-    headers.remove(header::HOST);
+    headers.remove(name::HOST);
     if let Some(host) = host {
         headers.append(FORWARDED_HOST, FieldValue::from_valid(&host));
     }
@@ -120,6 +121,7 @@ fn parse_address(value: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper::header;
 
     fn headers(listed: &[(HeaderName, &str)]) -> Headers {
         let listed = listed.iter().map(|(name, value)| (name.clone(), value.parse().expect("plain text")));

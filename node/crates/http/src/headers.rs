@@ -3,10 +3,11 @@
 mod field;
 mod known;
 mod list;
+pub mod name;
 mod store;
 
-pub use field::{AsFieldName, AsFieldValue, FieldName, FieldValue, NotAscii};
-pub use known::NameSet;
+pub use field::{AsFieldName, AsFieldValue, FieldName, FieldValue, NotAscii, ValidName};
+pub use known::{KnownName, NameSet};
 pub use list::Headers;
 
 use hyper::header::{HeaderName, HeaderValue};

@@ -34,6 +34,7 @@ impl Response {
         Self::from_parts(ResponseHead::default(), body)
     }
 
+    #[inline]
     pub fn from_parts(head: ResponseHead, body: BodyStream) -> Self {
         Self(Box::new(ResponseParts { head, body }))
     }

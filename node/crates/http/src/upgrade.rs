@@ -5,9 +5,10 @@
 
 use super::body::{BodyError, BodyStream, NextChunk, poll_body};
 use super::headers::Headers;
+use crate::headers::name;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::header::{self, HeaderValue};
+use hyper::header::HeaderValue;
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::Pin;
@@ -20,14 +21,15 @@ use tokio::sync::{mpsc, oneshot};
 const CHUNK_LEN_MAX: usize = 16 * 1024;
 
 /// Returns whether the `Upgrade` header is present. It is stripped from incoming messages that are not upgrades.
+#[inline]
 pub fn is_upgrade_request(headers: &Headers) -> bool {
-    headers.contains_key(header::UPGRADE)
+    headers.contains_key(name::UPGRADE)
 }
 
 /// Sets the headers that request or accept an upgrade.
 pub fn set_headers(headers: &mut Headers, protocol: HeaderValue) {
-    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(header::UPGRADE, protocol);
+    headers.insert(name::CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(name::UPGRADE, protocol);
 }
 
 /// Creates the body that will carry an upgraded connection's data, and the [`UpgradeLink`] that attaches the connection

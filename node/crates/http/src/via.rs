@@ -2,8 +2,9 @@
 //! the cluster, a request would circulate until connections run out.
 
 use super::headers::Headers;
+use crate::headers::name;
 use hyper::Version;
-use hyper::header::{self, HeaderValue};
+use hyper::header::HeaderValue;
 
 /// A cluster's `Via` entry, precomputed for each HTTP version.
 #[derive(Debug)]
@@ -31,12 +32,12 @@ impl Via {
             Version::HTTP_10 => &self.http_1_0,
             _ => &self.http_1_1,
         };
-        headers.append(header::VIA, line);
+        headers.append(name::VIA, line);
     }
 
     /// Returns whether a request has already passed through this cluster.
     pub fn is_loop(&self, headers: &Headers) -> bool {
-        let lines = headers.get_all(header::VIA).filter_map(|line| line.to_str().ok());
+        let lines = headers.get_all(name::VIA).filter_map(|line| line.to_str().ok());
         let mut entries = lines.flat_map(|line| line.split(','));
         entries.any(|entry| entry.split_ascii_whitespace().nth(1) == Some(&self.pseudonym))
     }
@@ -45,6 +46,7 @@ impl Via {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper::header;
 
     #[test]
     fn detects_own_entry_among_others() {

@@ -7,6 +7,7 @@ use ringway_runtime::{BYTE_ORDER_MARK, strip_bom};
 use std::borrow::Cow;
 
 /// Returns whether the content type is `text/event-stream`.
+#[inline]
 pub fn is_event_stream(headers: &Headers) -> bool {
     const EVENTS: &[u8] = b"text/event-stream";
     let media_type = headers.get("content-type").map(|value| value.as_bytes().trim_ascii_start());

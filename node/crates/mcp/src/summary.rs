@@ -69,6 +69,7 @@ impl MessageSummary {
     }
 
     /// Returns the id's hash if this message is a response.
+    #[inline]
     pub fn response_id(&self) -> Option<IdHash> {
         self.id.as_deref().filter(|_| self.is_response()).map(IdHash::from_json)
     }

@@ -56,7 +56,7 @@ impl Context {
 
     /// Runs a task until it completes or the merger stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(task));
+        ringway_runtime::spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
     /// Returns the headers for requests that no message of the client causes.

@@ -13,7 +13,6 @@ use ringway_http::headers::{
 use ringway_http::response::Response;
 use std::fmt::Debug;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The client's headers that every member gets, besides those of proxies. Any other header may hold a credential.
 const COMMON_HEADERS: [&str; 5] = ["accept-language", "traceparent", "tracestate", "user-agent", "via"];
 
-pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxFuture<T> = ringway_runtime::BoxFuture<'static, T>;
 
 /// The node, as a merger needs it.
 pub trait Gateway: Debug + Send + Sync {

@@ -38,7 +38,7 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(600);
 pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSession>) -> Arc<Member> {
     let resumed = resumed.map(Arc::new);
     let (member, outbox) = Member::new(context, path, resumed.clone().map_or(Link::Opening, Link::Open));
-    tokio::spawn(run(member.clone(), resumed, outbox));
+    ringway_runtime::spawn(run(member.clone(), resumed, outbox));
     member
 }
 

@@ -82,7 +82,8 @@ impl Lifelines {
         held.retain(|node, held| wanted.get(node) == Some(&held.addr));
         for (node, addr) in wanted {
             held.entry(node).or_insert_with(|| {
-                let task = tokio::spawn(maintain(self.bound.clone(), node, addr, self.events.clone()));
+                let task =
+                    ringway_runtime::spawn(maintain(self.bound.clone(), node, addr, self.events.clone()));
                 LifelineTask { addr, _task: AbortOnDropHandle::new(task) }
             });
         }

@@ -76,7 +76,11 @@ impl Peers {
                 forgotten: AtomicBool::new(false),
             });
             // The task ends when the link is forgotten and its queue closes.
-            tokio::spawn(super::gossip::send_queued(self.bound.clone(), Arc::downgrade(&link), queue));
+            ringway_runtime::spawn(super::gossip::send_queued(
+                self.bound.clone(),
+                Arc::downgrade(&link),
+                queue,
+            ));
             link
         });
         link.clone()
@@ -161,7 +165,7 @@ impl PeerLink {
     #[cold]
     fn spawn_dialler(self: &Arc<Self>, bound: &Arc<PeerEndpoint>, lane: Lane) {
         let (link, bound) = (self.clone(), bound.clone());
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             let pool = link.lane(lane);
             let mut first = None;
             while pool.grant_permits(first) {
@@ -194,7 +198,7 @@ impl PeerLink {
         let open = dialled.connection.clone();
         let peer = dialled.proof.peer.clone();
         let credentials = bound.watch_credentials();
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             tokio::select! {
                 _ = open.closed() => {}
                 () = wait_for_revocation(credentials, &peer) => {

@@ -1,7 +1,27 @@
-//! Boxes large futures.
+//! Boxes futures, to keep stack frames and the compiled code small.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use tokio::task::JoinHandle;
+
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Erases the type of a future.
+///
+/// An `async fn` is compiled again, with everything that it awaits, in each crate that awaits it. A function that
+/// returns a [`BoxFuture`] is compiled once, in its own crate.
+pub fn boxed<'a, F: Future + Send + 'a>(future: F) -> BoxFuture<'a, F::Output> {
+    Box::pin(future)
+}
+
+/// Like [`tokio::spawn`], which compiles four copies of its task code for each type of future. Tasks spawned here share
+/// that code, for one more allocation.
+pub fn spawn<F>(task: F) -> JoinHandle<F::Output>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    tokio::spawn(boxed(task))
+}
 
 /// Like `Box::pin(make())`, but allocates first, so that the compiler can construct the future in its box. A new future
 /// is mostly uninitialized, and `Box::pin` would copy all of it from the stack.

@@ -20,7 +20,7 @@ pub mod test_util;
 mod text;
 
 pub use backoff::Backoff;
-pub use boxed::{OutOfLine, out_of_line, pin_in_place};
+pub use boxed::{BoxFuture, OutOfLine, boxed, out_of_line, pin_in_place, spawn};
 pub use client_network::client_network;
 pub use counts::CountMap;
 pub use locked::MutexExt;

@@ -1,5 +1,6 @@
 //! Host name resolution.
 
+use crate::{BoxFuture, boxed};
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::op::Query;
@@ -13,25 +14,27 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 ///
 /// A static build uses only DNS and `/etc/hosts`: for other sources glibc loads the machine's NSS modules, which crash
 /// a program linked with another glibc version.
-pub async fn resolve_addresses(host: &str, port: u16) -> io::Result<BTreeSet<SocketAddr>> {
-    if !cfg!(target_feature = "crt-static") {
-        let found = tokio::net::lookup_host((host, port)).await;
-        return found.map(BTreeSet::from_iter).map_err(|error| {
-            if is_temporary(&error) { io::Error::new(io::ErrorKind::TimedOut, error) } else { error }
-        });
-    }
-    if let Ok(ip) = host.parse::<IpAddr>() {
-        return Ok(BTreeSet::from([SocketAddr::new(ip, port)]));
-    }
-    if let Some(listed) = lookup_hosts_file(host, port) {
-        return Ok(listed);
-    }
-    let found = dns_resolver()?.lookup_ip(parse_name(host)?).await.map_err(|error| {
-        let kind =
-            if error.is_no_records_found() { io::ErrorKind::NotFound } else { io::ErrorKind::TimedOut };
-        io::Error::new(kind, error)
-    })?;
-    Ok(found.iter().map(|ip| SocketAddr::new(ip, port)).collect())
+pub fn resolve_addresses(host: &str, port: u16) -> BoxFuture<'_, io::Result<BTreeSet<SocketAddr>>> {
+    boxed(async move {
+        if !cfg!(target_feature = "crt-static") {
+            let found = tokio::net::lookup_host((host, port)).await;
+            return found.map(BTreeSet::from_iter).map_err(|error| {
+                if is_temporary(&error) { io::Error::new(io::ErrorKind::TimedOut, error) } else { error }
+            });
+        }
+        if let Ok(ip) = host.parse::<IpAddr>() {
+            return Ok(BTreeSet::from([SocketAddr::new(ip, port)]));
+        }
+        if let Some(listed) = lookup_hosts_file(host, port) {
+            return Ok(listed);
+        }
+        let found = dns_resolver()?.lookup_ip(parse_name(host)?).await.map_err(|error| {
+            let kind =
+                if error.is_no_records_found() { io::ErrorKind::NotFound } else { io::ErrorKind::TimedOut };
+            io::Error::new(kind, error)
+        })?;
+        Ok(found.iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    })
 }
 
 /// Resolves `host` from `/etc/hosts` alone. Hickory would try search domains first, and query DNS for a missing address

@@ -37,7 +37,7 @@ impl HolderClient {
     async fn start_request(&self, peer: &StatePeer, request: &StoreRequest) -> Result<FrameLink> {
         let link = if peer.name == self.network().me().name {
             let (ours, theirs) = FrameLink::pair();
-            tokio::spawn(self.0.clone().serve(theirs));
+            ringway_runtime::spawn(self.0.clone().serve(theirs));
             ours
         } else {
             self.network().connect(peer.node, StateStream::Store)

@@ -10,6 +10,7 @@ use proto::core::state::HolderReport;
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateContent, StateHead, StateId, StateStream};
 use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, boxed};
 use ringway_telemetry::{Metrics, OutcomeLabels};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -220,13 +221,15 @@ impl Holder {
     }
 
     /// Serves one request.
-    pub async fn serve(self: Arc<Self>, mut link: FrameLink) {
-        let reply = match self.handle_request(&mut link).await {
-            Ok(reply) => reply,
-            Err(StateError::Fenced) => Reply::Fenced,
-            Err(error) => Reply::Failed(error.to_string()),
-        };
-        let _ = link.send_json(&reply).await;
+    pub fn serve(self: Arc<Self>, mut link: FrameLink) -> BoxFuture<'static, ()> {
+        boxed(async move {
+            let reply = match self.handle_request(&mut link).await {
+                Ok(reply) => reply,
+                Err(StateError::Fenced) => Reply::Fenced,
+                Err(error) => Reply::Failed(error.to_string()),
+            };
+            let _ = link.send_json(&reply).await;
+        })
     }
 
     async fn handle_request(&self, link: &mut FrameLink) -> Result<Reply> {

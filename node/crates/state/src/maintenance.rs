@@ -13,6 +13,7 @@ use proto::core::records::BACKUPS;
 use proto::core::state::{StateSurvey, StoredMetadata};
 use proto::wire::{StateContent, StateHead, StateId, StateVersion};
 use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, boxed};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,26 +49,28 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    pub async fn run(states: Arc<States>) {
-        let mut this = Self { states, members: Vec::new(), schedules: HashMap::new() };
-        let mut next = Instant::now();
-        while !this.states.network().is_draining() {
-            let members = this.states.client.members();
-            if members != this.members {
-                broadcast_ended(&this.states);
-                this.members = members;
-                this.schedules.values_mut().for_each(|seen| seen.due = None);
-                next = Instant::now();
+    pub fn run(states: Arc<States>) -> BoxFuture<'static, ()> {
+        boxed(async move {
+            let mut this = Self { states, members: Vec::new(), schedules: HashMap::new() };
+            let mut next = Instant::now();
+            while !this.states.network().is_draining() {
+                let members = this.states.client.members();
+                if members != this.members {
+                    broadcast_ended(&this.states);
+                    this.members = members;
+                    this.schedules.values_mut().for_each(|seen| seen.due = None);
+                    next = Instant::now();
+                }
+                if next <= Instant::now() {
+                    let due = this.maintain_all().await;
+                    next = due.unwrap_or(next + RETRY_MAX).min(Instant::now() + IDLE_CHECK_INTERVAL);
+                }
+                this.states.holder().is_blank(); // called for its side effect: latches that the cluster was reached
+                let _ = persist_roster(&this.states).await;
+                sleep(TICK).await;
             }
-            if next <= Instant::now() {
-                let due = this.maintain_all().await;
-                next = due.unwrap_or(next + RETRY_MAX).min(Instant::now() + IDLE_CHECK_INTERVAL);
-            }
-            this.states.holder().is_blank(); // called for its side effect: latches that the cluster was reached
-            let _ = persist_roster(&this.states).await;
-            sleep(TICK).await;
-        }
-        handover::run(&this.states).await
+            handover::run(&this.states).await
+        })
     }
 
     /// Maintains the copies that are due, and returns the next due time.
@@ -248,9 +251,9 @@ fn broadcast_ended(states: &States) {
     let ended = states.store().former_roster.ended.clone();
     let client = states.client.clone();
     if !ended.is_empty() {
-        tokio::spawn(
-            async move { client.call_all(client.network().others(), &StoreRequest::Ended(ended)).await },
-        );
+        ringway_runtime::spawn(async move {
+            client.call_all(client.network().others(), &StoreRequest::Ended(ended)).await
+        });
     }
 }
 

@@ -292,7 +292,7 @@ impl Replication {
             head.has_strays = true;
             let is_member = self.client.network().others().iter().any(|peer| peer.name == name);
             let request = StoreRequest::Release { id: self.copy.id, last: head.version };
-            let telling = tokio::spawn(timeout(
+            let telling = ringway_runtime::spawn(timeout(
                 RELEASE_TIMEOUT,
                 send_until_delivered(self.client.clone(), name, request),
             ));

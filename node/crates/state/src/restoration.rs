@@ -43,7 +43,7 @@ impl Restoration {
         }
         let (progress, receiver) = watch::channel(Self::Listing);
         let states = states.clone();
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             wait(&states, &progress).await;
             progress.send_replace(Self::Ended);
         });

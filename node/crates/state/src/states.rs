@@ -12,6 +12,7 @@ use proto::core::state::{OwnershipClaim, StartingPoint, StateSurvey};
 use proto::id::{NodeName, Nonce, Principal};
 use proto::wire::{StateHead, StateId, StateLabel, StateVersion};
 use ringway_config::StatePolicy;
+use ringway_runtime::{BoxFuture, boxed};
 use ringway_runtime::{MutexExt, random};
 use ringway_telemetry::Metrics;
 use std::collections::HashMap;
@@ -126,15 +127,17 @@ impl States {
     }
 
     /// Makes one attempt to open a state. Returns the existing volume if this node already owns it.
-    pub async fn try_open(&self, id: StateId, expect: OpenMode<'_>) -> Result<Arc<Volume>> {
-        let slot = self.slots.locked().entry(id).or_default().clone();
-        let mut slot = slot.lock().await;
-        if let Some(volume) = slot.upgrade() {
-            return Ok(volume);
-        }
-        let volume = Box::pin(self.claim(id, expect)).await?;
-        *slot = Arc::downgrade(&volume);
-        Ok(volume)
+    pub fn try_open<'a>(&'a self, id: StateId, expect: OpenMode<'a>) -> BoxFuture<'a, Result<Arc<Volume>>> {
+        boxed(async move {
+            let slot = self.slots.locked().entry(id).or_default().clone();
+            let mut slot = slot.lock().await;
+            if let Some(volume) = slot.upgrade() {
+                return Ok(volume);
+            }
+            let volume = self.claim(id, expect).await?;
+            *slot = Arc::downgrade(&volume);
+            Ok(volume)
+        })
     }
 
     /// Waits until this node no longer owns the state.

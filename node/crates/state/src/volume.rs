@@ -8,6 +8,7 @@ use super::holder::Ownership;
 use super::replication::{Replication, VersionContent};
 use super::transfer::{self, StoreRequest};
 use proto::wire::{Manifest, StateHead, StateId};
+use ringway_runtime::{BoxFuture, boxed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -123,34 +124,39 @@ impl Draft {
     }
 
     /// Saves `manifest` and the head. If neither has changed, only checks that this node is still the owner.
-    pub async fn save(&mut self, manifest: Manifest) -> Result<()> {
-        let former = self.content.clone();
-        if former.as_ref().is_some_and(|former| former.manifest == manifest) {
-            return match self.is_saved() {
-                true => self.replication.check_ownership(self.head.version.term).await,
-                false => self.commit(VersionContent { complete: former, new_chunks: Vec::new() }).await,
-            };
-        }
-        let before = former.as_ref().map(|former| former.manifest.clone()).unwrap_or_default();
-        let has_changed = (&before.files, &before.text) != (&manifest.files, &manifest.text);
-        let copy = self.copy.clone();
-        let payload = run_blocking(move || {
-            let complete = copy.with_pack(|pack| chunks::write_manifest(pack, manifest))?;
-            let is_new = |hash: &_| former.as_ref().is_none_or(|former| !former.chunks.contains(hash));
-            let new: Vec<_> =
-                complete.chunks.iter().copied().filter(is_new).take(INLINE_CHUNKS_MAX).collect();
-            Ok(VersionContent { new_chunks: transfer::read(&copy, &new)?, complete: Some(complete.into()) })
+    pub fn save(&mut self, manifest: Manifest) -> BoxFuture<'_, Result<()>> {
+        boxed(async move {
+            let former = self.content.clone();
+            if former.as_ref().is_some_and(|former| former.manifest == manifest) {
+                return match self.is_saved() {
+                    true => self.replication.check_ownership(self.head.version.term).await,
+                    false => self.commit(VersionContent { complete: former, new_chunks: Vec::new() }).await,
+                };
+            }
+            let before = former.as_ref().map(|former| former.manifest.clone()).unwrap_or_default();
+            let has_changed = (&before.files, &before.text) != (&manifest.files, &manifest.text);
+            let copy = self.copy.clone();
+            let payload = run_blocking(move || {
+                let complete = copy.with_pack(|pack| chunks::write_manifest(pack, manifest))?;
+                let is_new = |hash: &_| former.as_ref().is_none_or(|former| !former.chunks.contains(hash));
+                let new: Vec<_> =
+                    complete.chunks.iter().copied().filter(is_new).take(INLINE_CHUNKS_MAX).collect();
+                Ok(VersionContent {
+                    new_chunks: transfer::read(&copy, &new)?,
+                    complete: Some(complete.into()),
+                })
+            })
+            .await?;
+            if has_changed {
+                self.head.changes += 1;
+                self.head.saved_s = unix_time().as_secs();
+            }
+            self.commit(payload).await?;
+            if has_changed {
+                self.client.0.count_outcome("saved");
+            }
+            Ok(())
         })
-        .await?;
-        if has_changed {
-            self.head.changes += 1;
-            self.head.saved_s = unix_time().as_secs();
-        }
-        self.commit(payload).await?;
-        if has_changed {
-            self.client.0.count_outcome("saved");
-        }
-        Ok(())
     }
 
     pub async fn delete(&mut self) -> Result<()> {
@@ -217,6 +223,6 @@ impl Draft {
         let mut others = client.network().others();
         others.retain(|peer| !self.head.holders.contains(&peer.name) && !self.replication.is_filling(peer));
         let request = StoreRequest::Announce { id: self.copy.id, head: self.head.clone() };
-        tokio::spawn(async move { client.call_all(others, &request).await });
+        ringway_runtime::spawn(async move { client.call_all(others, &request).await });
     }
 }

@@ -88,7 +88,7 @@ pub fn span_export(collector: Option<Collector>, node: &str) -> Option<(SpanQueu
     let exporter = exporter.inspect_err(|error| tracing::warn!("traces are not exported: {error:#}")).ok()?;
     let (queue, spans) = SpanQueue::new(batch_option("MAX_QUEUE_SIZE", QUEUE_LEN) as usize);
     let (running, stopped) = watch::channel(());
-    let task = tokio::spawn(export(exporter, spans, queue.counts.clone(), stopped));
+    let task = ringway_runtime::spawn(export(exporter, spans, queue.counts.clone(), stopped));
     Some((queue, SpanExport { running, task }))
 }
 

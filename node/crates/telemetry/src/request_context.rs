@@ -124,6 +124,7 @@ fn update(what: impl FnOnce(&mut RequestFields)) {
     let _ = CURRENT.try_with(|context| what(&mut context.known.locked()));
 }
 
+#[inline]
 pub fn set_route(route: &Arc<Route>) {
     update(|known| known.route = Some(route.clone()));
 }
@@ -146,6 +147,7 @@ pub fn set_message(body: &Bytes) {
 }
 
 /// Drops a message that counts against the memory budget, since its response may stay open for hours.
+#[inline]
 pub fn release_message() {
     update(|known| {
         if known.message.len() > UNCOUNTED_LEN_MAX {
@@ -155,6 +157,7 @@ pub fn release_message() {
 }
 
 /// Records the upstream that the current request is sent to.
+#[inline]
 pub fn set_upstream(upstream: Arc<str>) {
     update(|known| known.upstream = Some(upstream));
 }

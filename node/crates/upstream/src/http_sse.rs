@@ -39,7 +39,7 @@ pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe
     let speaking = SseSender::new(replica, endpoint, headers, cookies, replies.clone());
     let (to, messages) = mpsc::channel(CHANNEL_CAPACITY);
     let (output, from) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::spawn(async move {
+    ringway_runtime::spawn(async move {
         // The session ends with either direction. Dropping the stream notifies the server.
         tokio::select! {
             () = listening.forward_messages(&output, &replies) => {}

@@ -29,7 +29,7 @@ pub use reachability::LastError;
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
 pub use replicas::Replicas;
 use request::UpstreamRequest;
-use ringway_runtime::out_of_line;
+use ringway_runtime::{BoxFuture, out_of_line, pin_in_place};
 pub use stdio::guardian::run as run_guardian;
 pub use stdio::lines;
 
@@ -118,13 +118,19 @@ impl Upstreams {
     ) -> Result<Response, Refusal> {
         match (&replica.upstream, replica.http()) {
             (Upstream::Http(_), Some(http)) => http.send(request).await,
-            (Upstream::Stdio(command), _) => {
-                out_of_line(|| self.send_to_child(replica, command, request)).await
-            }
-            (Upstream::Merged, _) => out_of_line(|| self.send_to_merger(request)).await,
-            (Upstream::Http(_) | Upstream::HttpSse(_), _) => {
-                out_of_line(|| self.send_by_sse(replica, request)).await
-            }
+            _ => self.send_bridged(replica, request).await,
+        }
+    }
+
+    fn send_bridged<'a>(
+        &'a self,
+        replica: &'a Arc<Replica>,
+        request: UpstreamRequest<'a>,
+    ) -> BoxFuture<'a, Result<Response, Refusal>> {
+        match &replica.upstream {
+            Upstream::Stdio(command) => pin_in_place(|| self.send_to_child(replica, command, request)),
+            Upstream::Merged => pin_in_place(|| self.send_to_merger(request)),
+            Upstream::Http(_) | Upstream::HttpSse(_) => pin_in_place(|| self.send_by_sse(replica, request)),
         }
     }
 
@@ -139,7 +145,7 @@ impl Upstreams {
         let open = http_sse::open(replica.clone(), request.headers.clone());
         let start =
             StartOptions { open, timeout: SSE_START_TIMEOUT, outlives_client: false, is_cpu_heavy: || false };
-        self.bridges.exchange(start, request).await
+        out_of_line(|| self.bridges.exchange(start, request)).await
     }
 
     async fn send_to_child(

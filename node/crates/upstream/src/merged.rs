@@ -46,7 +46,7 @@ fn open(client: Client, members: &[MemberSession]) -> Pipe {
     let (mut merger, from) = Merger::new(client, members);
     let state = PipeState::Merged(merger.ledger());
     let (to, mut messages) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::spawn(async move {
+    ringway_runtime::spawn(async move {
         loop {
             let message = tokio::select! {
                 message = messages.recv() => message,

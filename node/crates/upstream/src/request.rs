@@ -1,9 +1,10 @@
 //! A request to an upstream, and the removal of hop-by-hop headers.
 
-use hyper::{Method, header};
+use hyper::Method;
 use proto::id::Principal;
 use proto::wire::{MemberSession, StateRef};
 use ringway_config::Route;
+use ringway_http::headers::name;
 use ringway_http::headers::{Headers, NameSet};
 use ringway_http::payload::RequestBody;
 use std::net::IpAddr;
@@ -27,7 +28,7 @@ pub fn strip_hop_by_hop(headers: &mut Headers) {
     if !headers.contains_any(&HOP_BY_HOP) {
         return;
     }
-    let lists = headers.get_all(header::CONNECTION).filter_map(|value| value.to_str().ok());
+    let lists = headers.get_all(name::CONNECTION).filter_map(|value| value.to_str().ok());
     let names = lists.flat_map(|list| list.split(',')).map(str::trim);
     // Most lists hold only `keep-alive`, which is removed anyway.
     let names = names.filter(|name| !name.eq_ignore_ascii_case("keep-alive"));

@@ -62,7 +62,7 @@ impl SessionSupportCache {
                         probe(open, time_max).await.unwrap_or(SessionSupport::Unknown),
                     );
                 };
-                known.probe = Some(AbortOnDropHandle::new(tokio::spawn(probing)));
+                known.probe = Some(AbortOnDropHandle::new(ringway_runtime::spawn(probing)));
             }
             known.support.subscribe()
         });

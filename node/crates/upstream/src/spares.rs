@@ -48,7 +48,7 @@ impl Spares {
                 let taken = Notify::new();
                 let cancelled = CancellationToken::new();
                 let pool = Arc::new(SparePool { route, command, ready, taken, cancelled });
-                tokio::spawn(pool.clone().replenish(launcher.clone()));
+                ringway_runtime::spawn(pool.clone().replenish(launcher.clone()));
                 pool
             });
             all.push(pool);

@@ -4,8 +4,8 @@ use super::rejection::Rejection;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use hyper::header;
 use ringway_http::headers::Headers;
+use ringway_http::headers::name;
 use ringway_http::request::IncomingBody;
 use ringway_mcp::{BodyFormat, MessageBuffer};
 use ringway_runtime::budget::{BUDGET, BudgetPriority, pace};
@@ -74,7 +74,7 @@ async fn collect(
 /// Drops a rejected body. A client that is still sending would see a reset instead of the response.
 pub(super) async fn discard(headers: &Headers, body: IncomingBody) {
     // A client that waits for 100 Continue sends nothing.
-    if !headers.contains_key(header::EXPECT) {
+    if !headers.contains_key(name::EXPECT) {
         drain(body).await;
     }
 }

@@ -4,8 +4,8 @@
 //! The check is on if the node listens on loopback. Other nodes are called by public names, which a sidecar may forward
 //! over loopback, so they check only if `allowed_hosts` is set.
 
-use hyper::header;
 use hyper::http::uri::Authority;
+use ringway_http::headers::name;
 use ringway_http::request::Request;
 use std::net::{IpAddr, SocketAddr};
 
@@ -46,7 +46,7 @@ impl AllowedHosts {
         }
         match request.uri.authority() {
             Some(authority) => self.is_allowed_host(authority),
-            None => match request.headers.get(header::HOST) {
+            None => match request.headers.get(name::HOST) {
                 // Browsers always send `Host`.
                 None => true,
                 Some(host) if self.common.iter().any(|common| host == common) => true,
@@ -72,6 +72,7 @@ impl AllowedHosts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper::header;
     use hyper::header::HeaderValue;
     use hyper::{Method, Uri};
     use ringway_http::headers::Headers;

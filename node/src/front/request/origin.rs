@@ -5,6 +5,7 @@ use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{StatusCode, Uri};
 use ringway_http::body::full;
 use ringway_http::headers::Headers;
+use ringway_http::headers::name;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
 
@@ -21,7 +22,7 @@ const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("7200");
 /// Returns whether the request has no `Origin`, or a loopback or configured one. Over TLS a page of the same host is
 /// allowed too. Without TLS, `Host` proves nothing: in a rebinding attack it names the attacker, like the origin.
 pub(crate) fn is_allowed(request: &Request, allowed: &[String], is_tls: bool) -> bool {
-    let mut origins = request.headers.get_all(header::ORIGIN);
+    let mut origins = request.headers.get_all(name::ORIGIN);
     origins.all(|origin| {
         origin.to_str().is_ok_and(|origin| {
             is_loopback(origin)
@@ -33,14 +34,14 @@ pub(crate) fn is_allowed(request: &Request, allowed: &[String], is_tls: bool) ->
 
 /// Returns whether the request was sent to the host `own`.
 fn is_sent_to(request: &Request, own: &str) -> bool {
-    let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = request.headers.get(name::HOST).and_then(|host| host.to_str().ok());
     let host = request.uri.authority().map(|authority| authority.as_str()).or(host); // HTTP/2 has no Host
     host.is_some_and(|host| host.eq_ignore_ascii_case(own))
 }
 
 /// Returns the response to a CORS preflight, or `None` for other requests.
 pub(in crate::front) fn preflight(headers: &Headers, methods: &'static str) -> Option<Response> {
-    headers.get(header::ORIGIN)?;
+    headers.get(name::ORIGIN)?;
     headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?;
     let mut response = Response::new(full(""));
     *response.status_mut() = StatusCode::NO_CONTENT;

@@ -14,13 +14,14 @@ use crate::{newer_version, routed_request};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
-use hyper::header::{self, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::{Method, Uri, Version};
 use proto::core::view::Phase;
 use proto::wire::{Caller, GoneReason, Reason, RequestKind};
 use ringway_auth::caller::CallerIdentity;
 use ringway_config::{Endpoint, Route};
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
+use ringway_http::headers::name;
 use ringway_http::headers::{Headers, REPLICA, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::request::{HEAD_LEN_MAX, IncomingBody, Request};
@@ -91,7 +92,7 @@ fn check_method(request: &Request, allowed_methods: &'static str) -> Result<(), 
 
 /// Requires exactly one `Host` in HTTP/1.1, so that all recipients agree on it (RFC 9112, 3.2).
 fn check_host(request: &Request) -> Result<(), Rejection> {
-    let mut hosts = request.headers.get_all(header::HOST);
+    let mut hosts = request.headers.get_all(name::HOST);
     let is_one = hosts.next().is_some() && hosts.next().is_none();
     if request.version == Version::HTTP_11 && !is_one { Err(Rejection::BadHostCount) } else { Ok(()) }
 }
@@ -179,7 +180,7 @@ impl Front {
             body,
         };
         if !is_mcp {
-            headers.remove(header::EXPECT);
+            headers.remove(name::EXPECT);
             guard.mark_complete().map_err(Rejection::ConnectionLimit)?; // the body is streamed
             let affinity = routed_request::keyed_affinity(route, &target, &headers, Caller::Anyone);
             let (body, client) = plain_payload(wish, &mut headers, body);
@@ -202,8 +203,8 @@ impl Front {
                 }
                 read => read,
             }?;
-        headers.remove(header::EXPECT);
-        headers.remove(header::CONTENT_LENGTH); // whoever sends a buffered body writes its length
+        headers.remove(name::EXPECT);
+        headers.remove(name::CONTENT_LENGTH); // whoever sends a buffered body writes its length
         guard.mark_complete().map_err(Rejection::ConnectionLimit)?;
         let (message, intent) = parse(&headers, &body, method == Method::POST && endpoint.is_some())?;
         if message.is_some() {

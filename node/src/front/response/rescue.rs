@@ -15,10 +15,11 @@ use crate::router::RouteError;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
-use hyper::{Method, StatusCode, header};
+use hyper::{Method, StatusCode};
 use proto::core::routing::Hop;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_http::body::{BodyError, BodyStream, full, with_prefix};
+use ringway_http::headers::name;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -111,7 +112,7 @@ impl Front {
         calls: &Calls,
     ) -> Response {
         let (mut head, mut body) = response.into_parts();
-        head.headers.remove(header::CONTENT_LENGTH); // an error event may be added
+        head.headers.remove(name::CONTENT_LENGTH); // an error event may be added
         let role = match calls {
             Calls::None => StreamRole::Standalone,
             Calls::One(_) | Calls::Many(_) if request.kind == RequestKind::Listens => {

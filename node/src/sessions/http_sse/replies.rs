@@ -71,7 +71,7 @@ impl ResponseRelay {
         };
         if settled.is_ok() {
             // In the background, so that the call completes at once.
-            tokio::spawn(async move {
+            ringway_runtime::spawn(async move {
                 tokio::time::sleep(IN_TRANSIT_GRACE).await;
                 drop(in_use);
             });

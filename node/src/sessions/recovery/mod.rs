@@ -74,7 +74,7 @@ impl SessionRecovery {
             repairs.running.take_if(|running| running.is_finished()); // its result is stale
             let running = repairs.running.get_or_insert_with(|| {
                 let run = RepairRun::new(self, live, record, request);
-                tokio::spawn(with_current(run.repair(cause, is_new)))
+                ringway_runtime::spawn(with_current(run.repair(cause, is_new)))
             });
             let repaired = running.await.unwrap_or_else(|_| with(RepairOutcome::Unavailable));
             repairs.running = None;

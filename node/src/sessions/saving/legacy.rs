@@ -119,7 +119,7 @@ impl LegacyState {
         let fetching = record.folder_copy().filter(|_| record.has_legacy_state()).map(|about| {
             let legacy = self.clone();
             let wanted = FetchFolder { nonce: record.nonce, version: about.version };
-            tokio::spawn(async move { legacy.fetch(wanted).await })
+            ringway_runtime::spawn(async move { legacy.fetch(wanted).await })
         });
         async move {
             let Some(fetching) = fetching else { return true };

@@ -192,7 +192,7 @@ impl StateSaver {
     /// Stops the servers of a draining node's idle sessions, so that the sessions can be handed over.
     pub(in crate::sessions) fn stop_idle_servers(self: &Arc<Self>) {
         for live in self.table.mark_leaving() {
-            tokio::spawn(self.clone().prepare_handover(live));
+            ringway_runtime::spawn(self.clone().prepare_handover(live));
         }
     }
 

@@ -14,6 +14,7 @@ use proto::core::routing::OnLoss;
 use proto::id::Nonce;
 use proto::wire::{Ms, SessionOrigin};
 use ringway_config::Route;
+use ringway_http::headers::name;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION};
 use ringway_mcp as mcp;
 use ringway_runtime::{MutexExt, clock};
@@ -173,7 +174,7 @@ impl LiveSession {
     }
 
     pub(in crate::sessions) fn record_credentials(&self, headers: &Headers) {
-        let Some(shown) = headers.get(AUTHORIZATION) else { return };
+        let Some(shown) = headers.get(name::AUTHORIZATION) else { return };
         let known = self.credentials.get_or_init(|| Box::new(Mutex::new(shown.to_value())));
         let mut known = known.locked();
         if *shown != *known {

@@ -78,6 +78,7 @@ impl RecordStore {
         self.me
     }
 
+    #[inline]
     pub fn holding(&self, nonce: Nonce) -> SessionHolding {
         if self.owned.contains_key(&nonce) {
             return SessionHolding::Live;

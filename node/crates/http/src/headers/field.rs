@@ -1,5 +1,6 @@
 //! Borrowed header names and values.
 
+use super::known::KnownName;
 use hyper::header::{HeaderName, HeaderValue};
 use ref_cast::{RefCastCustom, ref_cast_custom};
 use std::fmt;
@@ -155,6 +156,13 @@ impl AsFieldName for HeaderName {
     }
 }
 
+impl AsFieldName for KnownName {
+    #[inline(always)]
+    fn as_field_name(&self) -> &str {
+        self.as_str()
+    }
+}
+
 impl AsFieldName for str {
     #[inline(always)]
     fn as_field_name(&self) -> &str {
@@ -168,3 +176,10 @@ impl<T: AsFieldName + ?Sized> AsFieldName for &T {
         T::as_field_name(self)
     }
 }
+
+/// A header name that may be written.
+pub trait ValidName: AsFieldName {}
+
+impl ValidName for HeaderName {}
+impl ValidName for KnownName {}
+impl<T: ValidName> ValidName for &T {}

@@ -156,6 +156,21 @@ impl NameId {
     }
 }
 
+/// A header name that is listed in this module, looked up at compile time.
+#[derive(Clone, Copy, Debug)]
+pub struct KnownName(pub(super) NameId);
+
+impl KnownName {
+    pub(super) const fn new(name: &str) -> Self {
+        Self(NameId::of_known(name))
+    }
+
+    #[inline(always)]
+    pub(super) const fn as_str(self) -> &'static str {
+        NAMES[self.0.0 as usize]
+    }
+}
+
 /// A constant set of header names, each of which must be listed in this module.
 #[derive(Clone, Copy, Debug)]
 pub struct NameSet(pub(super) u64);

@@ -1,11 +1,10 @@
 //! The header list.
 
-use super::field::{AsFieldName, AsFieldValue, FieldName, FieldValue};
+use super::field::{AsFieldName, AsFieldValue, FieldName, FieldValue, ValidName};
 use super::known::{NameId, NameSet};
 use super::store::{Entry, Store};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
-use std::borrow::Borrow;
 use std::fmt;
 
 /// The length of a header line without its value, for the longest known name.
@@ -61,6 +60,7 @@ impl Headers {
     }
 
     /// Returns whether the names and values together exceed `len_max` bytes.
+    #[inline]
     pub fn is_longer_than(&self, len_max: usize) -> bool {
         let len = || self.iter().map(|(name, value)| name.as_bytes().len() + value.len()).sum::<usize>();
         self.written_len_max() > len_max && len() > len_max
@@ -77,6 +77,7 @@ impl Headers {
         }
     }
 
+    #[inline]
     fn get_known(&self, id: NameId) -> Option<&FieldValue> {
         self.0.entries().find(|entry| entry.id() == id).map(Entry::value)
     }
@@ -117,8 +118,8 @@ impl Headers {
 
     /// Replaces all values for `name`.
     #[inline(always)]
-    pub fn insert(&mut self, name: impl Borrow<HeaderName>, value: impl AsFieldValue) {
-        self.remove(name.borrow());
+    pub fn insert(&mut self, name: impl ValidName, value: impl AsFieldValue) {
+        self.remove(&name);
         self.append(name, value);
     }
 
@@ -130,8 +131,8 @@ impl Headers {
 
     /// Adds a header, keeping existing values for `name`.
     #[inline(always)]
-    pub fn append(&mut self, name: impl Borrow<HeaderName>, value: impl AsFieldValue) {
-        let name = name.borrow().as_str().as_bytes();
+    pub fn append(&mut self, name: impl ValidName, value: impl AsFieldValue) {
+        let name = name.as_field_name().as_bytes();
         self.push(NameId::of(name), name, value.as_field_value(), value.is_sensitive());
     }
 
@@ -187,6 +188,7 @@ impl Headers {
     }
 
     /// Returns an upper bound of the bytes that [`write`](Self::write) appends.
+    #[inline]
     pub fn written_len_max(&self) -> usize {
         self.0.text().len() + self.len() * LINE_OVERHEAD + 2
     }

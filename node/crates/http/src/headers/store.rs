@@ -189,6 +189,7 @@ impl Store {
     }
 
     /// Removes the headers with a known name, faster than [`retain`](Self::retain).
+    #[inline]
     pub(super) fn remove_known(&mut self, id: NameId) {
         let records = self.buffer[..self.index_len as usize].as_chunks_mut::<RECORD_LEN>().0;
         let first = records.iter().take_while(|record| record[0] != id.0).count();

@@ -283,7 +283,7 @@ impl BridgedSessions {
         let (session, conversation) = BridgedSession::start(tag, pipe);
         self.0.locked().insert(id.clone(), session.clone());
         let (sessions, key) = (self.clone(), id.clone());
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             conversation.await;
             sessions.end(&key);
         });

@@ -79,7 +79,7 @@ impl DetachedStarts {
         };
         let (started, response) = match earlier.filter(|(started, _)| !started.session.has_ended()) {
             Some(answered) => answered,
-            None => self.wait(owner, tokio::spawn(start), timeout).await?,
+            None => self.wait(owner, ringway_runtime::spawn(start), timeout).await?,
         };
         Ok((started, modern::restore_ids(&response, &names).concat().into()))
     }

@@ -129,7 +129,7 @@ impl Hub {
         joins.close();
         let late = std::iter::from_fn(|| joins.try_recv().ok());
         for link in self.members.into_values().map(|member| member.link).chain(late) {
-            tokio::spawn(async move { link.send(Bytes::new()).await });
+            ringway_runtime::spawn(async move { link.send(Bytes::new()).await });
         }
     }
 

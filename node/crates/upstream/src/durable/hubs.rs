@@ -7,6 +7,7 @@ use crate::stdio::CommandHealth;
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel, StateStream};
 use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::{FrameLink, Network, OpenMode, StateError, caller_state_id, retry_delay};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -90,7 +91,7 @@ impl Hubs {
                 }
                 None => {
                     let (ours, theirs) = FrameLink::pair();
-                    tokio::spawn(self.clone().serve(launch.route.clone(), theirs));
+                    ringway_runtime::spawn(self.clone().serve(launch.route.clone(), theirs));
                     ours
                 }
             };
@@ -115,30 +116,32 @@ impl Hubs {
     }
 
     /// Handles a [`JoinRequest`], starting a hub if needed.
-    pub async fn serve(self: Arc<Self>, route: String, mut link: FrameLink) {
-        let Ok(mut join) = link.receive_json::<JoinRequest>().await else { return };
-        let Some(command) = self.launcher.command(&route) else { return };
-        let slot = self.slot(caller_state_id(&route, join.caller));
-        let mut running = slot.lock().await;
-        running.take_if(|running| running.joins.is_closed());
-        let launch = LaunchSpec { route, command, env: join.profile.env.clone() };
-        if let Some(running) = &*running {
-            join.profile = running.profile.merged_with(&join.profile);
-        }
-        let started = match &*running {
-            Some(running) if running.profile == join.profile => Ok(()),
-            Some(_) if join.is_passive => {
-                Err(JoinError::Failed("the server is in use by an incompatible client".to_owned()))
+    pub fn serve(self: Arc<Self>, route: String, mut link: FrameLink) -> BoxFuture<'static, ()> {
+        boxed(async move {
+            let Ok(mut join) = link.receive_json::<JoinRequest>().await else { return };
+            let Some(command) = self.launcher.command(&route) else { return };
+            let slot = self.slot(caller_state_id(&route, join.caller));
+            let mut running = slot.lock().await;
+            running.take_if(|running| running.joins.is_closed());
+            let launch = LaunchSpec { route, command, env: join.profile.env.clone() };
+            if let Some(running) = &*running {
+                join.profile = running.profile.merged_with(&join.profile);
             }
-            _ if link.to.is_closed() => return,
-            _ => self.start(&launch, join, &slot, &mut running).await,
-        };
-        let _ = link.send_json(&started).await;
-        if let (Ok(()), Some(running)) = (started, &*running)
-            && let Err(mpsc::error::SendError(link)) = running.joins.send(link)
-        {
-            let _ = link.send("").await; // the hub has just closed
-        }
+            let started = match &*running {
+                Some(running) if running.profile == join.profile => Ok(()),
+                Some(_) if join.is_passive => {
+                    Err(JoinError::Failed("the server is in use by an incompatible client".to_owned()))
+                }
+                _ if link.to.is_closed() => return,
+                _ => self.start(&launch, join, &slot, &mut running).await,
+            };
+            let _ = link.send_json(&started).await;
+            if let (Ok(()), Some(running)) = (started, &*running)
+                && let Err(mpsc::error::SendError(link)) = running.joins.send(link)
+            {
+                let _ = link.send("").await; // the hub has just closed
+            }
+        })
     }
 
     fn slot(&self, id: StateId) -> Arc<HubSlot> {
@@ -174,7 +177,7 @@ impl Hubs {
             launch.command.start_timeout,
         );
         let closing = self.clone().close_on_drain(id, slot.clone());
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             tokio::select! { () = hub => {} () = closing => {} }
         });
         Ok(())

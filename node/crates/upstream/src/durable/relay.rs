@@ -41,7 +41,7 @@ pub(crate) fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal) -> P
         settings: BTreeMap::new(),
         pending: Vec::new(),
     };
-    tokio::spawn(async move {
+    ringway_runtime::spawn(async move {
         tokio::select! { _ = Box::pin(relay.run()) => {} () = output.closed() => {} }
     });
     Pipe::new(to, from)

@@ -10,10 +10,11 @@ use super::framing::{Framing, HEAD_LEN_MAX, is_persistent, malformed_error, need
 use super::pool::{Pool, Reusable, SendFailure};
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
-use hyper::{Method, StatusCode, header};
+use hyper::{Method, StatusCode};
 use ringway_config::HttpVersion;
 use ringway_http::body::{BodyError, IntoBodyStream, full};
 use ringway_http::headers;
+use ringway_http::headers::name;
 use ringway_http::headers::{FieldValue, Headers};
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::read_more::poll_read_more;
@@ -135,10 +136,10 @@ async fn exchange(
     };
     if matches!(framing, Framing::Chunked(_) | Framing::UntilClosed) {
         // With another framing, the length is invalid and must not be forwarded (RFC 9112, 6.3).
-        head.headers.remove(header::CONTENT_LENGTH);
+        head.headers.remove(name::CONTENT_LENGTH);
     }
     let is_reusable =
-        is_persistent(head.version, head.headers.get_all(header::CONNECTION).map(FieldValue::as_bytes));
+        is_persistent(head.version, head.headers.get_all(name::CONNECTION).map(FieldValue::as_bytes));
     let body = match framing {
         // The whole body arrived with the head.
         Framing::Length(len) if len <= buffer.len() as u64 => {
@@ -264,6 +265,7 @@ mod tests {
     use crate::http::credentials::Credentials;
     use crate::http::dial::Dialer;
     use http_body_util::BodyExt;
+    use hyper::header;
     use ringway_config::UpstreamUrl;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;

@@ -1,10 +1,10 @@
 //! Parses HTTP/1.1 response heads and body framing for [`super::fast_path`]. Does no IO.
 
 use bytes::{Buf, Bytes, BytesMut};
-use hyper::header;
 use hyper::{Method, StatusCode, Version};
 use ringway_http::headers;
 use ringway_http::headers::Headers;
+use ringway_http::headers::name;
 use ringway_http::response::ResponseHead;
 use std::io;
 use std::mem::MaybeUninit;
@@ -67,7 +67,7 @@ impl Framing {
         if matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
             return Ok(Self::Length(0));
         }
-        if let Some(coding) = headers.get_all(header::TRANSFER_ENCODING).last() {
+        if let Some(coding) = headers.get_all(name::TRANSFER_ENCODING).last() {
             let last = coding.as_bytes().rsplit(|byte| *byte == b',').next().unwrap_or_default();
             return match last.trim_ascii().eq_ignore_ascii_case(b"chunked") {
                 true => Ok(Self::Chunked(Chunked::Size)),
@@ -156,7 +156,7 @@ fn chunk_size(line: &[u8]) -> io::Result<u64> {
 
 /// Parses `Content-Length`. Repeated equal values are allowed, differing ones are invalid (RFC 9110, 8.6).
 fn content_length(headers: &Headers) -> io::Result<Option<u64>> {
-    let lines = headers.get_all(header::CONTENT_LENGTH);
+    let lines = headers.get_all(name::CONTENT_LENGTH);
     let mut said = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
     let Some(len) = said.next() else { return Ok(None) };
     if said.any(|other| other != len) {

@@ -102,7 +102,11 @@ impl KeepAlive {
             needs_probe
         });
         if needs_probe {
-            tokio::spawn(self.clone().probe(connection, now().saturating_sub(age), now() + PROBE_TIME));
+            ringway_runtime::spawn(self.clone().probe(
+                connection,
+                now().saturating_sub(age),
+                now() + PROBE_TIME,
+            ));
         }
     }
 

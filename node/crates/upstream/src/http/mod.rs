@@ -33,6 +33,7 @@ use redirects::RedirectCache;
 use ringway_config::{HttpServer, UpstreamUrl, redacted};
 use ringway_http::body;
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
+use ringway_http::headers::name;
 use ringway_http::headers::{FORWARDED_PROTO, Headers};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
@@ -99,7 +100,7 @@ impl HttpClient {
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
         // Responses are parsed in flight, and without this header any coding is allowed (RFC 9110, 12.5.3).
-        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        headers.insert(name::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let target = self.redirects.apply(target);
         let response = self.exchange(&target, method.clone(), &mut headers, payload).await?;
         match response.status() {
@@ -163,7 +164,7 @@ impl HttpClient {
         headers: &mut Headers,
         payload: &RequestBody,
     ) -> Result<Response, Refusal> {
-        headers.insert(header::HOST, &self.host);
+        headers.insert(name::HOST, &self.host);
         // A proxy that enforces TLS by this header would redirect to the same URL.
         if self.url.is_tls() && headers.get(FORWARDED_PROTO).is_some_and(|scheme| scheme == "http") {
             headers.remove(FORWARDED_PROTO);
@@ -181,7 +182,7 @@ impl HttpClient {
         }
         let mut response = match payload {
             RequestBody::Buffered(body) if body.len() <= fast_path::BODY_LEN_MAX && !is_upgrade => {
-                headers.remove(header::CONTENT_LENGTH);
+                headers.remove(name::CONTENT_LENGTH);
                 let request = BufferedRequest { method: &method, target, headers, body };
                 if !fast_path::is_valid_target(target) {
                     return Err(Refusal::not_run(Reason::UpstreamInvalid));

@@ -89,7 +89,7 @@ async fn connect(server: &Dialer) -> io::Result<Sender> {
     let stream = server.connect(HttpVersion::Http1).await?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     // Errors are reported to the request that waits on the connection.
-    tokio::spawn(async move { connection.with_upgrades().await.unwrap_or_default() });
+    ringway_runtime::spawn(async move { connection.with_upgrades().await.unwrap_or_default() });
     Ok(sender)
 }
 

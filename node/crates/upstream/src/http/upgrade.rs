@@ -24,7 +24,7 @@ pub(super) fn complete_upgrade(
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.remove(header::CONTENT_TYPE);
     let (upstream_data, joint) = upgraded::upgrade_body(BodyError::Upstream);
-    tokio::spawn(async move {
+    ringway_runtime::spawn(async move {
         match upgraded.await {
             Ok(io) => joint.run(TokioIo::new(io), client_data, None).await,
             Err(error) => {

@@ -58,9 +58,9 @@ impl GuardianHandle {
             .spawn()?;
         let socket = UnixStream::from_std(ours)?;
         if let Some(stderr) = process.stderr.take() {
-            tokio::spawn(log_guardian(stderr));
+            ringway_runtime::spawn(log_guardian(stderr));
         }
-        tokio::spawn(async move {
+        ringway_runtime::spawn(async move {
             match process.wait().await {
                 Ok(status) if status.success() => {}
                 Ok(status) => tracing::error!(%status, "the guardian process of the children has exited"),

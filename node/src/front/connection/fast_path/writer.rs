@@ -5,9 +5,10 @@ use crate::front::connection::socket::Socket;
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::StatusCode;
 use hyper::body::Body;
-use hyper::header::{self, HeaderValue};
+use hyper::header::HeaderValue;
 use ringway_http::body::BodyStream;
 use ringway_http::headers;
+use ringway_http::headers::name;
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::response::{Response, ResponseHead};
 use ringway_runtime::clock;
@@ -34,9 +35,9 @@ pub(super) async fn write_response(
 ) -> io::Result<bool> {
     let (head, body) = response.parts_mut();
     if is_last {
-        head.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        head.headers.insert(name::CONNECTION, HeaderValue::from_static("close"));
     }
-    let keep_alive = head.headers.get(header::CONNECTION).is_none_or(|value| value != "close");
+    let keep_alive = head.headers.get(name::CONNECTION).is_none_or(|value| value != "close");
     let has_body = !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     if !has_body {
         *body = BodyStream::Full(Bytes::new());
@@ -166,14 +167,14 @@ fn write_head(head: &mut ResponseHead, len: Option<u64>, has_body: bool, joined_
             written.extend_from_slice(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).as_bytes());
         }
     }
-    head.headers.remove(header::CONTENT_LENGTH);
-    head.headers.remove(header::TRANSFER_ENCODING);
+    head.headers.remove(name::CONTENT_LENGTH);
+    head.headers.remove(name::TRANSFER_ENCODING);
     match len {
         Some(len) => headers::write_length(usize::try_from(len).unwrap_or(usize::MAX), &mut written),
         None if has_body => written.extend_from_slice(b"transfer-encoding: chunked\r\n"),
         None => {}
     }
-    if !head.headers.contains_key(header::DATE) {
+    if !head.headers.contains_key(name::DATE) {
         write_date(&mut written);
     }
     head.headers.write(&mut written);

@@ -27,7 +27,7 @@ pub(super) const OUTAGE_TIME_MAX: Duration = Duration::from_secs(300);
 pub(super) fn merged_stream(servers: Arc<impl Subscriber>, first: BodyStream) -> BodyStream {
     // Sources block on a slow client, so each buffers at most one event.
     let (client, events) = mpsc::channel(1);
-    let task = tokio::spawn(with_current(run(servers, SourceReader::new(first), client)));
+    let task = ringway_runtime::spawn(with_current(run(servers, SourceReader::new(first), client)));
     with_guard(channel_body(events), AbortOnDropHandle::new(task))
 }
 
@@ -197,7 +197,7 @@ impl<S: Subscriber> Subscription<S> {
             client: self.client.clone(),
             acknowledged: self.acknowledged.clone(),
         };
-        let task = tokio::spawn(with_current(source.run(open)));
+        let task = ringway_runtime::spawn(with_current(source.run(open)));
         self.sources.push(SourceHandle { target, number, state, _task: AbortOnDropHandle::new(task) });
     }
 

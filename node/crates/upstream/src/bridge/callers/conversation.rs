@@ -98,7 +98,7 @@ impl CallerServer {
             last_used: Instant::now(),
         };
         let conversation = Arc::new(Self { state: Mutex::new(state), ended: CancellationToken::new() });
-        tokio::spawn(conversation.clone().read_loop(pipe.from, idle_timeout));
+        ringway_runtime::spawn(conversation.clone().read_loop(pipe.from, idle_timeout));
         conversation
     }
 

@@ -43,7 +43,7 @@ pub(super) fn spawn_gate(
 ) -> Pipe {
     let (to, input) = mpsc::channel(INPUT_MAX);
     let (to_client, from) = mpsc::channel(OUTPUT_MAX);
-    tokio::spawn(async move {
+    ringway_runtime::spawn(async move {
         let checkout = match checkout.await {
             Ok(checkout) => checkout,
             Err(error) => return tracing::warn!(%error, "can't open the state of a server"),

@@ -103,7 +103,7 @@ impl H2Connection {
         if is_open {
             let usage = usage.clone();
             let unused_max = keep_alive.limit_max + PROBE_TIME;
-            tokio::spawn(async move {
+            ringway_runtime::spawn(async move {
                 // Errors reach the requests through their streams, also when the driver is dropped.
                 tokio::select! {
                     biased;

@@ -115,7 +115,7 @@ impl H2Client {
                 SlotCheckout::Ready(slot) => return Ok(Negotiated::Http2(slot)),
                 // In a task, so that the connect outlives a cancelled request.
                 SlotCheckout::Connect(waiters) => {
-                    return tokio::spawn(self.clone().add_connection(is_bulk, waiters)).await?;
+                    return ringway_runtime::spawn(self.clone().add_connection(is_bulk, waiters)).await?;
                 }
                 SlotCheckout::Wait(mut result) => {
                     let _ = result.changed().await;
