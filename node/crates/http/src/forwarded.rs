@@ -1,8 +1,7 @@
 //! `X-Forwarded-*` headers: the client's address, and the host and scheme that it called. They can be trusted here,
 //! since the node's `Authenticator` removes them unless they come from a trusted proxy.
 
-use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, FieldValue, Headers, NameSet};
-use crate::headers::name;
+use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, FieldValue, Headers, NameSet, name};
 use arrayvec::ArrayString;
 use hyper::Uri;
 use hyper::header::HeaderName;

@@ -4,8 +4,7 @@
 //! As in TCP, each direction closes independently, and a broken connection ends both.
 
 use super::body::{BodyError, BodyStream, NextChunk, poll_body};
-use super::headers::Headers;
-use crate::headers::name;
+use super::headers::{Headers, name};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;

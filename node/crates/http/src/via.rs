@@ -1,8 +1,7 @@
 //! The `Via` header on requests to upstreams (RFC 9110, 7.6.3). It detects loops: if an upstream's URL leads back to
 //! the cluster, a request would circulate until connections run out.
 
-use super::headers::Headers;
-use crate::headers::name;
+use super::headers::{Headers, name};
 use hyper::Version;
 use hyper::header::HeaderValue;
 

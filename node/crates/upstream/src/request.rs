@@ -4,8 +4,7 @@ use hyper::Method;
 use proto::id::Principal;
 use proto::wire::{MemberSession, StateRef};
 use ringway_config::Route;
-use ringway_http::headers::name;
-use ringway_http::headers::{Headers, NameSet};
+use ringway_http::headers::{Headers, NameSet, name};
 use ringway_http::payload::RequestBody;
 use std::net::IpAddr;
 

@@ -4,8 +4,7 @@
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{StatusCode, Uri};
 use ringway_http::body::full;
-use ringway_http::headers::Headers;
-use ringway_http::headers::name;
+use ringway_http::headers::{Headers, name};
 use ringway_http::request::Request;
 use ringway_http::response::Response;
 

@@ -11,8 +11,7 @@ use hyper::{Method, StatusCode, header};
 use proto::core::routing::Hop;
 use proto::wire::{Reason, RequestKind, WireVersion};
 use ringway_http::body::{BodyStream, full, pending_body, with_prefix};
-use ringway_http::headers::name;
-use ringway_http::headers::{ACCEPTS_PRIMING, EVENT_STREAM, LAST_EVENT_ID};
+use ringway_http::headers::{ACCEPTS_PRIMING, EVENT_STREAM, LAST_EVENT_ID, name};
 use ringway_http::response::{Response, ResponseHead};
 use ringway_mcp::{self as mcp, Calls};
 

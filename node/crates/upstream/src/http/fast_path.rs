@@ -1,6 +1,5 @@
 //! HTTP/1.1 exchanges for buffered requests without hyper: one write and usually one read, in the caller's task.
-//! hyper's task per connection adds two channels and two wakeups per request, a quarter of a call's cost
-//! (docs/performance.md).
+//! hyper's task per connection adds two channels and two wakeups per request.
 //!
 //! A streamed response may idle for hours. hyper would hold two 8 KiB buffers for it; here it holds only its socket,
 //! plus a buffer while a chunk header is incomplete.
@@ -14,8 +13,7 @@ use hyper::{Method, StatusCode};
 use ringway_config::HttpVersion;
 use ringway_http::body::{BodyError, IntoBodyStream, full};
 use ringway_http::headers;
-use ringway_http::headers::name;
-use ringway_http::headers::{FieldValue, Headers};
+use ringway_http::headers::{FieldValue, Headers, name};
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
 use ringway_http::read_more::poll_read_more;
 use ringway_http::response::{Response, ResponseHead};

@@ -3,8 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::{Method, StatusCode, Version};
 use ringway_http::headers;
-use ringway_http::headers::Headers;
-use ringway_http::headers::name;
+use ringway_http::headers::{Headers, name};
 use ringway_http::response::ResponseHead;
 use std::io;
 use std::mem::MaybeUninit;
