@@ -6,6 +6,7 @@ use cluster_tests::real::{Cluster, Plan, Route, http, mcp, wait_for};
 use serde_json::{Value, json};
 
 use super::prepare::{HttpSetup, counting_children, counting_cluster};
+use super::upstreams::{answer, server};
 
 /// Nodes poll every second, and gossip takes another second. The rest is margin for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -137,6 +138,53 @@ async fn server_at_a_wrong_path_is_failing() {
     let cluster = Cluster::start(1, std::slice::from_ref(&url)).await.unwrap();
     assert_eq!(mcp::post(&cluster.url("a"), &[], mcp::initialize(1)).await.status, 404);
     wait_for_state(&cluster, &url, "failing").await;
+}
+
+#[tokio::test]
+async fn only_a_servers_own_fault_makes_it_failing() {
+    // The request names the response.
+    let url = server(async |request| {
+        let header = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
+        let body = match header("x-code").parse::<i64>().unwrap() {
+            0 => mcp::result(&json!(1), json!({})),
+            code => json!({"jsonrpc": "2.0", "id": 1, "error": {"code": code, "message": "no"}}),
+        };
+        let mut response = answer(header("x-status").parse().unwrap(), body.to_string());
+        response.headers_mut().insert("content-type", header("x-type").parse().unwrap());
+        response.headers_mut().insert("location", "https://login.example/".parse().unwrap());
+        response
+    })
+    .await;
+    let with_token = Route::upstream(&url).at("/token").table("headers", &[("Authorization", "Bearer old")]);
+    let cluster = Plan::nodes(1).routes(&[Route::upstream(&url), with_token]).start().await.unwrap();
+    let row_after = async |path: &str, message: &Value, status: &str, media_type: &str, code: &str| {
+        let headers = [("x-status", status), ("x-type", media_type), ("x-code", code)];
+        mcp::post(&cluster.node("a").url(path), &headers, message).await;
+        let listed = upstreams(&cluster, "a").await.unwrap();
+        listed["upstreams"].as_array().unwrap().iter().find(|row| row["route"] == path).unwrap().clone()
+    };
+
+    let (initialize, call) = (mcp::initialize(1), mcp::call(1, "count", json!({})));
+    let incomplete = json!({"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": {}});
+    let json = "application/json";
+    for (path, message, status, media_type, code, error) in [
+        ("/mcp", &initialize, "200", json, "-32603", Some("error -32603")),
+        ("/mcp", &initialize, "200", "text/html; charset=utf-8", "0", Some("web page")),
+        ("/mcp", &initialize, "302", json, "0", Some("redirects")),
+        ("/mcp", &call, "500", json, "0", Some("500")),
+        ("/token", &initialize, "401", json, "0", Some("401")),
+        ("/token", &call, "401", json, "0", Some("401")),
+        ("/mcp", &initialize, "401", json, "0", None),
+        ("/mcp", &initialize, "200", json, "-32602", None),
+        ("/mcp", &initialize, "404", json, "-32601", None),
+        ("/mcp", &incomplete, "200", json, "-32603", None),
+        ("/mcp", &call, "404", json, "0", None),
+    ] {
+        let row = row_after(path, message, status, media_type, code).await;
+        assert_eq!(row["state"] == "failing", error.is_some(), "{status} {code} to {message}: {row}");
+        assert!(error.is_none_or(|error| row["last_error"]["what"].to_string().contains(error)), "{row}");
+        assert_eq!(row_after(path, message, "200", json, "0").await["state"], "up");
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! ([`requests`]). [`Proxy`] serves requests without a session.
 
 pub(crate) mod choice;
+mod faults;
 mod listing;
 mod logins;
 pub(crate) mod opening;

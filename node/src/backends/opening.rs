@@ -5,6 +5,7 @@
 //! replica health is always recorded.
 
 use super::choice::{Choice, OpeningGuard, OverdueGuard};
+use super::faults;
 use super::logins::check_challenge;
 use super::requests::SessionToDelete;
 use super::results::READ_LEN_MAX;
@@ -262,18 +263,6 @@ impl Backends {
         };
         let response = self.send_upstream(&at.0, request).await.map_err(harmless)?;
         let status = response.status();
-        if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED)
-            && !at.0.upstream.is_local()
-        {
-            at.0.diagnose(
-                &format!("it answered initialize with {}", status.as_u16()),
-                "if this lasts, check the path in the route's upstream",
-            );
-            // A client may have asked for a path below the route's.
-            if target.split('?').next() == Some(&route.path) {
-                at.0.record_endpoint(false);
-            }
-        }
         if status.is_server_error() {
             at.0.record_error(format!("it answered initialize with {status}"));
             return Err(Refusal::not_run(Reason::UpstreamStatus(status.as_u16())));
@@ -289,7 +278,11 @@ impl Backends {
             SessionToDelete { route: route.clone(), place, headers: credentials.into_iter().collect() }
         });
         let claim = SessionCleanup { backends: self.clone(), session };
-        Ok(OpenResponse { response: await_first_data(response).await.map_err(harmless)?, at, claim })
+        let (response, first_data) = await_first_data(response).await.map_err(harmless)?;
+        if faults::is_endpoint(route, target) {
+            faults::record_initialize(&at.0, body, &response, &first_data);
+        }
+        Ok(OpenResponse { response, at, claim })
     }
 }
 
@@ -301,7 +294,8 @@ fn record_slow_open(route: &Route, replica: &Replica) {
 }
 
 /// Waits for the first data of the response, since servers start an event stream before they process the request.
-async fn await_first_data(response: Response) -> Result<Response, Refusal> {
+/// Returns the whole response, and the data read so far.
+async fn await_first_data(response: Response) -> Result<(Response, Bytes), Refusal> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let is_compressed = mcp::is_compressed(response.headers());
     let (head, mut body) = response.into_parts();
@@ -309,7 +303,8 @@ async fn await_first_data(response: Response) -> Result<Response, Refusal> {
     let mut gather = mcp::EventAssembler::default();
     while read.len() <= READ_LEN_MAX {
         let Some(frame) = body.frame().await else {
-            return Ok(Response::from_parts(head, full(read.freeze())));
+            let read = read.freeze();
+            return Ok((Response::from_parts(head, full(read.clone())), read));
         };
         let frame = frame.map_err(|_| Refusal::not_run(Reason::UpstreamBroke))?;
         let chunk = frame.into_data().unwrap_or_default();
@@ -320,5 +315,6 @@ async fn await_first_data(response: Response) -> Result<Response, Refusal> {
             break;
         }
     }
-    Ok(Response::from_parts(head, with_prefix(read.freeze(), body)))
+    let read = read.freeze();
+    Ok((Response::from_parts(head, with_prefix(read.clone(), body)), read))
 }

@@ -1,12 +1,13 @@
 //! Serves requests that have no session.
 
 use super::choice::Backend;
+use super::faults;
 use super::logins::is_login_path;
 use super::routes::Backends;
 use super::subscriptions::abort_when_rerouted;
 use crate::cluster::Cluster;
 use crate::routed_request::{Affinity, RoutedRequest};
-use hyper::StatusCode;
+use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_http::headers::{REPLICA, SESSION_ID};
 use ringway_http::response::Response;
@@ -92,14 +93,24 @@ impl Proxy {
             replica.is_healthy() || is_there(clock::now())
         };
         let (there, gone): (Vec<_>, Vec<_>) = order.into_iter().partition(may_be_there);
+        let is_message =
+            request.method == Method::POST && faults::is_endpoint(&request.route, &request.target);
         for replica in there.into_iter().chain(gone) {
             match self.backends.send(request, &replica, headers.clone()).await {
                 Ok(response) => {
                     replica.record_response();
+                    if is_message {
+                        faults::record_sessionless(&replica, &response);
+                    }
                     return Ok((replica, response));
                 }
                 Err(refusal) if refusal.is_retryable() => last = refusal,
-                Err(refusal) => return Err(refusal),
+                Err(refusal) => {
+                    if is_message && !replica.upstream.is_bridged() {
+                        replica.set_faulty(true);
+                    }
+                    return Err(refusal);
+                }
             }
             if let Refusal::Undelivered { reason: Reason::UpstreamUnreachable, .. } = last
                 && !replica.upstream.is_bridged()

@@ -54,9 +54,6 @@ impl Backends {
             if response.status().is_redirection() && route.speaks_mcp() && !is_login_path(route, target) {
                 diagnose_redirect(replica, response);
             }
-            if response.status().is_success() {
-                replica.record_endpoint(true);
-            }
             let labels = || listing::replica_labels(route, replica);
             let seconds =
                 replica.latency.get_or_init(|| self.metrics.upstream_seconds.get_or_create_owned(&labels()));

@@ -50,8 +50,8 @@ pub struct Replica {
     /// The end of the cooldown after a failure to open a session.
     cooldown_until: AtomicU64,
     fails_health_check: AtomicBool,
-    /// Whether the last `initialize` found no MCP endpoint. Clients get that response, so it does not affect routing.
-    lacks_endpoint: AtomicBool,
+    /// Whether the last conclusive response showed a broken or misconfigured server. This does not affect routing.
+    is_faulty: AtomicBool,
     /// Whether an operator took the replica out of service, or the configuration no longer lists it.
     is_retired: AtomicBool,
     /// Whether DNS lists the address. Always true without DNS.
@@ -88,7 +88,7 @@ impl Replica {
             unreachable_since: AtomicU64::new(0),
             cooldown_until: AtomicU64::new(0),
             fails_health_check: AtomicBool::new(false),
-            lacks_endpoint: AtomicBool::new(false),
+            is_faulty: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_listed: AtomicBool::new(true),
             priority: AtomicU16::new(0),
@@ -135,7 +135,7 @@ impl Replica {
             ReplicaState::Retired
         } else if self.unreachable_since.load(Ordering::Relaxed) != 0 {
             ReplicaState::Unreachable
-        } else if !self.is_responsive() || self.lacks_endpoint.load(Ordering::Relaxed) {
+        } else if !self.is_responsive() || self.is_faulty.load(Ordering::Relaxed) {
             ReplicaState::Failing
         } else {
             ReplicaState::Up
@@ -281,10 +281,10 @@ impl Replica {
         self.cooldown_until.store(0, Ordering::Relaxed);
     }
 
-    /// Records whether the configured URL is an MCP endpoint. Usually a single atomic load, since every call does this.
-    pub fn record_endpoint(&self, exists: bool) {
-        if self.lacks_endpoint.load(Ordering::Relaxed) == exists {
-            self.lacks_endpoint.store(!exists, Ordering::Relaxed);
+    /// Records whether a response showed a fault. Usually a single atomic load, since every sessionless call does this.
+    pub fn set_faulty(&self, is_faulty: bool) {
+        if self.is_faulty.load(Ordering::Relaxed) != is_faulty {
+            self.is_faulty.store(is_faulty, Ordering::Relaxed);
         }
     }
 

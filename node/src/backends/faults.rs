@@ -1,0 +1,112 @@
+//! Recognizes responses which show that a server is broken or misconfigured for every client.
+//!
+//! Clients get these responses unchanged, so a fault only changes the state that operators see. A response that the
+//! client may have caused proves nothing, and leaves that state as it is.
+
+use hyper::{StatusCode, header};
+use ringway_config::{Endpoint, Route};
+use ringway_http::response::Response;
+use ringway_mcp::{self as mcp, BodyFormat, ResponseOutcome};
+use ringway_upstream::Replica;
+use serde_json::Value;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    NoEndpoint(StatusCode),
+    Redirect,
+    WebPage,
+    CredentialsRejected,
+    ServerError(StatusCode),
+    /// A valid `initialize` got a JSON-RPC error with this code.
+    InitializeFailed(i64),
+}
+
+/// Returns whether `target` is the route's MCP endpoint. A client may also ask for any path below it.
+pub(super) fn is_endpoint(route: &Route, target: &str) -> bool {
+    let path = target.split_once('?').map_or(target, |(path, _)| path);
+    route.endpoint(path) == Some(Endpoint::Mcp)
+}
+
+/// Records the response to the `initialize` in `request`. `first_data` is the start of the response's body.
+pub(super) fn record_initialize(replica: &Replica, request: &[u8], response: &Response, first_data: &[u8]) {
+    let fault = match (response.status(), error_code(response, first_data)) {
+        (_, Some(code)) if !is_servers_error(code) || !is_valid_initialize(request) => return,
+        (status @ (StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED), _) => {
+            Some(Fault::NoEndpoint(status))
+        }
+        (StatusCode::OK, Some(code)) => Some(Fault::InitializeFailed(code)),
+        _ => fault_in_head(replica, response),
+    };
+    record(replica, response, fault);
+}
+
+/// Records the response to a POST without a session.
+pub(super) fn record_sessionless(replica: &Replica, response: &Response) {
+    record(replica, response, fault_in_head(replica, response));
+}
+
+fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
+    let settings = &replica.upstream.server()?.settings;
+    let sends_credentials = || settings.headers.iter().any(|(name, _)| name == header::AUTHORIZATION);
+    let is_html = || {
+        let media_type = response.headers().get("content-type");
+        media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"))
+    };
+    match response.status() {
+        StatusCode::OK if is_html() => Some(Fault::WebPage),
+        StatusCode::UNAUTHORIZED if sends_credentials() => Some(Fault::CredentialsRejected),
+        status if status.is_redirection() => Some(Fault::Redirect),
+        status if status.is_server_error() => Some(Fault::ServerError(status)),
+        _ => None,
+    }
+}
+
+fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
+    let Some(fault) = fault else {
+        if response.status().is_success() {
+            replica.set_faulty(false);
+        }
+        return;
+    };
+    match fault {
+        Fault::NoEndpoint(status) => replica.diagnose(
+            &format!("it answered initialize with {}", status.as_u16()),
+            "if this lasts, check the path in the route's upstream",
+        ),
+        Fault::Redirect => {} // every redirect is diagnosed when it arrives
+        Fault::WebPage => replica.diagnose("it answered with a web page", "check the route's upstream"),
+        Fault::CredentialsRejected => {
+            replica.diagnose("it answered with 401", "check the Authorization in the route's `headers`");
+        }
+        Fault::ServerError(status) => replica.record_error(format!("it answered a request with {status}")),
+        // The server's message may quote a secret.
+        Fault::InitializeFailed(code) => replica.diagnose(
+            &format!("it answered initialize with error {code}"),
+            "see the server's log, or the message that its clients get",
+        ),
+    }
+    replica.set_faulty(true);
+}
+
+fn error_code(response: &Response, first_data: &[u8]) -> Option<i64> {
+    let mut found = None;
+    mcp::Summarizer::new(BodyFormat::from_headers(response.headers())).feed(first_data, |message| {
+        if let Some(ResponseOutcome::Error(code)) = message.outcome() {
+            found = code;
+        }
+    });
+    found
+}
+
+/// Returns false for the codes with which JSON-RPC and MCP reject a request, and for Ringway's own error.
+fn is_servers_error(code: i64) -> bool {
+    !matches!(code, -32_700 | -32_602..=-32_600 | -32_022..=-32_020 | mcp::NOT_SERVED)
+}
+
+/// Returns whether the required parameters are present. The TypeScript SDK reports missing ones as an internal error.
+fn is_valid_initialize(request: &[u8]) -> bool {
+    let request: Value = serde_json::from_slice(request).unwrap_or_default();
+    let params = &request["params"];
+    let texts = [&params["protocolVersion"], &params["clientInfo"]["name"], &params["clientInfo"]["version"]];
+    params["capabilities"].is_object() && texts.into_iter().all(Value::is_string)
+}
