@@ -26,12 +26,12 @@ use ringway_http::request::Request;
 use crate::routed_request::Affinity;
 use crate::router::RouteError;
 pub(crate) use connection::table::{ConnectionTable, RequestGuard};
-use hyper::header;
 use proto::wire::{Reason, Refusal};
 use record::RequestRecord;
 use request::read::ParsedRequest;
 use request::rejection::Rejection;
 use ringway_config::{Endpoint, find_route};
+use ringway_http::headers::name;
 use ringway_http::response::Response;
 use ringway_mcp::Calls;
 use ringway_runtime::{out_of_line, pin_in_place};
@@ -78,7 +78,7 @@ impl Front {
         let is_mcp = document.is_some() || login.is_some() || route.is_some_and(|route| route.speaks_mcp());
         let is_foreign =
             is_mcp && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
-        let origin = request.headers.get_owned(header::ORIGIN).filter(|_| is_mcp && !is_foreign);
+        let origin = request.headers.get_owned(name::ORIGIN).filter(|_| is_mcp && !is_foreign);
         let mut record = RequestRecord {
             route_index: at,
             client_ip,

@@ -13,13 +13,13 @@ use crate::cluster::Cluster;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
 use call_limits::CallLimits;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use proto::core::records::SessionHolding;
 use proto::core::ring::Position;
 use proto::core::routing::{self, Hop, RoutingDecision};
 use proto::id::NodeRef;
 use proto::wire::{AcquireCall, AcquireCallResponse, NotHere, Refusal};
-use ringway_http::headers::{HOPS, NODE};
+use ringway_http::headers::{HOPS, KnownName, NODE};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_peer::{ForwardOutcome, ForwardRequest, Peers};
 use ringway_runtime::clock;
@@ -60,7 +60,7 @@ impl std::fmt::Display for RouteError {
 }
 
 /// Internal header that carries [`DelayedByTakeover`] between nodes. Removed before it reaches a client.
-const TOOK_OVER: HeaderName = HeaderName::from_static("ringway-took-over");
+const TOOK_OVER: KnownName = KnownName::new("ringway-took-over");
 
 #[derive(Debug)]
 pub(crate) struct Router {

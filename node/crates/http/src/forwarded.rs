@@ -1,15 +1,14 @@
 //! `X-Forwarded-*` headers: the client's address, and the host and scheme that it called. They can be trusted here,
 //! since the node's `Authenticator` removes them unless they come from a trusted proxy.
 
-use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, FieldValue, Headers, NameSet, name};
+use super::headers::{FORWARDED_HOST, FORWARDED_PROTO, FieldValue, Headers, KnownName, NameSet, name};
 use arrayvec::ArrayString;
 use hyper::Uri;
-use hyper::header::HeaderName;
 use smallvec::SmallVec;
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_FOR: KnownName = KnownName::new("x-forwarded-for");
 /// The headers that only a trusted proxy may set.
 pub const PROXY_HEADERS: NameSet =
     NameSet::new(&["x-forwarded-for", "forwarded", "x-real-ip", "x-forwarded-host", "x-forwarded-proto"]);
@@ -19,17 +18,17 @@ const ADDRESS_LEN_MAX: usize = 45;
 
 /// Returns the host that the client called, if a proxy reported it.
 pub fn client_host(headers: &Headers) -> Option<&str> {
-    first_value(headers, &FORWARDED_HOST)
+    first_value(headers, FORWARDED_HOST)
 }
 
 /// Returns whether the client called a proxy over TLS. Some proxies report `wss` for a WebSocket.
 pub fn is_https(headers: &Headers) -> bool {
-    let scheme = first_value(headers, &FORWARDED_PROTO);
+    let scheme = first_value(headers, FORWARDED_PROTO);
     scheme.is_some_and(|scheme| ["https", "wss"].iter().any(|one| scheme.eq_ignore_ascii_case(one)))
 }
 
 /// Returns the first entry of a list header, which comes from the proxy closest to the client.
-fn first_value<'a>(headers: &'a Headers, name: &HeaderName) -> Option<&'a str> {
+fn first_value(headers: &Headers, name: KnownName) -> Option<&str> {
     let value = headers.get(name)?.to_str().ok()?.split(',').next()?.trim();
     (!value.is_empty()).then_some(value)
 }
@@ -43,10 +42,11 @@ pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
     if headers.contains_any(&PROXY_HEADERS) {
         proxy_host = client_host(headers).map(str::to_owned);
         // A proxy may have terminated TLS.
-        proxy_scheme = first_value(headers, &FORWARDED_PROTO).filter(|_| !is_tls).map(str::to_owned);
+        proxy_scheme = first_value(headers, FORWARDED_PROTO).filter(|_| !is_tls).map(str::to_owned);
         path = headers.get_all(FORWARDED_FOR).flat_map(|line| [ascii_suffix(line), ", "]).collect();
-        headers
-            .retain(|name| ![FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR].iter().any(|own| name == own));
+        for name in [FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR] {
+            headers.remove(name);
+        }
     }
     // Every part below is from a header value, an authority or an address, and so is valid.
     let own_host = || headers.get(name::HOST).map(FieldValue::as_bytes);
@@ -120,9 +120,8 @@ fn parse_address(value: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hyper::header;
 
-    fn headers(listed: &[(HeaderName, &str)]) -> Headers {
+    fn headers(listed: &[(KnownName, &str)]) -> Headers {
         let listed = listed.iter().map(|(name, value)| (name.clone(), value.parse().expect("plain text")));
         listed.collect()
     }
@@ -136,11 +135,11 @@ mod tests {
 
     #[test]
     fn sets_forwarded_host_scheme_and_address() {
-        let direct = [(header::HOST, "gw")];
+        let direct = [(name::HOST, "gw")];
         assert_eq!(forwarded_values(&direct, false), ["gw", "http", "10.0.0.1"]);
         assert_eq!(forwarded_values(&direct, true), ["gw", "https", "10.0.0.1"]);
         let proxied = [
-            (header::HOST, "10.0.0.2"),
+            (name::HOST, "10.0.0.2"),
             (FORWARDED_HOST, "gw.example, inner"),
             (FORWARDED_PROTO, "https, http"),
             (FORWARDED_FOR, "1.2.3.4"),

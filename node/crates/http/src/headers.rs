@@ -18,20 +18,20 @@ pub const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-strea
 pub const JSON_OR_EVENTS: HeaderValue = HeaderValue::from_static("application/json, text/event-stream");
 
 /// Headers of MCP over HTTP.
-pub const SESSION_ID: HeaderName = HeaderName::from_static("mcp-session-id");
-pub const PROTOCOL_VERSION: HeaderName = HeaderName::from_static("mcp-protocol-version");
+pub const SESSION_ID: KnownName = KnownName::new("mcp-session-id");
+pub const PROTOCOL_VERSION: KnownName = KnownName::new("mcp-protocol-version");
 /// The id of the event after which a stream resumes.
-pub const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+pub const LAST_EVENT_ID: KnownName = KnownName::new("last-event-id");
 
 /// The host and scheme that the client called. The upstream gets a different `Host`.
-pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const FORWARDED_HOST: KnownName = KnownName::new("x-forwarded-host");
+pub const FORWARDED_PROTO: KnownName = KnownName::new("x-forwarded-proto");
 /// Sent by a session's owner to the entry node: the client accepts priming events even though the session's revision
 /// has none.
 pub const ACCEPTS_PRIMING: HeaderName = HeaderName::from_static("ringway-accepts-priming");
 /// The node that served the request, and the hop count. Set on every response to a client.
-pub const NODE: HeaderName = HeaderName::from_static("ringway-node");
-pub const HOPS: HeaderName = HeaderName::from_static("ringway-hops");
+pub const NODE: KnownName = KnownName::new("ringway-node");
+pub const HOPS: KnownName = KnownName::new("ringway-hops");
 /// Internal header with the tag of the replica that a subscription is for.
 pub const REPLICA: HeaderName = HeaderName::from_static("ringway-replica");
 

@@ -59,6 +59,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
 struct RawText<'a>(#[serde(borrow)] Cow<'a, [u8]>);
 
 /// Returns the unescaped content of a JSON string, or `None` for any other value.
+#[inline]
 pub(super) fn unquote(json: &[u8]) -> Option<Cow<'_, [u8]>> {
     let content = json.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     if !content.contains(&b'\\') {

@@ -283,6 +283,7 @@ impl Scanner {
 }
 
 /// Returns the offset of a quote or backslash among the first bytes of `text`.
+#[inline]
 fn find_near_quote(text: &[u8]) -> Option<usize> {
     text.first_chunk::<SHORT_LEN>()?.iter().position(|byte| matches!(byte, b'"' | b'\\'))
 }

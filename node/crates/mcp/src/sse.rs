@@ -2,7 +2,7 @@
 //! server's stream may end up in the middle of a client's.
 
 use bytes::{Bytes, BytesMut};
-use ringway_http::headers::Headers;
+use ringway_http::headers::{Headers, name};
 use ringway_runtime::{BYTE_ORDER_MARK, strip_bom};
 use std::borrow::Cow;
 
@@ -10,9 +10,9 @@ use std::borrow::Cow;
 #[inline]
 pub fn is_event_stream(headers: &Headers) -> bool {
     const EVENTS: &[u8] = b"text/event-stream";
-    let media_type = headers.get("content-type").map(|value| value.as_bytes().trim_ascii_start());
+    let media_type = headers.get(name::CONTENT_TYPE).map(|value| value.as_bytes().trim_ascii_start());
     let named = media_type.and_then(|value| value.get(..EVENTS.len()));
-    named.is_some_and(|named| named.eq_ignore_ascii_case(EVENTS))
+    named.is_some_and(|named| named == EVENTS || named.eq_ignore_ascii_case(EVENTS))
 }
 
 /// Finds the ends of events in a stream of chunks. An event ends with an empty line; a line ends with LF, CRLF or CR.

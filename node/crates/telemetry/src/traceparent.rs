@@ -2,12 +2,12 @@
 //!
 //! A node that exports no spans forwards the header unchanged, even an invalid one.
 
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
-use ringway_http::headers::FieldValue;
+use ringway_http::headers::{FieldValue, KnownName};
 
-pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-pub(super) const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+pub const TRACEPARENT: KnownName = KnownName::new("traceparent");
+pub(super) const TRACESTATE: KnownName = KnownName::new("tracestate");
 
 /// Length of a version 0 header: `00-`, 32 digits, `-`, 16 digits, `-`, 2 digits.
 const LEN: usize = 55;

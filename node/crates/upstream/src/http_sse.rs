@@ -12,7 +12,7 @@ use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use receiver::listen;
 use replies::PendingPosts;
-use ringway_http::headers::{Headers, JSON, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID};
+use ringway_http::headers::{Headers, JSON, NameSet};
 use sender::SseSender;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,17 +52,17 @@ pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe
 
 /// Returns the client's headers that apply to all requests to the server.
 fn session_headers(sent: &Headers) -> Headers {
-    const PER_REQUEST_HEADERS: [header::HeaderName; 7] = [
-        SESSION_ID,
-        LAST_EVENT_ID,
-        PROTOCOL_VERSION,
-        header::CONTENT_LENGTH,
-        header::CONTENT_TYPE,
-        header::ACCEPT_ENCODING,
-        header::ACCEPT,
-    ];
+    const PER_REQUEST_HEADERS: NameSet = NameSet::new(&[
+        "mcp-session-id",
+        "last-event-id",
+        "mcp-protocol-version",
+        "content-length",
+        "content-type",
+        "accept-encoding",
+        "accept",
+    ]);
     let mut headers = sent.clone();
-    headers.retain(|name| PER_REQUEST_HEADERS.iter().all(|own| name != own));
+    headers.retain(|name| !PER_REQUEST_HEADERS.contains(name));
     headers.insert(header::CONTENT_TYPE, JSON);
     headers
 }

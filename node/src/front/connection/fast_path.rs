@@ -9,12 +9,11 @@ mod writer;
 use super::long_lived::LongLived;
 use super::socket::Socket;
 use bytes::{Bytes, BytesMut};
-use hyper::header;
 use hyper::http::Extensions;
 use hyper::{Method, Uri, Version};
 use ringway_http::body::with_guard;
 use ringway_http::headers;
-use ringway_http::headers::{FieldValue, Headers, NameSet};
+use ringway_http::headers::{FieldValue, Headers, NameSet, name};
 use ringway_http::read_more::poll_read_more;
 use ringway_http::request::{IncomingBody, Request};
 use ringway_http::response::Response;
@@ -187,10 +186,10 @@ fn parse(read: &Bytes) -> Result<Option<(Request, usize)>, NeedsHyper> {
 fn body_len(headers: &Headers) -> Option<usize> {
     const NEED_HYPER: NameSet = NameSet::new(&["transfer-encoding", "upgrade", "expect"]);
     let is_keep_alive = |value: &FieldValue| value.as_bytes().eq_ignore_ascii_case(b"keep-alive");
-    if headers.contains_any(&NEED_HYPER) || !headers.get_all(header::CONNECTION).all(is_keep_alive) {
+    if headers.contains_any(&NEED_HYPER) || !headers.get_all(name::CONNECTION).all(is_keep_alive) {
         return None;
     }
-    let mut lengths = headers.get_all(header::CONTENT_LENGTH);
+    let mut lengths = headers.get_all(name::CONTENT_LENGTH);
     let Some(len) = lengths.next() else { return Some(0) };
     headers::parse_length(len.as_bytes()).filter(|_| lengths.next().is_none())?.try_into().ok()
 }

@@ -7,14 +7,16 @@ use hyper::header::{self, HeaderValue};
 use proto::id::SessionId;
 use proto::wire::{Caller, RequestKind};
 use ringway_config::Route;
-use ringway_http::headers::{EVENT_STREAM, Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID, PROTOCOL_VERSION};
+use ringway_http::headers::{
+    EVENT_STREAM, Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID, PROTOCOL_VERSION, name,
+};
 use ringway_http::payload::RequestBody;
 use std::sync::Arc;
 
 /// Adapts the client's headers to a Streamable HTTP POST.
 pub(super) fn post_headers(sent: &Headers, version: Option<HeaderValue>) -> Headers {
     let mut headers = sent.clone();
-    for of_another_request in [LAST_EVENT_ID, header::CONTENT_LENGTH, header::ACCEPT_ENCODING] {
+    for of_another_request in [LAST_EVENT_ID, name::CONTENT_LENGTH, name::ACCEPT_ENCODING] {
         headers.remove(of_another_request);
     }
     headers.insert(header::ACCEPT, JSON_OR_EVENTS);
@@ -28,7 +30,7 @@ pub(super) fn post_headers(sent: &Headers, version: Option<HeaderValue>) -> Head
 /// Adapts the client's headers to a GET. They are copied out of the request's buffer, since the GET is long-lived.
 pub(super) fn get_headers(sent: &Headers) -> Headers {
     let mut headers = sent.clone();
-    for of_a_post in [LAST_EVENT_ID, header::CONTENT_LENGTH, header::CONTENT_TYPE, header::ACCEPT_ENCODING] {
+    for of_a_post in [LAST_EVENT_ID, name::CONTENT_LENGTH, name::CONTENT_TYPE, name::ACCEPT_ENCODING] {
         headers.remove(of_a_post);
     }
     headers.shrink_to_fit();

@@ -8,7 +8,7 @@ use crate::sessions::renewal::RecoveryState;
 use crate::sessions::stream_readers::StreamReaders;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::HeaderValue;
 use proto::core::link::LinkState;
 use proto::core::routing::OnLoss;
 use proto::id::Nonce;
@@ -111,7 +111,7 @@ impl LiveSession {
     /// Returns the client's headers, for requests that Ringway sends on its behalf.
     pub(in crate::sessions) fn client_headers(&self) -> Headers {
         let version = self.protocol.get().map(|revision| HeaderValue::from_static(revision.name()));
-        let headers = [(PROTOCOL_VERSION, version), (AUTHORIZATION, self.credentials())];
+        let headers = [(PROTOCOL_VERSION, version), (name::AUTHORIZATION, self.credentials())];
         headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 

@@ -1,6 +1,6 @@
 //! Borrowed header names and values.
 
-use super::known::KnownName;
+use super::known::{KnownName, NameId};
 use hyper::header::{HeaderName, HeaderValue};
 use ref_cast::{RefCastCustom, ref_cast_custom};
 use std::fmt;
@@ -147,12 +147,19 @@ impl<T: AsFieldValue + ?Sized> AsFieldValue for &T {
 /// A header name to look up. Case is ignored.
 pub trait AsFieldName {
     fn as_field_name(&self) -> &str;
+
+    /// Returns the name's number, which is a constant for a [`KnownName`] or a string literal.
+    fn id(&self) -> NameId;
 }
 
 impl AsFieldName for HeaderName {
     #[inline(always)]
     fn as_field_name(&self) -> &str {
         self.as_str()
+    }
+
+    fn id(&self) -> NameId {
+        self.as_str().id()
     }
 }
 
@@ -161,6 +168,11 @@ impl AsFieldName for KnownName {
     fn as_field_name(&self) -> &str {
         self.as_str()
     }
+
+    #[inline(always)]
+    fn id(&self) -> NameId {
+        self.0
+    }
 }
 
 impl AsFieldName for str {
@@ -168,12 +180,22 @@ impl AsFieldName for str {
     fn as_field_name(&self) -> &str {
         self
     }
+
+    #[inline(always)]
+    fn id(&self) -> NameId {
+        NameId::of(self.as_bytes())
+    }
 }
 
 impl<T: AsFieldName + ?Sized> AsFieldName for &T {
     #[inline(always)]
     fn as_field_name(&self) -> &str {
         T::as_field_name(self)
+    }
+
+    #[inline(always)]
+    fn id(&self) -> NameId {
+        T::id(self)
     }
 }
 

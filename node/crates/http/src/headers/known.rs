@@ -1,5 +1,7 @@
 //! Numbers the header names that a node reads, writes or usually receives, so that a lookup compares one byte.
 
+use hyper::header::HeaderName;
+
 /// Index 0 stands for all other names.
 const NAMES: [&str; 47] = [
     "",
@@ -115,7 +117,7 @@ const fn is_same(one: &[u8], other: &[u8]) -> bool {
 
 /// The number of a known header name, or [`Self::OTHER`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct NameId(pub(super) u8);
+pub struct NameId(pub(super) u8);
 
 impl NameId {
     pub(super) const OTHER: Self = Self(0);
@@ -157,17 +159,25 @@ impl NameId {
 }
 
 /// A header name that is listed in this module, looked up at compile time.
+///
+/// Without link-time optimization, each use of a constant [`HeaderName`] has to search for the name.
 #[derive(Clone, Copy, Debug)]
 pub struct KnownName(pub(super) NameId);
 
 impl KnownName {
-    pub(super) const fn new(name: &str) -> Self {
+    pub const fn new(name: &str) -> Self {
         Self(NameId::of_known(name))
     }
 
     #[inline(always)]
-    pub(super) const fn as_str(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         NAMES[self.0.0 as usize]
+    }
+}
+
+impl From<KnownName> for HeaderName {
+    fn from(name: KnownName) -> Self {
+        Self::from_static(name.as_str())
     }
 }
 

@@ -69,10 +69,9 @@ impl Headers {
     /// Returns the first value for `name`.
     #[inline(always)]
     pub fn get(&self, name: impl AsFieldName) -> Option<&FieldValue> {
-        let name = name.as_field_name().as_bytes();
-        match NameId::of(name) {
+        match name.id() {
             id if !self.0.has_any(id.bit()) => None,
-            NameId::OTHER => self.get_other(name),
+            NameId::OTHER => self.get_other(name.as_field_name().as_bytes()),
             id => self.get_known(id),
         }
     }
@@ -94,7 +93,7 @@ impl Headers {
 
     #[inline(always)]
     pub fn get_all(&self, name: impl AsFieldName) -> impl Iterator<Item = &FieldValue> {
-        let id = NameId::of(name.as_field_name().as_bytes());
+        let id = name.id();
         let other = (id == NameId::OTHER).then_some(name);
         let is_named = move |entry: &Entry<'_>| {
             entry.id() == id
@@ -105,7 +104,7 @@ impl Headers {
 
     #[inline(always)]
     pub fn contains_key(&self, name: impl AsFieldName) -> bool {
-        match NameId::of(name.as_field_name().as_bytes()) {
+        match name.id() {
             NameId::OTHER => self.get(name).is_some(),
             id => self.0.has_any(id.bit()),
         }
@@ -123,7 +122,7 @@ impl Headers {
         self.append(name, value);
     }
 
-    pub fn insert_if_absent(&mut self, name: HeaderName, value: impl AsFieldValue) {
+    pub fn insert_if_absent(&mut self, name: impl ValidName, value: impl AsFieldValue) {
         if !self.contains_key(&name) {
             self.append(name, value);
         }
@@ -132,8 +131,7 @@ impl Headers {
     /// Adds a header, keeping existing values for `name`.
     #[inline(always)]
     pub fn append(&mut self, name: impl ValidName, value: impl AsFieldValue) {
-        let name = name.as_field_name().as_bytes();
-        self.push(NameId::of(name), name, value.as_field_value(), value.is_sensitive());
+        self.push(name.id(), name.as_field_name().as_bytes(), value.as_field_value(), value.is_sensitive());
     }
 
     #[inline(never)]
@@ -144,11 +142,10 @@ impl Headers {
     /// Removes all values for `name`, and returns whether there were any.
     #[inline(always)]
     pub fn remove(&mut self, name: impl AsFieldName) -> bool {
-        let name = name.as_field_name().as_bytes();
         let len = self.len();
-        match NameId::of(name) {
+        match name.id() {
             id if !self.0.has_any(id.bit()) => return false,
-            NameId::OTHER => self.remove_other(name),
+            NameId::OTHER => self.remove_other(name.as_field_name().as_bytes()),
             id => self.0.remove_known(id),
         }
         self.len() < len
@@ -248,8 +245,8 @@ impl From<&Headers> for HeaderMap {
     }
 }
 
-impl FromIterator<(HeaderName, HeaderValue)> for Headers {
-    fn from_iter<I: IntoIterator<Item = (HeaderName, HeaderValue)>>(pairs: I) -> Self {
+impl<N: ValidName> FromIterator<(N, HeaderValue)> for Headers {
+    fn from_iter<I: IntoIterator<Item = (N, HeaderValue)>>(pairs: I) -> Self {
         let mut headers = Self::new();
         pairs.into_iter().for_each(|(name, value)| headers.append(name, value));
         headers

@@ -1,7 +1,4 @@
 //! The standard header names that every call reads or writes.
-//!
-//! Without link-time optimization, the compiler can't see the text of [`hyper::header::HOST`] and its kin, so each use
-//! would search for the name.
 
 use super::KnownName;
 
@@ -9,6 +6,7 @@ pub const ACCEPT_ENCODING: KnownName = KnownName::new("accept-encoding");
 pub const AUTHORIZATION: KnownName = KnownName::new("authorization");
 pub const CONNECTION: KnownName = KnownName::new("connection");
 pub const CONTENT_LENGTH: KnownName = KnownName::new("content-length");
+pub const CONTENT_TYPE: KnownName = KnownName::new("content-type");
 pub const DATE: KnownName = KnownName::new("date");
 pub const EXPECT: KnownName = KnownName::new("expect");
 pub const HOST: KnownName = KnownName::new("host");

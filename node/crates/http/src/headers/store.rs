@@ -116,6 +116,7 @@ impl Store {
     }
 
     /// Returns the bytes after the index, which include all values and unknown names.
+    #[inline]
     pub(super) fn text(&self) -> &[u8] {
         &self.buffer[self.index_capacity as usize..]
     }
@@ -139,7 +140,7 @@ impl Store {
     }
 
     /// Appends a header with a valid `name` of any case, which is ignored if `id` is known.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, id: NameId, name: &[u8], value: &FieldValue, is_sensitive: bool) {
         let name = if id == NameId::OTHER { name } else { &[] };
         let text_len = name.len() + value.len();

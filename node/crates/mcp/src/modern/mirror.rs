@@ -83,7 +83,7 @@ fn compare_headers(
     let arguments = said.arguments.map_or("", RawValue::get);
     let plain =
         |header: &HeaderName, value: &str| value_mismatch(headers, header, value, |said| said == value);
-    Ok(plain(&ringway_http::headers::PROTOCOL_VERSION, version)
+    Ok(plain(&ringway_http::headers::PROTOCOL_VERSION.into(), version)
         .or_else(|| plain(&METHOD, method))
         .or_else(|| plain(&NAME, name.as_deref()?))
         .or_else(|| {

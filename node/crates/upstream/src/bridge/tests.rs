@@ -139,8 +139,8 @@ async fn negotiates_response_format_and_rejects_bad_requests() {
     for (header, value, status) in [
         (ACCEPT, "text/html", StatusCode::NOT_ACCEPTABLE),
         (CONTENT_TYPE, "text/plain", StatusCode::UNSUPPORTED_MEDIA_TYPE),
-        (PROTOCOL_VERSION, "2026-07-28", StatusCode::BAD_REQUEST),
-        (SESSION_ID, "0123", StatusCode::NOT_FOUND),
+        (PROTOCOL_VERSION.into(), "2026-07-28", StatusCode::BAD_REQUEST),
+        (SESSION_ID.into(), "0123", StatusCode::NOT_FOUND),
     ] {
         let response =
             client.with_header(header, value).post(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#).await;

@@ -73,7 +73,7 @@ impl FakeSseServer {
     async fn open(&self) -> Result<Pipe, OpenPipeError> {
         let headers = Headers::from_iter([
             (header::AUTHORIZATION, HeaderValue::from_static("Bearer x")),
-            (SESSION_ID, HeaderValue::from_static("another transport's")),
+            (ringway_http::headers::SESSION_ID.into(), HeaderValue::from_static("another transport's")),
             (header::CONTENT_LENGTH, HeaderValue::from_static("7")),
         ]);
         with_timeout(open(self.replica.clone(), headers)).await

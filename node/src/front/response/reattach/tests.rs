@@ -340,7 +340,7 @@ fn resume_request_is_get_with_last_event_id() {
         (header::CONTENT_LENGTH, "9"),
         (header::ACCEPT, "application/json, text/event-stream"),
         (header::AUTHORIZATION, "Bearer x"),
-        (SESSION_ID, "rw1.x"),
+        (SESSION_ID.into(), "rw1.x"),
     ];
     let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
     let mut request = RoutedRequest {
@@ -357,8 +357,8 @@ fn resume_request_is_get_with_last_event_id() {
     let expected = [
         (header::ACCEPT, "text/event-stream"),
         (header::AUTHORIZATION, "Bearer x"),
-        (SESSION_ID, "rw1.x"),
-        (LAST_EVENT_ID, "2"),
+        (SESSION_ID.into(), "rw1.x"),
+        (LAST_EVENT_ID.into(), "2"),
     ];
     let expected = expected.map(|(name, value)| (name, HeaderValue::from_static(value)));
     assert_eq!(request.headers, Headers::from_iter(expected));

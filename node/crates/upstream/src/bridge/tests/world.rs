@@ -95,9 +95,9 @@ impl TestClient {
         format!("{}-{place}", session[..8].trim_start_matches('0'))
     }
 
-    pub(super) fn with_header(&self, name: HeaderName, value: &str) -> Self {
+    pub(super) fn with_header(&self, name: impl Into<HeaderName>, value: &str) -> Self {
         let mut client = self.clone();
-        client.headers.insert(name, HeaderValue::from_str(value).expect("a header's value"));
+        client.headers.insert(name.into(), HeaderValue::from_str(value).expect("a header's value"));
         client
     }
 
