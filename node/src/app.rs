@@ -469,7 +469,7 @@ fn serve_operators(listener: Listener, admin: Admin) -> RunningListener {
     let admin = Arc::new(admin);
     let answer = move |_, _, request| {
         let admin = admin.clone();
-        Box::pin(async move { admin.handle(request).await })
+        async move { admin.handle(request).await }
     };
     RunningListener::spawn(|stop| listener.run(answer, stop))
 }

@@ -4,9 +4,9 @@ mod admin;
 mod app;
 mod authenticator;
 mod backends;
-mod cli;
 mod cluster;
 mod cluster_queries;
+mod commands;
 mod dns;
 mod drain_signal;
 mod events;
@@ -31,7 +31,7 @@ use std::process::ExitCode;
 
 /// Runs the command line of this process.
 pub fn run() -> ExitCode {
-    let code = crate::cli::main();
+    let code = ringway_cli::main(&commands::SERVERS);
     ringway_telemetry::flush_log();
     code
 }

@@ -9,7 +9,7 @@ use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_http::tls::server::ServerTls;
 use ringway_runtime::cores::CoreBalancer;
-use ringway_runtime::sys;
+use ringway_runtime::{boxed, sys};
 use ringway_telemetry::{Counter, Gauge};
 use socket2::{SockRef, TcpKeepalive};
 use std::future::Future;
@@ -100,6 +100,9 @@ impl Listener {
         F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Response> + Send + 'static,
     {
+        // Boxed, because the HTTP server is compiled once for each type of handler.
+        let handler: Box<dyn Fn(_, _, _) -> _ + Send + Sync> =
+            Box::new(move |ip, guard, request| boxed(handler(ip, guard, request)));
         self.accept_until(handler, stop.cancelled()).await.await;
     }
 

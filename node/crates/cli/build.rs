@@ -16,7 +16,7 @@ fn main() {
 /// Returns the commit in rustc's format: `c29f6981a 2026-12-18`.
 fn commit() -> Option<String> {
     // Without this check, sources unpacked inside another repository would report its commit.
-    if !Path::new("../.git").exists() {
+    if !Path::new("../../../.git").exists() {
         return None;
     }
     // The reflog grows with each commit and checkout. Naming a missing file would make cargo rerun this on every build.

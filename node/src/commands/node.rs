@@ -1,11 +1,11 @@
 //! `ringway node`: reads the configuration, starts logging and runs a node until a signal.
 
-use super::args::NodeArgs;
 use super::memory;
-use super::runtime::{CliError, build_runtime};
 use crate::app::Node;
 use crate::lifecycle::reload::ConfigSource;
+use crate::membership::name_check::NameTaken;
 use anyhow::Context;
+use ringway_cli::{CliError, NodeArgs, build_runtime};
 use ringway_config::{self as config, Config, Flags, Variables};
 use ringway_runtime::file_watch::WatchedFiles;
 use ringway_runtime::priority;
@@ -31,7 +31,7 @@ pub(super) fn run(args: NodeArgs) -> Result<(), CliError> {
     let served = runtime.block_on(priority::run(serve(config, file, flags)));
     // Don't wait for a name resolution in flight.
     runtime.shutdown_background();
-    served.map_err(CliError::from)
+    served.map_err(|error| if error.is::<NameTaken>() { CliError::NameTaken(error) } else { error.into() })
 }
 
 fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), CliError> {

@@ -6,55 +6,55 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
-pub(super) struct NodeArgs {
+pub struct NodeArgs {
     /// TOML configuration file; flags override it
     #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
     /// The cluster's name; only nodes with the same name can join each other [default: ringway]
     #[arg(long, value_name = "NAME")]
-    pub(super) cluster: Option<String>,
+    pub cluster: Option<String>,
     /// This node's name, unique in the cluster [default: the host name]
     #[arg(long)]
-    pub(super) name: Option<String>,
+    pub name: Option<String>,
     /// Address for clients, HTTP [default: 127.0.0.1:8080]
     #[arg(long, value_name = "ADDR")]
-    pub(super) listen: Option<String>,
+    pub listen: Option<String>,
     /// Address for other nodes, UDP (QUIC) and TCP on the same port [default: 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR")]
-    pub(super) peer: Option<String>,
+    pub peer: Option<String>,
     /// Address at which other nodes reach this one [default: the peer address]
     #[arg(long, value_name = "ADDR")]
-    pub(super) advertise: Option<String>,
+    pub advertise: Option<String>,
     /// Address of the admin endpoint, HTTP [default: 127.0.0.1:9400]
     #[arg(long, value_name = "ADDR")]
-    pub(super) admin: Option<String>,
+    pub admin: Option<String>,
     /// A node to join; may be repeated. Host names are re-resolved regularly
     #[arg(long = "seed", value_name = "HOST:PORT")]
-    pub(super) seeds: Vec<String>,
+    pub seeds: Vec<String>,
     /// File with the cluster secret, as `ringway secret` prints it; reloaded when it changes
     #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
+    pub secret_file: Option<PathBuf>,
     /// Certificate chain, PEM; turns on TLS for clients; reloaded when it changes
     #[arg(long, value_name = "FILE")]
-    pub(super) tls_cert: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
     /// The certificate's private key, PEM
     #[arg(long, value_name = "FILE")]
-    pub(super) tls_key: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
     /// URL of an MCP server for the route /mcp; several are replicas of one server
     #[arg(long = "upstream", value_name = "URL")]
-    pub(super) upstreams: Vec<String>,
+    pub upstreams: Vec<String>,
     /// Log filter, such as ringway=debug,quinn=warn [default: info]
     #[arg(long, value_name = "FILTER")]
-    pub(super) log: Option<String>,
+    pub log: Option<String>,
     /// Log format [default: text]
     #[arg(long, value_enum)]
-    pub(super) log_format: Option<LogFormat>,
+    pub log_format: Option<LogFormat>,
     /// OTLP/HTTP collector for the spans of sampled requests, such as http://127.0.0.1:4318
     #[arg(long, value_name = "URL")]
-    pub(super) otlp: Option<String>,
+    pub otlp: Option<String>,
     /// Command that starts a stdio MCP server for the route /mcp
     #[arg(last = true, value_name = "COMMAND")]
-    pub(super) command: Vec<String>,
+    pub command: Vec<String>,
 }
 
 #[derive(Debug, Args)]

@@ -11,9 +11,6 @@ mod events;
 mod forget;
 mod generate;
 mod import;
-mod mcp_demo;
-mod memory;
-mod node;
 mod process;
 mod query;
 mod retire;
@@ -23,17 +20,26 @@ mod state;
 mod table;
 mod upstreams;
 
-use crate::membership::name_check::NameTaken;
-use args::{AdminArgs, DemoArgs, NodeArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
+pub use args::NodeArgs;
+pub use runtime::{CliError, build_runtime};
+
+use args::{AdminArgs, DemoArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
 use clap::{CommandFactory, Parser, Subcommand};
 use ringway_auth::api_keys::new_key;
 use ringway_runtime::{random, sys};
 use ringway_telemetry as telemetry;
-use ringway_upstream as upstream;
-use runtime::CliError;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
+
+/// The commands that run a server. The program supplies them, so that this crate compiles independently of the node.
+#[derive(Debug)]
+pub struct Servers {
+    pub node: fn(NodeArgs) -> Result<(), CliError>,
+    pub mcp_demo: fn(Option<SocketAddr>) -> anyhow::Result<()>,
+    pub guardian: fn() -> io::Result<()>,
+}
 
 /// A cluster of equal gateway nodes for the Model Context Protocol: any node serves any session.
 #[derive(Debug, Parser)]
@@ -150,8 +156,9 @@ enum Command {
     },
 }
 
+/// Runs the command line of this process. Call this before any thread starts.
 #[expect(unsafe_code, reason = "changes the environment")]
-pub(crate) fn main() -> ExitCode {
+pub fn main(servers: &Servers) -> ExitCode {
     if let Err(error) = sys::from_env() {
         telemetry::print_stderr(&format!("ringway: {error}"));
         return ExitCode::from(2);
@@ -168,17 +175,17 @@ pub(crate) fn main() -> ExitCode {
             "ringway: can't reap orphaned processes of this container: {error}"
         )),
     }
-    run(Cli::parse())
+    run(Cli::parse(), servers)
 }
 
-fn run(cli: Cli) -> ExitCode {
+fn run(cli: Cli, servers: &Servers) -> ExitCode {
     if cli.exit_with_stdin {
         process::exit_with_stdin();
     }
     let done = match cli.command {
-        Command::Node(args) => node::run(*args),
+        Command::Node(args) => (servers.node)(*args),
         Command::Demo(args) => demo::run(&args),
-        Command::McpDemo { http } => mcp_demo::run(http).map_err(CliError::from),
+        Command::McpDemo { http } => (servers.mcp_demo)(http).map_err(CliError::from),
         Command::Secret => print_new_secret(),
         Command::ApiKey { name } => api_key(&name),
         Command::Check { file } => check::run(&file),
@@ -195,22 +202,19 @@ fn run(cli: Cli) -> ExitCode {
         Command::Upstreams(args) => upstreams::run(&args),
         Command::Retire(args) => retire::run(&args),
         Command::State(args) => state::run(args),
-        Command::Guardian => upstream::run_guardian().map_err(|error| CliError::Running(error.into())),
+        Command::Guardian => (servers.guardian)().map_err(|error| CliError::Running(error.into())),
         Command::Drain { deadline, admin } => drain::run(&admin, deadline),
         Command::Completions { shell } => generate::completions(Cli::command(), shell),
         Command::Man { dir } => generate::man_pages(Cli::command(), &dir),
     };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(CliError::Running(error)) => {
-            telemetry::print_stderr(&format!("ringway: {error:#}"));
-            ExitCode::from(if error.is::<NameTaken>() { 3 } else { 1 })
-        }
-        Err(CliError::Usage(what)) => {
-            telemetry::print_stderr(&what);
-            ExitCode::from(2)
-        }
-    }
+    let (message, code) = match done {
+        Ok(()) => return ExitCode::SUCCESS,
+        Err(CliError::Running(error)) => (format!("ringway: {error:#}"), 1),
+        Err(CliError::Usage(what)) => (what, 2),
+        Err(CliError::NameTaken(error)) => (format!("ringway: {error:#}"), 3),
+    };
+    telemetry::print_stderr(&message);
+    ExitCode::from(code)
 }
 
 fn api_key(name: &str) -> Result<(), CliError> {

@@ -3,11 +3,13 @@
 use ringway_runtime::random;
 
 /// Why a command failed.
-pub(super) enum CliError {
+pub enum CliError {
     /// A runtime failure: exit code 1.
     Running(anyhow::Error),
     /// Invalid usage or configuration: exit code 2.
     Usage(String),
+    /// Another node has this node's name: exit code 3.
+    NameTaken(anyhow::Error),
 }
 
 impl From<anyhow::Error> for CliError {
@@ -22,7 +24,7 @@ pub(super) fn random_hex() -> anyhow::Result<String> {
 }
 
 /// Builds a single-threaded runtime. A node [starts](ringway_runtime::cores::start) more threads.
-pub(super) fn build_runtime() -> Result<tokio::runtime::Runtime, CliError> {
+pub fn build_runtime() -> Result<tokio::runtime::Runtime, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| CliError::Running(error.into()))
 }

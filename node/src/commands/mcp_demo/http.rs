@@ -30,7 +30,7 @@ pub(super) async fn serve(at: SocketAddr) -> anyhow::Result<()> {
     let server = Arc::new(DemoServer::default());
     let answer = move |_, _, request| {
         let server = server.clone();
-        Box::pin(async move { server.handle(request).await })
+        async move { server.handle(request).await }
     };
     listener.run(answer, CancellationToken::new()).await;
     Ok(())
