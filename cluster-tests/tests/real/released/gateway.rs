@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::events::EventCollector;
 use super::operators;
-use super::shape::Shape;
+use super::shape::field_lines;
 use crate::upstreams::{answer, mcp_response, server, unreachable_url};
 
 pub(super) async fn interface() -> Vec<String> {
@@ -41,10 +41,6 @@ pub(super) async fn interface() -> Vec<String> {
     interface.extend(upstreams(&cluster, &healthy).await);
     interface.extend(saved_session(&cluster).await);
     interface
-}
-
-fn field_lines(what: &str, value: &Value) -> Vec<String> {
-    Shape::from_json(value).lines().map(|line| format!("{what} {line}")).collect()
 }
 
 /// Returns the audit entry fields of an allowed and a forbidden call.

@@ -10,13 +10,15 @@ struct HelpEntry {
     about: String,
 }
 
-/// Lists every command with its flags, arguments, possible values and defaults.
+/// Lists every command and subcommand with its flags, arguments, possible values and defaults.
 pub(super) async fn interface() -> Vec<String> {
     let mut interface = Vec::new();
     let overview = help(&["--help"]).await;
-    for command in commands(&overview) {
+    let mut pending: Vec<_> = commands(&overview).map(str::to_owned).collect();
+    while let Some(command) = pending.pop() {
         interface.push(format!("command {command}"));
-        let text = help(&[command, "--help"]).await;
+        let text = help(&command.split(' ').chain(["--help"]).collect::<Vec<_>>()).await;
+        pending.extend(commands(&text).map(|subcommand| format!("{command} {subcommand}")));
         let items = items(&text, "Arguments:").into_iter().chain(items(&text, "Options:"));
         for item in items.filter(|item| item.syntax != "-h, --help") {
             let it = format!("command {command} {}", item.syntax);

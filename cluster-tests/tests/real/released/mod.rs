@@ -6,6 +6,7 @@
 
 mod clients;
 mod cluster;
+mod durable;
 mod events;
 mod gateway;
 mod help;
@@ -48,6 +49,7 @@ async fn released_interfaces_still_exist() {
     }
     let (mut offered, gateway) = tokio::join!(cluster::interface(), gateway::interface());
     offered.extend(gateway);
+    offered.extend(durable::interface().await);
     offered.extend(help::interface().await);
     offered.extend(metrics::listed());
     offered.extend(words::interface());
@@ -55,10 +57,16 @@ async fn released_interfaces_still_exist() {
         write_list(&version.to_string_lossy(), offered);
         return;
     }
-    let lists = released("txt");
-    assert!(!lists.is_empty(), "no version has been released");
-    for path in lists {
-        let list = std::fs::read_to_string(&path).unwrap();
+    let changelog = std::fs::read_to_string(places::workspace().join("CHANGELOG.md")).unwrap();
+    let headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
+    let versions: Vec<_> = headings
+        .filter(|heading| !heading.contains("unreleased"))
+        .filter_map(|heading| heading.split(' ').next())
+        .collect();
+    assert!(!versions.is_empty(), "no version has been released");
+    for version in versions {
+        let path = places::workspace().join(format!("cluster-tests/released/{version}.txt"));
+        let list = std::fs::read_to_string(&path).expect("each release in the changelog has a list");
         let missing = missing(&list, &offered);
         assert!(missing.is_empty(), "{}: missing are {missing:#?}\n{RULE}.", path.display());
     }

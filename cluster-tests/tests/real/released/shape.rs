@@ -61,6 +61,11 @@ impl Shape {
     }
 }
 
+/// Returns the lines of one response, each prefixed with `what`.
+pub(super) fn field_lines(what: &str, value: &Value) -> Vec<String> {
+    Shape::from_json(value).lines().map(|line| format!("{what} {line}")).collect()
+}
+
 fn join_path(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
