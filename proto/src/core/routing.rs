@@ -108,6 +108,7 @@ fn route_new_session(chosen: Option<NodeRef>, context: &RoutingContext<'_>) -> R
     }
 }
 
+#[inline]
 fn route_session(birth: &Birth, nonce: Nonce, context: &RoutingContext<'_>) -> RoutingDecision {
     match context.holding {
         SessionHolding::Live => return if_leased(RoutingDecision::Here, context),

@@ -76,11 +76,13 @@ impl View {
     }
 
     /// Returns the member with exactly this incarnation.
+    #[inline]
     pub fn get(&self, node: NodeRef) -> Option<&Member> {
         self.index_of(node).map(|at| &self.members[at])
     }
 
     /// Returns the index of this incarnation in [`members`](Self::members).
+    #[inline]
     pub fn index_of(&self, node: NodeRef) -> Option<usize> {
         self.index_by_tag(node.tag).filter(|at| self.members[*at].node == node)
     }

@@ -70,11 +70,13 @@ impl ExtensionFields {
         self.0 = Some(Arc::new(bytes));
     }
 
+    #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], |bytes| bytes)
     }
 
     /// Parses the bytes after a message, which must consist entirely of fields.
+    #[inline]
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         iter_fields(bytes).try_for_each(|field| field.map(drop))?;
         Ok(Self((!bytes.is_empty()).then(|| Arc::new(bytes.to_vec()))))
@@ -111,6 +113,7 @@ impl Serialize for RawBytes<'_> {
 }
 
 /// Returns the encoded value of field `number`.
+#[inline]
 pub(crate) fn find(fields: &[u8], number: u32) -> Option<&[u8]> {
     iter_fields(fields).flatten().find(|(other, _)| *other == number).map(|(_, value)| value)
 }

@@ -48,6 +48,7 @@ pub enum Endpoint {
 }
 
 impl Route {
+    #[inline]
     pub fn speaks_mcp(&self) -> bool {
         self.protocol == Protocol::Mcp
     }
@@ -79,6 +80,7 @@ impl Route {
 
     /// Returns whether `path` belongs to this route. MCP routes match their endpoints exactly; HTTP routes match a
     /// subtree.
+    #[inline]
     fn serves(&self, path: &str) -> bool {
         match self.protocol {
             Protocol::Mcp => self.endpoint(path).is_some(),
@@ -89,6 +91,7 @@ impl Route {
     }
 
     /// Returns whether `path` differs from one of this route's paths only by the trailing slash.
+    #[inline]
     pub(super) fn differs_in_slash(&self, path: &str) -> bool {
         match self.endpoint(path) {
             Some(Endpoint::Sse | Endpoint::Messages) => path.ends_with('/'),

@@ -28,6 +28,7 @@ impl ServedRoutes {
         at >= self.configured
     }
 
+    #[inline]
     pub fn by_id(&self, id: RouteId) -> Option<&Arc<Route>> {
         self.all.iter().find(|route| route.id == id)
     }
@@ -41,6 +42,7 @@ impl ServedRoutes {
 impl Deref for ServedRoutes {
     type Target = [Arc<Route>];
 
+    #[inline]
     fn deref(&self) -> &Self::Target {
         &self.all
     }

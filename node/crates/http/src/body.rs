@@ -110,6 +110,7 @@ impl BodyStream {
     }
 
     /// Polls for the next chunk, skipping trailers.
+    #[inline]
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
         loop {
             let frame = ready!(Pin::new(&mut *self).poll_frame(cx)?);

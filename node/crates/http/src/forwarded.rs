@@ -69,12 +69,15 @@ fn format_address(address: IpAddr) -> ArrayString<ADDRESS_LEN_MAX> {
     let mut text = ArrayString::new();
     match address.to_canonical() {
         IpAddr::V4(address) => {
-            let mut number = itoa::Buffer::new();
             for (place, octet) in address.octets().into_iter().enumerate() {
                 if place > 0 {
                     text.push('.');
                 }
-                text.push_str(number.format(octet));
+                for unit in [100, 10, 1] {
+                    if octet >= unit || unit == 1 {
+                        text.push(char::from(b'0' + octet / unit % 10));
+                    }
+                }
             }
         }
         IpAddr::V6(address) => write!(text, "{address}").expect("every address fits"),
@@ -126,7 +129,7 @@ mod tests {
         listed.collect()
     }
 
-    fn forwarded_values(listed: &[(HeaderName, &str)], is_tls: bool) -> [String; 3] {
+    fn forwarded_values(listed: &[(KnownName, &str)], is_tls: bool) -> [String; 3] {
         let mut headers = headers(listed);
         set_headers(&mut headers, &Uri::from_static("/x"), is_tls, [10, 0, 0, 1].into());
         [FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR]

@@ -21,6 +21,7 @@ impl RequestBody {
 
     /// Frees the body's share of the memory budget once the server has accepted the call, since it may never respond,
     /// as after a cancellation. A large body is dropped, so the request can't be retried.
+    #[inline]
     pub fn release(&mut self) {
         match self {
             Self::Buffered(body) if body.len() > LARGE_LEN => *self = Self::Streaming(Mutex::new(None)),

@@ -39,6 +39,7 @@ impl Response {
         Self(Box::new(ResponseParts { head, body }))
     }
 
+    #[inline]
     pub fn into_parts(self) -> (ResponseHead, BodyStream) {
         (self.0.head, self.0.body)
     }
@@ -47,6 +48,7 @@ impl Response {
         (&mut self.0.head, &mut self.0.body)
     }
 
+    #[inline]
     pub fn into_body(self) -> BodyStream {
         self.0.body
     }

@@ -25,6 +25,7 @@ impl Via {
     }
 
     /// Appends the entry for a request received with HTTP version `received`.
+    #[inline]
     pub fn add(&self, headers: &mut Headers, received: Version) {
         let line = match received {
             Version::HTTP_2 => &self.http_2,
@@ -35,6 +36,7 @@ impl Via {
     }
 
     /// Returns whether a request has already passed through this cluster.
+    #[inline]
     pub fn is_loop(&self, headers: &Headers) -> bool {
         let lines = headers.get_all(name::VIA).filter_map(|line| line.to_str().ok());
         let mut entries = lines.flat_map(|line| line.split(','));

@@ -46,6 +46,7 @@ pub(super) enum JsonField {
 }
 
 impl JsonField {
+    #[inline]
     fn member(self, key: &[u8]) -> Self {
         match (self, key) {
             (Self::Message, b"id") => Self::Id,
@@ -178,6 +179,7 @@ impl Scanner {
         self.path[0].0 == JsonField::Batch
     }
 
+    #[inline]
     fn parent(&self) -> JsonField {
         self.path.get(self.depth.wrapping_sub(1)).map_or(JsonField::Other, |(field, _)| *field)
     }
@@ -238,6 +240,7 @@ impl Scanner {
         self.next_entry()
     }
 
+    #[inline]
     fn next_entry(&mut self) -> ScanState {
         let Some(element) = self.parent().element() else { return ScanState::BeforeKey };
         self.field = element;

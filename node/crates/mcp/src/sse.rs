@@ -65,6 +65,7 @@ impl EventBoundary {
 }
 
 /// The number of bytes before the first line break.
+#[inline]
 fn line_len(text: &[u8]) -> usize {
     memchr::memchr2(b'\n', b'\r', text).unwrap_or(text.len())
 }
@@ -120,6 +121,7 @@ impl DataLines {
         }
     }
 
+    #[inline]
     fn match_prefix(&mut self, matched: usize, byte: u8) {
         self.line = match Self::PREFIX[matched..] {
             [last] if last == byte => LineState::Data,
@@ -246,6 +248,7 @@ pub fn split_events(chunk: &[u8]) -> impl Iterator<Item = SseEvent<'_>> {
 }
 
 /// Returns the value of `line` if it is the field `name`. A bare name has an empty value.
+#[inline]
 fn field_value<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let value = line.strip_prefix(name)?;
     if value.is_empty() {

@@ -33,6 +33,7 @@ pub enum BodyFormat {
 }
 
 impl BodyFormat {
+    #[inline]
     pub fn from_headers(headers: &Headers) -> Self {
         if is_event_stream(headers) { Self::Events } else { Self::Json }
     }

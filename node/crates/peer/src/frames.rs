@@ -64,6 +64,7 @@ impl Frame {
 }
 
 /// Returns the wire form of `headers`.
+#[inline]
 pub fn encode_headers(headers: &Headers) -> proto::wire::Headers<'_> {
     let mut pairs = Vec::with_capacity(16); // enough for most messages
     pairs.extend(headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
@@ -149,6 +150,7 @@ impl FrameWriter {
         }
     }
 
+    #[inline]
     pub fn finish(mut self) {
         self.finished = true;
         let _ = self.send.finish(); // fails only if the stream has failed already

@@ -78,6 +78,7 @@ pub struct Permit {
 
 impl Permit {
     /// Grows the permit to `len` bytes. Never waits, since partial messages that wait for each other would deadlock.
+    #[inline]
     pub fn grow_to(&mut self, len: usize) -> Result<(), BudgetExhausted> {
         if len <= self.len.max(UNCOUNTED_LEN_MAX) {
             return Ok(());
@@ -104,6 +105,7 @@ impl Permit {
     }
 
     /// Moves the permit's share to `bytes`. The share is released when the last clone or slice is dropped.
+    #[inline]
     pub fn attach(&mut self, bytes: Bytes) -> Bytes {
         match std::mem::take(&mut self.len) {
             0 => bytes,

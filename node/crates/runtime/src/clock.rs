@@ -11,11 +11,13 @@ use crate::sys::{self, Clock};
 use proto::wire::Ms;
 
 /// Returns the milliseconds since boot, including suspend.
+#[inline]
 pub fn now() -> Ms {
     to_millis(&read(Clock::Boot))
 }
 
 /// Returns coarse milliseconds for idle times: a fifth of the cost of an exact clock, and up to 10 ms behind.
+#[inline]
 pub fn coarse_now() -> Ms {
     to_millis(&read(Clock::Coarse))
 }

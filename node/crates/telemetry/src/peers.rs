@@ -39,6 +39,7 @@ pub struct PeerCounters {
 }
 
 impl PeerCounters {
+    #[inline]
     pub fn count(&self, outcome: ForwardStatus, seconds: f64) {
         self.forwards[outcome as usize].inc();
         match outcome {

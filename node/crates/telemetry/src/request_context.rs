@@ -58,6 +58,7 @@ impl RequestContext {
     }
 
     /// Sets the request's route, and the session id from its headers.
+    #[inline]
     pub fn with_request(self, route: Option<&Arc<Route>>, headers: &Headers) -> Self {
         let route = route.cloned();
         let session = session_prefix(headers);
@@ -105,6 +106,7 @@ fn session_prefix(headers: &Headers) -> Option<ArrayVec<u8, SESSION_SHOWN_MAX>> 
 }
 
 /// Returns the context of the request that this task serves, if any.
+#[inline]
 pub fn current() -> Option<Arc<RequestContext>> {
     CURRENT.try_with(Arc::clone).ok()
 }

@@ -77,6 +77,7 @@ impl RequestCounters {
     }
 
     /// Counts a request; `route` is its index in the configuration.
+    #[inline]
     pub fn count(
         &self,
         route: Option<usize>,

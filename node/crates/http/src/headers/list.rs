@@ -46,6 +46,7 @@ impl Headers {
     }
 
     /// Returns a copy with room for a few more headers.
+    #[inline]
     pub fn clone_to_extend(&self) -> Self {
         Self(self.0.clone_with_spare_capacity())
     }

@@ -47,6 +47,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the name, or nothing if the name is known.
+    #[inline]
     fn other_name(self) -> &'a [u8] {
         &self.buffer[self.offset(0)..][..u16::from_le_bytes([self.record[2], self.record[3]]).into()]
     }
