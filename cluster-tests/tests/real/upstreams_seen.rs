@@ -125,6 +125,11 @@ async fn server_that_cannot_start_is_failing_and_clients_learn_why() {
             "{row}"
         );
     }
+    let sessionless = [("mcp-protocol-version", "2026-07-28"), ("mcp-method", "tools/list")];
+    let list = json!({"jsonrpc": "2.0", "id": 1, "method": "tools/list"});
+    let response = mcp::post(&cluster.node("a").url(&path(2)), &sessionless, list).await;
+    assert!(response.text().contains("exited with status 3"), "{}", response.text());
+
     wait_for_event(&cluster, "b", "upstream_failing", "no-such-program (stdio)").await;
     cluster.wait_for_total("ringway_upstream_up", &[("route", "/case0")], |up| up < 2.0).await;
     let log = cluster.node("a").process.log();
@@ -147,6 +152,7 @@ async fn only_a_servers_own_fault_makes_it_failing() {
         let header = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
         let body = match header("x-code").parse::<i64>().unwrap() {
             0 => mcp::result(&json!(1), json!({})),
+            1 => json!({"status": "ok"}),
             code => json!({"jsonrpc": "2.0", "id": 1, "error": {"code": code, "message": "no"}}),
         };
         let mut response = answer(header("x-status").parse().unwrap(), body.to_string());
@@ -169,7 +175,8 @@ async fn only_a_servers_own_fault_makes_it_failing() {
     let json = "application/json";
     for (path, message, status, media_type, code, error) in [
         ("/mcp", &initialize, "200", json, "-32603", Some("error -32603")),
-        ("/mcp", &initialize, "200", "text/html; charset=utf-8", "0", Some("web page")),
+        ("/mcp", &initialize, "200", "text/html; charset=utf-8", "0", Some("not an MCP message")),
+        ("/mcp", &initialize, "200", json, "1", Some("not an MCP message")),
         ("/mcp", &initialize, "302", json, "0", Some("redirects")),
         ("/mcp", &call, "500", json, "0", Some("500")),
         ("/token", &initialize, "401", json, "0", Some("401")),

@@ -14,7 +14,7 @@ use serde_json::Value;
 enum Fault {
     NoEndpoint(StatusCode),
     Redirect,
-    WebPage,
+    NotMcp,
     CredentialsRejected,
     ServerError(StatusCode),
     /// A valid `initialize` got a JSON-RPC error with this code.
@@ -29,12 +29,21 @@ pub(super) fn is_endpoint(route: &Route, target: &str) -> bool {
 
 /// Records the response to the `initialize` in `request`. `first_data` is the start of the response's body.
 pub(super) fn record_initialize(replica: &Replica, request: &[u8], response: &Response, first_data: &[u8]) {
-    let fault = match (response.status(), error_code(response, first_data)) {
-        (_, Some(code)) if !is_servers_error(code) || !is_valid_initialize(request) => return,
+    let is_readable = response.body().as_full().is_some() && !mcp::is_compressed(response.headers());
+    let fault = match (response.status(), outcome(response, first_data)) {
+        (_, Some(ResponseOutcome::Error(Some(code))))
+            if !mcp::is_server_fault(code) || !is_valid_initialize(request) =>
+        {
+            return;
+        }
         (status @ (StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED), _) => {
             Some(Fault::NoEndpoint(status))
         }
-        (StatusCode::OK, Some(code)) => Some(Fault::InitializeFailed(code)),
+        (StatusCode::OK, Some(ResponseOutcome::Error(Some(code)))) => Some(Fault::InitializeFailed(code)),
+        // An event stream may end early, to be resumed.
+        (StatusCode::OK, None) if is_readable && !mcp::is_event_stream(response.headers()) => {
+            Some(Fault::NotMcp)
+        }
         _ => fault_in_head(replica, response),
     };
     record(replica, response, fault);
@@ -53,7 +62,7 @@ fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
         media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/html"))
     };
     match response.status() {
-        StatusCode::OK if is_html() => Some(Fault::WebPage),
+        StatusCode::OK if is_html() => Some(Fault::NotMcp),
         StatusCode::UNAUTHORIZED if sends_credentials() => Some(Fault::CredentialsRejected),
         status if status.is_redirection() => Some(Fault::Redirect),
         status if status.is_server_error() => Some(Fault::ServerError(status)),
@@ -74,7 +83,7 @@ fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
             "if this lasts, check the path in the route's upstream",
         ),
         Fault::Redirect => {} // every redirect is diagnosed when it arrives
-        Fault::WebPage => replica.diagnose("it answered with a web page", "check the route's upstream"),
+        Fault::NotMcp => replica.diagnose("its response is not an MCP message", "check the route's upstream"),
         Fault::CredentialsRejected => {
             replica.diagnose("it answered with 401", "check the Authorization in the route's `headers`");
         }
@@ -88,19 +97,11 @@ fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
     replica.set_faulty(true);
 }
 
-fn error_code(response: &Response, first_data: &[u8]) -> Option<i64> {
+fn outcome(response: &Response, first_data: &[u8]) -> Option<ResponseOutcome> {
     let mut found = None;
-    mcp::Summarizer::new(BodyFormat::from_headers(response.headers())).feed(first_data, |message| {
-        if let Some(ResponseOutcome::Error(code)) = message.outcome() {
-            found = code;
-        }
-    });
+    let mut summarizer = mcp::Summarizer::new(BodyFormat::from_headers(response.headers()));
+    summarizer.feed(first_data, |message| found = found.or(message.outcome()));
     found
-}
-
-/// Returns false for the codes with which JSON-RPC and MCP reject a request, and for Ringway's own error.
-fn is_servers_error(code: i64) -> bool {
-    !matches!(code, -32_700 | -32_602..=-32_600 | -32_022..=-32_020 | mcp::NOT_SERVED)
 }
 
 /// Returns whether the required parameters are present. The TypeScript SDK reports missing ones as an internal error.

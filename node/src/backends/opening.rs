@@ -235,7 +235,10 @@ impl Backends {
             Err(Refusal::Undelivered { reason: Reason::UpstreamUnreachable, .. }) => {
                 replica.record_unreachable(clock::now());
             }
-            Err(_) => replica.record_failure(clock::now()),
+            Err(_) => {
+                replica.record_failure(clock::now());
+                replica.set_faulty(true);
+            }
         }
         opened
     }
@@ -278,7 +281,10 @@ impl Backends {
             SessionToDelete { route: route.clone(), place, headers: credentials.into_iter().collect() }
         });
         let claim = SessionCleanup { backends: self.clone(), session };
-        let (response, first_data) = await_first_data(response).await.map_err(harmless)?;
+        let (response, first_data) = await_first_data(response)
+            .await
+            .inspect_err(|_| at.0.record_error("its response to initialize broke off"))
+            .map_err(harmless)?;
         if faults::is_endpoint(route, target) {
             faults::record_initialize(&at.0, body, &response, &first_data);
         }

@@ -18,6 +18,11 @@ pub const SESSION_NOT_FOUND: i64 = -32001;
 /// Ringway's own code, outside the reserved range (-32768 to -32000, JSON-RPC 2.0, 5.1).
 pub const NOT_SERVED: i64 = -31001;
 
+/// Returns false for the codes with which JSON-RPC and MCP reject a request, and for Ringway's own error.
+pub fn is_server_fault(code: i64) -> bool {
+    !matches!(code, PARSE_ERROR | INVALID_PARAMS..=INVALID_REQUEST | UNSUPPORTED_VERSION..=HEADER_MISMATCH | NOT_SERVED)
+}
+
 /// A server's error is truncated if its copies for a batch would exceed this total size.
 const REPEATED_LEN_MAX: usize = 256 * 1024;
 

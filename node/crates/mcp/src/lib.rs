@@ -24,7 +24,7 @@ pub use called::{CallKind, ParsedCall, ParsedCalls, RequestIntent, called_tool, 
 pub use damaged::error_for_malformed;
 pub use errors::{
     HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND,
-    UNSUPPORTED_VERSION, copy_error_for_calls, error_body, error_code, tool_errors,
+    UNSUPPORTED_VERSION, copy_error_for_calls, error_body, error_code, is_server_fault, tool_errors,
 };
 pub use event_stage::{EventAdapter, EventOverflow, EventStage};
 pub use gather::EventAssembler;
@@ -111,6 +111,7 @@ fn protocol_version(headers: &Headers) -> Option<&[u8]> {
 }
 
 /// Returns whether a server compressed its response, even though Ringway requested no compression.
+#[inline]
 pub fn is_compressed(headers: &Headers) -> bool {
     let mut codings = headers.get_all("content-encoding");
     codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))

@@ -39,6 +39,7 @@ async fn check(replica: &Replica, path: &str) {
             replica.record_error(what);
         }
         None if !was_healthy => {
+            replica.set_faulty(false);
             tracing::info!(upstream = %replica, "an upstream passes its health check again")
         }
         None => {}

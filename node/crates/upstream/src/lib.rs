@@ -29,7 +29,7 @@ pub use reachability::LastError;
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
 pub use replicas::Replicas;
 use request::UpstreamRequest;
-use ringway_runtime::{BoxFuture, out_of_line, pin_in_place};
+use ringway_runtime::{BoxFuture, clock, out_of_line, pin_in_place};
 pub use stdio::guardian::run as run_guardian;
 pub use stdio::lines;
 
@@ -162,7 +162,7 @@ impl Upstreams {
         let route = request.route;
         let is_modern = mcp::is_modern(&request.headers);
         if is_modern && route.key.is_none() {
-            let era = out_of_line(|| self.detect_session_support(&launch, &request)).await;
+            let era = out_of_line(|| self.detect_session_support(&launch, &request)).await?;
             if era != SessionSupport::Sessionless || request.caller.is_none() {
                 return Ok(sessionless::reject(replica, era, request.body));
             }
@@ -207,18 +207,26 @@ impl Upstreams {
         }
     }
 
-    /// Returns whether a route's server supports sessions, starting a probe if that is unknown.
+    /// Returns whether a route's server supports sessions, starting a probe if that is unknown. Fails if the probe
+    /// can't start.
     async fn detect_session_support(
         &self,
         launch: &LaunchSpec,
         request: &UpstreamRequest<'_>,
-    ) -> SessionSupport {
+    ) -> Result<SessionSupport, Refusal> {
         if request.route.keeps_state() {
-            return SessionSupport::Unknown; // a probe would leave a saved state behind
+            return Ok(SessionSupport::Unknown); // a probe would leave a saved state behind
         }
         let time_max = sessionless::probe_timeout(request.body, launch.command.start_timeout);
         let open = start(self.launcher.clone(), launch.clone(), ServerSource::New);
-        self.session_support.detect(request.route.id, &launch.command, open, time_max).await
+        let support = self.session_support.detect(request.route.id, &launch.command, open, time_max).await;
+        if support == SessionSupport::Unknown {
+            let health = self.launcher.children.health(&launch.route, &launch.command);
+            if health.recent_start_failure().await.is_some() {
+                return Err(Refusal::not_run(Reason::UpstreamUnreachable));
+            }
+        }
+        Ok(support)
     }
 
     /// Applies the settings of stdio routes, and starts their spare children.
@@ -235,7 +243,7 @@ impl Upstreams {
 
     /// Returns a replica's state and last error. For a stdio server, these include how its children fare.
     pub fn status(&self, route: &Route, replica: &Replica) -> (ReplicaState, Option<LastError>) {
-        let (state, error) = (replica.state(), replica.last_error());
+        let (state, error) = (replica.state(clock::now()), replica.last_error());
         let Some(command) = route.command().filter(|_| state != ReplicaState::Retired) else {
             return (state, error);
         };

@@ -114,10 +114,12 @@ impl Replica {
         }
     }
 
+    #[inline]
     pub(super) fn http(&self) -> Option<Arc<HttpClient>> {
         self.http.load_full()
     }
 
+    #[inline]
     pub fn name(&self) -> &Arc<str> {
         self.name.local()
     }
@@ -129,19 +131,20 @@ impl Replica {
 
     // --- status and retirement ---
 
-    /// Returns the state that operators see. A failure lasts until a success, not only for its cooldown.
-    pub fn state(&self) -> ReplicaState {
+    /// Returns the state that operators see. A fault lasts until a success, not only for its cooldown.
+    pub fn state(&self, now: Ms) -> ReplicaState {
         if self.is_retired() || !self.is_listed() {
             ReplicaState::Retired
         } else if self.unreachable_since.load(Ordering::Relaxed) != 0 {
             ReplicaState::Unreachable
-        } else if !self.is_responsive() || self.is_faulty.load(Ordering::Relaxed) {
+        } else if self.is_excluded(now) || self.is_faulty.load(Ordering::Relaxed) {
             ReplicaState::Failing
         } else {
             ReplicaState::Up
         }
     }
 
+    #[inline]
     pub fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Relaxed)
     }
@@ -168,6 +171,7 @@ impl Replica {
     }
 
     /// Returns whether the address left DNS and then stopped responding.
+    #[inline]
     pub fn is_abandoned(&self) -> bool {
         !self.is_listed() && self.reach.address().is_abandoned()
     }
@@ -269,6 +273,7 @@ impl Replica {
 
     /// Records that the replica is reachable, which does not prove that it can open sessions. Usually a single atomic
     /// load, since every call does this.
+    #[inline]
     pub fn record_response(&self) {
         if self.unreachable_since.load(Ordering::Relaxed) != 0 {
             self.record_open();
@@ -281,7 +286,8 @@ impl Replica {
         self.cooldown_until.store(0, Ordering::Relaxed);
     }
 
-    /// Records whether a response showed a fault. Usually a single atomic load, since every sessionless call does this.
+    /// Records whether a response showed a fault. Usually a single atomic load, since every call does this.
+    #[inline]
     pub fn set_faulty(&self, is_faulty: bool) {
         if self.is_faulty.load(Ordering::Relaxed) != is_faulty {
             self.is_faulty.store(is_faulty, Ordering::Relaxed);
@@ -378,7 +384,10 @@ pub(crate) mod tests {
         );
         let later = NOW + COOLDOWN_MS;
         assert!(!replica.is_excluded(later));
-        assert_eq!(replica.state(), ReplicaState::Failing, "until a session opens");
+        for (is_faulty, state) in [(true, ReplicaState::Failing), (false, ReplicaState::Up)] {
+            replica.set_faulty(is_faulty);
+            assert_eq!(replica.state(later), state);
+        }
         assert!(replica.try_claim_trial(later) && !replica.try_claim_trial(later), "by one");
         assert!(replica.is_excluded(later), "until that one knows more");
         assert!(replica.try_claim_trial(later + COOLDOWN_MS), "it may never have said what it learned");

@@ -430,7 +430,7 @@ mod tests {
         let replicas = Replicas::new(std::slice::from_ref(&name));
         let after_failure = || {
             replicas.0.write(|lists| lists.handle_resolve_error(&name, &io::Error::other("no such name")));
-            replicas.current()[0].state().as_str()
+            replicas.current()[0].state(clock::now()).as_str()
         };
         assert_eq!(after_failure(), "unreachable");
         assert!(replicas.current()[0].last_error().expect("an error").what.contains("check the host"));

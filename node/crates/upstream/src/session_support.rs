@@ -126,7 +126,7 @@ fn compare_and_set(
     })
 }
 
-/// Sends `initialize` to a new child. Returns `None` if it does not respond.
+/// Sends `initialize` to a new child. Returns `None` if it does not respond, or is broken.
 async fn probe(
     open: impl Future<Output = Result<Pipe, Refusal>>,
     time_max: Duration,
@@ -140,6 +140,9 @@ async fn probe(
         loop {
             let message = from.recv().await?;
             if let Ok(Rpc::Response { .. }) = Rpc::read(&message) {
+                if mcp::error_code(&message).is_some_and(mcp::is_server_fault) {
+                    return None;
+                }
                 return Some(if lacks_sessions(&message) {
                     SessionSupport::Sessionless
                 } else {

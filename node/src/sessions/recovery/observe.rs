@@ -45,19 +45,29 @@ pub(in crate::sessions) async fn observe(
         Err(_) => return (Observation::Inconclusive, sent),
     };
     replica.record_response();
+    if !is_bridged {
+        record_status(replica, request, response.status());
+    }
     let seen = match response.status().as_u16() {
         404 if is_bridged => Observation::Exited,
         _ if is_bridged => Observation::Answered,
         200..300 => Observation::Answered,
         400 | 404 | 410 => return observe_rejection(request, response).await,
         401 | 403 => Observation::Unauthorized,
-        502..=504 => {
-            replica.record_error(format!("a request in a session got {}", response.status()));
-            Observation::GatewayError
-        }
+        502..=504 => Observation::GatewayError,
         _ => Observation::Inconclusive,
     };
     (seen, Ok(response))
+}
+
+/// Updates what operators see. Only messages show a server's health, since a server need not support GET and DELETE.
+fn record_status(replica: &Replica, request: &[u8], status: StatusCode) {
+    if status.is_server_error() {
+        replica.record_error(format!("a request in a session got {status}"));
+    }
+    if !request.is_empty() && (status == StatusCode::OK || status.is_server_error()) {
+        replica.set_faulty(status.is_server_error());
+    }
 }
 
 async fn observe_rejection(request: &[u8], response: Response) -> (Observation, SendResult) {

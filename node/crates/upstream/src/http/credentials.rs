@@ -67,6 +67,7 @@ impl Credentials {
     }
 
     /// Sets the configured headers in a request, overriding the client's.
+    #[inline]
     pub(super) fn apply_headers(&self, headers: &mut Headers) {
         if !self.settings.passes_authorization {
             headers.remove(AUTHORIZATION);

@@ -15,6 +15,7 @@ pub(super) struct RedirectCache {
 }
 
 impl RedirectCache {
+    #[inline]
     pub(super) fn apply<'a>(&self, target: &'a str) -> Cow<'a, str> {
         if !self.is_known.load(Ordering::Relaxed) {
             return target.into();

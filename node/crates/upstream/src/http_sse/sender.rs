@@ -104,6 +104,7 @@ impl SseSender {
         let ServerBoundMessage { json, origin } = message;
         let number = self.replies.begin(&calls);
         let posted = self.send(json, origin.as_ref()).await;
+        self.record_health(&posted);
         let (refusal, response) = match posted {
             Ok(response) if response.status().is_success() => {
                 self.replies.end(number, &calls);
@@ -124,6 +125,21 @@ impl SseSender {
             let _ = to.send(response); // the client may have gone
         }
         Ok(())
+    }
+
+    /// Shows operators a server that opens its event stream, but takes no messages.
+    fn record_health(&self, posted: &Result<Response, Refusal>) {
+        match posted.as_ref().map(Response::status) {
+            Ok(status) if status.is_success() => self.replica.set_faulty(false),
+            Ok(status) => {
+                self.replica.record_error(format!("it answered a message with {status}"));
+                if !status.is_client_error() {
+                    self.replica.set_faulty(true);
+                }
+            }
+            Err(Refusal::Undelivered { reason: Reason::Overloaded, .. }) => {}
+            Err(_) => self.replica.set_faulty(true),
+        }
     }
 
     async fn send(&self, json: Bytes, by: Option<&ClientRequestInfo>) -> Result<Response, Refusal> {

@@ -9,6 +9,7 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use ringway_config::{Upstream, UpstreamUrl};
 use ringway_http::body::{BodyError, BodyStream, channel_body, full};
+use ringway_http::headers::SESSION_ID;
 use ringway_http::headers::{EVENT_STREAM, Headers};
 use ringway_http::response::Response as Answer;
 use ringway_mcp as mcp;
@@ -73,7 +74,7 @@ impl FakeSseServer {
     async fn open(&self) -> Result<Pipe, OpenPipeError> {
         let headers = Headers::from_iter([
             (header::AUTHORIZATION, HeaderValue::from_static("Bearer x")),
-            (ringway_http::headers::SESSION_ID.into(), HeaderValue::from_static("another transport's")),
+            (SESSION_ID.into(), HeaderValue::from_static("another transport's")),
             (header::CONTENT_LENGTH, HeaderValue::from_static("7")),
         ]);
         with_timeout(open(self.replica.clone(), headers)).await
@@ -217,6 +218,7 @@ async fn failed_post_fails_call_and_404_ends_session() {
     assert_eq!((&error["id"], &error["error"]["code"]), (&json!("a"), &json!(mcp::NOT_SERVED)));
     let expected = json!({"reason": "upstream_status", "status": 500, "mayHaveRun": true});
     assert_eq!(error["error"]["data"], expected);
+    assert_eq!(server.replica.state(0).as_str(), "failing");
     send(&pipe, r#"{"jsonrpc":"2.0","method":"x"}"#).await;
     server.next_request().await.respond(400);
     send(&pipe, r#"{"jsonrpc":"2.0","id":2,"method":"x"}"#).await;

@@ -72,6 +72,7 @@ pub(super) async fn serve(
     let input = async {
         tokio::select! {
             () = write_stdin(stdin, messages, &monitor, &signals) => {}
+            () = monitor.watch_start() => {}
             () = signals.stop.cancelled() => {}
         }
         if signals.record_end(Side::Node) == Side::Node {
@@ -108,7 +109,7 @@ async fn write_stdin(
     signals: &ShutdownSignals,
 ) {
     while let Some(ServerBoundMessage { json, .. }) = messages.recv().await {
-        monitor.record_input();
+        monitor.record_input(&json);
         let mut line = json.chain(&b"\n"[..]);
         loop {
             match timeout(BLOCKED_WRITE_POLL, stdin.write_all_buf(&mut line)).await {

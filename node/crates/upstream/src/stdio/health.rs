@@ -2,6 +2,7 @@
 //!
 //! Each child has a [`ChildMonitor`], which reports to its route's [`CommandHealth`].
 
+use super::secrets::Secrets;
 use crate::reachability::LastError;
 use proto::wire::StartFailure;
 use ringway_config::{ChildCommand, Launch};
@@ -14,7 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// How long a crash marks the command as failing, unless another child starts first. Other children may be running well.
 const CRASH_PERIOD: Duration = Duration::from_secs(10);
@@ -27,8 +29,6 @@ const CAUSE_AGE_MAX: Duration = Duration::from_secs(10);
 /// Limits on the quoted lines of stderr, in characters. Listings cut the whole error at [`LastError::LEN_MAX`].
 const LINE_LEN_MAX: usize = 160;
 const ERROR_LINE_LEN_MAX: usize = 120;
-/// Shorter values, such as `true` or `debug`, are not redacted.
-const SECRET_LEN_MIN: usize = 8;
 
 /// The health of one route's command on this node.
 #[derive(Debug, Default)]
@@ -100,10 +100,10 @@ pub(super) struct ChildMonitor {
     health: Arc<CommandHealth>,
     spawned_at: Instant,
     start_timeout: Duration,
-    secrets: Vec<String>,
+    pub(super) secrets: Secrets,
     is_starting: AtomicBool,
-    /// Whether the child has been sent a message. A spare has not.
-    was_asked: AtomicBool,
+    /// Set once the child has been sent a request that needs no time. A spare has none, and a tool may take minutes.
+    was_asked: CancellationToken,
     has_written: AtomicBool,
     stderr: Mutex<StderrTail>,
 }
@@ -122,16 +122,30 @@ impl ChildMonitor {
             health,
             spawned_at: Instant::now(),
             start_timeout: command.start_timeout,
-            secrets: secrets(command, launch),
+            secrets: Secrets::new(command, launch),
             is_starting: AtomicBool::new(true),
-            was_asked: AtomicBool::new(false),
+            was_asked: CancellationToken::new(),
             has_written: AtomicBool::new(false),
             stderr: Mutex::default(),
         }
     }
 
-    pub(super) fn record_input(&self) {
-        self.was_asked.store(true, Relaxed);
+    pub(super) fn record_input(&self, message: &[u8]) {
+        if self.is_starting.load(Relaxed)
+            && let Ok(Rpc::Request { method, .. }) = Rpc::read(message)
+            && (method == "initialize" || method == "server/discover" || method.ends_with("/list"))
+        {
+            self.was_asked.cancel();
+        }
+    }
+
+    /// Reports a child that stays silent for its `start_timeout`. Without a session, no timer stops such a child.
+    /// Never returns.
+    pub(super) async fn watch_start(&self) {
+        self.was_asked.cancelled().await;
+        sleep(self.start_timeout).await;
+        self.report_if_silent(self.start_timeout);
+        std::future::pending().await
     }
 
     /// Records a message from the child. The first response completes the start.
@@ -181,14 +195,18 @@ impl ChildMonitor {
     pub(super) fn record_stop(&self) {
         let age = self.spawned_at.elapsed();
         // The session's timer starts a little before the child does.
-        let is_overdue = age >= ABANDONED_START_MIN.min(self.start_timeout * 3 / 4);
-        let is_silent =
-            self.is_starting.load(Relaxed) && self.was_asked.load(Relaxed) && !self.has_written.load(Relaxed);
-        if is_overdue && is_silent {
-            let cause = StartFailure::Silent { seconds: age.as_secs_f64().round() as u32 };
-            self.record_failure(Some(cause), cause.to_string());
+        if age >= ABANDONED_START_MIN.min(self.start_timeout * 3 / 4) {
+            self.report_if_silent(age);
         }
         self.end_start();
+    }
+
+    fn report_if_silent(&self, waited: Duration) {
+        if self.is_starting.load(Relaxed) && self.was_asked.is_cancelled() && !self.has_written.load(Relaxed)
+        {
+            let cause = StartFailure::Silent { seconds: waited.as_secs_f64().round() as u32 };
+            self.record_failure(Some(cause), cause.to_string());
+        }
     }
 
     fn end_start(&self) {
@@ -199,10 +217,7 @@ impl ChildMonitor {
 
     fn record_failure(&self, cause: Option<StartFailure>, what: String) {
         let StderrTail { last_line, error_line } = &*self.stderr.locked();
-        let redact = |line: &str| {
-            self.secrets.iter().fold(line.to_owned(), |line, secret| line.replace(secret, "***"))
-        };
-        let (last_line, error_line) = (redact(last_line), redact(error_line));
+        let [last_line, error_line] = [last_line, error_line].map(|line| self.secrets.mask_all(line));
         let what = if last_line.is_empty() {
             format!("it {what}")
         } else if error_line.is_empty() || names_error(&last_line) {
@@ -222,21 +237,4 @@ impl Drop for ChildMonitor {
 
 fn names_error(line: &str) -> bool {
     ["Error:", "error:", "Error [", "ERROR"].iter().any(|marker| line.contains(marker))
-}
-
-/// Returns the values that may be secret, longest first: the variables' values, and whatever references have added to
-/// them and to the arguments.
-fn secrets(command: &ChildCommand, launch: &Launch) -> Vec<String> {
-    let variables = command.env.iter().filter_map(|(name, written)| Some((written, launch.env.get(name)?)));
-    let pairs = variables.clone().chain(command.arguments.iter().zip(&launch.arguments));
-    let inserted = pairs.filter_map(|(written, expanded)| {
-        let (before, _) = written.split_once("${")?;
-        let (_, after) = written.rsplit_once('}')?;
-        Some(expanded.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)).unwrap_or(expanded))
-    });
-    let values = variables.map(|(_, expanded)| expanded.as_str()).filter(|value| !value.starts_with('/'));
-    let mut secrets: Vec<_> =
-        inserted.chain(values).filter(|value| value.len() >= SECRET_LEN_MIN).map(str::to_owned).collect();
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets
 }

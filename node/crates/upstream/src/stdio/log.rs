@@ -69,6 +69,7 @@ impl StderrLogger<'_> {
         let ChildLabel { route, session } = self.name;
         if self.limiter.try_acquire(Instant::now()) {
             self.report_dropped();
+            let line = self.monitor.secrets.mask_referenced(line);
             tracing::info!(target: "ringway::child", route, session, "{line}");
         }
     }

@@ -69,6 +69,7 @@ impl H2Client {
         Self { server, is_http_1, state: Mutex::default() }
     }
 
+    #[inline]
     pub(super) fn is_enabled(&self) -> bool {
         !self.is_http_1.load(Ordering::Relaxed)
     }

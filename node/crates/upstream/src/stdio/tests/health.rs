@@ -86,12 +86,27 @@ async fn stopped_child_has_failed_only_if_it_was_overdue() {
 }
 
 #[tokio::test]
+async fn silent_child_is_failing_unless_it_runs_a_tool() {
+    for (method, is_failing) in [("server/discover", true), ("tools/call", false)] {
+        let command = sh("read line; echo 1; read line");
+        let children = Children::new();
+        let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
+        send(&pipe, REQUEST.replace("initialize", method).leak()).await;
+        next(&mut pipe).await;
+        tokio::time::pause();
+        tokio::time::sleep(command.start_timeout * 2).await;
+        tokio::time::resume();
+        assert_eq!(children.health(ROUTE, &command).is_failing(), is_failing, "{method}");
+    }
+}
+
+#[tokio::test]
 async fn quoted_stderr_has_no_secrets() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
-    io::Write::write_all(&mut file, b"token-from-a-file").expect("written");
+    io::Write::write_all(&mut file, b"Bearer token-from-a-file").expect("written");
     let argument = format!("--token=${{file:{}}}", file.path().display());
-    let mut command = command("sh", &["-c", r#"echo "bad $KEY, $0" >&2; exit 1"#, &argument]);
+    let mut command = command("sh", &["-c", r#"echo "bad $KEY, $0, ${0##* }" >&2; exit 1"#, &argument]);
     command.env.insert("KEY".to_owned(), "a-literal-key".to_owned());
     let error = last_error(&*run_to_end(&Children::new(), &command).await);
-    assert!(error.ends_with("stderr: bad ***, --token=***"), "{error}");
+    assert!(error.ends_with("stderr: bad ***, --token=***, ***"), "{error}");
 }

@@ -61,6 +61,20 @@ async fn stderr_is_logged_with_route_and_session(children: Children) {
     assert_eq!(end["fields"]["status"], "exit status: 7");
 }
 
+#[tokio::test]
+async fn referenced_values_are_masked() {
+    let (log, _guard) = CapturedLog::capture();
+    let mut command = sh("echo $MODE with $TOKEN >&2");
+    for (name, value) in [("MODE", "production"), ("TOKEN", "${env:NO_SUCH_VARIABLE:-a-secret-token}")] {
+        command.env.insert(name.to_owned(), value.to_owned());
+    }
+    let children = Children::new();
+    let _pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
+    wait_all_exited(&children).await;
+    let lines = log.lines();
+    assert!(lines.iter().any(|line| line["fields"]["message"] == "production with ***"), "{lines:?}");
+}
+
 on_each_system!(stderr_flood_is_limited_and_drops_are_counted);
 async fn stderr_flood_is_limited_and_drops_are_counted(children: Children) {
     let (log, _guard) = CapturedLog::capture();

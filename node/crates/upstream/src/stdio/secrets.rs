@@ -1,0 +1,59 @@
+//! Masks the values that a child was given, where the child's stderr is quoted.
+
+use ringway_config::{ChildCommand, Launch};
+
+/// Shorter values, such as `true` or `debug`, are not masked.
+const LEN_MIN: usize = 8;
+
+/// The values of one child that may be secret, longest first.
+pub(super) struct Secrets {
+    /// What references have added to the variables and arguments.
+    referenced: Vec<String>,
+    /// Also the variables' whole values.
+    all: Vec<String>,
+}
+
+impl Secrets {
+    pub(super) fn new(command: &ChildCommand, launch: &Launch) -> Self {
+        let variables =
+            command.env.iter().filter_map(|(name, written)| Some((written, launch.env.get(name)?)));
+        let pairs = variables.clone().chain(command.arguments.iter().zip(&launch.arguments));
+        // A shell's own `${NAME}` is left as it is written.
+        let inserted =
+            pairs.filter(|(written, expanded)| written != expanded).filter_map(|(written, expanded)| {
+                let (before, _) = written.split_once("${")?;
+                let (_, after) = written.rsplit_once('}')?;
+                Some(
+                    expanded
+                        .strip_prefix(before)
+                        .and_then(|rest| rest.strip_suffix(after))
+                        .unwrap_or(expanded),
+                )
+            });
+        // A server may print a token without its `Bearer`, one line of a key, or the password of a URL.
+        let is_separator = |c: char| c.is_whitespace() || "\"',:;@&=".contains(c);
+        let referenced = inserted.flat_map(|value| value.split(is_separator).chain([value]));
+        let values = variables.map(|(_, expanded)| expanded.as_str()).filter(|value| !value.starts_with('/'));
+        Self { referenced: longest_first(referenced.clone()), all: longest_first(referenced.chain(values)) }
+    }
+
+    /// For the log, which should stay readable where a variable is an ordinary word.
+    pub(super) fn mask_referenced(&self, line: &str) -> String {
+        mask(line, &self.referenced)
+    }
+
+    /// For errors, which are sent to all nodes and their dashboards.
+    pub(super) fn mask_all(&self, line: &str) -> String {
+        mask(line, &self.all)
+    }
+}
+
+fn longest_first<'a>(values: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut values: Vec<_> = values.filter(|value| value.len() >= LEN_MIN).map(str::to_owned).collect();
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    values
+}
+
+fn mask(line: &str, secrets: &[String]) -> String {
+    secrets.iter().fold(line.to_owned(), |line, secret| line.replace(secret, "***"))
+}
