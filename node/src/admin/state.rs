@@ -98,6 +98,12 @@ pub(super) async fn handle(
                 StatusCode::INTERNAL_SERVER_ERROR
             }
         };
+        if let StateError::Unconfirmed(_) = failure {
+            return error_response(
+                status,
+                &format!("the change is made on this node, but {failure}; the node keeps trying"),
+            );
+        }
         error_response(status, &failure.to_string())
     })
 }

@@ -86,15 +86,15 @@ async fn confirm(
     peers: Vec<StatePeer>,
     accepts: impl Fn(&HolderReport) -> bool,
 ) -> bool {
-    let Some(version) = copy.status().stored.head.map(|head| head.version) else { return false };
+    let Some(head) = copy.status().stored.head else { return false };
     let mut by = Vec::new();
     for (peer, reply) in states.client.call_all(peers, &StoreRequest::Look(copy.id)).await {
-        if reply.iter().flatten().any(|(_, report)| report.confirms(version) && accepts(report)) {
+        if reply.iter().flatten().any(|(_, report)| report.confirms(&head) && accepts(report)) {
             by.push(peer.node);
         }
     }
     let is_confirmed = !by.is_empty();
-    copy.set_confirmation(Confirmation { version, by });
+    copy.set_confirmation(Confirmation { version: head.version, by });
     is_confirmed
 }
 

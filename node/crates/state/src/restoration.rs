@@ -3,6 +3,7 @@
 //! A rollout replaces the next node as soon as this one is ready. Without the wait, each step would remove a copy of the
 //! states that had not been restored yet.
 
+use super::error::run_blocking;
 use super::operations;
 use super::states::States;
 use proto::core::state::StateSurvey;
@@ -36,18 +37,28 @@ pub enum Restoration {
 }
 
 impl Restoration {
-    /// Starts following the restoration, if this node's disk is empty and can take copies.
+    /// Starts following the restoration, if this node's disk is empty or the previous process ended in the middle.
     pub fn watch(states: &Arc<States>) -> watch::Receiver<Self> {
-        if states.store().is_volatile || !states.holder().copies().is_empty() {
+        let store = states.store();
+        if store.is_volatile || !(store.is_restoring() || states.holder().copies().is_empty()) {
             return watch::channel(Self::Ended).1;
         }
         let (progress, receiver) = watch::channel(Self::Listing);
         let states = states.clone();
         ringway_runtime::spawn(async move {
+            persist(&states, true).await;
             wait(&states, &progress).await;
+            persist(&states, false).await;
             progress.send_replace(Self::Ended);
         });
         receiver
+    }
+}
+
+async fn persist(states: &States, is_restoring: bool) {
+    let store = states.store().clone();
+    if let Err(error) = run_blocking(move || Ok(store.set_restoring(is_restoring)?)).await {
+        tracing::warn!(%error, "can't record in state_dir whether its copies are restored");
     }
 }
 

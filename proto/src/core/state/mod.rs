@@ -69,13 +69,17 @@ pub struct HolderReport {
 }
 
 impl HolderReport {
-    /// Returns whether a draining node may discard its copy of `version`: this node stays, and has that version, a later
-    /// one or a later deletion.
+    /// Returns whether a draining node may discard its copy of `head`: this node stays, and has that content, a later
+    /// version or a later deletion.
     ///
     /// Two nodes that begin to drain at once can't rely on each other, because each asks only after it has begun.
-    pub fn confirms(&self, version: StateVersion) -> bool {
-        let is_enough =
-            |head: &StateHead| head.version >= version && (self.stored.has_data || head.root.is_none());
+    pub fn confirms(&self, head: &StateHead) -> bool {
+        // The first transfer to a new backup has a version number of its own, which no other node stores.
+        let content = |head: &StateHead| (head.version.history, head.root, head.is_incomplete);
+        let is_enough = |own: &StateHead| {
+            (own.version >= head.version || content(own) == content(head))
+                && (self.stored.has_data || own.root.is_none())
+        };
         !self.is_leaving && self.stored.head.as_ref().is_some_and(is_enough)
     }
 }

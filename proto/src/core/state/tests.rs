@@ -34,19 +34,24 @@ fn copy(node: &str, seq: u64, holders: &str) -> HolderReport {
 
 #[test]
 fn only_a_staying_node_with_the_data_confirms() {
-    let version = copy("a", 5, "ab").stored.head.expect("a head").version;
+    let head = copy("a", 5, "ab").stored.head.expect("a head");
+    let older = |root| {
+        let mut report = copy("b", 4, "ab");
+        report.stored.head.as_mut().expect("a head").root = root;
+        report
+    };
     let without_data = |seq, root| {
         let mut report = copy("b", seq, "ab");
         report.stored.has_data = false;
         report.stored.head.as_mut().expect("a head").root = root;
         report
     };
-    for confirming in [copy("b", 5, "ab"), copy("b", 6, "b"), without_data(6, None)] {
-        assert!(confirming.confirms(version), "{confirming:?}");
-        assert!(!HolderReport { is_leaving: true, ..confirming }.confirms(version));
+    for confirming in [copy("b", 5, "ab"), copy("b", 6, "b"), older(head.root), without_data(6, None)] {
+        assert!(confirming.confirms(&head), "{confirming:?}");
+        assert!(!HolderReport { is_leaving: true, ..confirming }.confirms(&head));
     }
-    for other in [empty("b"), copy("b", 4, "ab"), without_data(6, Some([0; 32])), without_data(4, None)] {
-        assert!(!other.confirms(version), "{other:?}");
+    for other in [empty("b"), older(Some([99; 32])), without_data(6, Some([0; 32])), without_data(4, None)] {
+        assert!(!other.confirms(&head), "{other:?}");
     }
 }
 

@@ -28,6 +28,9 @@ struct StoreIdentity {
     /// A generated cluster secret, if none is configured, so that session ids survive a restart.
     secret: Option<String>,
     roster: Roster,
+    /// Whether the store began empty, and is still getting its copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_restoring: bool,
 }
 
 /// The cluster membership that a node persists across restarts.
@@ -114,6 +117,7 @@ impl Store {
             former_names: Vec::new(),
             secret: None,
             roster: Roster::default(),
+            is_restoring: false,
         };
         Self {
             root: root.to_owned(),
@@ -150,6 +154,19 @@ impl Store {
 
     pub(crate) fn save_roster(&self, roster: Roster) -> io::Result<()> {
         self.update(|identity| identity.roster = roster)
+    }
+
+    /// Returns whether the store has no states yet.
+    pub fn is_new(&self) -> bool {
+        self.dir.get().is_none_or(|(path, _)| !has_states(path))
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.identity.locked().is_restoring
+    }
+
+    pub(crate) fn set_restoring(&self, is_restoring: bool) -> io::Result<()> {
+        self.update(|identity| identity.is_restoring = is_restoring)
     }
 
     fn update(&self, change: impl FnOnce(&mut StoreIdentity)) -> io::Result<()> {

@@ -62,6 +62,18 @@ fn rejects_truncated_archive() -> TestResult {
 }
 
 #[test]
+fn member_larger_than_the_disk_is_not_unpacked() -> TestResult {
+    let mut header = tar::Header::new_gnu();
+    header.set_path("huge")?;
+    header.set_entry_type(tar::EntryType::Continuous);
+    header.set_size(1 << 60);
+    header.set_cksum();
+    let unpacked = unpack(&header.as_bytes()[..], tempfile::tempdir()?.path(), u64::MAX);
+    assert!(unpacked.is_err_and(|error| error.is_disk_full()));
+    Ok(())
+}
+
+#[test]
 fn archive_writes_nothing_through_a_link() -> TestResult {
     let outside = tempfile::tempdir()?;
     fs::write(outside.path().join("file"), "outside")?;

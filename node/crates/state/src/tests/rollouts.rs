@@ -116,6 +116,26 @@ async fn empty_node_is_unready_until_it_has_its_copies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restart_does_not_cut_a_restoration_short() {
+    let mut cluster = Cluster::new("abc");
+    cluster.save_text('a', 0, "not restored").await;
+    cluster.restart_empty('c');
+    let mut first = Restoration::watch(cluster.node('c'));
+    first.wait_for(|now| *now == Restoration::Copying(1)).await.expect("a count");
+    cluster.save_text('c', 1, "on the new disk").await;
+
+    let mut second = Restoration::watch(cluster.node('c'));
+    assert_eq!(*second.borrow(), Restoration::Listing);
+    let identity = cluster.node('c').store().dir().expect("a store").join("node.json");
+    let is_marked = || std::fs::read_to_string(&identity).expect("a file").contains("is_restoring");
+    assert!(is_marked());
+
+    let _maintenance = cluster.spawn_maintenance('a');
+    second.wait_for(|now| *now == Restoration::Ended).await.expect("an end");
+    assert!(!is_marked());
+}
+
+#[tokio::test(start_paused = true)]
 async fn silent_member_keeps_empty_node_unready_for_a_limited_time() {
     let cluster = Cluster::new("abc");
     cluster.world().silent.push('a');

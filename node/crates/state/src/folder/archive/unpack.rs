@@ -3,6 +3,7 @@
 use super::{ExportMetadata, METADATA_FILE};
 use crate::error::{Result, StateError};
 use crate::folder::scan::ENTRY_OVERHEAD;
+use nix::sys::statvfs::statvfs;
 use std::cell::Cell;
 use std::error::Error;
 use std::fs::{self, File, Permissions};
@@ -24,15 +25,19 @@ const LABEL_LEN_MAX: u64 = 64 * 1024;
 /// The unit in which file systems leave holes.
 const PAGE_LEN: usize = 4_096;
 const COPY_LEN: u64 = 64 * PAGE_LEN as u64;
+/// An import leaves this much space to other states, or a twentieth of a small disk.
+const DISK_RESERVE_MAX: u64 = 64 * 1024 * 1024;
+/// Free space is checked after this many pages or members.
+const DISK_CHECK_INTERVAL: u64 = 32;
 
 /// Unpacks an archive into an empty directory, and returns its metadata.
 ///
 /// Sizes count as in a [scan](crate::folder::scan): zeros become holes and are free. Fails with [`StateError::TooLarge`] before
-/// more than `len_max` bytes are on disk.
+/// more than `len_max` bytes are on disk, and with [`io::ErrorKind::StorageFull`] before the disk is full.
 pub(crate) fn unpack(archive: impl Read, dir: &Path, len_max: u64) -> Result<ExportMetadata> {
     let allowance = Cell::new(HEADERS_LEN_MAX);
     let mut archive = tar::Archive::new(Metered { inner: BufReader::new(archive), allowance: &allowance });
-    let mut target = Target { dir, len: 0, len_max };
+    let mut target = Target { dir, len: 0, len_max, writes: 0 };
     let mut metadata = ExportMetadata::default();
     let mut directories = Vec::new();
 
@@ -74,12 +79,33 @@ struct Target<'a> {
     dir: &'a Path,
     len: u64,
     len_max: u64,
+    writes: u64,
 }
 
 impl Target<'_> {
     fn count(&mut self, len: u64) -> Result<()> {
         self.len = self.len.saturating_add(len);
-        if self.len > self.len_max { Err(StateError::TooLarge(self.len_max)) } else { Ok(()) }
+        if self.len > self.len_max {
+            return Err(StateError::TooLarge(self.len_max));
+        }
+        self.writes += 1;
+        let is_check_due = self.writes.is_multiple_of(DISK_CHECK_INTERVAL) || len > COPY_LEN;
+        if is_check_due && self.lacks_disk_space() {
+            return Err(
+                io::Error::new(io::ErrorKind::StorageFull, "state_dir has too little free space").into()
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns whether saving the content so far, which writes it once more, would use up the disk's reserve.
+    fn lacks_disk_space(&self) -> bool {
+        statvfs(self.dir).is_ok_and(|disk| {
+            let [total, free] = [disk.blocks(), disk.blocks_available()]
+                .map(|blocks| u128::from(blocks) * u128::from(disk.fragment_size()));
+            // Some file systems report no size.
+            total > 0 && free < u128::from(self.len) + (total / 20).min(DISK_RESERVE_MAX.into())
+        })
     }
 
     fn read_metadata(&mut self, entry: Entry<'_, impl Read>) -> Result<ExportMetadata> {
