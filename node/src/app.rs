@@ -145,6 +145,7 @@ impl Node {
     pub(crate) async fn start(mut config: Config, source: ConfigSource) -> anyhow::Result<Self> {
         open_files::raise();
         let store = open_store(&config)?;
+        let may_lack_state = may_lack_state(&config, &store);
         if config.secrets.is_empty() {
             // Not the development secret: it is public, so anyone could forge session ids.
             config.secrets.push(store.fallback_secret()?);
@@ -250,6 +251,7 @@ impl Node {
         ));
         let names = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own: me.peer };
         tasks.spawn(run_membership(Arc::new(names), me, (events.clone(), departures)));
+        tasks.spawn(join(cluster.clone(), !seeds.snapshot().is_empty(), may_lack_state));
         start_membership(&runner, &gossip, seeds, sockets.bound, sockets.control, &mut tasks);
         let retired = Arc::<RetiredUpstreams>::default();
         tasks.spawn(retired.clone().sync(gossip.clone(), sessions.backends.clone()));
@@ -305,6 +307,7 @@ impl Node {
         };
         let clients = serve_clients(port, front);
         let admin = Admin {
+            gossip: gossip.clone(),
             restoration: Restoration::watch(sessions.backends.states()),
             drain_signal: drain_signal.clone(),
             cluster,
@@ -320,6 +323,7 @@ impl Node {
         };
         let operators = serve_operators(sockets.operators, admin);
         let drain = Drain {
+            node_started: tokio::time::Instant::now(),
             runner,
             gossip,
             metrics,
@@ -433,7 +437,14 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
     Ok(store)
 }
 
-/// Joins the cluster, and starts the tasks that agree on membership and session ownership.
+/// Returns whether this node may belong to a cluster whose saved state it has never seen.
+fn may_lack_state(config: &Config, store: &Store) -> bool {
+    store.is_new()
+        && config.routes.iter().any(|route| route.keeps_state())
+        && config.secrets.iter().any(|secret| *secret != proto::id::DEVELOPMENT_SECRET)
+}
+
+/// Starts the tasks that agree on membership and session ownership.
 fn start_membership(
     runner: &Arc<EffectRunner>,
     gossip: &Arc<Gossip>,
@@ -444,7 +455,6 @@ fn start_membership(
 ) {
     let EffectRunner { cluster, peers, .. } = &**runner;
     let (lifelines, signs) = Lifelines::new(bound.clone());
-    let has_seeds = !seeds.snapshot().is_empty();
     let upkeep = peers.clone();
     tasks.spawn(run_essential(
         "the peer endpoint is closed",
@@ -456,7 +466,6 @@ fn start_membership(
     tasks.spawn(with_priority(maintain_lease(runner.clone(), signs, control)));
     tasks.spawn(forgotten_machines::sync(gossip.clone(), cluster.clone(), runner.clone()));
     tasks.spawn(check_seeds(cluster.clone(), peers.clone(), seeds));
-    tasks.spawn(join(cluster.clone(), has_seeds));
 }
 
 fn serve_clients(port: ClientPort, front: Arc<ArcSwap<Front>>) -> RunningListener {

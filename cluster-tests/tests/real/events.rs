@@ -130,6 +130,13 @@ async fn drain_reports_start_progress_end_and_no_death() {
     }
     let log = cluster.node("a").process.log();
     assert!(!log.contains("a node has died"), "{log}");
+
+    cluster.kill("b").await.unwrap();
+    cluster.wait_for_phase("a", "dead", &["b", "c"]).await;
+    let table = cluster.run_cli("a", &["members"]).await.assert_code(0).stdout;
+    let phases: Vec<_> =
+        table.lines().skip(1).take(3).filter_map(|row| row.split_whitespace().nth(1)).collect();
+    assert_eq!(phases, ["active", "dead", "left"], "{table}");
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ impl Admin {
             Resource::Livez => text_response(StatusCode::OK, "text/plain", "ok\n"),
             Resource::Readyz => health::readiness_response(self),
             Resource::Metrics => health::render_metrics(self, &request.headers),
-            Resource::Members => json_response(StatusCode::OK, &members::members_json(self)),
+            Resource::Members => json_response(StatusCode::OK, &members::members_json(self).await),
             Resource::Ring => json_response(StatusCode::OK, &members::ring_json(self, query)),
             Resource::Lookup => match lookup::lookup_query(query) {
                 Ok(question) => json_response(StatusCode::OK, &lookup::look_up(self, &question).await),

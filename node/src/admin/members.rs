@@ -8,7 +8,8 @@ use ringway_state::handover::count_unconfirmed;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
-pub(super) fn members_json(admin: &Admin) -> Value {
+pub(super) async fn members_json(admin: &Admin) -> Value {
+    let departed = admin.gossip.departed().await;
     let cluster = &admin.cluster;
     let world = cluster.topology();
     let members = world.view.members().iter().enumerate().map(|(at, member)| {
@@ -18,6 +19,8 @@ pub(super) fn members_json(admin: &Admin) -> Value {
             "name": member.name,
             "incarnation": member.node.inc,
             "phase": member.phase,
+            // The phase of a drained node is "dead" too.
+            "left": member.phase == Phase::Dead && departed.contains(&member.node),
             "listen": member.listen,
             "peer": member.peer,
             "admin": member.admin,

@@ -28,6 +28,7 @@ use crate::drain_signal::DrainSignal;
 use crate::events::Events;
 use crate::membership::retired_upstreams::RetiredUpstreams;
 use crate::sessions::Sessions;
+use ringway_gossip::Gossip;
 use ringway_peer::Peers;
 use ringway_state::restoration::Restoration;
 use ringway_telemetry::Metrics;
@@ -35,13 +36,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-#[derive(Debug)]
 pub(crate) struct Admin {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
+    pub(crate) gossip: Arc<Gossip>,
     pub(crate) queries: Arc<ClusterQueries>,
     /// Requests a drain with the given timeout.
     pub(crate) drain_tx: mpsc::Sender<Duration>,

@@ -18,12 +18,7 @@ pub(super) fn log_event(event: &Event) {
         Event::Left { name } => info!(kind, %name, "a node has left"),
         Event::Died { name, how } => warn!(kind, %name, how = how.as_str(), "a node has died"),
         Event::Verdict { over, heirs } => {
-            info!(
-                kind,
-                name = over,
-                heirs = join_list(heirs),
-                "a node has ended (dead or drained); its heirs own its sessions"
-            )
+            info!(kind, name = over, heirs = join_list(heirs), "a node has ended; its heirs own its sessions")
         }
         Event::Takeover { from, sessions } => info!(kind, from, sessions, "took over sessions"),
         Event::Reborn { incarnation, moved, lost } => {

@@ -30,11 +30,14 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 const HOLD_PERIOD: Duration = Duration::from_secs(3);
 /// Even with a deadline of 0, the other nodes get this long to learn of the drain, or they would report a death.
 const NOTICE_TIME: Duration = Duration::from_millis(200);
+/// A node this young may be known to other nodes before it knows them.
+const INTRODUCTION_TIME: Duration = Duration::from_millis(600);
 /// Time for the admin endpoint to send its last responses, which carry the drain's outcome.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The components that a drain needs.
 pub(crate) struct Drain {
+    pub(crate) node_started: Instant,
     pub(crate) runner: Arc<EffectRunner>,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) metrics: Arc<Metrics>,
@@ -88,6 +91,10 @@ impl Drain {
         let EffectRunner { cluster, peers, .. } = &*runner;
         self.drain_signal.begin();
         cluster.set_phase(Phase::Draining);
+        let introduced_at = schedule.announced_at.min(self.node_started + INTRODUCTION_TIME);
+        while self.is_alone() && Instant::now() < introduced_at {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
         let is_alone = self.is_alone();
         if !is_alone {
             self.gossip.announce_phase(Phase::Draining).await;

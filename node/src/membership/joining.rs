@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// How often this node's load is published in gossip. Forwarded responses carry it too.
 const LOAD_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node without seeds waits to be found. Running nodes contact a missing seed every 2 s.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Announces `me` as a member, then keeps the cluster state and gossip in sync.
 ///
@@ -64,16 +66,20 @@ async fn publish_own_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result
     }
 }
 
-/// Activates the node once it finds a peer or times out; immediately if it has no seeds.
-pub(crate) async fn join(cluster: Arc<Cluster>, has_seeds: bool) -> anyhow::Result<()> {
-    if has_seeds {
-        let mut worlds = cluster.watch_topology();
-        let is_alive = |member: &&Member| member.phase != Phase::Dead;
+/// Activates the node once it finds a peer or times out.
+///
+/// A node without seeds is active at once, unless it `may_lack_state`. It may then be the seed of running nodes, and an
+/// empty state that it created before they find it would replace the real one.
+pub(crate) async fn join(cluster: Arc<Cluster>, has_seeds: bool, may_lack_state: bool) -> anyhow::Result<()> {
+    let mut worlds = cluster.watch_topology();
+    let is_alive = |member: &&Member| member.phase != Phase::Dead;
+    if has_seeds || may_lack_state {
         tokio::select! {
             _ = worlds.wait_for(|world| world.view.members().iter().filter(is_alive).count() > 1) => {}
-            () = seed_timeout(&cluster) => {
+            () = seed_timeout(&cluster), if has_seeds => {
                 tracing::warn!("no other node found; serving alone and retrying the seeds");
             }
+            () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_seeds => {}
         }
     }
     cluster.enter_active();

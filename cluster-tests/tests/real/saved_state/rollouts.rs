@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Scope, Server};
-use cluster_tests::real::{Cluster, Cost, Plan, binaries, http, wait_until};
+use cluster_tests::real::{Cluster, Cost, Plan, binaries, http, ports, wait_until};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::process::Command;
 
@@ -94,6 +94,22 @@ async fn drain_fails_unless_a_remaining_node_has_the_state() {
     let drained = cluster.run_cli("a", &["drain", "--deadline", "4"]).await.assert_code(1);
     assert!(drained.stderr.contains("no remaining node has confirmed 1 of its states"), "{}", drained.stderr);
     assert_eq!(cluster.take("a").process.wait(TIMEOUT).await.unwrap().code(), Some(1));
+}
+
+#[tokio::test]
+async fn empty_seed_node_is_ready_only_with_its_clusters_state() {
+    let mut cluster = start_cluster(0).await;
+    let peer = format!("127.0.0.1:{}", ports::free_port().unwrap());
+    cluster.add("a", &["--peer", &peer]).await.unwrap();
+    cluster.join("b").await.unwrap();
+    write_a_state(&cluster).await;
+    assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
+    std::fs::remove_dir_all(cluster.state_home("a")).unwrap();
+
+    let node = cluster.start_unseeded("a", &["--peer", &peer]).await.unwrap();
+    let is_ready = async || http::get(&node.admin_url("/readyz")).await.unwrap().status == 200;
+    wait_until("the node is ready", TIMEOUT, is_ready).await;
+    assert_eq!(states_with(&cluster, "b", 2).await.len(), 1);
 }
 
 #[tokio::test]

@@ -76,6 +76,11 @@ async fn drain(admin: &AdminClient, deadline_s: u64, style: ProgressStyle) -> an
         &json!({ "name": name, "phase": "left", "seconds": seconds, "kept": kept }),
         seconds,
     );
+    if kept > 0 && response["kept"].is_null() {
+        bail!(
+            "{name} runs a version that reports no outcome, and had {kept} states left at the last poll; keep its state_dir if its log says so"
+        );
+    }
     if kept > 0 {
         bail!("keep its state_dir: no remaining node has confirmed {kept} of its states");
     }

@@ -31,7 +31,11 @@ pub(super) fn print_members(args: &AdminArgs) -> Result<(), CliError> {
     let mut rows = vec![titles.map(str::to_owned).to_vec()];
     for member in response["members"].as_array().into_iter().flatten() {
         let cells = ["name", "phase", "sessions", "listen", "peer", "admin", "version", "transport"];
-        rows.push(cells.map(|key| format_cell(&member[key])).to_vec());
+        let cell = |key| match key {
+            "phase" if member["left"] == true => "left".to_owned(),
+            _ => format_cell(&member[key]),
+        };
+        rows.push(cells.map(cell).to_vec());
     }
     table::print(&rows);
     table::print_line(&format!(

@@ -156,6 +156,11 @@ impl Gossip {
             .await;
     }
 
+    /// Returns the nodes that have left after a drain.
+    pub async fn departed(&self) -> Vec<NodeRef> {
+        self.handle.with_chitchat(|chitchat| members::departed(chitchat, &self.cluster)).await
+    }
+
     /// Returns each node's liveness and client addresses.
     pub async fn reachability(&self) -> Vec<NodeReachability> {
         self.handle.with_chitchat(|chitchat| reach::collect_all(chitchat, &self.cluster)).await

@@ -111,6 +111,13 @@ pub(super) fn peer_addresses(chitchat: &Chitchat) -> Vec<SocketAddr> {
     chitchat.node_states().keys().filter(|id| *id != me).map(|id| id.gossip_advertise_addr).collect()
 }
 
+/// Returns the nodes that have announced their own end, as a drain does.
+pub(super) fn departed(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<NodeRef> {
+    let members =
+        chitchat.node_states().iter().filter_map(|(id, state)| parse_member(cluster, id, state, false));
+    members.filter(|(member, _)| member.phase == Phase::Dead).map(|(member, _)| member.node).collect()
+}
+
 pub(super) fn members_named(
     chitchat: &Chitchat,
     cluster: &ClusterName,

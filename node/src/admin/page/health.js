@@ -1,6 +1,7 @@
 // One sentence on the cluster's health, one on its servers if something is wrong with them, and the totals.
 
 import { keyed, make, say } from './build.js';
+import { shownPhase } from './members.js';
 import { troubleOfServers } from './upstreams.js';
 import { count, list, plural } from './words.js';
 
@@ -15,10 +16,10 @@ export function showHealth(into, { members, traffic, upstreams }) {
 
 /** The worst problem first; at the end whether a node may be restarted now. */
 function sentence(members, traffic, waitsFor) {
-  const named = (phase) => members.filter((member) => member.phase === phase).map((member) => member.name);
-  const [active, joining, draining, dead] = ['active', 'joining', 'draining', 'dead'].map(named);
+  const named = (phase) => members.filter((member) => shownPhase(member) === phase).map((member) => member.name);
+  const [active, joining, draining, left, dead] = ['active', 'joining', 'draining', 'left', 'dead'].map(named);
   const parked = (traffic?.nodes ?? []).filter((node) => node.phase === 'active' && node.leased === false);
-  const mute = (traffic?.unreachable ?? []).filter((name) => !dead.includes(name));
+  const mute = (traffic?.unreachable ?? []).filter((name) => ![...left, ...dead].includes(name));
   const are = (names) => (names.length === 1 ? 'is' : 'are');
   const troubles = [
     dead.length > 0 && `${list(dead)} ${are(dead)} dead`,
@@ -26,6 +27,7 @@ function sentence(members, traffic, waitsFor) {
     waitsFor.length > 0 && `this node waits for ${list(waitsFor)} (if gone for good, run: ringway forget NAME)`,
     mute.length > 0 && `${list(mute)} ${mute.length === 1 ? 'does' : 'do'} not answer this node`,
     draining.length > 0 && `${list(draining)} ${are(draining)} draining`,
+    left.length > 0 && `${list(left)} ${left.length === 1 ? 'has' : 'have'} left`,
     joining.length > 0 && `${list(joining)} ${are(joining)} joining`,
   ].filter(Boolean);
   if (troubles.length > 0) {

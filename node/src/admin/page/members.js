@@ -9,7 +9,9 @@ const COLUMNS = [
   ['Children', 'number'], ['Requests', 'number'], ['Lease'], ['Address', 'spare'], ['Version', 'spare'],
 ];
 
-const SIGNS = { active: '●', joining: '◐', draining: '◌', dead: '✕' };
+const SIGNS = { active: '●', joining: '◐', draining: '◌', left: '○', dead: '✕' };
+
+export const shownPhase = (member) => (member.left ? 'left' : member.phase);
 
 /** Calls `pick(name)` when a node's name is clicked. */
 export function showMembers(into, { members, ring, traffic }, picked, pick) {
@@ -35,8 +37,9 @@ function fill(made, member, share, own, pressed) {
   const [name, phase, part, live, idle, streams, children, requests, lease, listen, version] = made.cells;
   name.firstChild.setAttribute('aria-pressed', String(pressed));
   name.lastChild.hidden = !member.self;
-  phase.className = `phase ${member.phase}`;
-  figure(phase, 'phase', member.phase, `${SIGNS[member.phase] ?? '?'} ${member.phase}`);
+  const shown = shownPhase(member);
+  phase.className = `phase ${shown}`;
+  figure(phase, 'phase', member.phase, `${SIGNS[shown] ?? '?'} ${shown}`);
   figure(part, 'share', share, share === undefined ? '' : percent(share));
   const figures = [
     [live, 'sessions', own?.sessions?.live], [idle, 'idle', own?.sessions?.idle], [streams, 'streams', own?.streams],
