@@ -80,7 +80,7 @@ async fn upstream_misconfiguration_is_reported_with_hint() {
         wait_until(path, TIMEOUT, async || {
             let all = cluster.admin_json("a", "/v1/upstreams").await.unwrap();
             let row = all["upstreams"].as_array().unwrap().iter().find(|row| row["route"] == path).unwrap();
-            row["state"] == "up"
+            row["state"] == if path == "/moved" { "failing" } else { "up" }
                 && row["last_error"].to_string().contains(remedy)
                 && node.process.log().contains(remedy)
         })
