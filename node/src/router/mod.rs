@@ -269,7 +269,10 @@ impl Router {
             response.headers_mut().insert(TOOK_OVER, HeaderValue::from_static("1"));
         }
         response.headers_mut().insert(NODE, &self.name);
-        response.headers_mut().insert(HOPS, HeaderValue::from_static("0"));
+        // An entry node sets the count of a forwarded response itself.
+        if matches!(hop, Hop::Entry) {
+            response.headers_mut().insert(HOPS, HeaderValue::from_static("0"));
+        }
         Ok(response)
     }
 
