@@ -89,6 +89,8 @@ impl Drain {
         self.events.emit(Event::DrainBegan { deadline: time, sessions });
         let runner = self.runner.clone();
         let EffectRunner { cluster, peers, .. } = &*runner;
+        // The seeds may know a joining node that does not know them yet.
+        let was_joining = cluster.phase() == Phase::Joining;
         self.drain_signal.begin();
         cluster.set_phase(Phase::Draining);
         let introduced_at = schedule.announced_at.min(self.node_started + INTRODUCTION_TIME);
@@ -136,7 +138,7 @@ impl Drain {
         self.drain_signal.end(DrainOutcome { lost, kept });
         cluster.set_phase(Phase::Dead); // so that periodic gossip reports it too
         self.gossip.announce_phase(Phase::Dead).await;
-        if !is_alone {
+        if !is_alone || was_joining {
             tokio::time::sleep(schedule.step).await;
         }
         self.operators.stop.cancel();
