@@ -30,6 +30,7 @@ pub(super) fn is_endpoint(route: &Route, target: &str) -> bool {
 /// Records the response to the `initialize` in `request`. `first_data` is the start of the response's body.
 pub(super) fn record_initialize(replica: &Replica, request: &[u8], response: &Response, first_data: &[u8]) {
     let is_readable = response.body().as_full().is_some() && !mcp::is_compressed(response.headers());
+    let may_be_resumed = mcp::is_event_stream(response.headers()) && !first_data.is_empty();
     let fault = match (response.status(), outcome(response, first_data)) {
         (_, Some(ResponseOutcome::Error(Some(code))))
             if !mcp::is_server_fault(code) || !is_valid_initialize(request) =>
@@ -40,10 +41,7 @@ pub(super) fn record_initialize(replica: &Replica, request: &[u8], response: &Re
             Some(Fault::NoEndpoint(status))
         }
         (StatusCode::OK, Some(ResponseOutcome::Error(Some(code)))) => Some(Fault::InitializeFailed(code)),
-        // An event stream may end early, to be resumed.
-        (StatusCode::OK, None) if is_readable && !mcp::is_event_stream(response.headers()) => {
-            Some(Fault::NotMcp)
-        }
+        (StatusCode::OK, None) if is_readable && !may_be_resumed => Some(Fault::NotMcp),
         _ => fault_in_head(replica, response),
     };
     record(replica, response, fault);

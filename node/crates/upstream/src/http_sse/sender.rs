@@ -192,8 +192,8 @@ fn error_responses(ids: Vec<Box<RawValue>>, refusal: Refusal) -> impl Iterator<I
         }
         Refusal::Gone(why) => json!({"reason": why.word(), "mayHaveRun": false}),
     };
-    ids.into_iter().map(move |id| {
-        let message = "The MCP server did not accept the request";
-        mcp::error_body(&Calls::One(id), mcp::NOT_SERVED, message, Some(&data))
-    })
+    let cause =
+        data.get("status").map_or_else(|| refusal.to_string(), |status| format!("HTTP status {status}"));
+    let message = format!("The MCP server did not accept the request ({cause})");
+    ids.into_iter().map(move |id| mcp::error_body(&Calls::One(id), mcp::NOT_SERVED, &message, Some(&data)))
 }

@@ -135,7 +135,11 @@ async fn read_stdout(
     signals: &ShutdownSignals,
 ) {
     let mut lines = LineSplitter::new(LINE_LEN_MAX);
-    let mut sink = MessageSink { output_tx: Some(output_tx), monitor, noise: InvalidOutputLogger::new(name) };
+    let mut sink = MessageSink {
+        output_tx: Some(output_tx),
+        monitor,
+        noise: InvalidOutputLogger::new(name, &monitor.secrets),
+    };
     loop {
         loop {
             match lines.next_line() {

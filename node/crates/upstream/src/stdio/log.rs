@@ -3,6 +3,7 @@
 use super::health::ChildMonitor;
 use super::lines::LogLineSplitter;
 use super::rate_limit::{ByteRateLimiter, LineRateLimiter};
+use super::secrets::Secrets;
 use std::time::Instant;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -88,15 +89,16 @@ impl StderrLogger<'_> {
 /// Logs invalid stdout lines, with a rate limit.
 pub(super) struct InvalidOutputLogger<'a> {
     name: &'a ChildLabel,
+    secrets: &'a Secrets,
     limiter: LineRateLimiter,
     pace: ByteRateLimiter,
 }
 
 impl<'a> InvalidOutputLogger<'a> {
-    pub(super) fn new(name: &'a ChildLabel) -> Self {
+    pub(super) fn new(name: &'a ChildLabel, secrets: &'a Secrets) -> Self {
         let now = Instant::now();
         let limiter = LineRateLimiter::new(INVALID_LINES_PER_SECOND, now);
-        Self { name, limiter, pace: ByteRateLimiter::new(LOG_BYTES_PER_SECOND, now) }
+        Self { name, secrets, limiter, pace: ByteRateLimiter::new(LOG_BYTES_PER_SECOND, now) }
     }
 
     /// Logs what is wrong with a line, and sleeps if the byte rate is exceeded.
@@ -104,7 +106,9 @@ impl<'a> InvalidOutputLogger<'a> {
         let (now, ChildLabel { route, session }) = (Instant::now(), self.name);
         if self.limiter.try_acquire(now) {
             let earlier = self.limiter.take_dropped().unwrap_or_default();
-            let begins = String::from_utf8_lossy(&line[..line.len().min(INVALID_LINE_LEN_MAX)]);
+            // Masked before the final cut, which could split a secret.
+            let text = String::from_utf8_lossy(&line[..line.len().min(LOG_LINE_LEN_MAX)]);
+            let begins = format!("{:.INVALID_LINE_LEN_MAX$}", self.secrets.mask_referenced(&text));
             tracing::warn!(
                 target: "ringway::child", route, session, %begins, earlier, "{what}"
             );

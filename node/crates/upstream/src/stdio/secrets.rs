@@ -1,4 +1,4 @@
-//! Masks the values that a child was given, where the child's stderr is quoted.
+//! Masks the values that a child was given, where the child's output is quoted.
 
 use ringway_config::{ChildCommand, Launch};
 

@@ -64,7 +64,7 @@ async fn stderr_is_logged_with_route_and_session(children: Children) {
 #[tokio::test]
 async fn referenced_values_are_masked() {
     let (log, _guard) = CapturedLog::capture();
-    let mut command = sh("echo $MODE with $TOKEN >&2");
+    let mut command = sh("echo $MODE with $TOKEN >&2; echo bad $TOKEN");
     for (name, value) in [("MODE", "production"), ("TOKEN", "${env:NO_SUCH_VARIABLE:-a-secret-token}")] {
         command.env.insert(name.to_owned(), value.to_owned());
     }
@@ -73,6 +73,7 @@ async fn referenced_values_are_masked() {
     wait_all_exited(&children).await;
     let lines = log.lines();
     assert!(lines.iter().any(|line| line["fields"]["message"] == "production with ***"), "{lines:?}");
+    assert!(lines.iter().any(|line| line["fields"]["begins"] == "bad ***"), "{lines:?}");
 }
 
 on_each_system!(stderr_flood_is_limited_and_drops_are_counted);
