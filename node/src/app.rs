@@ -145,7 +145,9 @@ impl Node {
     pub(crate) async fn start(mut config: Config, source: ConfigSource) -> anyhow::Result<Self> {
         open_files::raise();
         let store = open_store(&config)?;
-        let may_lack_state = may_lack_state(&config, &store);
+        let has_secret = config.secrets.iter().any(|secret| *secret != proto::id::DEVELOPMENT_SECRET);
+        let may_lack_state =
+            has_secret && store.is_new() && config.routes.iter().any(|route| route.keeps_state());
         if config.secrets.is_empty() {
             // Not the development secret: it is public, so anyone could forge session ids.
             config.secrets.push(store.fallback_secret()?);
@@ -323,6 +325,7 @@ impl Node {
         };
         let operators = serve_operators(sockets.operators, admin);
         let drain = Drain {
+            has_secret,
             node_started: tokio::time::Instant::now(),
             runner,
             gossip,
@@ -435,13 +438,6 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
         store.dir()?;
     }
     Ok(store)
-}
-
-/// Returns whether this node may belong to a cluster whose saved state it has never seen.
-fn may_lack_state(config: &Config, store: &Store) -> bool {
-    store.is_new()
-        && config.routes.iter().any(|route| route.keeps_state())
-        && config.secrets.iter().any(|secret| *secret != proto::id::DEVELOPMENT_SECRET)
 }
 
 /// Starts the tasks that agree on membership and session ownership.

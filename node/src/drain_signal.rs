@@ -62,6 +62,8 @@ pub(crate) struct DrainOutcome {
     pub(crate) lost: usize,
     /// The number of durable states whose latest version no remaining node has confirmed.
     pub(crate) kept: usize,
+    /// The node has no cluster secret and knows no other member, so its states are meant to stay on its disk.
+    pub(crate) is_standalone: bool,
 }
 
 /// Tells listeners and streams about a drain. A stranded node also uses it to end its streams.

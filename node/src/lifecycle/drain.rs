@@ -37,6 +37,8 @@ const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The components that a drain needs.
 pub(crate) struct Drain {
+    /// Whether a cluster secret is configured.
+    pub(crate) has_secret: bool,
     pub(crate) node_started: Instant,
     pub(crate) runner: Arc<EffectRunner>,
     pub(crate) gossip: Arc<Gossip>,
@@ -135,7 +137,8 @@ impl Drain {
             tokio::time::sleep(schedule.step / 2).await;
         }
         self.events.emit(Event::DrainEnded { took: began.elapsed(), inherited, lost, kept });
-        self.drain_signal.end(DrainOutcome { lost, kept });
+        let is_standalone = !self.has_secret && cluster.topology().view.members().len() <= 1;
+        self.drain_signal.end(DrainOutcome { lost, kept, is_standalone });
         cluster.set_phase(Phase::Dead); // so that periodic gossip reports it too
         self.gossip.announce_phase(Phase::Dead).await;
         if !is_alone || was_joining {

@@ -123,6 +123,15 @@ async fn only_the_last_nodes_drain_reports_its_state() {
 }
 
 #[tokio::test]
+async fn standalone_node_drains_with_a_reminder() {
+    let route = Server::File.route(Scope::Session, &[]).await.unwrap();
+    let cluster = Plan::nodes(1).without_secret().routes(&[route]).start().await.unwrap();
+    write_a_state(&cluster).await;
+    let drained = cluster.run_cli("a", &["drain"]).await.assert_code(0);
+    assert!(drained.stderr.contains("keep its state_dir"), "{}", drained.stderr);
+}
+
+#[tokio::test]
 async fn drain_fails_if_the_node_is_killed_meanwhile() {
     let mut cluster = start_cluster(2).await;
     let mut command = Command::new(binaries::ringway().await.unwrap());

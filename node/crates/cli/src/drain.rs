@@ -76,6 +76,10 @@ async fn drain(admin: &AdminClient, deadline_s: u64, style: ProgressStyle) -> an
         &json!({ "name": name, "phase": "left", "seconds": seconds, "kept": kept }),
         seconds,
     );
+    if kept > 0 && response["standalone"] == true {
+        eprintln!("ringway: keep its state_dir: {name} has no cluster, so its states are only there");
+        return Ok(());
+    }
     if kept > 0 && response["kept"].is_null() {
         bail!(
             "{name} runs a version that reports no outcome, and had {kept} states left at the last poll; keep its state_dir if its log says so"
