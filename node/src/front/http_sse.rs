@@ -201,7 +201,7 @@ impl PendingPost {
             let owner = head.headers.get(NODE).and_then(|name| self.node_by_name(name));
             let mut accepted = errors::accepted();
             for name in [NODE, HOPS] {
-                if let Some(value) = head.headers.get(&name) {
+                if let Some(value) = head.headers.get(name) {
                     accepted.headers_mut().append(name, value);
                 }
             }

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     fn headers(listed: &[(KnownName, &str)]) -> Headers {
-        let listed = listed.iter().map(|(name, value)| (name.clone(), value.parse().expect("plain text")));
+        let listed = listed.iter().map(|(name, value)| (*name, value.parse().expect("plain text")));
         listed.collect()
     }
 
