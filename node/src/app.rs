@@ -326,7 +326,6 @@ impl Node {
         let operators = serve_operators(sockets.operators, admin);
         let drain = Drain {
             has_secret,
-            node_started: tokio::time::Instant::now(),
             runner,
             gossip,
             metrics,

@@ -165,6 +165,18 @@ async fn planned_stops_and_restarts_are_no_deaths() {
     }
 }
 
+/// A seed lists a joining node a few gossip rounds later than that node lists the seed.
+#[tokio::test]
+async fn seed_that_stops_during_a_join_has_not_died() {
+    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
+    cluster.add("b", &[]).await.unwrap();
+    let log = |cluster: &Cluster| cluster.node("b").process.log();
+    wait_until("b knows a", TIMEOUT, async || log(&cluster).contains("a node has joined")).await;
+    assert!(cluster.drain("a", Duration::from_secs(30)).await.unwrap().success());
+    wait_until("a has left", TIMEOUT, async || log(&cluster).contains("a node has left")).await;
+    assert!(!log(&cluster).contains("has died"), "{}", log(&cluster));
+}
+
 #[tokio::test]
 async fn resumed_stream_replays_only_missed_events() {
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;

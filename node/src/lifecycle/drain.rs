@@ -30,8 +30,8 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 const HOLD_PERIOD: Duration = Duration::from_secs(3);
 /// Even with a deadline of 0, the other nodes get this long to learn of the drain, or they would report a death.
 const NOTICE_TIME: Duration = Duration::from_millis(200);
-/// A node this young may be known to other nodes before it knows them.
-const INTRODUCTION_TIME: Duration = Duration::from_millis(600);
+/// Gossip lists a new node within this time, as alive or as dead.
+const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the admin endpoint to send its last responses, which carry the drain's outcome.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -39,7 +39,6 @@ const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 pub(crate) struct Drain {
     /// Whether a cluster secret is configured.
     pub(crate) has_secret: bool,
-    pub(crate) node_started: Instant,
     pub(crate) runner: Arc<EffectRunner>,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) metrics: Arc<Metrics>,
@@ -85,8 +84,10 @@ impl Drain {
     /// # Errors
     /// If other nodes remain, and have not confirmed all of this node's states.
     pub(crate) async fn run(mut self, time: Duration, hurry: impl Future<Output = ()>) -> anyhow::Result<()> {
+        let deadline = Instant::now() + time;
+        let _ = tokio::time::timeout(NEWCOMERS_TIMEOUT.min(time / 4), self.wait_for_newcomers()).await;
         let began = Instant::now();
-        let schedule = DrainSchedule::new(began, time);
+        let schedule = DrainSchedule::new(began, deadline - began);
         let sessions = self.runner.cluster.sessions().load(Ordering::Relaxed);
         self.events.emit(Event::DrainBegan { deadline: time, sessions });
         let runner = self.runner.clone();
@@ -95,10 +96,6 @@ impl Drain {
         let was_joining = cluster.phase() == Phase::Joining;
         self.drain_signal.begin();
         cluster.set_phase(Phase::Draining);
-        let introduced_at = schedule.announced_at.min(self.node_started + INTRODUCTION_TIME);
-        while self.is_alone() && Instant::now() < introduced_at {
-            tokio::time::sleep(POLL_EVERY).await;
-        }
         let is_alone = self.is_alone();
         if !is_alone {
             self.gossip.announce_phase(Phase::Draining).await;
@@ -189,6 +186,17 @@ impl Drain {
         let _ = remaining.changed().await;
         let _ = remaining.wait_for(is_done).await;
         self.runner.sessions.saver.drain().await;
+    }
+
+    /// Waits while this node seems alone, but gossips with a node that is not a member yet. That node may already count
+    /// this one as a member, and would take a drain without notice for a death.
+    async fn wait_for_newcomers(&self) {
+        let is_member = |peer: &_| {
+            self.runner.cluster.topology().view.members().iter().any(|member| member.peer == *peer)
+        };
+        while self.is_alone() && !self.gossip.peer_addresses().await.iter().all(is_member) {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
     }
 
     fn is_alone(&self) -> bool {
