@@ -85,7 +85,7 @@ async fn drain_fails_unless_a_remaining_node_has_the_state() {
     // The new node can't store anything, because its directory is gone by the time that `a` responds.
     cluster.freeze("a").unwrap();
     cluster.add("b", &[]).await.unwrap();
-    std::fs::remove_dir_all(cluster.state_home("b")).unwrap();
+    std::fs::rename(cluster.state_home("b"), cluster.state_home("gone")).unwrap();
     cluster.thaw("a").unwrap();
     cluster.wait_for_phase("a", "active", &["a", "b"]).await;
     let readiness = cluster.admin("b", "/readyz").await.unwrap();
