@@ -1,6 +1,7 @@
 //! `/v1/drain`: drains this node, and shows what the drain waits for.
 
 use super::Admin;
+use super::query::has_flag;
 use super::respond::{error_response, json_response};
 use crate::drain_signal::DrainOutcome;
 use http_body_util::{BodyExt, Limited};
@@ -49,7 +50,7 @@ pub(super) async fn drain(admin: &Admin, query: &str, body: IncomingBody) -> Res
         Ok(deadline_s) if deadline_s <= DRAIN_S_MAX => {
             // A request during a drain has no effect.
             let _ = admin.drain_tx.try_send(Duration::from_secs(deadline_s));
-            if form_urlencoded::parse(query.as_bytes()).any(|(key, value)| key == "wait" && value == "1") {
+            if has_flag(query, "wait") {
                 let DrainOutcome { lost, kept, is_standalone, has_cut_work } =
                     admin.drain_signal.wait_outcome().await;
                 return json_response(

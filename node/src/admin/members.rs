@@ -1,5 +1,6 @@
 //! `GET /v1/members` and `GET /v1/ring`: the members of the cluster, and each one's share of the ring.
 
+use super::query::has_flag;
 use super::{Admin, zones};
 use crate::cluster::{Cluster, Topology};
 use proto::core::protocol::POINTS_PER_NODE;
@@ -102,9 +103,7 @@ pub(super) fn ring_json(admin: &Admin, query: &str) -> Value {
         "points_per_node": POINTS_PER_NODE,
         "nodes": nodes.collect::<Vec<_>>(),
     });
-    let with_arcs =
-        form_urlencoded::parse(query.as_bytes()).any(|(key, value)| key == "arcs" && value == "1");
-    if with_arcs {
+    if has_flag(query, "arcs") {
         let arcs = world.ring.arcs().into_iter().filter_map(|arc| {
             let member = world.view.get(arc.owner)?;
             Some(json!({ "from": arc.from, "to": arc.to, "owner": member.name }))

@@ -11,6 +11,7 @@ mod history;
 pub(crate) mod lookup;
 mod members;
 mod page;
+mod query;
 mod respond;
 pub(crate) mod retired;
 mod routes;

@@ -1,5 +1,6 @@
 //! `/v1/state`: lists, exports, imports and deletes the saved state of stdio servers.
 
+use super::query::has_flag;
 use super::respond::{error_response, json_response, text_response};
 use crate::backends::Backends;
 use crate::cluster::seconds_since_epoch;
@@ -23,10 +24,8 @@ use std::time::Duration;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list_states(states: &States, short_id: impl Fn(Nonce) -> String) -> Value {
-    let (all, mut unreachable) = operations::list(states).await;
-    unreachable.extend(operations::absent_nodes(states).await);
-    unreachable.sort();
-    unreachable.dedup();
+    let (all, silent) = operations::list(states).await;
+    let unreachable = operations::missing_nodes(states, all.values(), silent);
     let rows: Vec<_> =
         all.iter().filter_map(|(id, survey)| state_json(states, *id, survey, &short_id)).collect();
     json!({ "states": rows, "unreachable": unreachable })
@@ -39,7 +38,7 @@ fn state_json(
     short_id: impl Fn(Nonce) -> String,
 ) -> Option<Value> {
     let owner = survey.owner();
-    let problem = match survey.decide(None, |name| states.network().is_forgotten(name)) {
+    let problem = match states.decide(survey, None) {
         StartingPoint::WaitFor(nodes) if owner.is_none() => {
             Some(StateError::AwaitingNodes(nodes).to_string())
         }
@@ -80,8 +79,7 @@ pub(super) async fn handle(
     (name, query): (&str, &str),
     mut body: IncomingBody,
 ) -> Response {
-    let is_forced =
-        form_urlencoded::parse(query.as_bytes()).any(|(key, value)| key == "force" && value == "true");
+    let is_forced = has_flag(query, "force");
     let query = format!("name={}", name.replace('+', "%2B").replace('&', "%26"));
     let name: String = form_urlencoded::parse(query.as_bytes()).map(|(_, name)| name).collect();
     let result = Box::pin(execute(backends, method, name.trim(), is_forced, &mut body)).await;

@@ -153,7 +153,7 @@ fn export(target: &Target, path: &Path, is_forced: bool) -> Result<(), CliError>
                 .and_then(|export| export.write_to(&file))
                 .context(target.state.clone())?;
         } else {
-            let query = if is_forced { "?force=true" } else { "" };
+            let query = if is_forced { "?force=1" } else { "" };
             let mut body = admin.transfer(Method::GET, &(target.path() + query), full("")).await?;
             while let Some(frame) = body.frame().await {
                 file.write_all(&frame?.into_data().unwrap_or_default())?;

@@ -43,7 +43,7 @@ impl PeerClocks {
         let before = self.readings.locked().insert(node.clone(), (now_s, Instant::now()));
         if is_off(now_s) && !before.is_some_and(|(then_s, at)| is_off(then_s + at.elapsed().as_secs())) {
             let ahead_s = now_s.cast_signed() - self.own.now().as_secs().cast_signed();
-            tracing::warn!(%node, ahead_s, "a node's clock differs from this one's; states expire only by all clocks");
+            tracing::warn!(%node, ahead_s, "a node's clock differs from the local clock; a state expires only when all clocks agree");
         }
     }
 

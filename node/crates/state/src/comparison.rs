@@ -78,18 +78,18 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
 /// Reads the list of a node before 0.4.0, which can't compare.
 async fn read_list(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Result<()> {
     let reports = client.list(peer).await?;
-    // Such a node reports the members that it misses only with a state.
+    // The list may be empty, so ask about an unused id to learn which nodes the peer awaits.
     let probe = client.call(peer, &StoreRequest::Look(StateId([0; 16]))).await?;
     let is_informed = probe.iter().all(|(_, report)| report.awaited.is_empty() && !report.is_blank);
     for (id, report) in reports {
-        report.stored.head.into_iter().filter(is_announced).for_each(|head| client.0.copy(id).learn(head));
+        report.stored.head.into_iter().filter(needs_pointers).for_each(|head| client.0.copy(id).learn(head));
     }
     client.0.standing().record_list(tenure, peer.node, (!is_informed).then(Vec::new));
     Ok(())
 }
 
-/// Returns whether all nodes should know of a state. A session's record leads to its state instead.
-pub(super) fn is_announced(head: &StateHead) -> bool {
+/// Returns whether every node keeps a pointer to the state. A session's record leads to its state instead.
+pub(super) fn needs_pointers(head: &StateHead) -> bool {
     head.label.session.is_none()
 }
 
@@ -117,7 +117,7 @@ pub(super) fn answer(holder: &Holder, page: ListPage) -> Result<Differences> {
             copy.add_holder_node(requester.node);
             differences.same.push(copy.id);
         } else if let Some(head) =
-            status.known().head.filter(|head| head.version > version && is_announced(head))
+            status.known().head.filter(|head| head.version > version && needs_pointers(head))
         {
             differences.newer.push((copy.id, head));
         }

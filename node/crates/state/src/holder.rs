@@ -56,13 +56,19 @@ pub struct Holder {
     standing: Mutex<Standing>,
     pub(super) clocks: PeerClocks,
     started: Instant,
+    allows_one_copy: bool,
     /// Cloned by each transfer that fills a new copy on this node.
     fills: Arc<()>,
 }
 
 impl Holder {
     /// Reads the headers of all stored copies.
-    pub(super) fn load(store: Store, network: Arc<dyn Network>, metrics: &Arc<Metrics>) -> io::Result<Self> {
+    pub(super) fn load(
+        store: Store,
+        allows_one_copy: bool,
+        network: Arc<dyn Network>,
+        metrics: &Arc<Metrics>,
+    ) -> io::Result<Self> {
         let store = Arc::new(store);
         let mut copies = BTreeMap::new();
         for path in store.files()? {
@@ -81,6 +87,7 @@ impl Holder {
             standing: Mutex::new(Standing::new(!copies.is_empty(), roster)),
             clocks: PeerClocks::new(store.clock.clone()),
             started: Instant::now(),
+            allows_one_copy,
             ended_nodes: Mutex::new(roster.ended.iter().copied().collect()),
             store,
             network,
@@ -176,6 +183,11 @@ impl Holder {
 
     pub(super) fn tenure(&self) -> Tenure {
         self.standing().tenure()
+    }
+
+    /// Returns the nodes whose absence keeps this node from acknowledging a change with one copy.
+    pub(super) fn required_peers(&self) -> Vec<NodeName> {
+        if self.allows_one_copy { Vec::new() } else { self.standing().expected() }
     }
 
     /// Returns the time at which a use is recorded.

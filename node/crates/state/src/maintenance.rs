@@ -104,6 +104,7 @@ impl Maintenance {
         let mut before = std::mem::take(&mut self.schedules);
         let mut tending = JoinSet::new();
         let mut idle = Vec::new();
+        let may_write_alone = states.holder().required_peers().is_empty();
         let is_alone = self.members.len() == 1 && states.holder().standing().is_informed();
         for copy in states.holder().copies() {
             tokio::task::coop::consume_budget().await;
@@ -135,7 +136,9 @@ impl Maintenance {
             if !is_in_use && seen.since.elapsed() > IDLE_TIMEOUT {
                 idle.push(id);
             }
-            match stored.head.filter(|head| !is_in_use && self.needs_maintenance(&status, head, unused_for)) {
+            match stored.head.filter(|head| {
+                !is_in_use && self.needs_maintenance(&status, head, unused_for, may_write_alone)
+            }) {
                 None => seen.due = None,
                 Some(head) => {
                     let delay = if stored.has_data { TICK * self.rank(&head) } else { POINTER_DELAY };
@@ -170,7 +173,13 @@ impl Maintenance {
         living.take_while(|name| **name != self.members[0].name).count() as u32
     }
 
-    fn needs_maintenance(&self, status: &CopyStatus, head: &StateHead, unused_for: Duration) -> bool {
+    fn needs_maintenance(
+        &self,
+        status: &CopyStatus,
+        head: &StateHead,
+        unused_for: Duration,
+        may_write_alone: bool,
+    ) -> bool {
         let now_s = self.states.store().now_s();
         if !status.stored.has_data {
             return status.pointer.is_some() || is_outdated(head, now_s);
@@ -183,13 +192,10 @@ impl Maintenance {
                 && staying.iter().all(|peer| peer.name != **name)
         };
         let copies = staying.len() + head.holders.iter().filter(is_restarting).count();
-        // The survey reads the other clocks.
+        // Assume that the other clocks agree. `maintain_copy` reads them before it deletes anything.
         let clocks_s = &[now_s; 2][..active.clamp(1, 2)];
-        let is_repairable = active > 1
-            || self.states.holder().standing().expected().is_empty()
-            || self.states.allows_one_copy;
         self.members[0].is_active
-            && is_repairable
+            && (active > 1 || may_write_alone)
             && (status.current_in != Some(self.tenure)
                 || status.is_unconfirmed
                 || copies < head.holders.len().max(active.min(BACKUPS + 1))

@@ -15,7 +15,7 @@ use super::volume::Draft;
 use crate::decide::survey::{StartingPoint, StateSurvey};
 use proto::id::NodeName;
 use proto::wire::{FileEntry, Manifest, StateContent, StateHead, StateId, StateLabel};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -44,18 +44,25 @@ pub async fn list(states: &States) -> (BTreeMap<StateId, StateSurvey>, Vec<NodeN
     (all, silent)
 }
 
-/// Returns the absent nodes that may have states that no member knows of.
-pub async fn absent_nodes(states: &States) -> Vec<NodeName> {
-    let survey = states.client.survey(StateId([0; 16])).await.unwrap_or_default();
-    match survey.decide(None, |name| states.network().is_forgotten(name)) {
-        StartingPoint::WaitFor(nodes) => nodes,
-        StartingPoint::From { .. } | StartingPoint::Damaged => Vec::new(),
+/// Returns the nodes that may have states or versions that a [`list`] lacks: its `silent` members, and absent nodes.
+pub fn missing_nodes<'a>(
+    states: &States,
+    surveys: impl Iterator<Item = &'a StateSurvey>,
+    silent: Vec<NodeName>,
+) -> BTreeSet<NodeName> {
+    let mut missing = BTreeSet::from_iter(silent);
+    missing.extend(states.holder().standing().absent_holders());
+    for survey in surveys.filter(|survey| survey.owner().is_none()) {
+        if let StartingPoint::WaitFor(nodes) = states.decide(survey, None) {
+            missing.extend(nodes);
+        }
     }
+    missing
 }
 
 /// Returns the version to export. Unless `is_forced`, fails if a newer one may exist.
 fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Result<StateHead> {
-    let doubt = match survey.decide(None, |name| states.network().is_forgotten(name)) {
+    let doubt = match states.decide(survey, None) {
         _ if survey.is_blank() => StateError::MissingSeeds.to_string(),
         StartingPoint::From { head, may_have_lost: false } => {
             return head.cloned().ok_or(StateError::NotFound);
@@ -81,9 +88,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Reads the newest version, or the newest reachable one if `is_forced`,
-    /// while the state's server keeps running. Only a node without an intact copy of
-    /// that version needs disk space, to fetch one.
+    /// Reads the newest version while the state's server keeps running. `is_forced` accepts a version that may be old.
+    /// Only a node without an intact copy of that version needs disk space, to fetch one.
     pub async fn from_cluster(states: &States, id: StateId, is_forced: bool) -> Result<Self> {
         let mut fetched: Option<Arc<LocalCopy>> = None;
         for _ in 0..EXPORT_ATTEMPTS {
@@ -232,12 +238,11 @@ pub async fn delete(states: &States, id: StateId) -> Result<()> {
     let label = match survey.newest() {
         Some(head) if head.root.is_some() => head.label.clone(),
         None if survey.reports.iter().any(|report| report.is_damaged) => StateLabel::default(),
+        None if survey.is_blank() => return Err(StateError::MissingSeeds),
         Some(_) | None => {
-            let absent = absent_nodes(states).await;
-            return Err(if absent.is_empty() {
-                StateError::NotFound
-            } else {
-                StateError::AwaitingNodes(absent)
+            return Err(match states.decide(&survey, None) {
+                StartingPoint::WaitFor(nodes) => StateError::AwaitingNodes(nodes),
+                StartingPoint::From { .. } | StartingPoint::Damaged => StateError::NotFound,
             });
         }
     };

@@ -48,7 +48,6 @@ pub(super) struct Claimed {
     pub(super) current: Vec<NodeRef>,
     /// The head from which the owner continues.
     pub(super) head: StateHead,
-    pub(super) allows_one_copy: bool,
 }
 
 #[derive(Debug)]
@@ -57,7 +56,6 @@ pub(super) struct Replication {
     copy: Arc<LocalCopy>,
     /// The tenure in which the claim was last verified.
     claimed_in: Tenure,
-    allows_one_copy: bool,
     backups: Vec<StatePeer>,
     /// The other nodes that may consider themselves current.
     current: Vec<NodeRef>,
@@ -80,7 +78,6 @@ impl Replication {
             client: client.clone(),
             copy: copy.clone(),
             claimed_in: claimed.tenure,
-            allows_one_copy: claimed.allows_one_copy,
             backups: claimed.backups,
             current: claimed.current,
             last_holders: claimed.head.holders,
@@ -146,9 +143,9 @@ impl Replication {
 
     /// Returns the nodes whose death has left this node alone. Empty if one copy of `head` is enough.
     fn missed_nodes(&self, head: &StateHead) -> Vec<NodeName> {
-        // A record can be recreated, and a caller must be able to read.
-        let is_exempt = self.allows_one_copy || head.label.content == StateContent::RecordOnly;
-        if is_exempt || !Rule::TwoCopies.is_on() { Vec::new() } else { self.client.0.standing().expected() }
+        // A new session stores its record, and must still be able to read its caller's state.
+        let is_exempt = head.label.content == StateContent::RecordOnly;
+        if is_exempt || !Rule::TwoCopies.is_on() { Vec::new() } else { self.client.0.required_peers() }
     }
 
     async fn save_with_retries(&mut self, head: &mut StateHead, payload: &VersionContent) -> Result<()> {
@@ -304,8 +301,8 @@ impl Replication {
             ));
         }
         self.written_to.clear();
-        let is_known = self.copy.is_current_in(self.claimed_in) || pending.is_empty();
-        self.store(head, payload, is_known.then_some(self.claimed_in), holder_nodes).await?;
+        let is_current = self.copy.is_current_in(self.claimed_in) || pending.is_empty();
+        self.store(head, payload, is_current.then_some(self.claimed_in), holder_nodes).await?;
         let mut limit = Duration::MAX;
         while let Ok(Some(Ok((peer, result)))) = timeout(limit, puts.join_next()).await {
             match result {

@@ -23,7 +23,8 @@ pub(super) async fn run(states: &States) {
         sleep_until(next).await;
         next = Instant::now() + PASS_INTERVAL;
         for copy in states.holder().copies() {
-            if scrub(states, &copy).await.is_err() {
+            if let Err(error) = scrub(states, &copy).await {
+                tracing::error!(state = %copy.id, %error, "can't verify or repair a copy of a state");
                 next = next.min(Instant::now() + PASS_INTERVAL / 24);
             }
         }
@@ -46,7 +47,6 @@ async fn scrub(states: &States, copy: &Arc<LocalCopy>) -> Result<()> {
         Err(_) if stored_root() != Some(root) => Ok(()),
         Err(error) => {
             states.holder().count_outcome("damaged");
-            tracing::error!(state = %copy.id, %error, "a copy of a state is damaged, and can't be repaired");
             Err(error)
         }
     }

@@ -78,7 +78,6 @@ pub struct States {
     pub(super) client: HolderClient,
     /// Limit on the total size of all working folders.
     pub(super) len_max: u64,
-    pub(super) allows_one_copy: bool,
     /// Cancelled at shutdown, which stops all servers and prevents new ones.
     pub(super) stopping: CancellationToken,
     /// The number of folders with unsaved changes that a drain left on disk.
@@ -95,9 +94,8 @@ impl States {
         metrics: &Arc<Metrics>,
     ) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
-            client: HolderClient(Arc::new(Holder::load(store, network, metrics)?)),
+            client: HolderClient(Arc::new(Holder::load(store, allows_one_copy, network, metrics)?)),
             len_max,
-            allows_one_copy,
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
             policies: Mutex::default(),
@@ -210,8 +208,7 @@ impl States {
         let mut backups = self.network().others();
         backups.retain(|peer| current.contains(&&peer.name) || has_content(&peer.name));
         let current = self.possibly_current(&survey, &head);
-        let claim =
-            Claimed { tenure, backups, current, head: head.clone(), allows_one_copy: self.allows_one_copy };
+        let claim = Claimed { tenure, backups, current, head: head.clone() };
         head.holders.retain(|name| *name != me.name);
         head.holders.insert(0, me.name);
         let replication = Replication::new(&self.client, &copy, claim);
@@ -269,6 +266,11 @@ impl States {
         }
     }
 
+    /// Chooses the version to continue from, without waiting for forgotten nodes. See [`StateSurvey::decide`].
+    pub fn decide<'a>(&self, survey: &'a StateSurvey, expected: Option<&NodeName>) -> StartingPoint<'a> {
+        survey.decide(expected, |name| self.network().is_forgotten(name))
+    }
+
     /// Returns the head from which this node continues in `term`.
     fn initial_head(&self, survey: &StateSurvey, expect: OpenMode<'_>, term: u64) -> Result<StateHead> {
         let (label, holder) = match expect {
@@ -278,7 +280,7 @@ impl States {
             OpenMode::StoredAt(label, holder) => (Some(label), Some(holder)),
             OpenMode::Existing => (None, None),
         };
-        let (found, may_have_lost) = match survey.decide(holder, |name| self.network().is_forgotten(name)) {
+        let (found, may_have_lost) = match self.decide(survey, holder) {
             StartingPoint::From { head, may_have_lost } => (head, may_have_lost),
             StartingPoint::Damaged if matches!(expect, OpenMode::Overwrite(_)) => (survey.newest(), true),
             StartingPoint::WaitFor(nodes) => return Err(StateError::AwaitingNodes(nodes)),

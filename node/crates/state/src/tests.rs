@@ -126,6 +126,33 @@ async fn export_of_a_possibly_old_copy_must_be_forced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn list_names_the_absent_holders_of_a_known_state() {
+    let mut cluster = Cluster::new("abcde");
+    cluster.write('a', "one").await;
+    cluster.maintain("abcde").await;
+    let holders = cluster.holders("abcde");
+    let other = "abcde".chars().find(|node| !holders.contains(*node)).expect("three holders");
+    let missing = async |cluster: &Cluster| {
+        let (all, silent) = operations::list(cluster.node(other)).await;
+        let nodes = operations::missing_nodes(cluster.node(other), all.values(), silent);
+        nodes.iter().map(|name| name.as_str()).collect::<String>()
+    };
+    cluster.kill(&holders[..1]).await;
+    assert_eq!(missing(&cluster).await, "");
+    cluster.kill(&holders).await;
+    assert_eq!(missing(&cluster).await, holders);
+    cluster.start("fgh");
+    assert_eq!(missing(&cluster).await, holders, "new nodes don't have the state");
+}
+
+#[tokio::test(start_paused = true)]
+async fn blank_node_does_not_report_a_state_as_missing() {
+    let cluster = Cluster::new("a");
+    cluster.world().misses_seeds = true;
+    assert!(matches!(operations::delete(cluster.node('a'), id()).await, Err(StateError::MissingSeeds)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn damage_in_an_idle_state_is_repaired() {
     let mut cluster = Cluster::new("ab");
     cluster.write('a', "precious").await;

@@ -1,7 +1,7 @@
 //! A state that this node owns. Ownership ends when the last handle is dropped.
 
 use super::client::HolderClient;
-use super::comparison::is_announced;
+use super::comparison::needs_pointers;
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
 use super::disk::chunks::{self, CompleteVersion};
@@ -218,7 +218,7 @@ impl Draft {
         }
         saved?;
         let is_news = is_news || self.head.holders != former_holders;
-        if is_announced(&self.head) && (is_news || !self.head.is_announced) {
+        if needs_pointers(&self.head) && (is_news || !self.head.is_announced) {
             self.announce().await?;
         }
         self.saved = Some(self.head.clone());

@@ -63,9 +63,9 @@ pub(crate) struct Standing {
     compared: BTreeMap<NodeRef, bool>,
     /// The active members, and those that died without a successor.
     expected: BTreeSet<NodeName>,
-    /// When each member was last seen that has stopped, and has not compared its list since.
+    /// The members that have stopped and not compared lists since, each with the time of its stop.
     restarting: BTreeMap<NodeName, Duration>,
-    /// When each node left that this node has seen drain, and not return.
+    /// The absent nodes that this node saw drain, each with the time of its exit.
     drained: BTreeMap<NodeName, Duration>,
 }
 
@@ -182,7 +182,7 @@ impl Standing {
 
     /// Records that a member has read this node's list, so that the copies that it still has are known.
     pub(crate) fn record_return(&mut self, name: &NodeName) {
-        // Any other node replaces the stopped ones.
+        // A member that was not restarting can replace the stopped holders, so repairs need not wait.
         if self.restarting.remove(name).is_none() {
             self.restarting.clear();
         }
@@ -219,7 +219,8 @@ impl Standing {
         self.awaited.keys().filter(|name| !self.is_member(name)).cloned().collect()
     }
 
-    /// Returns the absent nodes that may have all copies of a session's state. Those are not announced, but have two.
+    /// Returns the absent nodes that may have all copies of a session's state. Other nodes have no pointer to
+    /// such a state, but a single dead node can't have had both copies.
     pub(crate) fn absent_holders(&self) -> Vec<NodeName> {
         Some(self.dead()).filter(|dead| dead.len() > 1).unwrap_or_else(|| self.absent())
     }
