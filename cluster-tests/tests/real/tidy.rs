@@ -8,8 +8,9 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, ItemMod, ItemUse, UseTree, Visibility};
 
 /// Libraries that only one module of their crate may use.
-const WRAPPED: [(&str, &str); 5] = [
+const WRAPPED: [(&str, &str); 6] = [
     ("bincode", "proto/src/encoding/"),
+    ("bincode", "node/crates/state/src/disk/manifest.rs"),
     ("hashring", "proto/src/core/ring.rs"),
     ("h2", "node/crates/upstream/src/http/http_2/"),
     ("cookie", "node/crates/http/src/cookies.rs"),
@@ -55,9 +56,11 @@ fn top_level_modules_of_the_node_form_no_cycle() {
 #[test]
 fn wrapped_libraries_stay_in_their_modules() {
     for file in product().iter().flat_map(|source| source.0.values()) {
-        for (library, wrapper) in WRAPPED {
+        for (library, _) in WRAPPED {
             let uses = file.named.iter().any(|path| path[0] == library);
-            assert!(!uses || file.path.starts_with(wrapper), "{} uses {library}", file.path);
+            let is_wrapper =
+                WRAPPED.iter().any(|(name, wrapper)| *name == library && file.path.starts_with(wrapper));
+            assert!(!uses || is_wrapper, "{} uses {library}", file.path);
         }
     }
 }

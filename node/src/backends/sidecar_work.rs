@@ -7,10 +7,10 @@ use crate::routed_request::RoutedRequest;
 use proto::wire::Refusal;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numbered};
 use ringway_mcp::{self as mcp, Rpc};
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
-use ringway_upstream::work::{OpenWork, WorkLedger, numbered};
 use std::sync::{Arc, Mutex};
 
 /// Returns whether a replica is an HTTP server that only this node reaches.

@@ -50,14 +50,6 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malfo
     }
 }
 
-/// Decodes a value that is not limited to one frame.
-pub(crate) fn decode_large<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malformed> {
-    match bincode::serde::borrow_decode_from_slice(bytes, CONFIG.with_limit::<{ 1 << 31 }>()) {
-        Ok((value, len)) if len == bytes.len() => Ok(value),
-        Ok(_) | Err(_) => Err(Malformed),
-    }
-}
-
 /// Decodes a value, and returns the bytes after it.
 pub(crate) fn decode_prefix<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), Malformed> {
     let read = bincode::serde::borrow_decode_from_slice(bytes, CONFIG);

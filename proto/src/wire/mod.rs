@@ -14,7 +14,6 @@ mod hello;
 mod history;
 mod kinds;
 mod listing;
-mod manifest;
 mod members;
 mod phase;
 #[cfg(test)]
@@ -44,7 +43,6 @@ pub use listing::{
     GetLoad, LISTED_LEN_MAX, ListSessions, LoadReport, NEWS_LEN_MAX, ServerReport, SessionExplained,
     SessionOrigin, SessionReport, SessionRole, SessionState, SessionsListed,
 };
-pub use manifest::{Extent, FileEntry, FileKind, Manifest};
 pub use members::MemberSession;
 pub use phase::Phase;
 pub use record::{

@@ -2,6 +2,7 @@
 
 mod buffer;
 mod called;
+pub mod channel;
 mod damaged;
 mod errors;
 mod event_stage;
@@ -19,6 +20,7 @@ mod summary;
 mod tool_list;
 mod tools;
 pub mod work;
+pub mod work_ledger;
 
 pub use buffer::{MessageBuffer, budget_exceeded_error, collect_response};
 pub use called::{CallKind, ParsedCall, ParsedCalls, RequestIntent, called_tool, is_login_body, read_calls};

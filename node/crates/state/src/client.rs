@@ -149,16 +149,19 @@ impl HolderClient {
     }
 
     /// Stores a version of `copy` at `peer`, which becomes a holder if it is among `holder_nodes`. `new` holds the chunks
-    /// that the peer probably lacks.
+    /// that the peer probably lacks. A new backup gets all chunks of a small state at once.
     pub(super) async fn put(
         &self,
         peer: &StatePeer,
         copy: &Arc<LocalCopy>,
         head: StateHead,
         (holder_nodes, is_provisional): (Vec<NodeRef>, bool),
-        new: Vec<Bytes>,
+        mut new: Vec<Bytes>,
     ) -> Result<()> {
         let is_holder = holder_nodes.contains(&peer.node);
+        if let Some(root) = head.root.filter(|_| !is_holder && transfer::is_small(&head)) {
+            new = copy.run(move |copy| transfer::read_version(copy, root)).await?;
+        }
         let request = StoreRequest::Put {
             id: copy.id,
             head,

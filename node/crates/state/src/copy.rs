@@ -109,6 +109,11 @@ impl LocalCopy {
         self.status.locked().clone()
     }
 
+    /// Reads the status without cloning it. `read` must take no lock.
+    pub(super) fn read_status<T>(&self, read: impl FnOnce(&CopyStatus) -> T) -> T {
+        read(&self.status.locked())
+    }
+
     pub(super) fn term(&self) -> u64 {
         self.status.locked().stored.term()
     }
@@ -215,19 +220,21 @@ impl LocalCopy {
         self.store.run(listing).await
     }
 
-    /// Runs `work` on the pack, creating its file if needed.
+    /// Runs `work` on the pack, creating the pack if needed.
     pub(super) fn with_pack<T>(&self, work: impl FnOnce(&mut Pack) -> Result<T>) -> Result<T> {
         let mut slot = self.pack.locked();
         let pack = match &mut *slot {
             Some(pack) => pack,
-            None => slot.insert(self.replace_file(self.status().is_damaged.then_some("it is damaged"))?),
+            None if self.status().is_damaged => slot.insert(self.replace_file("it is damaged")?),
+            None => slot.insert(Pack::stage(self.store.pack_path(self.id)?, self.status().stored)),
         };
         work(pack)
     }
 
-    fn replace_file(&self, set_aside_reason: Option<&str>) -> Result<Pack> {
+    /// Sets the file aside, and creates an empty one.
+    fn replace_file(&self, why: &str) -> Result<Pack> {
         let path = self.store.pack_path(self.id)?;
-        if let (Some(path), Some(why)) = (&path, set_aside_reason) {
+        if let Some(path) = &path {
             path.set_aside(why)?;
         }
         let stored = StoredMetadata { has_data: false, ..self.status().stored };
@@ -277,7 +284,7 @@ impl LocalCopy {
         let stored = self.status().stored;
         let has_diverged = stored.has_data && stored.head.is_some_and(|own| head.has_skipped(own.version));
         if has_diverged {
-            *pack = Some(self.replace_file(Some("the cluster went on without its last changes"))?);
+            *pack = Some(self.replace_file("the cluster went on without its last changes")?);
         }
         Ok(has_diverged)
     }
@@ -361,8 +368,10 @@ impl LocalCopy {
         if self.status().stored == *seen {
             if pack.is_some()
                 && let Some(PackPath { disk, path }) = self.store.pack_path(self.id)?
+                && let Err(error) = disk.remove(&path)
+                && error.kind() != std::io::ErrorKind::NotFound
             {
-                disk.remove(&path)?;
+                return Err(error.into());
             }
             *pack = None;
             *self.status.locked() = CopyStatus::default();

@@ -5,7 +5,7 @@
 
 use super::copy::{Confirmation, LocalCopy};
 use super::error::{Result, StateError};
-use super::maintenance::{self, CONCURRENT_MAX};
+use super::maintenance::{self, concurrency_max};
 use super::network::StatePeer;
 use super::roster;
 use super::states::States;
@@ -59,11 +59,11 @@ pub(super) async fn run(states: &Arc<States>) {
             (place + usize::from(id.0[0])) % head.holders.len().max(1)
         });
         for (id, head) in due.into_iter().take_while(|_| has_heir(states)) {
+            while handovers.len() >= concurrency_max(&head) {
+                has_failed |= !matches!(handovers.join_next().await, Some(Ok(Ok(()))));
+            }
             if states.stopping.is_cancelled() || states.holder().ownership(id).is_none() {
                 handovers.spawn(hand_over(states.clone(), states.holder().copy(id), head));
-            }
-            while handovers.len() >= CONCURRENT_MAX {
-                has_failed |= !matches!(handovers.join_next().await, Some(Ok(Ok(()))));
             }
         }
         has_failed |= handovers.join_all().await.iter().any(Result::is_err);
@@ -118,14 +118,16 @@ fn unconfirmed(states: &States) -> impl Iterator<Item = (Arc<LocalCopy>, StateHe
     let me = states.network().me().name;
     let remaining = remaining_nodes(states);
     states.holder().copies().filter_map(move |copy| {
-        let status = copy.status();
-        let head = status.stored.head.filter(|_| status.stored.has_data)?;
-        let Confirmation { version, by } = status.confirmation;
-        // The owner that wrote a later version has it too, and answers for it in its own drain.
-        let is_covered = head.version <= version || head.holders.first() != Some(&me);
-        let is_confirmed = is_covered
-            && remaining.iter().any(|peer| by.contains(&peer.node))
-            && !states.holder().is_unsaved(copy.id);
-        (!is_confirmed).then_some((copy, head))
+        let is_unsaved = states.holder().is_unsaved(copy.id);
+        let head = copy.read_status(|status| {
+            let head = status.stored.head.as_ref().filter(|_| status.stored.has_data)?;
+            let Confirmation { version, by } = &status.confirmation;
+            // The owner that wrote a later version has it too, and answers for it in its own drain.
+            let is_covered = head.version <= *version || head.holders.first() != Some(&me);
+            let is_confirmed =
+                is_covered && !is_unsaved && remaining.iter().any(|peer| by.contains(&peer.node));
+            (!is_confirmed).then(|| head.clone())
+        })?;
+        Some((copy, head))
     })
 }

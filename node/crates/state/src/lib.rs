@@ -9,6 +9,7 @@
 //! | [`client`], [`replication`], [`volume`] | save versions as the owner |
 //! | [`states`] | makes this node the owner |
 //! | [`checkout`] | lends a state to one server |
+//! | [`server`] | runs that server, and holds its results until the state is saved |
 //! | [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
 //! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
 
@@ -30,6 +31,7 @@ mod replication;
 pub mod restoration;
 mod roster;
 mod scrub;
+pub mod server;
 #[cfg(test)]
 mod sim;
 mod states;
@@ -41,6 +43,7 @@ mod transfer;
 mod volume;
 
 pub use checkout::{Checkout, Pause, PendingSave};
+pub use disk::manifest::Manifest;
 pub use disk::store::Store;
 pub use error::{Result, StateError};
 pub use network::{FrameLink, Network, StatePeer};

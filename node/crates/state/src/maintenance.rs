@@ -8,7 +8,7 @@ use super::folder::working;
 use super::handover;
 use super::network::StatePeer;
 use super::states::{OpenMode, States};
-use super::transfer::StoreRequest;
+use super::transfer::{self, StoreRequest};
 use super::{comparison, roster, scrub};
 use crate::decide::survey::{StateSurvey, StoredMetadata};
 use proto::core::records::BACKUPS;
@@ -28,7 +28,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// An old pointer is checked this rarely, since it is removed only to free space.
 const POINTER_RETRY_MAX: Duration = Duration::from_secs(24 * 3_600);
-pub(super) const CONCURRENT_MAX: usize = 8;
 /// How long a repair waits for a second new backup.
 const FILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A pack unchanged for this long is closed, or removed if it has no version.
@@ -147,15 +146,15 @@ impl Maintenance {
                         *at = Instant::now() + *pause;
                         *pause =
                             (*pause * 2).min(if stored.has_data { RETRY_MAX } else { POINTER_RETRY_MAX });
+                        while tending.len() >= concurrency_max(&head) {
+                            tending.join_next().await;
+                        }
                         let states = states.clone();
                         tending.spawn(async move { maintain_copy(&states, copy, unused_for).await });
                     }
                 }
             }
             self.schedules.insert(id, seen);
-            if tending.len() >= CONCURRENT_MAX {
-                tending.join_next().await;
-            }
         }
         while tending.join_next().await.is_some() {}
         if !self.schedules.is_empty() {
@@ -211,6 +210,11 @@ impl Maintenance {
             && self.members[0].zone.is_some()
             && self.members.iter().any(|peer| peer.is_active && !is_in_zone(peer))
     }
+}
+
+/// Returns how many states of this size a node transfers at once. Concurrent small states share packets and syncs.
+pub(super) fn concurrency_max(head: &StateHead) -> usize {
+    if transfer::is_small(head) { 32 } else { 8 }
 }
 
 /// Returns the members that hold the copy's version, and have not restarted since.
@@ -269,7 +273,7 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         }
         return Ok(());
     }
-    let volume = states.try_open(copy.id, OpenMode::Existing).await?;
+    let volume = states.try_open_after(copy.id, OpenMode::Existing, Some(survey.clone())).await?;
     let mut draft = volume.draft().await;
     let clocks_s: Vec<_> = survey.reports.iter().filter_map(|report| report.now_s).collect();
     let unused_for =

@@ -149,13 +149,23 @@ impl States {
 
     /// Makes one attempt to open a state. Returns the existing volume if this node already owns it.
     pub fn try_open<'a>(&'a self, id: StateId, expect: OpenMode<'a>) -> BoxFuture<'a, Result<Arc<Volume>>> {
+        self.try_open_after(id, expect, None)
+    }
+
+    /// Like [`Self::try_open`], but reuses a survey that the caller has just made.
+    pub(super) fn try_open_after<'a>(
+        &'a self,
+        id: StateId,
+        expect: OpenMode<'a>,
+        survey: Option<StateSurvey>,
+    ) -> BoxFuture<'a, Result<Arc<Volume>>> {
         boxed(async move {
             let slot = self.slots.locked().entry(id).or_default().clone();
             let mut slot = slot.lock().await;
             if let Some(volume) = slot.upgrade() {
                 return Ok(volume);
             }
-            let volume = self.claim(id, expect).await?;
+            let volume = self.claim(id, expect, survey).await?;
             *slot = Arc::downgrade(&volume);
             Ok(volume)
         })
@@ -178,13 +188,19 @@ impl States {
         self.slots.locked().retain(|_, slot| is_used(slot));
     }
 
-    async fn claim(&self, id: StateId, expect: OpenMode<'_>) -> Result<Arc<Volume>> {
+    async fn claim(
+        &self,
+        id: StateId,
+        expect: OpenMode<'_>,
+        survey: Option<StateSurvey>,
+    ) -> Result<Arc<Volume>> {
         if self.store().hangs() {
             return Err(StateError::DiskHangs);
         }
         let (me, tenure) = (self.network().me(), self.holder().tenure());
         let is_new = matches!(expect, OpenMode::New(_)) && self.holder().head(id).is_none();
-        let mut survey = if is_new { StateSurvey::default() } else { self.survey_unowned(id).await? };
+        let mut survey =
+            if is_new { StateSurvey::default() } else { self.survey_unowned(id, survey).await? };
         // Wall-clock terms also order two histories that started independently.
         let term = (survey.term() + 1).max(self.store().clock.now().as_millis() as u64);
         let mut head = self.initial_head(&survey, expect, term)?;
@@ -254,11 +270,14 @@ impl States {
         Ok(survey)
     }
 
-    async fn survey_unowned(&self, id: StateId) -> Result<StateSurvey> {
+    async fn survey_unowned(&self, id: StateId, recent: Option<StateSurvey>) -> Result<StateSurvey> {
         if !self.network().is_leased() {
             return Err(StateError::NoLease);
         }
-        let survey = self.client.survey(id).await?;
+        let survey = match recent {
+            Some(survey) => survey,
+            None => self.client.survey(id).await?,
+        };
         match survey.owner() {
             Some(owner) => Err(StateError::OwnedBy(owner.node.clone())),
             None if survey.is_blank() => Err(StateError::MissingSeeds),

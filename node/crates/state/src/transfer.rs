@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 /// Chunks read or written per blocking task.
 pub(super) const CHUNKS_PER_BATCH: usize = 64;
+const SMALL_LEN_MAX: u64 = 64 * 1024;
 /// Limit on fetch rounds. Root, manifest and files take one each, and a concurrent compaction can force more.
 const ROUNDS_MAX: usize = 8;
 
@@ -135,6 +136,21 @@ pub(super) async fn serve_chunks(link: &mut FrameLink, copy: &Arc<LocalCopy>) ->
 
 pub(super) fn read(copy: &LocalCopy, hashes: &[ChunkHash]) -> Result<Vec<Bytes>> {
     copy.with_pack(|pack| Ok(hashes.iter().map(|hash| pack.read(hash).unwrap_or_default().into()).collect()))
+}
+
+/// Returns whether a state is so small that round trips and syncs cost more than its bytes.
+pub(super) fn is_small(head: &StateHead) -> bool {
+    head.len <= SMALL_LEN_MAX
+}
+
+/// Reads all intact chunks of the version `root`.
+pub(super) fn read_version(copy: &LocalCopy, root: ChunkHash) -> Result<Vec<Bytes>> {
+    let VersionLookup::Complete(version) = copy.with_pack(|pack| chunks::load_version(pack, root))? else {
+        return Ok(Vec::new());
+    };
+    let mut chunks = read(copy, &version.chunks)?;
+    chunks.retain(|chunk| !chunk.is_empty());
+    Ok(chunks)
 }
 
 pub(super) async fn send_all(link: &FrameLink, chunks: Vec<Bytes>) -> bool {

@@ -4,7 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
 /// Names below `ringway::`, and the paths of their modules.
-const MODULES: [(&str, &str); 15] = [
+const MODULES: [(&str, &str); 16] = [
     ("auth", "ringway_auth"),
     ("clock", "ringway_runtime::clock"),
     ("config", "ringway_config"),
@@ -19,6 +19,7 @@ const MODULES: [(&str, &str); 15] = [
     ("sys", "ringway_runtime::sys"),
     ("telemetry", "ringway_telemetry"),
     ("tls", "ringway_http::tls"),
+    ("upstream::durable", "ringway_state::server"),
     ("upstream", "ringway_upstream"),
 ];
 

@@ -6,7 +6,6 @@
 
 mod bridge;
 mod discovery;
-mod durable;
 mod health_check;
 mod http;
 pub mod http_sse;
@@ -21,7 +20,6 @@ mod sessionless;
 mod spares;
 pub mod stdio;
 mod unlisted;
-pub mod work;
 
 pub use bridge::stream::EventId;
 pub use http::framing;
@@ -30,14 +28,12 @@ pub use reachability::LastError;
 pub use replica::{Replica, UNREACHABLE_ADDRESS};
 pub use replicas::Replicas;
 use request::UpstreamRequest;
+pub use ringway_mcp::work_ledger::{ForeignWork, OpenWork};
 use ringway_runtime::{BoxFuture, clock, out_of_line, pin_in_place};
 pub use stdio::guardian::run as run_guardian;
 pub use stdio::lines;
-pub use work::{ForeignWork, OpenWork};
 
 use bridge::{Bridges, CallerServers, StartOptions};
-pub use durable::Hubs;
-use durable::{LaunchSpec, Launcher, relay};
 use hyper::Method;
 use hyper::header::HeaderValue;
 use pipe::{OpenPipeError, Pipe, PipeState};
@@ -48,6 +44,7 @@ use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_merge::{Gateway, Ledger};
+use ringway_state::server::{Hubs, LaunchSpec, Launcher, relay};
 use ringway_state::{States, random_state_id};
 use session_support::{SessionSupport, SessionSupportCache};
 use spares::Spares;
@@ -64,6 +61,7 @@ pub struct Upstreams {
     bridges: Arc<Bridges>,
     callers: CallerServers,
     session_support: SessionSupportCache,
+    children: Arc<Children>,
     launcher: Arc<Launcher>,
     pub hubs: Arc<Hubs>,
     spares: Arc<Spares>,
@@ -101,12 +99,14 @@ impl Drop for BridgedSessionGuard {
 
 impl Upstreams {
     pub fn new(states: Arc<States>) -> Self {
-        let launcher = Arc::new(Launcher::new(Children::new(), states));
+        let children = Arc::new(Children::new());
+        let launcher = Arc::new(Launcher::new(children.clone(), states));
         Self {
             bridges: Arc::default(),
             callers: CallerServers::default(),
             session_support: SessionSupportCache::default(),
             hubs: Hubs::new(&launcher),
+            children,
             launcher,
             spares: Arc::default(),
             gateway: OnceLock::new(),
@@ -235,7 +235,7 @@ impl Upstreams {
         let open = start(self.launcher.clone(), launch.clone(), ServerSource::New);
         let support = self.session_support.detect(request.route.id, &launch.command, open, time_max).await;
         if support == SessionSupport::Unknown {
-            let health = self.launcher.children.health(&launch.route, &launch.command);
+            let health = self.children.health(&launch.route, &launch.command);
             if health.recent_start_failure().await.is_some() {
                 return Err(Refusal::not_run(Reason::UpstreamUnreachable));
             }
@@ -261,7 +261,7 @@ impl Upstreams {
         let Some(command) = route.command().filter(|_| state != ReplicaState::Retired) else {
             return (state, error);
         };
-        let health = self.launcher.children.health(&route.path, command);
+        let health = self.children.health(&route.path, command);
         if health.is_failing() {
             return (ReplicaState::Failing, health.last_error());
         }
@@ -277,7 +277,7 @@ impl Upstreams {
         if !matches!(reason, Reason::UpstreamUnreachable | Reason::UpstreamBroke) {
             return refusal;
         }
-        let cause = self.launcher.children.health(&route.path, command).recent_start_failure().await;
+        let cause = self.children.health(&route.path, command).recent_start_failure().await;
         let is_broken = reason == Reason::UpstreamBroke;
         Refusal::Undelivered {
             reason: cause.map_or(reason, |cause| Reason::NotStarted { cause, is_broken }),
@@ -287,7 +287,7 @@ impl Upstreams {
 
     /// Returns the number of child processes, including those that are exiting.
     pub fn child_count(&self) -> usize {
-        self.launcher.children.count()
+        self.children.count()
     }
 
     /// Counts the open work that clients reach through this node's bridged servers.
@@ -310,7 +310,7 @@ impl Upstreams {
         self.session_support.abort_probes();
         self.bridges.abort_starts();
         self.spares.end_all();
-        self.launcher.children.wait_all_exited().await;
+        self.children.wait_all_exited().await;
     }
 }
 
@@ -331,12 +331,12 @@ async fn start(launcher: Arc<Launcher>, launch: LaunchSpec, source: ServerSource
     let started = match source {
         ServerSource::Caller(hubs, caller, record) => {
             let state = PipeState::Durable(record.unwrap_or_else(random_state_id), StateContent::RecordOnly);
-            return Ok(Pipe { state, ..relay(hubs, launch, caller) });
+            return Ok(Pipe { state, ..relay(hubs, launch, caller).into() });
         }
         ServerSource::Session(state) => Box::pin(launcher.resume(&launch, &state)).await,
         ServerSource::Spare(_) | ServerSource::New => Box::pin(launcher.start_new(&launch)).await,
     };
-    started.map_err(|error| {
+    started.map(Pipe::from).map_err(|error| {
         tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
         Refusal::not_run(Reason::UpstreamUnreachable)
     })

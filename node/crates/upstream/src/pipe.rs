@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 use proto::wire::{Refusal, StateContent, StateId};
-use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_mcp::channel::Channel;
+pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
 use ringway_merge::Ledger;
+use ringway_state::server::{AddGate, Server, ServerState};
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// A bidirectional message channel to an MCP server. Dropping `to` stops the server.
 #[derive(Debug)]
@@ -25,12 +27,28 @@ impl Pipe {
     }
 }
 
+impl From<Channel> for Pipe {
+    fn from(Channel { to, from }: Channel) -> Self {
+        Self::new(to, from)
+    }
+}
+
+impl From<Server> for Pipe {
+    fn from(server: Server) -> Self {
+        let state = match server.state {
+            ServerState::Durable(id, content) => PipeState::Durable(id, content),
+            ServerState::IfOffered(add_gate) => PipeState::IfOffered(add_gate),
+        };
+        Self { state, ..server.channel.into() }
+    }
+}
+
 /// Whether and how the server's state is saved.
 pub(super) enum PipeState {
     None,
     Durable(StateId, StateContent),
     /// Wraps the pipe in a gate, if the server's `initialize` response advertises state.
-    IfOffered(Box<dyn FnOnce(Pipe) -> Pipe + Send + Sync>),
+    IfOffered(AddGate),
     /// The server is a merger, whose state is the sessions of its members.
     Merged(Arc<Ledger>),
 }
@@ -41,34 +59,12 @@ impl std::fmt::Debug for PipeState {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct ServerBoundMessage {
-    /// One line of JSON.
-    pub(super) json: Bytes,
-    /// `None` if this node originated the message, or the transport does not need it.
-    pub(super) origin: Option<ClientRequestInfo>,
-}
-
-/// The client's HTTP request that carried a message.
-#[derive(Debug)]
-pub(super) struct ClientRequestInfo {
-    pub(super) headers: Arc<Headers>,
-    /// Receives the server's response if it rejects the credentials. Dropped once it accepts the message.
-    pub(super) auth_failure: Option<oneshot::Sender<Response>>,
-}
-
 /// Why a pipe to a server could not be opened.
 #[derive(Debug)]
 pub(super) enum OpenPipeError {
     Refused(Refusal),
     /// The server's own response, to be forwarded to the client.
     Response(Response),
-}
-
-impl From<Bytes> for ServerBoundMessage {
-    fn from(json: Bytes) -> Self {
-        Self { json, origin: None }
-    }
 }
 
 impl From<Refusal> for OpenPipeError {

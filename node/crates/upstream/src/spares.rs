@@ -1,10 +1,10 @@
 //! Child processes started ahead of time, so that clients don't wait for a slow program. Each serves one session and is
 //! replaced when taken.
 
-use super::durable::{LaunchSpec, Launcher};
 use crate::pipe::Pipe;
 use ringway_config::ChildCommand;
 use ringway_runtime::{Backoff, MutexExt};
+use ringway_state::server::{LaunchSpec, Launcher};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -107,7 +107,7 @@ impl SparePool {
                     command: self.command.clone(),
                     env: Default::default(),
                 };
-                match launcher.start_new(&launch).await {
+                match launcher.start_new(&launch).await.map(Pipe::from) {
                     Ok(pipe) => self.ready.locked().push(pipe),
                     Err(error) => {
                         tracing::warn!(route = self.route, %error, "a spare MCP server could not be started");

@@ -3,9 +3,10 @@
 
 use super::pack::Pack;
 use super::presence::ChunkList;
+use crate::disk::manifest::Manifest;
 use crate::error::{Result, StateError};
 use fastcdc::v2020::FastCDC;
-use proto::wire::{ChunkHash, Manifest};
+use proto::wire::ChunkHash;
 use std::sync::LazyLock;
 
 /// Chunk size bounds. They are not part of the format: changing them only costs one full copy.

@@ -1,5 +1,6 @@
 //! The interface to a node's disk, and its implementation on the file system.
 
+use super::group_sync::GroupSync;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -81,6 +82,8 @@ impl DiskFile for Vec<u8> {
 pub(crate) struct FileSystem {
     /// The start times of the unfinished operations, by sequence number.
     unfinished: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    /// All renames are in one directory, the store.
+    renames: Arc<GroupSync>,
 }
 
 impl FileSystem {
@@ -116,7 +119,7 @@ impl Disk for FileSystem {
     }
 
     fn replace(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.timed(|| fs::rename(from, to).and_then(|()| sync_parent(to)))
+        self.timed(|| fs::rename(from, to).and_then(|()| self.renames.sync(|| sync_parent(to))))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -2,6 +2,8 @@
 
 pub(super) mod chunks;
 pub(super) mod device;
+mod group_sync;
+pub(super) mod manifest;
 pub(super) mod open_packs;
 pub(super) mod pack;
 pub(super) mod presence;

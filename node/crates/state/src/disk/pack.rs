@@ -25,6 +25,8 @@ const CHUNKS_START: u64 = 2 * HEADER_LEN as u64;
 const PREFIX_LEN: usize = 4 + size_of::<ChunkHash>();
 /// The file is rewritten when its unused chunks exceed both this and the used ones.
 const GARBAGE_MIN: u64 = 1024 * 1024;
+/// A new pack gets its file once it exceeds this size, even before its first commit.
+const STAGED_LEN_MAX: u64 = 256 * 1024;
 
 pub(crate) fn hash(bytes: &[u8]) -> ChunkHash {
     blake3::hash(bytes).into()
@@ -82,6 +84,8 @@ pub(crate) struct Pack {
     header: Header,
     /// The file and its index, loaded on demand.
     open: Option<OpenPack>,
+    /// Whether the chunks are in memory until the first commit creates the file.
+    is_staged: bool,
 }
 
 #[derive(Debug)]
@@ -91,11 +95,19 @@ struct OpenPack {
     index: HashMap<ChunkHash, (u64, u32)>,
     presence: Presence,
     end: u64,
+    /// Whether all writes to the file are known to be synced.
+    is_synced: bool,
 }
 
 impl OpenPack {
     fn new(backing: Box<dyn DiskFile>) -> Self {
-        Self { backing, index: HashMap::default(), presence: Presence::default(), end: CHUNKS_START }
+        Self {
+            backing,
+            index: HashMap::default(),
+            presence: Presence::default(),
+            end: CHUNKS_START,
+            is_synced: false,
+        }
     }
 
     /// Indexes the chunks up to offset `end`, stopping early if the file is damaged.
@@ -118,6 +130,7 @@ impl OpenPack {
 
     fn append(&mut self, hash: ChunkHash, data: &[u8]) -> io::Result<()> {
         let len = u32::try_from(data.len()).map_err(io::Error::other)?;
+        self.is_synced = false;
         self.backing.write(self.end, &[&len.to_le_bytes()[..], &hash, data].concat())?;
         let at = self.end + PREFIX_LEN as u64;
         self.index.insert(hash, (at, len));
@@ -139,14 +152,21 @@ impl OpenPack {
 impl Pack {
     /// Creates an empty file, or replaces the one at `path`.
     pub(crate) fn create(path: Option<PackPath>, stored: StoredMetadata) -> Result<Self> {
-        let mut pack = Self { path, header: Header { stored, end: CHUNKS_START }, open: None };
+        let mut pack =
+            Self { path, header: Header { stored, end: CHUNKS_START }, open: None, is_staged: false };
         pack.rewrite(&[])?;
         Ok(pack)
     }
 
+    /// Begins a pack that has no file yet. A small state is then written with one sync instead of three.
+    pub(crate) fn stage(path: Option<PackPath>, stored: StoredMetadata) -> Self {
+        let open = Some(OpenPack::new(Box::new(Vec::new())));
+        Self { path, header: Header { stored, end: CHUNKS_START }, open, is_staged: true }
+    }
+
     pub(crate) fn new_temporary(file: Box<dyn DiskFile>) -> Self {
         let header = Header { stored: StoredMetadata::default(), end: CHUNKS_START };
-        Self { path: None, header, open: Some(OpenPack::new(file)) }
+        Self { path: None, header, open: Some(OpenPack::new(file)), is_staged: false }
     }
 
     /// Loads a pack, reading only its header.
@@ -154,7 +174,7 @@ impl Pack {
         let file = path.open(Access::Read)?;
         let read = |at| Header::decode(&file.read(at, HEADER_LEN).ok()?);
         let header = read(0).or_else(|| read(HEADER_LEN as u64)).ok_or(StateError::Damaged)?;
-        Ok(Self { path: Some(path.clone()), header, open: None })
+        Ok(Self { path: Some(path.clone()), header, open: None, is_staged: false })
     }
 
     /// Opens a file that belongs to no store, such as a backup.
@@ -162,7 +182,7 @@ impl Pack {
         let Self { header, .. } = Self::load(path)?;
         let mut open = OpenPack::new(path.open(Access::Read)?);
         open.index_up_to(header.end)?;
-        Ok(Self { path: None, header, open: Some(open) })
+        Ok(Self { path: None, header, open: Some(open), is_staged: false })
     }
 
     pub(crate) fn stored(&self) -> &StoredMetadata {
@@ -187,6 +207,9 @@ impl Pack {
     /// Adds a chunk if it is absent. It becomes durable with the next commit.
     pub(crate) fn add(&mut self, data: &[u8]) -> Result<ChunkHash> {
         let hash = hash(data);
+        if self.is_staged && self.open()?.end > STAGED_LEN_MAX {
+            self.commit(self.header.stored.clone())?;
+        }
         if !self.has(&hash)? {
             self.open()?.append(hash, data).inspect_err(|_| self.roll_back())?;
         }
@@ -207,15 +230,17 @@ impl Pack {
         if self.open()?.backing.is_unlinked() {
             let file = self.path.as_ref().map(|at| at.path.display().to_string());
             tracing::warn!(file, "the file of a state was removed; writing it again");
-            let open = self.open()?;
-            let chunks: Vec<_> =
-                open.index.iter().filter(|(_, (at, _))| *at <= open.end).map(|(hash, _)| *hash).collect();
-            self.rewrite(&chunks)?;
+            return self.commit_to_new_file(stored);
+        }
+        if self.is_staged {
+            return self.commit_to_new_file(stored);
         }
         let header = Header { stored, end: self.open()?.end };
         let bytes = header.encode()?;
-        // After a failed sync the kernel may have dropped the pages, so the chunks have to be written again.
-        self.open()?.backing.sync().inspect_err(|_| self.roll_back())?;
+        if !std::mem::take(&mut self.open()?.is_synced) {
+            // After a failed sync the kernel may have dropped the pages, so the chunks have to be written again.
+            self.open()?.backing.sync().inspect_err(|_| self.roll_back())?;
+        }
         self.header.end = header.end;
         let backing = &mut self.open()?.backing;
         backing.write(0, &bytes)?;
@@ -225,12 +250,20 @@ impl Pack {
         Ok(())
     }
 
+    fn commit_to_new_file(&mut self, stored: StoredMetadata) -> Result<()> {
+        let OpenPack { index, end, .. } = self.open()?;
+        let mut chunks: Vec<_> = index.keys().copied().filter(|hash| index[hash].0 <= *end).collect();
+        chunks.sort_by_cached_key(|hash| index[hash]);
+        let former = std::mem::replace(&mut self.header.stored, stored);
+        self.rewrite(&chunks).inspect_err(|_| self.header.stored = former)
+    }
+
     /// Commits `stored` and drops all chunks. Needs no free space.
     pub(crate) fn clear(&mut self, stored: StoredMetadata) -> Result<()> {
         self.open()?.end = CHUNKS_START;
-        self.commit(stored)?;
+        let committed = self.commit(stored);
         self.roll_back();
-        Ok(())
+        committed
     }
 
     /// Drops all chunks except `used`, if that frees enough space.
@@ -319,11 +352,13 @@ impl Pack {
         let header = Header { end: new.end, ..self.header.clone() };
         new.backing.write(0, &header.encode()?.repeat(2))?;
         new.backing.sync()?;
+        new.is_synced = true;
         Ok(new)
     }
 
     fn switch_to(&mut self, new: OpenPack) {
         self.header.end = new.end;
         self.open = Some(new);
+        self.is_staged = false;
     }
 }

@@ -5,8 +5,9 @@ mod unpack;
 pub(crate) use unpack::unpack;
 
 use super::restore::ChunkSource;
+use crate::disk::manifest::{Extent, FileEntry, FileKind};
 use crate::error::Result;
-use proto::wire::{Extent, FileEntry, FileKind, StateLabel};
+use proto::wire::StateLabel;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::io::{self, BufWriter, Read, Write};

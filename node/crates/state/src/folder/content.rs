@@ -1,10 +1,11 @@
 //! Splits the content of a file into chunks and holes.
 
 use crate::disk::chunks;
+use crate::disk::manifest::Extent;
 use crate::error::Result;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
-use proto::wire::{ChunkHash, Extent};
+use proto::wire::ChunkHash;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

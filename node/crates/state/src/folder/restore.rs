@@ -1,10 +1,11 @@
 //! Writes the files of a version into an empty directory.
 
+use crate::disk::manifest::{FileEntry, FileKind};
 use crate::error::Result;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
-use proto::wire::{ChunkHash, FileEntry, FileKind};
+use proto::wire::ChunkHash;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;

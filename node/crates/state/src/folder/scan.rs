@@ -3,8 +3,8 @@
 use super::content::ChunkSink;
 use super::stamp::FileStamp;
 use super::walk::{FolderWalk, ScannedEntry};
+use crate::disk::manifest::{FileEntry, FileKind};
 use crate::error::Result;
-use proto::wire::{FileEntry, FileKind};
 use std::fs::File;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -3,6 +3,10 @@ use crate::decide::rules::{DISABLED, Rule};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// A world spends much of its time allocating.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Returns the seeds in `RINGWAY_WORLDS`, such as `0..100000` or `17`, or else `default`.
 fn seeds(default: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("RINGWAY_WORLDS") else { return default };

@@ -1,12 +1,13 @@
 //! Drains, and restarts with an empty disk.
 
+use crate::disk::manifest::Manifest;
 use crate::maintenance::{Maintenance, update_gauges};
 use crate::restoration::{Restoration, STALL_TIMEOUT};
 use crate::test_util::{Cluster, ROUTE};
 use crate::{OpenMode, caller_state_id, handover};
 use proptest::prelude::*;
 use proto::id::Principal;
-use proto::wire::{Manifest, StateId, StateLabel};
+use proto::wire::{StateId, StateLabel};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};

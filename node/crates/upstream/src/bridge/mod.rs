@@ -21,7 +21,6 @@ pub(super) use respond::json_with_status;
 
 use super::pipe::{OpenPipeError, Pipe};
 use super::request::UpstreamRequest;
-use super::work::OpenWork;
 use bytes::Bytes;
 use hyper::{Method, header};
 use post::{ParsedPost, accepts, parse_post};
@@ -35,6 +34,7 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::Calls;
+use ringway_mcp::work_ledger::OpenWork;
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use session::{BridgeSendError, BridgedSession, ListenResult, SentCall};

@@ -4,11 +4,11 @@
 use super::stream::{NextEvent, ReaderId, ResponseFormat, StreamNo};
 use super::streams::{AddCallError, ListenOutcome, Streams};
 use crate::pipe::{ClientRequestInfo, Pipe, PipeState, ServerBoundMessage};
-use crate::work::{OpenWork, WorkLedger};
 use bytes::Bytes;
 use proto::wire::{StateContent, StateId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_mcp::work_ledger::{OpenWork, WorkLedger};
 use ringway_mcp::{self as mcp, Calls, Id, NotificationTarget, Rpc};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
@@ -314,7 +314,7 @@ impl BridgedSession {
             PipeState::IfOffered(add_gate) if mcp::supports_session_state(response) => {
                 let mut state = self.state.locked();
                 let Some(to) = state.to_server.take() else { return from };
-                let gated = add_gate(Pipe::new(to, from));
+                let gated = Pipe::from(add_gate(mcp::channel::Channel { to, from }));
                 state.to_server = Some(gated.to);
                 drop(state);
                 return self.attach_state(gated.state, response, gated.from);

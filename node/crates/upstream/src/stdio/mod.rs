@@ -1,4 +1,4 @@
-//! MCP servers over stdio: one child process per session, connected through a [`Pipe`].
+//! MCP servers over stdio: one child process per session, connected through a [`Channel`].
 //!
 //! No child outlives its session or its node. The node alone can't guarantee that: it may get SIGKILL,
 //! `PR_SET_PDEATHSIG` follows the parent *thread*, and children may detach processes. So a single-threaded [`guardian`]
@@ -32,21 +32,22 @@ mod processes;
 mod rate_limit;
 mod secrets;
 
-use super::pipe::Pipe;
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub(crate) use health::CommandHealth;
 use log::ChildLabel;
 use ringway_config::ChildCommand;
-use ringway_runtime::MutexExt;
+use ringway_mcp::channel::Channel;
 use ringway_runtime::sys::{self, System};
-use ringway_state::Pause;
+use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use ringway_state::server::{ChildControl, LaunchSpec, Spawner};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -54,14 +55,6 @@ use tokio_util::task::TaskTracker;
 const INPUT_CAPACITY: usize = 8;
 /// Messages queued from the child before it blocks. Few, since a response may be 64 MiB.
 const OUTPUT_CAPACITY: usize = 2;
-
-/// Pauses, kills or awaits the processes of one child.
-pub(super) struct ChildControl {
-    pub(super) pause: Pause,
-    pub(super) kill: Box<dyn Fn() + Send + Sync>,
-    /// Cancelled when no process is left.
-    pub(super) ended: CancellationToken,
-}
 
 /// The child processes of this node.
 #[derive(Debug)]
@@ -74,6 +67,23 @@ pub(super) struct Children {
     last_number: AtomicU64,
     /// The health of each route's latest command.
     health: Mutex<HashMap<String, (ChildCommand, Arc<CommandHealth>)>>,
+}
+
+impl Spawner for Children {
+    fn spawn<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        folder: Option<&'a str>,
+    ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>> {
+        let name = format!("child-{}", self.last_number.fetch_add(1, Ordering::Relaxed) + 1);
+        boxed(
+            async move { self.spawn_named(&launch.route, &launch.command, &name, folder, &launch.env).await },
+        )
+    }
+
+    fn start_failure_since(&self, launch: &LaunchSpec, since: Instant) -> Option<String> {
+        Some(self.health(&launch.route, &launch.command).start_failure_since(since)?.to_string())
+    }
 }
 
 impl Children {
@@ -102,18 +112,6 @@ impl Children {
         }
     }
 
-    /// Starts a child, with its state `folder` and the variables from its caller's headers.
-    pub(super) async fn spawn(
-        &self,
-        route: &str,
-        command: &ChildCommand,
-        folder: Option<&str>,
-        caller_env: &BTreeMap<String, String>,
-    ) -> io::Result<(Pipe, ChildControl)> {
-        let name = format!("child-{}", self.last_number.fetch_add(1, Ordering::Relaxed) + 1);
-        self.spawn_named(route, command, &name, folder, caller_env).await
-    }
-
     #[cfg(test)]
     async fn start(
         &self,
@@ -121,8 +119,8 @@ impl Children {
         command: &ChildCommand,
         name: &str,
         folder: Option<&str>,
-    ) -> io::Result<Pipe> {
-        Ok(self.spawn_named(route, command, name, folder, &BTreeMap::new()).await?.0)
+    ) -> io::Result<crate::Pipe> {
+        Ok(self.spawn_named(route, command, name, folder, &BTreeMap::new()).await?.0.into())
     }
 
     /// Starts a child. `name` identifies it in the log, and errors name the program.
@@ -133,7 +131,7 @@ impl Children {
         name: &str,
         folder: Option<&str>,
         caller_env: &BTreeMap<String, String>,
-    ) -> io::Result<(Pipe, ChildControl)> {
+    ) -> io::Result<(Channel, ChildControl)> {
         let health = self.health(route, command);
         let starting = async {
             let request = SpawnRequest::for_command(command, name, folder, caller_env)?;
@@ -162,7 +160,7 @@ impl Children {
             child::serve(name, child, monitor, messages, output_tx).await;
             drop(ended);
         });
-        Ok((Pipe::new(to, from), control))
+        Ok((Channel { to, from }, control))
     }
 
     /// Returns the number of children, including those that are exiting.

@@ -1,11 +1,12 @@
 //! Tests with real child processes and a real guardian, for each implementation of [`System`].
 
 use super::*;
-use crate::durable::Launcher;
+use crate::pipe::Pipe;
 use crate::spares::Spares;
 use bytes::Bytes;
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
+use ringway_state::server::Launcher;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -201,8 +202,8 @@ async fn child_inherits_no_fds_or_signal_settings(children: Children) {
 
 on_each_system!(spares_are_used_once_and_replaced);
 async fn spares_are_used_once_and_replaced(children: Children) {
-    let launcher = Arc::new(Launcher::new(children, ringway_state::test_util::dummy_states()));
-    let children = &launcher.children;
+    let children = &Arc::new(children);
+    let launcher = Arc::new(Launcher::new(children.clone(), ringway_state::test_util::dummy_states()));
     let spares = Spares::default();
     let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("echo $$; cat") });
     let has = async |count: usize| {

@@ -1,11 +1,11 @@
 //! The connection to one caller's server. Requests are renumbered, since the caller's clients may use the same ids.
 
 use crate::pipe::{Pipe, ServerBoundMessage};
-use crate::work::{OpenWork, WorkLedger, numbered};
 use bytes::Bytes;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_http::headers::Headers;
 use ringway_mcp::modern::{self, MessageTarget, MirroredParams, OriginalIds};
+use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numbered};
 use ringway_mcp::{self as mcp, Calls, METHOD_NOT_FOUND, NotificationTarget, Rpc};
 use ringway_runtime::MutexExt;
 use serde_json::json;

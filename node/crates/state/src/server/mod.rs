@@ -14,9 +14,11 @@ mod gate;
 mod hub;
 mod hubs;
 mod launcher;
+mod process;
 mod profile;
 mod relay;
 
 pub use hubs::Hubs;
-pub(super) use launcher::{LaunchSpec, Launcher};
-pub(super) use relay::relay;
+pub use launcher::{AddGate, Launcher, Server, ServerState};
+pub use process::{ChildControl, LaunchSpec, Spawner};
+pub use relay::relay;

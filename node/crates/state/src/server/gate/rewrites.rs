@@ -4,7 +4,7 @@
 //! that has shrunk is suspect.
 
 use super::flow::{Gate, GateState};
-use ringway_state::{Pause, PendingSave, Result};
+use crate::{Pause, PendingSave, Result};
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, timeout, timeout_at};
 

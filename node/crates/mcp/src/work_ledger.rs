@@ -1,9 +1,9 @@
 //! Tracks the work that would be lost with a server process although no call is running: tasks, request states, and
 //! the server's questions to its client. A drain keeps the process while any of it is open.
 
+use crate::work::{WorkAction, WorkReport, WorkRequest};
+use crate::{Id, NotificationTarget, Rpc};
 use proto::id::WrapKind;
-use ringway_mcp::work::{WorkAction, WorkReport, WorkRequest};
-use ringway_mcp::{Id, NotificationTarget, Rpc};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -126,7 +126,7 @@ impl WorkLedger {
     pub fn on_response(&mut self, id: impl FnOnce() -> Id, message: &[u8]) -> bool {
         let asked = if self.asked.is_empty() { None } else { self.end_request(&id()) };
         if let Some(Asked { action, keys, .. }) = &asked {
-            let is_unknown = ringway_mcp::error_code(message) == Some(ringway_mcp::INVALID_PARAMS);
+            let is_unknown = crate::error_code(message) == Some(crate::INVALID_PARAMS);
             for key in keys {
                 let Some(item) = self.items.get_mut(key) else { continue };
                 match action {
@@ -167,19 +167,19 @@ impl WorkLedger {
 
     /// Records that the last running call was cancelled. Few servers withdraw the questions of a cancelled call, so
     /// pending questions no longer count as work, unless an open task may need the answers.
-    pub(crate) fn on_last_call_cancelled(&mut self) {
+    pub fn on_last_call_cancelled(&mut self) {
         if self.open().tasks == 0 {
             self.items.retain(|key, _| !matches!(key, Key::Question(_)));
         }
     }
 
     /// Records that a server's request was answered, or never will be.
-    pub(crate) fn on_answer(&mut self, id: Id) {
+    pub fn on_answer(&mut self, id: Id) {
         self.items.remove(&Key::Question(id));
     }
 
     /// Records any message of a server. Returns as [`Self::on_response`] does.
-    pub(crate) fn on_server_message(&mut self, rpc: &Rpc<'_>, message: &[u8]) -> bool {
+    pub fn on_server_message(&mut self, rpc: &Rpc<'_>, message: &[u8]) -> bool {
         match rpc {
             Rpc::Response { id } => return self.on_response(|| Id::from_raw(id), message),
             Rpc::Request { method, .. } if method == "ping" => {}

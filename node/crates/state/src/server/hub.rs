@@ -5,12 +5,12 @@
 //! its server has no open work, and reopens it if a running call creates some.
 
 use super::profile::Profile;
-use crate::pipe::Pipe;
-use crate::work::{WorkLedger, numbered};
+use crate::FrameLink;
 use bytes::Bytes;
+use ringway_mcp::channel::Channel;
 use ringway_mcp::modern::{self, MessageTarget, OriginalIds};
+use ringway_mcp::work_ledger::{WorkLedger, numbered};
 use ringway_mcp::{self as mcp, Calls, Id, NOT_SERVED, NotificationTarget, Rpc};
-use ringway_state::FrameLink;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -95,11 +95,11 @@ impl Hub {
     /// Serves until the last member has left, the server has ended, or `joins` is closed.
     pub(super) async fn run(
         mut self,
-        server: Pipe,
+        server: Channel,
         mut joins: mpsc::UnboundedReceiver<FrameLink>,
         start_timeout: Duration,
     ) {
-        let Pipe { to, mut from, .. } = server;
+        let Channel { to, mut from } = server;
         let mut tenure_ends = Instant::now() + start_timeout.min(Duration::from_secs(3_600));
         let mut is_asked_to_close = false;
         let draining = self.draining.clone();

@@ -3,8 +3,8 @@
 use super::flow::{Gate, GateState};
 use super::rewrites::{self, ScanOutcome};
 use super::text::TextState;
-use crate::stdio::ChildControl;
-use ringway_state::{Checkout, Result, StateError};
+use crate::server::process::ChildControl;
+use crate::{Checkout, Result, StateError};
 use std::io;
 use std::mem::take;
 use std::ops::ControlFlow;

@@ -1,16 +1,16 @@
-//! A session's pipe to its caller's server. When the server moves or restarts, the relay reconnects and replays the
+//! A session's channel to its caller's server. When the server moves or restarts, the relay reconnects and replays the
 //! handshake, the subscriptions, and the requests that have not run.
 
 use super::hubs::{Hubs, JoinRequest};
-use super::launcher::LaunchSpec;
+use super::process::LaunchSpec;
 use super::profile::{Profile, downgrade_response, requested_revision};
-use crate::pipe::{Pipe, ServerBoundMessage};
-use crate::work::WorkLedger;
+use crate::FrameLink;
 use bytes::Bytes;
 use proto::id::Principal;
 use proto::wire::Reason;
+use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_mcp::work_ledger::WorkLedger;
 use ringway_mcp::{self as mcp, Calls, Id, NOT_SERVED, NotificationTarget, Rpc, modern};
-use ringway_state::FrameLink;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +28,7 @@ const OUTBOX_MAX: usize = 8;
 const SETTINGS_MAX: usize = 1_024;
 const SETTING_LEN_MAX: usize = 8 * 1024;
 
-pub(crate) fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal) -> Pipe {
+pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal) -> Channel {
     let (to, input) = mpsc::channel(OUTBOX_MAX);
     let (output, from) = mpsc::channel(2);
     let profile = Profile::sessionless(launch.env.clone());
@@ -46,7 +46,7 @@ pub(crate) fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal) -> P
     ringway_runtime::spawn(async move {
         tokio::select! { _ = Box::pin(relay.run()) => {} () = output.closed() => {} }
     });
-    Pipe::new(to, from)
+    Channel { to, from }
 }
 
 /// A setting that is replayed to a new server. The variants are in replay order.
@@ -252,7 +252,7 @@ impl Relay {
     /// Fails the pending requests after an attempt to connect, which started at `began`.
     async fn fail_all(&mut self, why: &str, began: Instant) -> Option<()> {
         tracing::warn!(route = self.launch.route, caller = %self.join.caller, why, "can't reach the server of a caller");
-        let (text, reason) = match self.hubs.health(&self.launch).start_failure_since(began) {
+        let (text, reason) = match self.hubs.spawner().start_failure_since(&self.launch, began) {
             Some(cause) => {
                 (format!("the server did not start; it {cause}"), Reason::UpstreamUnreachable.word())
             }

@@ -1,13 +1,13 @@
 //! Connects a session to its caller's server, and starts that server if no node runs it.
 
 use super::hub::Hub;
-use super::launcher::{LaunchSpec, Launcher};
+use super::launcher::Launcher;
+use super::process::{LaunchSpec, Spawner};
 use super::profile::Profile;
-use crate::stdio::CommandHealth;
+use crate::{FrameLink, Network, OpenMode, StateError, caller_state_id};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel, StateStream};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use ringway_state::{FrameLink, Network, OpenMode, StateError, caller_state_id};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -63,7 +63,7 @@ pub struct Hubs {
 }
 
 impl Hubs {
-    pub(crate) fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
+    pub fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
         Arc::new(Self { launcher: launcher.clone(), slots: Mutex::default() })
     }
 
@@ -71,8 +71,8 @@ impl Hubs {
         self.launcher.states.network()
     }
 
-    pub(super) fn health(&self, launch: &LaunchSpec) -> Arc<CommandHealth> {
-        self.launcher.children.health(&launch.route, &launch.command)
+    pub(super) fn spawner(&self) -> &dyn Spawner {
+        &*self.launcher.spawner
     }
 
     /// Connects to the hub at the owner of the caller's state. This node becomes the owner if there is none.
@@ -173,7 +173,7 @@ impl Hubs {
         *running = Some(HubHandle { profile: join.profile.clone(), joins });
         let hub = Hub::new(join.profile, launch.command.state.is_serial);
         let closing = self.clone().close_on_drain(id, hub.draining.clone());
-        let hub = hub.run(server, joining, launch.command.start_timeout);
+        let hub = hub.run(server.channel, joining, launch.command.start_timeout);
         let slot = slot.clone();
         ringway_runtime::spawn(async move {
             tokio::select! { () = hub => {} () = closing => {} }

@@ -1,10 +1,10 @@
 //! Gate tests, which act as both the client and the server.
 
 use super::*;
-use crate::pipe::ServerBoundMessage;
+use crate::test_util::{Cluster, ROUTE, file};
 use bytes::Bytes;
 use ringway_config::{StatePolicy, StateTools, ToolCall};
-use ringway_state::test_util::{Cluster, ROUTE, file};
+use ringway_mcp::channel::ServerBoundMessage;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 struct GateHarness {
-    client: Pipe,
+    client: Channel,
     stdin: mpsc::Receiver<ServerBoundMessage>,
     stdout: mpsc::Sender<Bytes>,
     file: PathBuf,
@@ -38,7 +38,8 @@ impl GateHarness {
         control.ended.cancel();
         let file = file(&checkout);
         let (settings, configured) = watch::channel(command.clone());
-        let server = GatedServer { pipe: Pipe::new(to, from), control, command, configured, offers_state };
+        let server =
+            GatedServer { channel: Channel { to, from }, control, command, configured, offers_state };
         Self { client: spawn_gate(server, async { Ok(checkout) }), stdin, stdout, file, settings }
     }
 

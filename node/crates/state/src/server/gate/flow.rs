@@ -1,7 +1,7 @@
 //! The state of one gate: its queued, running and held calls.
 
-use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
+use ringway_mcp::channel::ServerBoundMessage;
 use ringway_mcp::{self as mcp, Calls, Id, NOT_SERVED};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

@@ -1,13 +1,13 @@
 //! The content of one version of a state. Part of disk format 1 (docs/state.md).
+//!
+//! The encoding is bincode's standard one for these types. It bypasses serde, which handles paths and hashes byte by byte.
 
-use super::ChunkHash;
-use crate::encoding::{decode_large, encode_into};
-use serde::de::{self, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
-use std::fmt;
+use bincode::config::standard;
+use bincode::{BorrowDecode, Encode};
+use proto::wire::ChunkHash;
 use std::sync::Arc;
 
-#[derive(Clone, Debug, Default, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq)]
 pub struct Manifest {
     /// Each directory precedes its entries.
     pub files: Arc<[FileEntry]>,
@@ -17,7 +17,7 @@ pub struct Manifest {
     pub record: Option<Arc<[u8]>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileEntry {
     /// The path relative to the state folder.
     pub path: Vec<u8>,
@@ -27,7 +27,7 @@ pub struct FileEntry {
     pub kind: FileKind,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileKind {
     Directory,
     File(Arc<[Extent]>),
@@ -37,65 +37,82 @@ pub enum FileKind {
 }
 
 /// A contiguous range of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
     pub len: u64,
     /// The chunk with the data; `None` if the range is all zeros.
     pub chunk: Option<ChunkHash>,
 }
 
-/// The encoding of a [`Manifest`], borrowed.
-#[derive(Deserialize)]
-struct ManifestView<'a> {
-    files: ChunkList,
-    _text: Option<&'a str>,
-    _record: Option<&'a [u8]>,
-}
+/// The tags of [`FileKind`].
+const DIRECTORY: u32 = 0;
+const FILE: u32 = 1;
+const SYMLINK: u32 = 2;
+const HARD_LINK: u32 = 3;
 
-/// The encoding of a [`FileEntry`], borrowed.
-#[derive(Deserialize)]
+/// A [`FileEntry`], borrowed from its encoding.
 struct EntryView<'a> {
     path: &'a [u8],
-    _mode: u32,
-    _modified: (i64, i64),
-    kind: KindView<'a>,
+    mode: u32,
+    modified: (i64, i64),
+    tag: u32,
+    target: &'a [u8],
+    extents: &'a [Extent],
 }
 
-#[derive(Deserialize)]
-enum KindView<'a> {
-    Directory,
-    File(Vec<Extent>),
-    Symlink(#[expect(dead_code, reason = "part of the encoding")] &'a [u8]),
-    HardLink(&'a [u8]),
-}
-
-/// The chunks of an encoded list of valid entries.
-struct ChunkList(Vec<ChunkHash>);
-
-impl<'de> Deserialize<'de> for ChunkList {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Self(Vec::new()))
+impl From<EntryView<'_>> for FileEntry {
+    fn from(view: EntryView<'_>) -> Self {
+        let kind = match view.tag {
+            FILE => FileKind::File(view.extents.into()),
+            SYMLINK => FileKind::Symlink(view.target.into()),
+            HARD_LINK => FileKind::HardLink(view.target.into()),
+            _ => FileKind::Directory,
+        };
+        Self { path: view.path.into(), mode: view.mode, modified: view.modified, kind }
     }
 }
 
-impl<'de> Visitor<'de> for ChunkList {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of files")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut entries: A) -> Result<Self, A::Error> {
-        while let Some(EntryView { path, kind, .. }) = entries.next_element()? {
-            if !is_inside(path) || matches!(kind, KindView::HardLink(to) if !is_inside(to)) {
-                return Err(de::Error::custom("a path escapes the folder"));
+/// Passes each entry of an encoded manifest to `visit`, and returns the manifest without its files.
+fn parse(mut bytes: &[u8], mut visit: impl FnMut(EntryView<'_>)) -> Option<Manifest> {
+    let bytes = &mut bytes;
+    let mut extents = Vec::new();
+    for _ in 0..read::<u64>(bytes)? {
+        let (path, mode, modified, tag) = read(bytes)?;
+        let mut target: &[u8] = &[];
+        extents.clear();
+        match tag {
+            DIRECTORY => {}
+            FILE => {
+                for _ in 0..read::<u64>(bytes)? {
+                    extents.push(Extent { len: read(bytes)?, chunk: read(bytes)? });
+                }
             }
-            if let KindView::File(extents) = kind {
-                self.0.extend(extents.iter().filter_map(|extent| extent.chunk));
-            }
+            SYMLINK | HARD_LINK => target = read(bytes)?,
+            _ => return None,
         }
-        Ok(self)
+        if !is_inside(path) || (tag == HARD_LINK && !is_inside(target)) {
+            return None;
+        }
+        visit(EntryView { path, mode, modified, tag, target, extents: &extents });
     }
+    let (text, record): (Option<&str>, Option<&[u8]>) = read(bytes)?;
+    bytes.is_empty().then(|| Manifest {
+        files: Arc::default(),
+        text: text.map(Arc::from),
+        record: record.map(Arc::from),
+    })
+}
+
+#[inline]
+fn read<'a, T: BorrowDecode<'a, ()>>(bytes: &mut &'a [u8]) -> Option<T> {
+    let (value, len) = bincode::borrow_decode_from_slice(bytes, standard()).ok()?;
+    *bytes = &bytes[len..];
+    Some(value)
+}
+
+#[inline]
+fn write(bytes: &mut Vec<u8>, value: impl Encode) {
+    bincode::encode_into_std_write(value, bytes, standard()).expect("writing to memory can't fail");
 }
 
 fn is_inside(path: &[u8]) -> bool {
@@ -112,24 +129,40 @@ impl PartialEq for Manifest {
 }
 
 impl Manifest {
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        encode_into(&mut bytes, self);
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.files.len() * size_of::<FileEntry>());
+        write(&mut bytes, self.files.len());
+        for FileEntry { path, mode, modified, kind } in self.files.iter() {
+            write(&mut bytes, (path, mode, modified));
+            match kind {
+                FileKind::Directory => write(&mut bytes, DIRECTORY),
+                FileKind::File(extents) => {
+                    write(&mut bytes, (FILE, extents.len()));
+                    for Extent { len, chunk } in extents.iter() {
+                        write(&mut bytes, (len, chunk));
+                    }
+                }
+                FileKind::Symlink(target) => write(&mut bytes, (SYMLINK, target)),
+                FileKind::HardLink(target) => write(&mut bytes, (HARD_LINK, target)),
+            }
+        }
+        write(&mut bytes, (self.text.as_deref(), self.record.as_deref()));
         bytes
     }
 
     /// Decodes a manifest. Returns `None` if it is malformed or a path escapes the folder.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let is_valid = |entry: &FileEntry| {
-            is_inside(&entry.path) && !matches!(&entry.kind, FileKind::HardLink(to) if !is_inside(to))
-        };
-        decode_large::<Self>(bytes).ok().filter(|manifest| manifest.files.iter().all(is_valid))
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut files = Vec::new();
+        let rest = parse(bytes, |entry| files.push(FileEntry::from(entry)))?;
+        Some(Self { files: files.into(), ..rest })
     }
 
     /// Returns the [chunks](Self::chunks) of an encoded manifest without building it. Accepts the same input as
     /// [`Self::decode`].
-    pub fn decode_chunks(bytes: &[u8]) -> Option<Vec<ChunkHash>> {
-        decode_large::<ManifestView<'_>>(bytes).ok().map(|view| view.files.0)
+    pub(crate) fn decode_chunks(bytes: &[u8]) -> Option<Vec<ChunkHash>> {
+        let mut chunks = Vec::new();
+        parse(bytes, |entry| chunks.extend(entry.extents.iter().filter_map(|extent| extent.chunk)))?;
+        Some(chunks)
     }
 
     /// The chunks of all files.

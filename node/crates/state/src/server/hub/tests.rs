@@ -1,5 +1,5 @@
 use super::*;
-use crate::pipe::ServerBoundMessage;
+use ringway_mcp::channel::ServerBoundMessage;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -20,7 +20,7 @@ async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::U
     let [mut one, mut two] = [FrameLink::pair(), FrameLink::pair()]
         .map(|(ours, theirs)| joins.send(theirs).map(|()| ours).expect("open"));
     let hub = Hub { draining, ..Hub::new(Profile::default(), true) };
-    tokio::spawn(hub.run(Pipe::new(to, from), joining, Duration::from_secs(60)));
+    tokio::spawn(hub.run(Channel { to, from }, joining, Duration::from_secs(60)));
     send(&one, json!({ "id": "one", "method": "initialize" })).await;
     send(&two, json!({ "id": "two", "method": "initialize" })).await;
     respond_to_next(&mut server).await;

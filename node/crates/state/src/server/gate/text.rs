@@ -2,10 +2,10 @@
 //! (docs/session-state.md).
 
 use super::flow::Gate;
+use crate::Checkout;
 use bytes::Bytes;
 use ringway_config::{ChildCommand, SAVED_PLACEHOLDER, STATE_PLACEHOLDER, StateTools, ToolCall};
 use ringway_mcp::{self as mcp, Id, SESSION_STATE};
-use ringway_state::Checkout;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -11,11 +11,11 @@ mod tests;
 mod text;
 mod traffic;
 
-use crate::pipe::Pipe;
-use crate::stdio::ChildControl;
+use crate::server::process::ChildControl;
+use crate::{Checkout, Result};
 use flow::{Gate, GateState};
 use ringway_config::ChildCommand;
-use ringway_state::{Checkout, Result};
+use ringway_mcp::channel::Channel;
 use saver::Saver;
 use std::sync::Arc;
 use text::TextState;
@@ -26,7 +26,7 @@ const INPUT_MAX: usize = 64;
 const OUTPUT_MAX: usize = 2;
 
 pub(super) struct GatedServer {
-    pub(super) pipe: Pipe,
+    pub(super) channel: Channel,
     pub(super) control: ChildControl,
     /// The settings that the server was started with.
     pub(super) command: Arc<ChildCommand>,
@@ -36,11 +36,11 @@ pub(super) struct GatedServer {
     pub(super) offers_state: bool,
 }
 
-/// Puts a gate in front of `server`, and returns the pipe to use instead of the server's.
+/// Puts a gate in front of `server`, and returns the channel to use instead of the server's.
 pub(super) fn spawn_gate(
     server: GatedServer,
     checkout: impl Future<Output = Result<Checkout>> + Send + 'static,
-) -> Pipe {
+) -> Channel {
     let (to, input) = mpsc::channel(INPUT_MAX);
     let (to_client, from) = mpsc::channel(OUTPUT_MAX);
     ringway_runtime::spawn(async move {
@@ -48,9 +48,9 @@ pub(super) fn spawn_gate(
             Ok(checkout) => checkout,
             Err(error) => return tracing::warn!(%error, "can't open the state of a server"),
         };
-        let GatedServer { pipe, control, command, configured, offers_state } = server;
+        let GatedServer { channel, control, command, configured, offers_state } = server;
         let gate = Gate(watch::Sender::new(GateState {
-            to_server: Some(pipe.to),
+            to_server: Some(channel.to),
             to_client: Some(to_client),
             offers_state,
             is_serial: checkout.policy().is_serial,
@@ -63,7 +63,7 @@ pub(super) fn spawn_gate(
             tokio::join!(
                 traffic::read_client(&gate, input, evicted),
                 traffic::admit(&gate, &text),
-                traffic::read_server(&gate, pipe.from)
+                traffic::read_server(&gate, channel.from)
             )
         };
         tokio::select! {
@@ -72,5 +72,5 @@ pub(super) fn spawn_gate(
             () = Box::pin(Saver::new(&gate, &text, checkout, control).run()) => {}
         }
     });
-    Pipe::new(to, from)
+    Channel { to, from }
 }

@@ -2,8 +2,8 @@
 
 use super::flow::{Gate, GatedCall, GatedCallKind};
 use super::text::{REVISION, TextState};
-use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
+use ringway_mcp::channel::ServerBoundMessage;
 use ringway_mcp::{self as mcp, Id, NotificationTarget, Rpc};
 use std::time::SystemTime;
 use tokio::sync::mpsc;

@@ -1,0 +1,107 @@
+//! Starts a child process, behind a gate if it has durable state.
+
+use super::gate::{self, GatedServer};
+use super::process::{LaunchSpec, Spawner};
+use crate::{Checkout, OpenMode, Result, States, Volume, random_state_id};
+use proto::wire::{StateContent, StateId, StateRef};
+use ringway_config::ChildCommand;
+use ringway_mcp::channel::Channel;
+use ringway_runtime::MutexExt;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
+
+/// A running server.
+pub struct Server {
+    pub channel: Channel,
+    pub state: ServerState,
+}
+
+/// Whether and how a server's state is saved.
+pub enum ServerState {
+    Durable(StateId, StateContent),
+    /// The state is saved only if the server's `initialize` response advertises it.
+    IfOffered(AddGate),
+}
+
+/// Puts a gate in front of a running server.
+pub type AddGate = Box<dyn FnOnce(Channel) -> Server + Send + Sync>;
+
+#[derive(Debug)]
+pub struct Launcher {
+    pub(super) spawner: Arc<dyn Spawner>,
+    pub states: Arc<States>,
+    /// The current command of each route.
+    commands: Mutex<HashMap<String, watch::Sender<Arc<ChildCommand>>>>,
+}
+
+impl Launcher {
+    pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
+        Self { spawner, states, commands: Mutex::default() }
+    }
+
+    /// Sets the command with which the route's next servers start.
+    pub fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
+        self.commands.locked().entry(route.to_owned()).or_default().send_replace(command.clone());
+    }
+
+    pub(super) fn command(&self, route: &str) -> Option<Arc<ChildCommand>> {
+        Some(self.commands.locked().get(route)?.borrow().clone())
+    }
+
+    fn watch_command(&self, launch: &LaunchSpec) -> watch::Receiver<Arc<ChildCommand>> {
+        let configured = self.commands.locked().get(&launch.route).map(watch::Sender::subscribe);
+        configured.unwrap_or_else(|| watch::channel(launch.command.clone()).1)
+    }
+
+    /// Starts the first child of a session.
+    pub async fn start_new(&self, launch: &LaunchSpec) -> Result<Server> {
+        let Some(content) = launch.command.state_content() else { return self.start_plain(launch).await };
+        let volume = self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?;
+        self.start_with(launch, volume).await
+    }
+
+    /// Starts a child that continues from a session's state.
+    pub async fn resume(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
+        let volume = self
+            .states
+            .open(state.id, OpenMode::StoredAt(&launch.label(state.content), &state.holder))
+            .await?;
+        self.start_with(launch, volume).await
+    }
+
+    pub(super) async fn start_with(&self, launch: &LaunchSpec, volume: Arc<Volume>) -> Result<Server> {
+        let command = &launch.command;
+        if command.state.scope.is_some() {
+            volume.draft().await.head.label.content = StateContent::Folder; // the route may have had no folder before
+        }
+        let checkout = Checkout::new(&self.states, volume).await?;
+        let content = if checkout.path().is_some() { StateContent::Folder } else { StateContent::Text };
+        let state = ServerState::Durable(checkout.volume.id, content);
+        let (channel, control) = self.spawner.spawn(launch, checkout.path()).await?;
+        let configured = self.watch_command(launch);
+        let server =
+            GatedServer { channel, control, command: command.clone(), configured, offers_state: false };
+        Ok(Server { state, channel: gate::spawn_gate(server, async { Ok(checkout) }) })
+    }
+
+    /// Starts a child without a gate. One is added later if its `initialize` response advertises state.
+    async fn start_plain(&self, launch: &LaunchSpec) -> Result<Server> {
+        let (channel, control) = self.spawner.spawn(launch, None).await?;
+        let states = self.states.clone();
+        let label = launch.label(StateContent::Text);
+        let command = launch.command.clone();
+        let configured = self.watch_command(launch);
+        let add_gate = move |channel| {
+            let id = random_state_id();
+            let checkout =
+                async move { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await };
+            let server = GatedServer { channel, control, command, configured, offers_state: true };
+            Server {
+                state: ServerState::Durable(id, StateContent::Text),
+                channel: gate::spawn_gate(server, checkout),
+            }
+        };
+        Ok(Server { state: ServerState::IfOffered(Box::new(add_gate)), channel })
+    }
+}

@@ -1,0 +1,58 @@
+//! The interface between durable state and the processes of servers.
+
+use crate::Pause;
+use proto::id::Principal;
+use proto::wire::{StateContent, StateLabel};
+use ringway_config::ChildCommand;
+use ringway_mcp::channel::Channel;
+use ringway_runtime::BoxFuture;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+pub trait Spawner: Debug + Send + Sync {
+    /// Starts a child, which keeps its state in `folder`.
+    fn spawn<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        folder: Option<&'a str>,
+    ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>>;
+
+    /// Describes why a child has failed to start since the given time.
+    fn start_failure_since(&self, launch: &LaunchSpec, since: Instant) -> Option<String>;
+}
+
+/// Pauses, kills or awaits the processes of one child.
+pub struct ChildControl {
+    pub pause: Pause,
+    pub kill: Box<dyn Fn() + Send + Sync>,
+    /// Cancelled when no process is left.
+    pub ended: CancellationToken,
+}
+
+/// The route, command and environment of a child process to start.
+#[derive(Clone)]
+pub struct LaunchSpec {
+    pub route: String,
+    pub command: Arc<ChildCommand>,
+    /// Environment variables from the caller's headers.
+    pub env: BTreeMap<String, String>,
+}
+
+impl LaunchSpec {
+    /// Derives a principal from the caller and its variables, so that different variables get different servers.
+    pub fn scoped_principal(&self, caller: Principal) -> Principal {
+        if self.env.is_empty() {
+            return caller;
+        }
+        let hash = blake3::hash(format!("{caller} {:?}", self.env).as_bytes());
+        Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
+    }
+
+    pub(super) fn label(&self, content: StateContent) -> StateLabel {
+        StateLabel { route: self.route.clone(), content, ..StateLabel::default() }
+    }
+}
