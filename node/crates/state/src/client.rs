@@ -5,7 +5,7 @@ use super::disk::chunks::{CompleteVersion, VersionLookup};
 use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::{FrameLink, Network, StatePeer};
-use super::transfer::{self, Reply, StoreRequest};
+use super::transfer::{self, BatchItem, Reply, StoreRequest};
 use crate::decide::survey::{HolderReport, StateSurvey};
 use bytes::Bytes;
 use proto::id::NodeRef;
@@ -62,6 +62,19 @@ impl HolderClient {
             self.0.clocks.record(&peer.name, now_s);
         }
         Ok(reports)
+    }
+
+    /// Sends a batch, and returns whether each step has succeeded. `None` if the peer is slow, or older than 0.4.0.
+    pub(super) async fn send_batch(&self, peer: &StatePeer, mut items: Vec<BatchItem>) -> Option<Vec<bool>> {
+        let len = items.len();
+        let chunks = items.iter_mut().flat_map(|item| std::mem::take(&mut item.chunks)).collect();
+        let exchange = async {
+            let mut link = self.start_request(peer, &StoreRequest::Batch(items)).await.ok()?;
+            transfer::send_all(&link, chunks).await;
+            let Reply::Outcomes(outcomes) = link.receive_json().await.ok()? else { return None };
+            Some(outcomes).filter(|outcomes| outcomes.len() == len)
+        };
+        timeout(CLAIM_TIMEOUT, exchange).await.ok()?
     }
 
     /// Returns a node's reports on all its states.

@@ -55,7 +55,9 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         let differences = match client.ask(peer, &StoreRequest::Compare(page)).await? {
             Reply::Differences(differences) => differences,
             Reply::Failed(_) => return read_list(client, peer, tenure).await,
-            Reply::Reports(_) | Reply::Need | Reply::Done | Reply::Fenced => return Err(StateError::Fenced),
+            Reply::Reports(_) | Reply::Outcomes(_) | Reply::Need | Reply::Done | Reply::Fenced => {
+                return Err(StateError::Fenced);
+            }
         };
         holder.clocks.record(&peer.name, differences.now_s);
         differences.newer.into_iter().for_each(|(id, head)| holder.copy(id).learn(head));

@@ -212,9 +212,7 @@ impl LocalCopy {
     ) -> Result<T> {
         let copy = self.clone();
         let listing = move || {
-            if !copy.is_listed.swap(true, Ordering::Relaxed) {
-                copy.store.open_packs.add(&copy);
-            }
+            copy.list_as_open();
             work(&copy)
         };
         self.store.run(listing).await
@@ -385,6 +383,12 @@ impl LocalCopy {
         let is_unused = Arc::strong_count(self) <= 2;
         pack.iter_mut().filter(|_| is_unused).for_each(Pack::close);
         is_unused
+    }
+
+    pub(super) fn list_as_open(self: &Arc<Self>) {
+        if !self.is_listed.swap(true, Ordering::Relaxed) {
+            self.store.open_packs.add(self);
+        }
     }
 
     pub(super) fn unlist(&self) {

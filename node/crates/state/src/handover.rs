@@ -5,13 +5,15 @@
 
 use super::copy::{Confirmation, LocalCopy};
 use super::error::{Result, StateError};
-use super::maintenance::{self, concurrency_max};
+use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
+use super::relocation::{BATCH_LEN, Relocation};
+use super::repair::{self, concurrency_max};
 use super::roster;
 use super::states::States;
 use super::transfer::StoreRequest;
 use crate::decide::survey::HolderReport;
-use proto::wire::{StateContent, StateHead};
+use proto::wire::{StateContent, StateHead, StateId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -49,6 +51,11 @@ pub fn count_unconfirmed(states: &States) -> usize {
 /// Hands over the states of a draining node, each as soon as no server on this node uses it. Never returns.
 pub(super) async fn run(states: &Arc<States>) {
     loop {
+        // A change of members can leave many states unconfirmed, which the next round moves in batches.
+        let remaining = remaining_nodes(states);
+        if !remaining.is_empty() {
+            hand_over_in_batches(states).await;
+        }
         let mut handovers = JoinSet::new();
         let mut has_failed = false;
         // Holders that drain at once begin with different states, so that their claims don't collide.
@@ -58,7 +65,9 @@ pub(super) async fn run(states: &Arc<States>) {
             let place = head.holders.iter().position(|name| *name == me).unwrap_or_default();
             (place + usize::from(id.0[0])) % head.holders.len().max(1)
         });
-        for (id, head) in due.into_iter().take_while(|_| has_heir(states)) {
+        for (id, head) in
+            due.into_iter().take_while(|_| !remaining.is_empty() && remaining_nodes(states) == remaining)
+        {
             while handovers.len() >= concurrency_max(&head) {
                 has_failed |= !matches!(handovers.join_next().await, Some(Ok(Ok(()))));
             }
@@ -69,6 +78,48 @@ pub(super) async fn run(states: &Arc<States>) {
         has_failed |= handovers.join_all().await.iter().any(Result::is_err);
         sleep(if has_failed { RETRY_DELAY } else { POLL_INTERVAL }).await;
     }
+}
+
+/// Relocates this node's share of the small states, and waits while other draining holders relocate theirs.
+async fn hand_over_in_batches(states: &States) {
+    let mut relocation = Relocation::new(states);
+    let mut due = confirm_idle(states, &mut relocation).await;
+    if due.is_empty() {
+        return;
+    }
+    let members = states.client.members();
+    due.retain(|id| {
+        let mut holders = states.holder().copy(*id).status().holder_nodes;
+        holders.retain(|node| members.iter().any(|peer| peer.node == *node));
+        holders.sort_unstable();
+        holders.iter().cycle().nth(id.0[0].into()) == Some(&members[0].node)
+    });
+    for batch in due.chunks(BATCH_LEN) {
+        relocation.run_batch(batch.iter().copied()).await;
+    }
+    while confirm_idle(states, &mut relocation).await.len() > BATCH_LEN && states.holder().is_relocating() {
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Asks the remaining nodes for all idle states that are unconfirmed. Returns the states that stay unconfirmed.
+async fn confirm_idle(states: &States, relocation: &mut Relocation<'_>) -> Vec<StateId> {
+    let idle = unconfirmed(states).filter(|(copy, _)| states.holder().ownership(copy.id).is_none());
+    let versions: Vec<_> = idle.map(|(copy, head)| (copy.id, head.version)).collect();
+    let mut left = Vec::new();
+    for page in versions.chunks(PAGE_SIZE) {
+        let outcomes = relocation.check(page).await;
+        for &(id, version) in page {
+            let confirming = outcomes.get(&id).into_iter().flatten().filter(|(_, has_version)| *has_version);
+            let by: Vec<_> = confirming.map(|(node, _)| *node).collect();
+            if by.is_empty() {
+                left.push(id);
+            } else {
+                states.holder().copy(id).set_confirmation(Confirmation { version, by });
+            }
+        }
+    }
+    left
 }
 
 /// Has a remaining node confirm the copy, after transferring the copy if necessary.
@@ -83,7 +134,7 @@ async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -
         return Ok(());
     }
 
-    let transfer = maintenance::maintain_copy(&states, copy.clone(), Duration::ZERO).await;
+    let transfer = repair::maintain_copy(&states, copy.clone(), Duration::ZERO).await;
     // While a state waits for absent nodes, no copy can become current.
     let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_)));
     confirm(&states, &copy, remaining_nodes(&states), |report| is_waiting || report.is_current).await;

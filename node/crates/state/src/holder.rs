@@ -1,18 +1,17 @@
-//! The holder role: stores copies of states and serves their owners' requests.
+//! The holder role: stores copies of states, and reports on them.
 
 use super::clock::PeerClocks;
-use super::comparison;
 use super::copy::LocalCopy;
 use super::decide::standing::{Observation, Standing, Tenure};
 use super::disk::store::Store;
-use super::error::{Result, StateError};
+use super::error::Result;
 use super::folder::working;
-use super::network::{FrameLink, Network, StatePeer};
-use super::transfer::{self, Reply, StoreRequest};
+use super::network::{Network, StatePeer};
+use super::transfer::StoreRequest;
 use crate::decide::survey::HolderReport;
 use proto::id::{NodeName, NodeRef, Nonce};
-use proto::wire::{StateContent, StateHead, StateId, StateStream};
-use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use proto::wire::{StateHead, StateId, StateStream, StateVersion};
+use ringway_runtime::MutexExt;
 use ringway_telemetry::{Metrics, OutcomeLabels};
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -27,8 +26,8 @@ use tokio::time::Instant;
 /// Maximum number of reports in one reply.
 pub(super) const PAGE_SIZE: usize = 1_000;
 
-/// How long the response to an announcement waits for the disk.
-const POINTER_WAIT: Duration = Duration::from_millis(500);
+/// A relocation counts as finished once no batch has arrived for this long.
+const BATCH_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Runtime status of a state, alive while this node owns it.
 #[derive(Debug, Default)]
@@ -58,7 +57,8 @@ pub struct Holder {
     started: Instant,
     allows_one_copy: bool,
     /// Cloned by each transfer that fills a new copy on this node.
-    fills: Arc<()>,
+    pub(super) fills: Arc<()>,
+    last_batch: Mutex<Option<Instant>>,
 }
 
 impl Holder {
@@ -96,6 +96,7 @@ impl Holder {
             owned: Mutex::default(),
             in_use: Mutex::default(),
             fills: Arc::default(),
+            last_batch: Mutex::default(),
         })
     }
 
@@ -185,6 +186,12 @@ impl Holder {
         self.standing().tenure()
     }
 
+    /// Returns the tenure in which copies count as current. `None` without a lease, or while the disk hangs.
+    pub(super) fn serving_tenure(&self) -> Option<Tenure> {
+        let standing = self.standing();
+        Some(standing.tenure()).filter(|_| standing.is_leased() && !self.store.hangs())
+    }
+
     /// Returns the nodes whose absence keeps this node from acknowledging a change with one copy.
     pub(super) fn required_peers(&self) -> Vec<NodeName> {
         if self.allows_one_copy { Vec::new() } else { self.standing().expected() }
@@ -203,6 +210,15 @@ impl Holder {
     /// Returns whether this node is receiving a state of which it is not a holder yet.
     pub(super) fn is_filling(&self) -> bool {
         Arc::strong_count(&self.fills) > 1
+    }
+
+    pub(super) fn record_batch(&self) {
+        *self.last_batch.locked() = Some(Instant::now());
+    }
+
+    /// Returns whether a relocation is changing this node's copies. Other background work would collide with it.
+    pub(super) fn is_relocating(&self) -> bool {
+        self.last_batch.locked().is_some_and(|at| at.elapsed() < BATCH_PAUSE_MAX)
     }
 
     pub(super) fn count_outcome(&self, outcome: &'static str) {
@@ -237,7 +253,7 @@ impl Holder {
         Ok(())
     }
 
-    fn record_loss(&self, id: StateId) {
+    pub(super) fn record_loss(&self, id: StateId) {
         self.ownership(id).iter().for_each(|ownership| ownership.has_lost_changes.store(true, Relaxed));
     }
 
@@ -274,74 +290,18 @@ impl Holder {
         ids.into_iter().map(|id| (id, report(id))).collect()
     }
 
-    /// Serves one request.
-    pub fn serve(self: Arc<Self>, mut link: FrameLink) -> BoxFuture<'static, ()> {
-        boxed(async move {
-            let reply = match self.handle_request(&mut link).await {
-                Ok(reply) => reply,
-                Err(StateError::Fenced) => Reply::Fenced,
-                Err(error) => Reply::Failed(error.to_string()),
-            };
-            let _ = link.send_json(&reply).await;
-        })
-    }
-
-    async fn handle_request(&self, link: &mut FrameLink) -> Result<Reply> {
-        let reports = |ids| Ok(Reply::Reports(self.reports(ids)));
-        match link.receive_json().await? {
-            StoreRequest::Look(id) => return reports(vec![id]),
-            StoreRequest::Find(nonce) => return reports(self.find_by_session(nonce)),
-            StoreRequest::List { after } => {
-                return reports(self.page(after, PAGE_SIZE).iter().map(|copy| copy.id).collect());
-            }
-            StoreRequest::Compare(page) => return comparison::answer(self, page).map(Reply::Differences),
-            StoreRequest::Claim { id, claim, seen } => {
-                if claim.by != self.network.me().name && self.ownership(id).is_some() {
-                    return Err(StateError::Fenced);
-                }
-                let copy = self.copy(id);
-                match copy.accept_claim_without_data(&claim, seen) {
-                    Some(accepted) => accepted?,
-                    None if self.store.hangs() => copy.note_claim(claim, seen)?,
-                    None => copy.run(move |copy| copy.accept_claim(claim, seen)).await?,
-                }
-                return reports(vec![id]);
-            }
-            StoreRequest::Put { id, head, is_holder, mut holder_nodes, is_provisional, chunks } => {
-                if holder_nodes.is_empty() {
-                    holder_nodes = self.members_named(&head.holders);
-                }
-                let _fill = (!is_holder).then(|| self.fills.clone());
-                let tenure =
-                    self.tenure_as_holder(&head, &holder_nodes).filter(|_| is_holder && !is_provisional);
-                self.put(link, id, head, tenure, holder_nodes, chunks).await?
-            }
-            StoreRequest::Confirm { id, version } => {
-                let copy = self.copy(id);
-                let status = copy.status();
-                let tenure =
-                    status.stored.head.and_then(|head| self.tenure_as_holder(&head, &status.holder_nodes));
-                tenure.into_iter().for_each(|tenure| copy.become_current(version, tenure));
-            }
-            StoreRequest::Fetch(id) => transfer::serve_chunks(link, &self.copy(id)).await?,
-            StoreRequest::Release { id, last } => self.copy(id).release(last),
-            StoreRequest::Announce { id, head } => {
-                let copy = self.copy(id);
-                copy.learn(head);
-                // If this fails, maintenance tries again. A restart begins a new tenure, which learns the head again.
-                let _ = tokio::time::timeout(POINTER_WAIT, copy.run(LocalCopy::store_pointer)).await;
-            }
-            StoreRequest::Lost(id) => self.record_loss(id),
-            StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),
-            StoreRequest::Evict(id) => {
-                self.ownership(id).iter().for_each(|ownership| ownership.evictions.send_replace(()))
-            }
+    /// Becomes current with `version`, which all its holders have stored.
+    pub(super) fn confirm(&self, copy: &LocalCopy, version: StateVersion) {
+        let status = copy.status();
+        if let Some(tenure) =
+            status.stored.head.and_then(|head| self.tenure_as_holder(&head, &status.holder_nodes))
+        {
+            copy.become_current(version, tenure);
         }
-        Ok(Reply::Done)
     }
 
     /// Returns this node's tenure, unless the request that makes it a holder may be from an earlier one.
-    fn tenure_as_holder(&self, head: &StateHead, holder_nodes: &[NodeRef]) -> Option<Tenure> {
+    pub(super) fn tenure_as_holder(&self, head: &StateHead, holder_nodes: &[NodeRef]) -> Option<Tenure> {
         let tenure = self.tenure();
         let is_owner =
             |peer: &StatePeer| head.holders.first() == Some(&peer.name) && holder_nodes.contains(&peer.node);
@@ -349,42 +309,17 @@ impl Holder {
             .then_some(tenure)
     }
 
-    fn members_named(&self, names: &[NodeName]) -> Vec<NodeRef> {
+    pub(super) fn members_named(&self, names: &[NodeName]) -> Vec<NodeRef> {
         let members = self.network.others().into_iter().chain([self.network.me()]);
         members.filter(|peer| names.contains(&peer.name)).map(|peer| peer.node).collect()
     }
 
-    fn find_by_session(&self, nonce: Nonce) -> Vec<StateId> {
+    pub(super) fn find_by_session(&self, nonce: Nonce) -> Vec<StateId> {
         self.copies
             .locked()
             .values()
             .filter(|copy| copy.session().is_some_and(|(own, _)| own == nonce))
             .map(|copy| copy.id)
             .collect()
-    }
-
-    async fn put(
-        &self,
-        link: &mut FrameLink,
-        id: StateId,
-        head: StateHead,
-        holder: Option<Tenure>,
-        holder_nodes: Vec<NodeRef>,
-        chunks: usize,
-    ) -> Result<()> {
-        if self.store.is_volatile && head.label.content == StateContent::Folder {
-            return Err(io::Error::other("state_dir can't be written to").into());
-        }
-        let copy = self.copy(id);
-        if copy.status().stored.fences(head.version) {
-            return Err(StateError::Fenced);
-        }
-        self.prepare(&copy, &head).await?;
-        transfer::receive(link, &copy, chunks).await?;
-        let content = match head.root {
-            Some(root) => Some(transfer::pull(link, &copy, root).await?),
-            None => None,
-        };
-        copy.run(move |copy| copy.commit(head, content.as_ref(), holder, holder_nodes)).await
     }
 }

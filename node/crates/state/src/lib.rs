@@ -5,14 +5,15 @@
 //! | [`decide`] | the decisions, as pure functions |
 //! | [`disk`], [`network`], [`clock`] | the disk format, and the interfaces that the simulator replaces |
 //! | [`folder`] | turns files into chunks, and back |
-//! | [`copy`], [`transfer`], [`holder`] | store versions for any owner, and fence former owners |
+//! | [`copy`], [`transfer`], [`holder`], [`batch`], [`requests`] | store versions for any owner, and fence former owners |
 //! | [`client`], [`replication`], [`volume`] | save versions as the owner |
 //! | [`states`] | makes this node the owner |
 //! | [`checkout`] | lends a state to one server |
 //! | [`server`] | runs that server, and holds its results until the state is saved |
-//! | [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
+//! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
 //! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
 
+mod batch;
 mod checkout;
 mod client;
 mod clock;
@@ -27,7 +28,10 @@ mod holder;
 pub mod maintenance;
 mod network;
 pub mod operations;
+mod relocation;
+mod repair;
 mod replication;
+mod requests;
 pub mod restoration;
 mod roster;
 mod scrub;

@@ -3,14 +3,14 @@
 use super::copy::{CopyStatus, LocalCopy};
 use super::decide::expiry::{is_expired, is_outdated};
 use super::decide::standing::Tenure;
-use super::error::{Result, StateError};
+use super::error::Result;
 use super::folder::working;
 use super::handover;
+use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
-use super::states::{OpenMode, States};
-use super::transfer::{self, StoreRequest};
+use super::repair::{DueCopy, maintain_due};
+use super::states::States;
 use super::{comparison, roster, scrub};
-use crate::decide::survey::{StateSurvey, StoredMetadata};
 use proto::core::records::BACKUPS;
 use proto::core::zones;
 use proto::id::NodeName;
@@ -19,7 +19,6 @@ use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(500);
@@ -28,8 +27,6 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// An old pointer is checked this rarely, since it is removed only to free space.
 const POINTER_RETRY_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// How long a repair waits for a second new backup.
-const FILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A pack unchanged for this long is closed, or removed if it has no version.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long repairs wait for the comparison of lists, which makes most of them unnecessary after a restart.
@@ -54,13 +51,22 @@ pub struct Maintenance {
     /// The holders that may return with their copies soon.
     restarting: Vec<NodeName>,
     schedules: HashMap<StateId, CopySchedule>,
+    /// When a relocation last made this node wait. The holders take turns again from then on.
+    paused_at: Instant,
 }
 
 impl Maintenance {
     pub fn run(states: Arc<States>) -> BoxFuture<'static, ()> {
         boxed(async move {
             let (members, tenure, restarting, schedules) = Default::default();
-            let this = Self { states: states.clone(), members, tenure, restarting, schedules };
+            let this = Self {
+                states: states.clone(),
+                members,
+                tenure,
+                restarting,
+                schedules,
+                paused_at: Instant::now(),
+            };
             tokio::join!(
                 this.maintain(),
                 comparison::run(&states.client),
@@ -88,7 +94,10 @@ impl Maintenance {
                 self.schedules.values_mut().for_each(|seen| seen.due = None);
                 (next, changed_at) = (Instant::now(), Instant::now());
             }
-            if next <= Instant::now() && (has_compared || changed_at.elapsed() > COMPARISON_WAIT) {
+            let may_begin = has_compared || changed_at.elapsed() > COMPARISON_WAIT;
+            if self.states.holder().is_relocating() {
+                self.paused_at = Instant::now();
+            } else if next <= Instant::now() && may_begin {
                 let due = self.maintain_all().await;
                 next = due.unwrap_or(next + RETRY_MAX).min(Instant::now() + IDLE_CHECK_INTERVAL);
             }
@@ -101,7 +110,9 @@ impl Maintenance {
     async fn maintain_all(&mut self) -> Option<Instant> {
         let states = self.states.clone();
         let mut before = std::mem::take(&mut self.schedules);
-        let mut tending = JoinSet::new();
+        let mut due = Vec::new();
+        // A long pass must not make a holder miss its turn.
+        let turn = if before.len() > PAGE_SIZE { TICK * 4 } else { TICK };
         let mut idle = Vec::new();
         let may_write_alone = states.holder().required_peers().is_empty();
         let is_alone = self.members.len() == 1 && states.holder().standing().is_informed();
@@ -140,23 +151,21 @@ impl Maintenance {
             }) {
                 None => seen.due = None,
                 Some(head) => {
-                    let delay = if stored.has_data { TICK * self.rank(&head) } else { POINTER_DELAY };
+                    let delay =
+                        if stored.has_data { turn * self.rank(&status, &head) } else { POINTER_DELAY };
                     let (at, pause) = seen.due.get_or_insert((Instant::now() + delay, TICK * 4));
+                    *at = (*at).max(self.paused_at + delay);
                     if *at <= Instant::now() && states.network().is_leased() {
                         *at = Instant::now() + *pause;
                         *pause =
                             (*pause * 2).min(if stored.has_data { RETRY_MAX } else { POINTER_RETRY_MAX });
-                        while tending.len() >= concurrency_max(&head) {
-                            tending.join_next().await;
-                        }
-                        let states = states.clone();
-                        tending.spawn(async move { maintain_copy(&states, copy, unused_for).await });
+                        due.push(DueCopy { id, head, unused_for });
                     }
                 }
             }
             self.schedules.insert(id, seen);
         }
-        while tending.join_next().await.is_some() {}
+        maintain_due(&states, due).await;
         if !self.schedules.is_empty() {
             let _ = self.states.store().run(move || clean_up(&states, idle)).await;
         }
@@ -164,11 +173,15 @@ impl Maintenance {
     }
 
     /// Returns this node's rank among the active holders. Ranks stagger their claims on a state.
-    fn rank(&self, head: &StateHead) -> u32 {
+    fn rank(&self, status: &CopyStatus, head: &StateHead) -> u32 {
+        // A current node knows which holders have restarted, perhaps without their copies.
+        let is_current = status.current_in == Some(self.tenure);
+        let may_act =
+            |peer: &StatePeer| peer.is_active && (!is_current || status.holder_nodes.contains(&peer.node));
         let living = head
             .holders
             .iter()
-            .filter(|name| self.members.iter().any(|peer| peer.name == **name && peer.is_active));
+            .filter(|name| self.members.iter().any(|peer| peer.name == **name && may_act(peer)));
         living.take_while(|name| **name != self.members[0].name).count() as u32
     }
 
@@ -212,11 +225,6 @@ impl Maintenance {
     }
 }
 
-/// Returns how many states of this size a node transfers at once. Concurrent small states share packets and syncs.
-pub(super) fn concurrency_max(head: &StateHead) -> usize {
-    if transfer::is_small(head) { 32 } else { 8 }
-}
-
 /// Returns the members that hold the copy's version, and have not restarted since.
 fn holders<'a>(status: &'a CopyStatus, members: &'a [StatePeer]) -> impl Iterator<Item = &'a StatePeer> {
     members.iter().filter(|peer| status.holder_nodes.contains(&peer.node))
@@ -237,68 +245,6 @@ async fn watch_disk(states: &States) {
             tracing::info!("the disk of state_dir responds again");
         }
     }
-}
-
-/// Brings one state to its number of copies, drops a surplus copy, or applies the retention. This node
-/// has seen the state unused for `unused_for`.
-pub(super) async fn maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Duration) -> Result<()> {
-    let id = copy.id;
-    let result = try_maintain_copy(states, copy, unused_for).await;
-    result.inspect_err(|error| tracing::debug!(state = %id, %error, "maintenance of a saved state failed"))
-}
-
-async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Duration) -> Result<()> {
-    let CopyStatus { stored: own, pointer, .. } = copy.status();
-    if pointer.is_some() && !own.has_data {
-        return copy.run(LocalCopy::store_pointer).await;
-    }
-    let survey = states.client.survey(copy.id).await?;
-    let newest = survey.newest().ok_or(StateError::NotFound)?.clone();
-    if !own.has_data {
-        // A per-caller state can be found only through its pointers.
-        let is_needed =
-            survey.newest_with_data().is_some() || (newest.root.is_some() && newest.label.session.is_none());
-        return if is_needed { Ok(()) } else { copy.run(move |copy| copy.remove(&own)).await };
-    }
-    // Only an owner can notify the model that a diverged copy's changes are lost.
-    let needs_owner =
-        newest.root.is_some() && own.head.as_ref().is_some_and(|own| newest.has_skipped(own.version));
-    if is_surplus(states, &own, &newest, &survey) && (!needs_owner || survey.owner().is_some()) {
-        states.holder().prepare(&copy, &newest).await?;
-        return copy.run(move |copy| copy.replace_with_pointer(newest, &own)).await;
-    }
-    if let Some(owner) = survey.owner() {
-        if owner.stored.head.as_ref().is_some_and(|head| newest.has_skipped(head.version)) {
-            states.client.call_all(states.client.members(), &StoreRequest::Evict(copy.id)).await; // a forgotten node has returned
-        }
-        return Ok(());
-    }
-    let volume = states.try_open_after(copy.id, OpenMode::Existing, Some(survey.clone())).await?;
-    let mut draft = volume.draft().await;
-    let clocks_s: Vec<_> = survey.reports.iter().filter_map(|report| report.now_s).collect();
-    let unused_for =
-        if own.head.is_some_and(|own| own.used_s == draft.head.used_s) { unused_for } else { Duration::ZERO };
-    if is_expired(&draft.head, states.policy(&draft.head.label.route), &clocks_s, unused_for)
-        && survey.silent.is_empty()
-    {
-        if Arc::strong_count(&volume) == 1 && !survey.reports.iter().any(|report| report.is_wanted) {
-            tracing::info!(state = %copy.id, route = draft.head.label.route, "deleting a state after state_retention");
-            return draft.delete().await;
-        }
-        draft.touch();
-    }
-    draft.replenish(FILL_TIMEOUT).await?;
-    draft.head.is_incomplete |= volume.take_loss();
-    draft.replenish(Duration::ZERO).await
-}
-
-/// Returns whether the state is deleted, or three other nodes have a newer version.
-fn is_surplus(states: &States, own: &StoredMetadata, newest: &StateHead, survey: &StateSurvey) -> bool {
-    let version = |stored: &StoredMetadata| stored.head.as_ref().map(|head| head.version);
-    let newer =
-        survey.reports.iter().filter(|report| report.is_current && version(&report.stored) > version(own));
-    newest.root.is_none()
-        || (newer.count() > BACKUPS && !newest.holders.contains(&states.network().me().name))
 }
 
 fn clean_up(states: &States, idle: Vec<StateId>) -> Result<()> {

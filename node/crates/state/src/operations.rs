@@ -83,7 +83,7 @@ fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Res
 #[derive(Debug)]
 pub struct Export {
     pack: Pack,
-    files: Arc<[FileEntry]>,
+    files: Arc<[Arc<FileEntry>]>,
     /// `None` omits the metadata file, which nodes of 0.2.0 don't know.
     pub metadata: Option<ExportMetadata>,
 }
@@ -140,7 +140,7 @@ impl Export {
         else {
             return Err(StateError::Damaged);
         };
-        for hash in manifest.chunks() {
+        for hash in manifest.files.iter().flat_map(|entry| entry.chunks()) {
             pack.read(&hash)?;
         }
         let metadata = Some(ExportMetadata { label: Some(head.label), text: manifest.text.clone() });

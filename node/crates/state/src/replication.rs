@@ -6,6 +6,7 @@
 
 use super::client::{HolderClient, RESPONSE_TIMEOUT};
 use super::copy::LocalCopy;
+use super::decide::placement;
 use super::decide::rules::Rule;
 use super::decide::standing::Tenure;
 use super::disk::chunks::CompleteVersion;
@@ -211,10 +212,8 @@ impl Replication {
                 has_backup && self.failed.get(&peer.node).is_some_and(|at| at.elapsed() < FAILURE_COOLDOWN);
             peer.is_active && !is_paused && !self.backups.contains(peer) && !self.filling.contains(&peer.node)
         });
-        // Former holders need the fewest chunks. Rendezvous hashing spreads the rest.
         others.sort_by_cached_key(|peer| {
-            let rank = xxhash_rust::xxh3::xxh3_64_with_seed(&self.copy.id.0, peer.node.tag.0.into());
-            (self.failed.get(&peer.node).copied(), !head.holders.contains(&peer.name), rank)
+            (self.failed.get(&peer.node).copied(), placement::rank(self.copy.id, head, peer))
         });
         // A backup in a new zone replaces a present one once it is filled. Without any backup, a node that works
         // matters more than its zone.

@@ -72,6 +72,11 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
     // `None` until all members have responded. The set only shrinks, so new states don't prolong the wait.
     let mut waiting: Option<BTreeSet<StateId>> = None;
     while began.elapsed() < WAIT_MAX && progressed_at.elapsed() < STALL_TIMEOUT {
+        if waiting.is_some() && states.holder().is_relocating() {
+            progressed_at = Instant::now();
+            sleep(POLL_MAX / 4).await;
+            continue;
+        }
         let before = waiting.as_ref().map(BTreeSet::len);
         let polled_at = Instant::now();
         let (mut lacking, is_complete) = list_lacking(states).await;

@@ -3,7 +3,7 @@
 use super::client::HolderClient;
 use super::disk::store::Store;
 use super::error::{Result, StateError};
-use super::holder::Holder;
+use super::holder::{Holder, Ownership};
 use super::network::Network;
 use super::replication::{Claimed, Replication};
 use super::transfer::StoreRequest;
@@ -51,6 +51,12 @@ pub enum OpenMode<'a> {
 }
 
 type VolumeSlot = Arc<tokio::sync::Mutex<Weak<Volume>>>;
+
+/// Keeps all nodes from opening a state.
+pub(super) struct Reservation {
+    _ownership: Arc<Ownership>,
+    _slot: tokio::sync::OwnedMutexGuard<Weak<Volume>>,
+}
 
 /// A node's settings for all its states.
 #[derive(Clone, Copy, Debug)]
@@ -171,6 +177,18 @@ impl States {
         })
     }
 
+    /// Reserves a state, unless this node owns it or is opening it.
+    pub(super) fn try_reserve(&self, id: StateId) -> Option<Reservation> {
+        let slot = self.slots.locked().entry(id).or_default().clone().try_lock_owned().ok()?;
+        let is_free = self.holder().ownership(id).is_none();
+        is_free.then(|| Reservation { _ownership: self.holder().take_ownership(id), _slot: slot })
+    }
+
+    /// Returns a term above `seen`. Wall-clock terms also order two histories that started independently.
+    pub(super) fn next_term(&self, seen: u64) -> u64 {
+        (seen + 1).max(self.store().clock.now().as_millis() as u64)
+    }
+
     /// Waits until this node no longer owns the state.
     pub async fn wait_closed(&self, id: StateId) {
         let Some(mut evictions) =
@@ -201,8 +219,7 @@ impl States {
         let is_new = matches!(expect, OpenMode::New(_)) && self.holder().head(id).is_none();
         let mut survey =
             if is_new { StateSurvey::default() } else { self.survey_unowned(id, survey).await? };
-        // Wall-clock terms also order two histories that started independently.
-        let term = (survey.term() + 1).max(self.store().clock.now().as_millis() as u64);
+        let term = self.next_term(survey.term());
         let mut head = self.initial_head(&survey, expect, term)?;
         let ownership = self.holder().take_ownership(id);
         if !is_new {

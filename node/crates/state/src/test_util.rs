@@ -34,6 +34,7 @@ pub struct NetworkState {
     pub(crate) zone: Option<proto::id::Zone>,
     /// Bytes sent to stores.
     pub(crate) sent: usize,
+    pub(crate) requests: usize,
 }
 
 #[derive(Debug)]
@@ -107,7 +108,8 @@ impl Network for FakeNetwork {
 
     fn connect(&self, to: NodeRef, _: StateStream) -> FrameLink {
         let (ours, FrameLink { to: back, mut from }) = FrameLink::pair();
-        let world = self.world.locked();
+        let mut world = self.world.locked();
+        world.requests += 1;
         let target =
             world.up.iter().find(|(name, (peer, _))| peer.node == to && !world.silent.contains(**name));
         let is_refusing = target.is_some_and(|(name, _)| world.refusing.contains(*name));
@@ -121,7 +123,7 @@ impl Network for FakeNetwork {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
                 while let Some(frame) = from.recv().await {
-                    if is_refusing && frame.starts_with(br#"{"Put"#) {
+                    if is_refusing && (frame.starts_with(br#"{"Put"#) || frame.starts_with(br#"{"Batch"#)) {
                         return;
                     }
                     world.locked().sent += frame.len();

@@ -53,6 +53,8 @@ pub(super) enum StoreRequest {
     },
     /// Compares a part of the sender's list of states with the receiver's. Since 0.4.0.
     Compare(ListPage),
+    /// Applies one step to each of many states. The chunks of all [`Step::Fill`]s follow. Since 0.4.0.
+    Batch(Vec<BatchItem>),
     /// Starts a download, which the requester drives with [`Reply::Need`].
     Fetch(StateId),
     /// The receiver is not a holder after this version.
@@ -79,9 +81,45 @@ pub(super) enum Reply {
     /// Requests chunks: a frame of hashes follows. The peer sends one frame per hash, empty if it lacks the chunk.
     Need,
     Differences(Differences),
+    /// Whether each step of a batch has succeeded.
+    Outcomes(Vec<bool>),
     Done,
     Fenced,
     Failed(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct BatchItem {
+    pub(super) id: StateId,
+    /// The version that the step applies to.
+    pub(super) version: StateVersion,
+    pub(super) step: Step,
+    #[serde(skip)]
+    pub(super) chunks: Vec<Bytes>,
+}
+
+/// A step of a [relocation](super::relocation).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Step {
+    /// Stores the version without becoming a holder.
+    Fill {
+        head: Arc<StateHead>,
+        chunks: usize,
+    },
+    Claim {
+        claim: OwnershipClaim,
+        is_released: bool,
+    },
+    /// Stores the same content as a new version.
+    Store {
+        head: Arc<StateHead>,
+        holder_nodes: Vec<NodeRef>,
+    },
+    /// See [`StoreRequest::Confirm`].
+    Confirm,
+    Announce(Arc<StateHead>),
+    /// Succeeds if the receiver stays in the cluster, and is current with this version or a later one.
+    Check,
 }
 
 /// One page of the requester's list: the states after `after`, up to the last entry or else to the end.
@@ -114,7 +152,9 @@ impl Reply {
             Self::Done => Ok(Vec::new()),
             Self::Fenced => Err(StateError::Fenced),
             Self::Failed(why) => Err(io::Error::other(why).into()),
-            Self::Need | Self::Differences(_) => Err(io::Error::other("unexpected reply").into()),
+            Self::Need | Self::Differences(_) | Self::Outcomes(_) => {
+                Err(io::Error::other("unexpected reply").into())
+            }
         }
     }
 }

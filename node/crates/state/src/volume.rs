@@ -101,8 +101,7 @@ impl Draft {
     /// Returns the manifest, first fetching any chunks that this node lacks.
     pub async fn manifest(&mut self) -> Result<Manifest> {
         if let (None, Some(root)) = (&self.content, self.head.root) {
-            let content = self.client.fetch(&self.copy, root).await?;
-            self.content = Some(self.client.0.store.run(move || Ok(content.decoded().into())).await?);
+            self.content = Some(self.client.fetch(&self.copy, root).await?.into());
         }
         Ok(self.content.as_ref().map(|content| content.manifest.clone()).unwrap_or_default())
     }

@@ -1,6 +1,7 @@
 //! The store's decisions, as pure functions of what a node has stored and heard.
 
 pub(crate) mod expiry;
+pub(crate) mod placement;
 pub(crate) mod rules;
 pub(crate) mod standing;
 pub mod survey;

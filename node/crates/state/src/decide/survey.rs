@@ -37,6 +37,10 @@ impl StoredMetadata {
             || self.head.as_ref().is_some_and(|own| version.history < own.version.history)
     }
 
+    pub(crate) fn version_with_data(&self) -> Option<StateVersion> {
+        self.head.as_ref().filter(|_| self.has_data).map(|head| head.version)
+    }
+
     pub fn term(&self) -> u64 {
         let claimed = self.claim.as_ref().map_or(0, |claim| claim.term);
         claimed.max(self.head.as_ref().map_or(0, |head| head.version.term))

@@ -2,12 +2,13 @@
 //! chunks.
 
 use super::pack::Pack;
+use super::pages::{self, Page};
 use super::presence::ChunkList;
 use crate::disk::manifest::Manifest;
 use crate::error::{Result, StateError};
 use fastcdc::v2020::FastCDC;
 use proto::wire::ChunkHash;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 /// Chunk size bounds. They are not part of the format: changing them only costs one full copy.
 const LEN_MIN: usize = 4 * 1024;
@@ -23,7 +24,7 @@ pub(crate) fn parse_hashes(list: &[u8]) -> &[ChunkHash] {
     list.as_chunks().0
 }
 
-/// A manifest that is decoded on first use. Backups need only its chunks.
+/// A manifest that is assembled on first use. Backups need only its chunks.
 type LazyManifest = LazyLock<Manifest, Box<dyn FnOnce() -> Manifest + Send>>;
 
 /// A version whose chunks are all in a pack.
@@ -42,27 +43,27 @@ pub(crate) enum VersionLookup {
 }
 
 impl CompleteVersion {
-    fn new(root: ChunkHash, list: &[u8], file_chunks: Vec<ChunkHash>, manifest: LazyManifest) -> Self {
-        let chunks =
-            [root].into_iter().chain(parse_hashes(list).iter().copied()).chain(file_chunks).collect();
-        Self { root, manifest, chunks }
-    }
-
-    /// Decodes the manifest now, which takes long for a large folder.
-    pub(crate) fn decoded(self) -> Self {
-        LazyLock::force(&self.manifest);
-        self
+    fn new(root: ChunkHash, pages: &[Arc<Page>], manifest: LazyManifest) -> Self {
+        let mut lists = vec![std::slice::from_ref(&root)];
+        lists.extend(pages.iter().map(|page| &page.parts[..]));
+        lists.extend(pages.iter().map(|page| &page.data[..]));
+        Self { root, manifest, chunks: lists.concat().into() }
     }
 }
 
 pub(crate) fn write_manifest(pack: &mut Pack, manifest: Manifest) -> Result<CompleteVersion> {
-    let list = split(&manifest.encode()).map(|chunk| pack.add(chunk)).collect::<Result<Vec<_>>>()?.concat();
-    let mut file_chunks = Vec::with_capacity(manifest.files.len());
-    file_chunks.extend(manifest.chunks());
-    Ok(CompleteVersion::new(pack.add(&list)?, &list, file_chunks, LazyLock::new(Box::new(|| manifest))))
+    let former = std::mem::take(pack.pages()?);
+    let pages =
+        pages::encode(&manifest, &former, |bytes| split(bytes).map(|chunk| pack.add(chunk)).collect())?;
+    let parts: Vec<_> = pages.iter().flat_map(|page| &page.parts).copied().collect();
+    let complete =
+        CompleteVersion::new(pack.add(parts.as_flattened())?, &pages, LazyLock::new(Box::new(|| manifest)));
+    *pack.pages()? = pages;
+    Ok(complete)
 }
 
 pub(crate) fn load_version(pack: &mut Pack, root: ChunkHash) -> Result<VersionLookup> {
+    let former = pack.pages()?.clone();
     let mut missing = Vec::new();
     let mut read = |hash: &ChunkHash| match pack.read(hash) {
         Err(StateError::Damaged) => {
@@ -72,14 +73,20 @@ pub(crate) fn load_version(pack: &mut Pack, root: ChunkHash) -> Result<VersionLo
         read => read,
     };
     let list = read(&root)?;
-    let parts = parse_hashes(&list).iter().map(read).collect::<Result<Vec<_>>>()?;
+    let stretches = pages::gather(parse_hashes(&list), &former, read)?;
     if !missing.is_empty() {
         return Ok(VersionLookup::Missing(missing));
     }
-    let bytes = parts.concat();
-    let file_chunks = Manifest::decode_chunks(&bytes).ok_or(StateError::Damaged)?;
-    let decode = move || Manifest::decode(&bytes).expect("`decode_chunks` has accepted it");
-    let complete = CompleteVersion::new(root, &list, file_chunks, LazyLock::new(Box::new(decode)));
+    let Some((pages, trailer)) = pages::decode(&stretches) else {
+        // The bytes of a former page may also occur inside an entry.
+        pack.pages()?.clear();
+        return if former.is_empty() { Err(StateError::Damaged) } else { load_version(pack, root) };
+    };
+
+    pack.pages()?.clone_from(&pages);
+    let assemble =
+        move || Manifest { files: pages.iter().flat_map(|page| &page.entries).cloned().collect(), ..trailer };
+    let complete = CompleteVersion::new(root, pack.pages()?, LazyLock::new(Box::new(assemble)));
     let missing = pack.missing(&complete.chunks)?;
     Ok(if missing.is_empty() { VersionLookup::Complete(complete) } else { VersionLookup::Missing(missing) })
 }

@@ -6,6 +6,7 @@ mod group_sync;
 pub(super) mod manifest;
 pub(super) mod open_packs;
 pub(super) mod pack;
+mod pages;
 pub(super) mod presence;
 pub(super) mod store;
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! header is intact, and everything that it refers to is on disk.
 
 use super::device::{Access, Disk, DiskFile};
+use super::pages::Page;
 use super::presence::{ChunkList, Presence};
 use crate::decide::survey::StoredMetadata;
 use crate::error::{Result, StateError};
@@ -198,6 +199,11 @@ impl Pack {
         let OpenPack { presence, index, .. } = self.open()?;
         Ok(presence
             .missing(chunks, |hash| index.get(hash).map(|(_, len)| PREFIX_LEN as u64 + u64::from(*len))))
+    }
+
+    /// Returns the pages of the latest manifest. They are forgotten whenever the pack loses a chunk.
+    pub(super) fn pages(&mut self) -> Result<&mut Vec<Arc<Page>>> {
+        Ok(&mut self.open()?.presence.pages)
     }
 
     pub(crate) fn read(&mut self, hash: &ChunkHash) -> Result<Vec<u8>> {

@@ -1,11 +1,12 @@
 //! Checks that a pack has the chunks of a version, with lookups only for those that differ from the previous version.
 
+use super::pages::Page;
 use foldhash::HashSet;
 use proto::wire::ChunkHash;
 use std::sync::Arc;
 
 /// The chunks of a version, in the order of its manifest. A chunk may occur more than once.
-pub(crate) type ChunkList = Arc<[ChunkHash]>;
+pub(crate) type ChunkList = Arc<Vec<ChunkHash>>;
 
 /// The last version that was found complete. Must be reset whenever the pack loses a chunk.
 #[derive(Debug, Default)]
@@ -13,6 +14,8 @@ pub(super) struct Presence {
     chunks: ChunkList,
     /// A lower bound for the space that `chunks` take.
     pub(super) len_min: u64,
+    /// The pages of the last manifest that was written or read.
+    pub(super) pages: Vec<Arc<Page>>,
 }
 
 impl Presence {
@@ -64,7 +67,7 @@ mod tests {
             let len_of = |hash: &ChunkHash| (hash[0] > 0).then_some(u64::from(hash[0]));
             let mut presence = Presence::default();
             for list in lists {
-                let list: ChunkList = list.into_iter().map(|byte| [byte; 32]).collect();
+                let list: ChunkList = Arc::new(list.into_iter().map(|byte| [byte; 32]).collect());
                 let former = presence.chunks.clone();
                 let added: Vec<_> = added(&list, &former).collect();
                 prop_assert!(list.iter().all(|hash| added.contains(hash) || former.contains(hash)));

@@ -26,7 +26,7 @@ pub struct ExportMetadata {
 }
 
 pub(crate) fn write(
-    files: &[FileEntry],
+    files: &[Arc<FileEntry>],
     details: Option<&ExportMetadata>,
     to: impl Write,
     source: ChunkSource<'_>,

@@ -11,10 +11,11 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::Path;
+use std::sync::Arc;
 
 pub(crate) type ChunkSource<'a> = &'a mut dyn FnMut(&ChunkHash) -> Result<Vec<u8>>;
 
-pub(crate) fn restore(files: &[FileEntry], dir: &Path, source: ChunkSource<'_>) -> Result<()> {
+pub(crate) fn restore(files: &[Arc<FileEntry>], dir: &Path, source: ChunkSource<'_>) -> Result<()> {
     let inside = |path: &[u8]| dir.join(OsStr::from_bytes(path));
     for entry in files {
         let path = inside(&entry.path);

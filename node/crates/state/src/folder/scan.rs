@@ -12,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// The contents of a folder at one point in time.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
-    pub(crate) files: Arc<[FileEntry]>,
+    pub(crate) files: Arc<[Arc<FileEntry>]>,
     pub(crate) len: u64,
     /// One for each of `files`, or empty if the folder has not been scanned.
     pub(super) scanned: Vec<ScannedEntry>,
@@ -21,7 +21,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Creates a snapshot without cached stamps, as for a freshly restored folder.
-    pub(crate) fn from_files(files: Arc<[FileEntry]>, len: u64) -> Self {
+    pub(crate) fn from_files(files: Arc<[Arc<FileEntry>]>, len: u64) -> Self {
         Self { files, len, scanned: Vec::new(), root: None }
     }
 
@@ -64,6 +64,10 @@ impl Snapshot {
     fn shrunk_files<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (usize, Option<FileStamp>)> {
         let mut next = 0;
         before.files.iter().enumerate().filter_map(move |(index, entry)| {
+            if self.files.get(next).is_some_and(|now| Arc::ptr_eq(now, entry)) {
+                next += 1;
+                return None;
+            }
             let found = self.find(&entry.path, next);
             next = found.map_or(next, |found| found + 1);
             let FileKind::File(extents) = &entry.kind else { return None };

@@ -15,6 +15,7 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
+use std::sync::Arc;
 
 /// Limit on relative paths, leaving space for the `state_dir` prefix during a restore.
 const PATH_LEN_MAX: usize = libc::PATH_MAX as usize - 256;
@@ -69,7 +70,7 @@ struct Directory<'a> {
 #[derive(Clone, Copy)]
 struct Former<'a> {
     index: usize,
-    entry: &'a FileEntry,
+    entry: &'a Arc<FileEntry>,
     scanned: &'a ScannedEntry,
 }
 
@@ -87,7 +88,7 @@ pub(super) struct FolderWalk<'a> {
     sink: Option<ChunkSink<'a>>,
     count: usize,
     /// `None` while the entries so far equal the first `count` of `before`.
-    files: Option<Vec<FileEntry>>,
+    files: Option<Vec<Arc<FileEntry>>>,
     scanned: Vec<ScannedEntry>,
     len: u64,
     /// The first path seen for each hard-linked inode.
@@ -152,7 +153,9 @@ impl<'a> FolderWalk<'a> {
                 scanned.unsaved = former.unsaved;
                 self.add_len(u64::from(former.unsaved) * ENTRY_OVERHEAD)?;
                 for child in children {
-                    self.visit_child(dir, &mut scanned, child.name(), Some(child), true)?;
+                    if !self.try_reuse(child)? {
+                        self.visit_child(dir, &mut scanned, child.name(), Some(child), true)?;
+                    }
                 }
             }
             None => {
@@ -161,12 +164,37 @@ impl<'a> FolderWalk<'a> {
                     while children.next_if(|child| *child.name() < *name).is_some() {}
                     let child = children.next_if(|child| child.name() == name);
                     let is_same_inode = child.is_some_and(|child| child.scanned.stamp.inode == inode);
+                    if let Some(child) = child
+                        && is_same_inode
+                        && self.try_reuse(child)?
+                    {
+                        continue;
+                    }
                     self.visit_child(dir, &mut scanned, &name, child, is_same_inode)?;
                 }
             }
         }
         scanned.descendants = (self.count - first) as u32;
         Ok(scanned)
+    }
+
+    /// Adds an entry and its descendants as they were, if all are known to be unchanged. Returns whether it did.
+    fn try_reuse(&mut self, former: Former<'a>) -> Result<bool> {
+        let Some(current) = self.current else { return Ok(false) };
+        let before = self.before;
+        let range = former.index..former.index + 1 + former.scanned.descendants as usize;
+        let mut len = 0;
+        for scanned in &before.scanned[range.clone()] {
+            if scanned.is_racy || scanned.is_linked || !current.contains(&scanned.stamp, scanned.found_in) {
+                return Ok(false);
+            }
+            len += ENTRY_OVERHEAD * (1 + u64::from(scanned.unsaved)) + scanned.len;
+        }
+        self.add_len(len)?;
+        let scanned =
+            before.scanned[range.clone()].iter().map(|it| ScannedEntry { found_in: current.epoch, ..*it });
+        self.append(&before.files[range], scanned)?;
+        Ok(true)
     }
 
     fn visit_child(
@@ -188,7 +216,7 @@ impl<'a> FolderWalk<'a> {
                 )
             }
             None => self.read_entry(dir, name, former).and_then(|read| match read {
-                Some((entry, scanned)) => self.add_entry(dir, Cow::Owned(entry), scanned, former),
+                Some((entry, scanned)) => self.add_entry(dir, Cow::Owned(entry.into()), scanned, former),
                 None => {
                     parent.unsaved += 1;
                     self.add_len(ENTRY_OVERHEAD)
@@ -284,7 +312,7 @@ impl<'a> FolderWalk<'a> {
     fn add_entry(
         &mut self,
         dir: &Directory<'_>,
-        entry: Cow<'a, FileEntry>,
+        entry: Cow<'a, Arc<FileEntry>>,
         scanned: ScannedEntry,
         former: Option<Former<'_>>,
     ) -> Result<()> {
@@ -298,11 +326,11 @@ impl<'a> FolderWalk<'a> {
             self.linked.entry(scanned.stamp.inode).or_insert_with(path);
         }
         if !matches!(entry.kind, FileKind::Directory) {
-            return self.push(entry, scanned);
+            return self.push(&entry, scanned);
         }
         let path = path();
         // A directory that vanishes before its entries are read must be listed again.
-        self.push(entry, ScannedEntry { is_racy: true, descendants: 0, ..scanned })?;
+        self.push(&entry, ScannedEntry { is_racy: true, descendants: 0, ..scanned })?;
         let handle = dir.handle.child(&path[scanned.name_at.into()..], scanned.stamp.inode);
         let former = former.filter(|former| matches!(former.entry.kind, FileKind::Directory));
         let scanned = self.visit_dir(
@@ -316,22 +344,29 @@ impl<'a> FolderWalk<'a> {
         Ok(())
     }
 
-    fn push(&mut self, entry: Cow<'_, FileEntry>, scanned: ScannedEntry) -> Result<()> {
+    fn push(&mut self, entry: &Arc<FileEntry>, scanned: ScannedEntry) -> Result<()> {
+        self.append(std::slice::from_ref(entry), [scanned])
+    }
+
+    fn append(
+        &mut self,
+        entries: &[Arc<FileEntry>],
+        scanned: impl IntoIterator<Item = ScannedEntry>,
+    ) -> Result<()> {
         let before = &self.before.files;
-        let is_same = |was: &FileEntry| std::ptr::eq(was, &*entry) || *was == *entry;
-        if self.files.is_none() && !before.get(self.count).is_some_and(is_same) {
+        if self.files.is_none() && !before[self.count..].starts_with(entries) {
             self.sink.ok_or_else(changed)?;
             let mut files = Vec::with_capacity(before.len() + 1);
             files.extend_from_slice(&before[..self.count]);
             self.files = Some(files);
         }
         if let Some(files) = &mut self.files {
-            files.push(entry.into_owned());
+            files.extend_from_slice(entries);
         }
         if self.sink.is_some() {
-            self.scanned.push(scanned);
+            self.scanned.extend(scanned);
         }
-        self.count += 1;
+        self.count += entries.len();
         Ok(())
     }
 

@@ -41,6 +41,8 @@ enum Fault {
     Rollback,
     Grow,
     Drain,
+    /// The three oldest machines drain at once.
+    DrainMany,
     Rename,
     Forget,
     WrongClock,
@@ -69,6 +71,7 @@ pub(super) async fn inject(world: &Arc<World>) {
         Rollback,
         Grow,
         Drain,
+        DrainMany,
         Rename,
         Forget,
         WrongClock,
@@ -94,6 +97,9 @@ pub(super) async fn inject(world: &Arc<World>) {
         world.trace(format_args!("{fault:?} n{at}"));
         if let Drain = fault {
             drains.spawn(drain(world.clone(), at));
+        }
+        if let DrainMany = fault {
+            drains.extend(present.iter().take(3).map(|at| drain(world.clone(), *at)));
         }
         if let Hours = fault {
             tokio::time::advance(DAY / 16).await;

@@ -114,6 +114,9 @@ impl Network for Host {
 
     fn is_forgotten(&self, name: &NodeName) -> bool {
         self.with_view(|machines, view| {
+            if view.forgotten.is_empty() {
+                return false;
+            }
             let at = machines.all.iter().position(|machine| machine.name == *name).expect("a machine");
             let latest = view.members.get(&at).map(|(node, _)| *node);
             let tag = machines.view(at).me.tag;

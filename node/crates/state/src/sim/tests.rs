@@ -26,6 +26,9 @@ fn worlds_keep_the_invariant() {
             std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|it| *it < seeds.end)
         {
             let outcome = World::run(seed, is_traced);
+            if seed % 1_000 == 999 {
+                println!("reached seed {seed}");
+            }
             writes += outcome.acknowledged;
             failed += usize::from(!outcome.violations.is_empty());
             outcome.violations.iter().for_each(|violation| println!("seed {seed}: {violation}"));

@@ -62,6 +62,26 @@ async fn restarted_holder_does_not_count_as_a_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replacing_all_nodes_takes_fewer_requests_than_states() {
+    let mut cluster = Cluster::new("abc");
+    let mut ids = Vec::new();
+    for caller in 0..=u8::MAX {
+        ids.push(cluster.save_text('a', caller, &caller.to_string()).await);
+    }
+    cluster.start("def");
+    cluster.world().draining = "abc".into();
+    cluster.world().requests = 0;
+    assert_eq!(tokio::join!(cluster.drain('a'), cluster.drain('b'), cluster.drain('c')), (0, 0, 0));
+    let requests = cluster.world().requests;
+    assert!(requests < ids.len(), "{requests} requests");
+
+    cluster.kill("abcde").await;
+    for (caller, id) in ids.into_iter().enumerate() {
+        assert_eq!(cluster.text('f', id).await, caller.to_string());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn drain_without_a_confirmation_reports_the_state() {
     let cluster = Cluster::new("abc");
     cluster.write('a', "one").await;

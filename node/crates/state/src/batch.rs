@@ -1,0 +1,131 @@
+//! Applies a batch of [steps](Step) to this node's copies. A step fails unless the copy is as its sender expects.
+
+use super::copy::LocalCopy;
+use super::decide::rules::Rule;
+use super::disk::chunks::{self, CompleteVersion, VersionLookup};
+use super::error::{Result, StateError};
+use super::holder::Holder;
+use super::network::FrameLink;
+use super::transfer::{BatchItem, Step};
+use proto::wire::{StateHead, StateId};
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// Concurrent disk operations per batch. The file system merges their syncs.
+const LANES: usize = 8;
+const LANE_LEN_MIN: usize = 4;
+
+pub(super) async fn serve(
+    holder: &Arc<Holder>,
+    link: &mut FrameLink,
+    mut items: Vec<BatchItem>,
+) -> Result<Vec<bool>> {
+    for item in &mut items {
+        if let Step::Fill { chunks, .. } = item.step {
+            for _ in 0..chunks {
+                item.chunks.push(link.receive().await?);
+            }
+        }
+    }
+    if items.iter().all(|item| matches!(item.step, Step::Check | Step::Confirm | Step::Announce(_))) {
+        return Ok(items
+            .into_iter()
+            .map(|item| apply(holder, &holder.copy(item.id), item).unwrap_or(false))
+            .collect());
+    }
+
+    holder.record_batch();
+    let items = items.into_iter().map(|item| (item.id, item)).collect();
+    let outcomes =
+        run_each(holder, items, |holder, copy, item| apply(holder, copy, item).unwrap_or(false)).await;
+    holder.record_batch();
+    outcomes
+}
+
+/// Runs blocking `work` on many copies, and returns the results in order. Leaves no idle file open.
+pub(super) async fn run_each<T: Send + 'static, R: Send + 'static>(
+    holder: &Arc<Holder>,
+    mut items: Vec<(StateId, T)>,
+    work: fn(&Holder, &LocalCopy, T) -> R,
+) -> Result<Vec<R>> {
+    let lane_len = items.len().div_ceil(LANES).max(LANE_LEN_MIN);
+    let mut lanes = JoinSet::new();
+    while !items.is_empty() {
+        let first = items.len().saturating_sub(lane_len);
+        let lane = items.split_off(first);
+        let (holder, store) = (holder.clone(), holder.store.clone());
+        let run_one = move |(id, item)| {
+            let copy = holder.copy(id);
+            let result = work(&holder, &copy, item);
+            if !copy.close_unless_used() {
+                copy.list_as_open();
+            }
+            result
+        };
+        lanes.spawn(async move {
+            store.run(move || Ok((first, lane.into_iter().map(run_one).collect::<Vec<_>>()))).await
+        });
+    }
+    let mut finished = Vec::new();
+    while let Some(lane) = lanes.join_next().await {
+        finished.push(lane.map_err(std::io::Error::other)??);
+    }
+    finished.sort_by_key(|(first, _)| *first);
+    Ok(finished.into_iter().flat_map(|(_, results)| results).collect())
+}
+
+fn apply(
+    holder: &Holder,
+    copy: &LocalCopy,
+    BatchItem { id, version, step, chunks }: BatchItem,
+) -> Result<bool> {
+    let stored_version = || copy.read_status(|status| status.stored.version_with_data());
+    match step {
+        Step::Fill { .. } | Step::Claim { .. } if holder.ownership(id).is_some() => Ok(false),
+        Step::Fill { head, .. } => {
+            if holder.store.is_volatile || stored_version().is_some_and(|own| head.has_skipped(own)) {
+                return Ok(false);
+            }
+            copy.with_pack(|pack| chunks.iter().try_for_each(|chunk| pack.add(chunk).map(drop)))?;
+            let content = load(copy, &head)?;
+            if stored_version() != Some(version) {
+                let holder_nodes = holder.members_named(&head.holders);
+                copy.commit(Arc::unwrap_or_clone(head), Some(&content), None, holder_nodes)?;
+            }
+            Ok(stored_version() == Some(version))
+        }
+        Step::Claim { claim, is_released } => {
+            copy.accept_claim(claim, version.term)?;
+            if is_released && Rule::AwaitRelease.is_on() {
+                copy.release(version);
+            }
+            Ok(stored_version() == Some(version))
+        }
+        Step::Store { .. } if stored_version() != Some(version) => Ok(false),
+        Step::Store { head, holder_nodes } => {
+            let content = load(copy, &head)?;
+            let current_in = copy.read_status(|status| status.current_in);
+            copy.commit(Arc::unwrap_or_clone(head), Some(&content), current_in, holder_nodes)?;
+            Ok(true)
+        }
+        Step::Confirm => {
+            holder.confirm(copy, version);
+            Ok(true)
+        }
+        Step::Announce(head) => {
+            copy.learn(Arc::unwrap_or_clone(head));
+            Ok(true)
+        }
+        Step::Check => Ok(stored_version() >= Some(version)
+            && holder.serving_tenure().is_some_and(|tenure| copy.is_current_in(tenure))
+            && !holder.network.is_draining()),
+    }
+}
+
+fn load(copy: &LocalCopy, head: &StateHead) -> Result<CompleteVersion> {
+    let root = head.root.ok_or(StateError::NotFound)?;
+    match copy.with_pack(|pack| chunks::load_version(pack, root))? {
+        VersionLookup::Complete(content) => Ok(content),
+        VersionLookup::Missing(_) => Err(StateError::Damaged),
+    }
+}

@@ -1,0 +1,33 @@
+//! Chooses the holders of an idle state.
+
+use crate::network::StatePeer;
+use proto::core::records::BACKUPS;
+use proto::core::zones;
+use proto::id::NodeRef;
+use proto::wire::{StateHead, StateId};
+
+/// Orders the candidates for a copy. Former holders need the fewest chunks, and rendezvous hashing spreads the rest.
+pub(crate) fn rank(id: StateId, head: &StateHead, peer: &StatePeer) -> (bool, u64) {
+    (!head.holders.contains(&peer.name), xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, peer.node.tag.0.into()))
+}
+
+/// Returns the holders that should follow the `present` ones. `members` and the result begin with this node, which does
+/// not count as a copy while it drains.
+pub(crate) fn next_holders<'a>(
+    id: StateId,
+    head: &StateHead,
+    present: &[NodeRef],
+    members: &'a [StatePeer],
+) -> Vec<&'a StatePeer> {
+    let mut candidates: Vec<_> = members[1..].iter().filter(|peer| peer.is_active).collect();
+    candidates.sort_by_key(|peer| (!present.contains(&peer.node), rank(id, head, peer)));
+    let mut candidates = candidates.into_iter();
+
+    let mut holders = vec![&members[0]];
+    if members[0].is_draining {
+        holders.extend(candidates.next());
+    }
+    let zone = holders[holders.len() - 1].zone.as_ref();
+    holders.extend(zones::spread(zone, candidates.map(|peer| (peer, peer.zone.as_ref())), BACKUPS));
+    holders
+}

@@ -1,0 +1,191 @@
+//! Gives many small, idle states new holders, with one message per node for each step of a batch.
+//!
+//! The steps are those of a [save](super::replication): fill the new holders, claim the state and release the dropped
+//! holders, store the new version, and confirm it. No survey is needed, because this node is current and every living
+//! holder must accept the claim. A state for which a step fails is left to the caller, which opens it in the usual way.
+
+use super::batch;
+use super::comparison::needs_pointers;
+use super::decide::placement;
+use super::decide::survey::OwnershipClaim;
+use super::network::StatePeer;
+use super::states::States;
+use super::transfer::{self, BatchItem, Step};
+use bytes::Bytes;
+use proto::id::NodeRef;
+use proto::wire::{StateHead, StateId, StateVersion};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// States per batch. Their callers wait until the batch has ended.
+pub(super) const BATCH_LEN: usize = 64;
+
+/// The change of one state's holders. Both lists of nodes begin with this node.
+struct Move {
+    id: StateId,
+    before: Arc<StateHead>,
+    after: Arc<StateHead>,
+    from: Vec<NodeRef>,
+    to: Vec<NodeRef>,
+    chunks: Vec<Bytes>,
+}
+
+impl Move {
+    fn item(&self, step: Step) -> BatchItem {
+        BatchItem { id: self.id, version: self.before.version, step, chunks: Vec::new() }
+    }
+
+    fn fill(&self, node: NodeRef) -> Option<BatchItem> {
+        let step = Step::Fill { head: self.before.clone(), chunks: self.chunks.len() };
+        let is_new = self.to.contains(&node) && !self.from.contains(&node);
+        is_new.then(|| BatchItem { chunks: self.chunks.clone(), ..self.item(step) })
+    }
+
+    fn claim(&self, node: NodeRef) -> Option<BatchItem> {
+        let claim = OwnershipClaim { term: self.after.version.term, by: self.after.holders[0].clone() };
+        self.from[1..]
+            .contains(&node)
+            .then(|| self.item(Step::Claim { claim, is_released: !self.to.contains(&node) }))
+    }
+
+    fn store(&self, node: NodeRef) -> Option<BatchItem> {
+        self.to
+            .contains(&node)
+            .then(|| self.item(Step::Store { head: self.after.clone(), holder_nodes: self.to.clone() }))
+    }
+
+    fn confirm(&self, node: NodeRef) -> Option<BatchItem> {
+        self.to[1..]
+            .contains(&node)
+            .then(|| BatchItem { version: self.after.version, ..self.item(Step::Confirm) })
+    }
+
+    fn announce(&self, node: NodeRef) -> Option<BatchItem> {
+        let has_copy = self.from.contains(&node) || self.to.contains(&node);
+        (needs_pointers(&self.after) && !has_copy).then(|| self.item(Step::Announce(self.after.clone())))
+    }
+}
+
+pub(super) struct Relocation<'a> {
+    states: &'a States,
+    /// The members at the start of the current batch, with this node first.
+    members: Vec<StatePeer>,
+    /// The nodes that have not answered a batch. They get no further one.
+    silent: BTreeSet<NodeRef>,
+}
+
+impl<'a> Relocation<'a> {
+    pub(super) fn new(states: &'a States) -> Self {
+        Self { states, members: Vec::new(), silent: BTreeSet::new() }
+    }
+
+    /// Relocates up to [`BATCH_LEN`] states, and returns those that have their new holders.
+    pub(super) async fn run_batch(&mut self, ids: impl Iterator<Item = StateId>) -> Vec<StateId> {
+        let (states, holder) = (self.states, self.states.holder());
+        self.members = states.client.members();
+        let tenure = holder.serving_tenure();
+        let planned = ids.filter_map(|id| Some((id, self.plan(id)?))).collect();
+        let reading = batch::run_each(holder, planned, |_, copy, plan: Move| {
+            Some(Move { chunks: transfer::read_version(copy, plan.before.root?).ok()?, ..plan })
+        });
+        let mut moves: Vec<_> = reading.await.into_iter().flatten().flatten().collect();
+        self.step(&mut moves, Move::fill).await;
+
+        let mut reservations = Vec::new();
+        moves.retain(|plan| {
+            let Some(reservation) = states.try_reserve(plan.id) else { return false };
+            reservations.push(reservation);
+            self.plan(plan.id).is_some_and(|now| now.before == plan.before && now.from == plan.from)
+        });
+        for step in [Move::claim, Move::store, Move::confirm] {
+            if moves.is_empty() || holder.serving_tenure() != tenure {
+                return Vec::new();
+            }
+            self.step(&mut moves, step).await;
+        }
+        drop(reservations);
+
+        let moved = moves.iter().map(|plan| plan.id).collect();
+        self.step(&mut moves, Move::announce).await;
+        moved
+    }
+
+    /// Plans a move, if this node is current with a small state that should have other holders.
+    fn plan(&self, id: StateId) -> Option<Move> {
+        let status = self.states.holder().copy(id).status();
+        let before = status.settled_head().filter(|head| transfer::is_small(head))?;
+        if status.current_in? != self.states.holder().serving_tenure()? {
+            return None;
+        }
+        let members = self.members.iter().map(|peer| peer.node);
+        let from: Vec<_> = members.filter(|node| status.holder_nodes.contains(node)).collect();
+        let is_accounted_for = |node: &NodeRef| from.contains(node) || self.states.network().is_gone(*node);
+        if from.first() != Some(&self.members[0].node) || !status.holder_nodes.iter().all(is_accounted_for) {
+            return None;
+        }
+
+        let holders = placement::next_holders(id, before, &from, &self.members);
+        let (holders, to): (Vec<_>, Vec<_>) =
+            holders.iter().map(|peer| (peer.name.clone(), peer.node)).unzip();
+        let drops_holder = before.holders.iter().any(|name| !holders.contains(name));
+        let adds_holder = to.iter().any(|node| !from.contains(node));
+        let is_reachable = from.iter().chain(&to).all(|node| !self.silent.contains(node));
+        if to.len() < 2 || !(drops_holder || adds_holder) || !is_reachable {
+            return None;
+        }
+        let version =
+            StateVersion { term: self.states.next_term(before.version.term), seq: 1, ..before.version };
+        let after =
+            StateHead { version, holders, has_strays: before.has_strays || drops_holder, ..before.clone() };
+        Some(Move { id, before: before.clone().into(), after: after.into(), from, to, chunks: Vec::new() })
+    }
+
+    /// Sends each member its part of a step, and keeps the moves for which the step has succeeded everywhere.
+    async fn step(&mut self, moves: &mut Vec<Move>, item_for: fn(&Move, NodeRef) -> Option<BatchItem>) {
+        let outcomes =
+            self.send(|peer| moves.iter().filter_map(|plan| item_for(plan, peer.node)).collect()).await;
+        moves.retain(|plan| {
+            outcomes.get(&plan.id).into_iter().flatten().all(|(_, has_succeeded)| *has_succeeded)
+        });
+    }
+
+    /// Asks the other active nodes which of these versions they hold. See [`Step::Check`].
+    pub(super) async fn check(&mut self, versions: &[(StateId, StateVersion)]) -> Outcomes {
+        self.members = self.states.network().others();
+        let item = |&(id, version): &_| BatchItem { id, version, step: Step::Check, chunks: Vec::new() };
+        self.send(|peer| versions.iter().filter(|_| peer.is_active).map(item).collect()).await
+    }
+
+    async fn send(&mut self, items_for: impl Fn(&StatePeer) -> Vec<BatchItem>) -> Outcomes {
+        let mut requests = JoinSet::new();
+        for peer in self.members.iter().cloned() {
+            let items = items_for(&peer);
+            if items.is_empty() {
+                continue;
+            }
+            let (client, is_silent) = (self.states.client.clone(), self.silent.contains(&peer.node));
+            requests.spawn(async move {
+                let ids: Vec<_> = items.iter().map(|item| item.id).collect();
+                (peer.node, ids, if is_silent { None } else { client.send_batch(&peer, items).await })
+            });
+        }
+
+        let mut outcomes = Outcomes::new();
+        for (node, ids, reply) in requests.join_all().await {
+            if reply.is_none() {
+                self.silent.insert(node);
+            }
+            for (index, id) in ids.into_iter().enumerate() {
+                outcomes
+                    .entry(id)
+                    .or_default()
+                    .push((node, reply.as_ref().is_some_and(|reply| reply[index])));
+            }
+        }
+        outcomes
+    }
+}
+
+/// For each state, the nodes that were asked and whether their step has succeeded.
+type Outcomes = BTreeMap<StateId, Vec<(NodeRef, bool)>>;

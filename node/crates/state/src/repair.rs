@@ -1,0 +1,126 @@
+//! Performs the work that [maintenance](super::maintenance) has found due.
+
+use super::copy::{CopyStatus, LocalCopy};
+use super::decide::expiry::is_expired;
+use super::decide::survey::{StateSurvey, StoredMetadata};
+use super::error::{Result, StateError};
+use super::relocation::{BATCH_LEN, Relocation};
+use super::states::{OpenMode, States};
+use super::transfer::{self, StoreRequest};
+use proto::core::records::BACKUPS;
+use proto::wire::{StateHead, StateId};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// How long a repair waits for a second new backup.
+const FILL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A copy that needs maintenance.
+pub(super) struct DueCopy {
+    pub(super) id: StateId,
+    pub(super) head: StateHead,
+    pub(super) unused_for: Duration,
+}
+
+/// Relocates states in batches where that is possible, and maintains the others one by one.
+pub(super) async fn maintain_due(states: &Arc<States>, mut due: Vec<DueCopy>) {
+    let mut relocation = Relocation::new(states);
+    let mut moved = HashSet::new();
+    for batch in due.chunks(BATCH_LEN).take_while(|_| !states.network().is_draining()) {
+        moved.extend(relocation.run_batch(batch.iter().map(|copy| copy.id)).await);
+    }
+    // A state that another holder has changed meanwhile is left to the next pass.
+    let me = states.network().me().name;
+    let has_changed = |copy: &DueCopy| {
+        states
+            .holder()
+            .head(copy.id)
+            .is_some_and(|now| now.version > copy.head.version && now.holders.first() != Some(&me))
+    };
+    due.retain(|copy| !moved.contains(&copy.id) && !has_changed(copy));
+
+    let mut tasks = JoinSet::new();
+    for DueCopy { id, head, unused_for } in due.into_iter().take_while(|_| !states.network().is_draining()) {
+        while tasks.len() >= concurrency_max(&head) {
+            tasks.join_next().await;
+        }
+        let (states, copy) = (states.clone(), states.holder().copy(id));
+        // A relocation may bring the data of a pointer.
+        let is_pointer = copy.read_status(|status| status.pointer.is_some());
+        if !(is_pointer && states.holder().is_relocating()) {
+            tasks.spawn(async move { maintain_copy(&states, copy, unused_for).await });
+        }
+    }
+    while tasks.join_next().await.is_some() {}
+}
+
+/// Returns how many states of this size a node transfers at once. Concurrent small states share packets and syncs.
+pub(super) fn concurrency_max(head: &StateHead) -> usize {
+    if transfer::is_small(head) { 32 } else { 8 }
+}
+
+/// Brings one state to its number of copies, drops a surplus copy, or applies the retention. This node
+/// has seen the state unused for `unused_for`.
+pub(super) async fn maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Duration) -> Result<()> {
+    let id = copy.id;
+    let result = try_maintain_copy(states, copy, unused_for).await;
+    result.inspect_err(|error| tracing::debug!(state = %id, %error, "maintenance of a saved state failed"))
+}
+
+async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Duration) -> Result<()> {
+    let CopyStatus { stored: own, pointer, .. } = copy.status();
+    if pointer.is_some() && !own.has_data {
+        return copy.run(LocalCopy::store_pointer).await;
+    }
+    let survey = states.client.survey(copy.id).await?;
+    let newest = survey.newest().ok_or(StateError::NotFound)?.clone();
+    if !own.has_data {
+        // A per-caller state can be found only through its pointers.
+        let is_needed =
+            survey.newest_with_data().is_some() || (newest.root.is_some() && newest.label.session.is_none());
+        // A dead node may return with a copy of a deleted state, however late.
+        let is_needed = is_needed || (newest.has_strays && !states.holder().standing().dead().is_empty());
+        return if is_needed { Ok(()) } else { copy.run(move |copy| copy.remove(&own)).await };
+    }
+    // Only an owner can notify the model that a diverged copy's changes are lost.
+    let needs_owner =
+        newest.root.is_some() && own.head.as_ref().is_some_and(|own| newest.has_skipped(own.version));
+    if is_surplus(states, &own, &newest, &survey) && (!needs_owner || survey.owner().is_some()) {
+        states.holder().prepare(&copy, &newest).await?;
+        return copy.run(move |copy| copy.replace_with_pointer(newest, &own)).await;
+    }
+    if let Some(owner) = survey.owner() {
+        if owner.stored.head.as_ref().is_some_and(|head| newest.has_skipped(head.version)) {
+            states.client.call_all(states.client.members(), &StoreRequest::Evict(copy.id)).await; // a forgotten node has returned
+        }
+        return Ok(());
+    }
+    let volume = states.try_open_after(copy.id, OpenMode::Existing, Some(survey.clone())).await?;
+    let mut draft = volume.draft().await;
+    let clocks_s: Vec<_> = survey.reports.iter().filter_map(|report| report.now_s).collect();
+    let unused_for =
+        if own.head.is_some_and(|own| own.used_s == draft.head.used_s) { unused_for } else { Duration::ZERO };
+    if is_expired(&draft.head, states.policy(&draft.head.label.route), &clocks_s, unused_for)
+        && survey.silent.is_empty()
+    {
+        if Arc::strong_count(&volume) == 1 && !survey.reports.iter().any(|report| report.is_wanted) {
+            tracing::info!(state = %copy.id, route = draft.head.label.route, "deleting a state after state_retention");
+            return draft.delete().await;
+        }
+        draft.touch();
+    }
+    draft.replenish(FILL_TIMEOUT).await?;
+    draft.head.is_incomplete |= volume.take_loss();
+    draft.replenish(Duration::ZERO).await
+}
+
+/// Returns whether the state is deleted, or three other nodes have a newer version.
+fn is_surplus(states: &States, own: &StoredMetadata, newest: &StateHead, survey: &StateSurvey) -> bool {
+    let version = |stored: &StoredMetadata| stored.head.as_ref().map(|head| head.version);
+    let newer =
+        survey.reports.iter().filter(|report| report.is_current && version(&report.stored) > version(own));
+    newest.root.is_none()
+        || (newer.count() > BACKUPS && !newest.holders.contains(&states.network().me().name))
+}

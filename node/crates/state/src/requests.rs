@@ -1,0 +1,106 @@
+//! Serves the requests that reach a [`Holder`].
+
+use super::copy::LocalCopy;
+use super::decide::standing::Tenure;
+use super::error::{Result, StateError};
+use super::holder::{Holder, PAGE_SIZE};
+use super::network::FrameLink;
+use super::transfer::{self, Reply, StoreRequest};
+use super::{batch, comparison};
+use proto::id::NodeRef;
+use proto::wire::{StateContent, StateHead, StateId};
+use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the response to an announcement waits for the disk.
+const POINTER_WAIT: Duration = Duration::from_millis(500);
+
+impl Holder {
+    /// Serves one request.
+    pub fn serve(self: Arc<Self>, mut link: FrameLink) -> BoxFuture<'static, ()> {
+        boxed(async move {
+            let reply = match self.handle_request(&mut link).await {
+                Ok(reply) => reply,
+                Err(StateError::Fenced) => Reply::Fenced,
+                Err(error) => Reply::Failed(error.to_string()),
+            };
+            let _ = link.send_json(&reply).await;
+        })
+    }
+
+    async fn handle_request(self: &Arc<Self>, link: &mut FrameLink) -> Result<Reply> {
+        let reports = |ids| Ok(Reply::Reports(self.reports(ids)));
+        match link.receive_json().await? {
+            StoreRequest::Look(id) => return reports(vec![id]),
+            StoreRequest::Find(nonce) => return reports(self.find_by_session(nonce)),
+            StoreRequest::List { after } => {
+                return reports(self.page(after, PAGE_SIZE).iter().map(|copy| copy.id).collect());
+            }
+            StoreRequest::Compare(page) => return comparison::answer(self, page).map(Reply::Differences),
+            StoreRequest::Claim { id, claim, seen } => {
+                if claim.by != self.network.me().name && self.ownership(id).is_some() {
+                    return Err(StateError::Fenced);
+                }
+                let copy = self.copy(id);
+                match copy.accept_claim_without_data(&claim, seen) {
+                    Some(accepted) => accepted?,
+                    None if self.store.hangs() => copy.note_claim(claim, seen)?,
+                    None => copy.run(move |copy| copy.accept_claim(claim, seen)).await?,
+                }
+                return reports(vec![id]);
+            }
+            StoreRequest::Put { id, head, is_holder, mut holder_nodes, is_provisional, chunks } => {
+                if holder_nodes.is_empty() {
+                    holder_nodes = self.members_named(&head.holders);
+                }
+                let _fill = (!is_holder).then(|| self.fills.clone());
+                let tenure =
+                    self.tenure_as_holder(&head, &holder_nodes).filter(|_| is_holder && !is_provisional);
+                self.put(link, id, head, tenure, holder_nodes, chunks).await?
+            }
+            StoreRequest::Confirm { id, version } => self.confirm(&self.copy(id), version),
+            StoreRequest::Batch(items) => return batch::serve(self, link, items).await.map(Reply::Outcomes),
+            StoreRequest::Fetch(id) => transfer::serve_chunks(link, &self.copy(id)).await?,
+            StoreRequest::Release { id, last } => self.copy(id).release(last),
+            StoreRequest::Announce { id, head } => {
+                let copy = self.copy(id);
+                copy.learn(head);
+                // If this fails, maintenance tries again. A restart begins a new tenure, which learns the head again.
+                let _ = tokio::time::timeout(POINTER_WAIT, copy.run(LocalCopy::store_pointer)).await;
+            }
+            StoreRequest::Lost(id) => self.record_loss(id),
+            StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),
+            StoreRequest::Evict(id) => {
+                self.ownership(id).iter().for_each(|ownership| ownership.evictions.send_replace(()))
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    async fn put(
+        &self,
+        link: &mut FrameLink,
+        id: StateId,
+        head: StateHead,
+        holder: Option<Tenure>,
+        holder_nodes: Vec<NodeRef>,
+        chunks: usize,
+    ) -> Result<()> {
+        if self.store.is_volatile && head.label.content == StateContent::Folder {
+            return Err(io::Error::other("state_dir can't be written to").into());
+        }
+        let copy = self.copy(id);
+        if copy.status().stored.fences(head.version) {
+            return Err(StateError::Fenced);
+        }
+        self.prepare(&copy, &head).await?;
+        transfer::receive(link, &copy, chunks).await?;
+        let content = match head.root {
+            Some(root) => Some(transfer::pull(link, &copy, root).await?),
+            None => None,
+        };
+        copy.run(move |copy| copy.commit(head, content.as_ref(), holder, holder_nodes)).await
+    }
+}
