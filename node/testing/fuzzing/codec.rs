@@ -1,11 +1,12 @@
 //! Fuzz target for messages between nodes: every decoded message must survive a round trip.
 
 use proto::wire::{
-    AcquireCall, AcquireCallResponse, CallCountsStored, CodecError, EndSession, EndSessionResponse,
-    EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FolderFetched, ForwardHead,
-    ForwardResponseHead, FrameHead, FrameKind, GetHistory, GetLoad, HandOverSession, Hello, HelloAck,
-    History, LeaseMessage, ListReplicas, ListSessions, ListUpstreams, LoadReport, NotHere, RecordFetched,
-    RecordsStored, Refusal, ReplicasListed, SessionAccepted, SessionExplained, SessionsListed, StateStream,
+    AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, CodecError, EndSession,
+    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FolderFetched,
+    ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames, GetHistory, GetLoad,
+    GetRouteCalls, GetStderr, HandOverSession, Hello, HelloAck, History, LeaseMessage, ListReplicas,
+    ListSessions, ListUpstreams, LoadReport, NotHere, RecordFetched, RecordsStored, Refusal, ReplicasListed,
+    RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream, StderrListed,
     StoreCallCounts, StoreRecords, UpstreamsListed, WireMessage, WireVersion, codec,
 };
 
@@ -85,6 +86,12 @@ fn assert_round_trip(kind: FrameKind, payload: &[u8]) {
         FrameKind::ReplicasListed => check!(ReplicasListed, payload),
         FrameKind::StoreCallCounts => check!(StoreCallCounts, payload),
         FrameKind::CallCountsStored => check!(CallCountsStored, payload),
+        FrameKind::GetRouteCalls => check!(GetRouteCalls, payload),
+        FrameKind::RouteCallsListed => check!(RouteCallsListed, payload),
+        FrameKind::GetStderr => check!(GetStderr, payload),
+        FrameKind::StderrListed => check!(StderrListed, payload),
+        FrameKind::GetCallerNames => check!(GetCallerNames, payload),
+        FrameKind::CallerNamesListed => check!(CallerNamesListed, payload),
         FrameKind::ListUpstreams => check!(ListUpstreams, payload),
         FrameKind::UpstreamsListed => check!(UpstreamsListed, payload),
         FrameKind::FetchFolder => check!(FetchFolder, payload),

@@ -36,6 +36,8 @@ pub enum Field {
     Members = 10,
     /// In `Give`: the [verdicts](crate::core::succession::ExpectedVerdicts) that draining nodes will get.
     ExpectedVerdicts = 11,
+    /// In `Listed`: the nonces of the merged sessions' member sessions.
+    ListedMembers = 12,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -44,10 +44,16 @@ pub enum FrameKind {
     ReplicasListed = 36,
     StoreCallCounts = 37,
     CallCountsStored = 38,
+    GetRouteCalls = 39,
+    RouteCallsListed = 40,
+    GetStderr = 41,
+    StderrListed = 42,
+    GetCallerNames = 43,
+    CallerNamesListed = 44,
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 42] = [
         Self::Hello,
         Self::HelloAck,
         Self::Gossip,
@@ -84,6 +90,12 @@ impl FrameKind {
         Self::ReplicasListed,
         Self::StoreCallCounts,
         Self::CallCountsStored,
+        Self::GetRouteCalls,
+        Self::RouteCallsListed,
+        Self::GetStderr,
+        Self::StderrListed,
+        Self::GetCallerNames,
+        Self::CallerNamesListed,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

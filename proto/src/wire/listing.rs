@@ -46,6 +46,9 @@ pub struct SessionReport {
     /// Sent in an extension field, which 0.1.0 does not read.
     #[serde(skip)]
     pub server: ServerReport,
+    /// The member sessions of a merged session. Sent in an extension field since 0.4.0.
+    #[serde(skip)]
+    pub members: Vec<Nonce>,
 }
 
 /// The status of a session's server process.
@@ -73,7 +76,7 @@ impl SessionReport {
     pub fn wire_len(&self) -> usize {
         let upstream = self.birth.upstream.as_ref().map_or(0, |birth| birth.url.len() + birth.session.len());
         let words = [&self.client, &self.protocol].into_iter().flatten().map(|word| word.len());
-        112 + upstream + words.sum::<usize>()
+        112 + upstream + words.sum::<usize>() + size_of_val(self.members.as_slice())
     }
 }
 
@@ -199,6 +202,11 @@ impl WireMessage for SessionsListed {
         if !known.is_empty() {
             fields.set(Field::Servers, &known);
         }
+        let members = (0u32..).zip(&self.sessions).map(|(index, session)| (index, &session.members));
+        let members: Vec<_> = members.filter(|(_, members)| !members.is_empty()).collect();
+        if !members.is_empty() {
+            fields.set(Field::ListedMembers, &members);
+        }
         fields
     }
 
@@ -206,6 +214,12 @@ impl WireMessage for SessionsListed {
         for (at, server) in fields.get::<ServersField>(Field::Servers).unwrap_or_default() {
             if let Some(seen) = self.sessions.get_mut(at as usize) {
                 seen.server = server;
+            }
+        }
+        for (index, members) in fields.get::<Vec<(u32, Vec<Nonce>)>>(Field::ListedMembers).unwrap_or_default()
+        {
+            if let Some(session) = self.sessions.get_mut(index as usize) {
+                session.members = members;
             }
         }
     }
@@ -264,7 +278,19 @@ mod tests {
             client: Some(client.into()),
             protocol: Some("2025-11-25".into()),
             server: ServerReport::default(),
+            members: Vec::new(),
         }
+    }
+
+    #[test]
+    fn members_travel_in_an_extension_field() {
+        let merged = SessionReport { members: vec![Nonce([7; 12])], ..seen(None, "b") };
+        let listed = SessionsListed { digest: 0, sessions: vec![seen(None, "a"), merged], more: false };
+        assert_eq!(listed.fields().bytes(), [&[12, 15, 1, 1, 1][..], &[7; 12]].concat());
+        let mut read = listed.clone();
+        read.sessions[1].members.clear();
+        read.apply_fields(&listed.fields());
+        assert_eq!(read, listed);
     }
 
     #[test]

@@ -25,6 +25,7 @@ mod refusal;
 mod released;
 mod replicas;
 mod saved;
+mod service;
 mod state;
 mod upstreams;
 mod version;
@@ -54,6 +55,10 @@ pub use record::{
 pub use refusal::{GoneReason, Limit, Reason, Refusal, StartFailure};
 pub use replicas::{ListReplicas, ListedReplica, ReplicasListed};
 pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
+pub use service::{
+    CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed, StderrLine,
+    StderrListed,
+};
 pub use state::{
     ChunkHash, StateContent, StateHead, StateId, StateLabel, StateRef, StateStream, StateVersion,
 };

@@ -4,11 +4,12 @@ use super::frames::FrameReader;
 use super::link::Peers;
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
-    AcquireCall, AcquireCallResponse, CallCountsStored, EndOutcome, EndSession, EndSessionResponse,
-    ExplainSession, FetchFolder, FetchRecord, FolderCopy, FolderFetched, GetHistory, GetLoad,
-    HandOverSession, History, Lane, ListReplicas, ListSessions, ListUpstreams, LoadReport, RecordFetched,
-    RecordsStored, ReplicasListed, SessionAccepted, SessionExplained, SessionsListed, StoreCallCounts,
-    StoreRecords, UpstreamsListed, WireMessage,
+    AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, EndOutcome, EndSession,
+    EndSessionResponse, ExplainSession, FetchFolder, FetchRecord, FolderCopy, FolderFetched, GetCallerNames,
+    GetHistory, GetLoad, GetRouteCalls, GetStderr, HandOverSession, History, Lane, ListReplicas,
+    ListSessions, ListUpstreams, LoadReport, RecordFetched, RecordsStored, ReplicasListed, RouteCallsListed,
+    SessionAccepted, SessionExplained, SessionsListed, StderrListed, StoreCallCounts, StoreRecords,
+    UpstreamsListed, WireMessage,
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -41,6 +42,33 @@ impl Peers {
 
     pub async fn fetch_load(self: &Arc<Self>, to: NodeRef, at: SocketAddr) -> Option<LoadReport> {
         self.call(to, at, &GetLoad {}).await
+    }
+
+    pub async fn route_calls(
+        self: &Arc<Self>,
+        to: NodeRef,
+        at: SocketAddr,
+        query: &GetRouteCalls,
+    ) -> Option<RouteCallsListed> {
+        self.call(to, at, query).await
+    }
+
+    pub async fn stderr(
+        self: &Arc<Self>,
+        to: NodeRef,
+        at: SocketAddr,
+        query: &GetStderr,
+    ) -> Option<StderrListed> {
+        self.call(to, at, query).await
+    }
+
+    pub async fn caller_names(
+        self: &Arc<Self>,
+        to: NodeRef,
+        at: SocketAddr,
+        query: &GetCallerNames,
+    ) -> Option<CallerNamesListed> {
+        self.call(to, at, query).await
     }
 
     /// Requests a page of the status of a node's upstream replicas.
