@@ -23,6 +23,11 @@ impl ServedRoutes {
         Self { all: configured.iter().chain(former).cloned().collect(), configured: configured.len() }
     }
 
+    /// Returns the routes that are in the configuration.
+    pub fn configured(&self) -> &[Arc<Route>] {
+        &self.all[..self.configured]
+    }
+
     /// Returns whether the route at index `at` was removed from the configuration.
     pub fn is_former(&self, at: usize) -> bool {
         at >= self.configured
