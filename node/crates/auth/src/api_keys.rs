@@ -5,13 +5,14 @@ use super::caller::{CallerIdentity, Denied, VerifiedCaller, hash_identity};
 use arc_swap::ArcSwap;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use hyper::header::AUTHORIZATION;
-use proto::id::Principal;
+use proto::id::{Fingerprint, Principal};
 use ring::digest::{SHA256, digest};
 use ringway_http::headers::Headers;
 use ringway_runtime::file_watch::watch_file;
 use ringway_runtime::{decode_text, is_unprintable, random};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Distinguishes API keys from other tokens, also for secret scanners.
 const PREFIX: &str = "rwkey1.";
@@ -26,6 +27,7 @@ pub type Digests = HashMap<[u8; 32], VerifiedCaller>;
 pub struct ApiKeys {
     file: PathBuf,
     known: ArcSwap<Digests>,
+    fingerprint: ArcSwap<Fingerprint>,
 }
 
 /// Generates a key for `name`. Returns the key and its line for the key file.
@@ -76,10 +78,18 @@ fn digest_of(key: &str) -> [u8; 32] {
     *digest(&SHA256, key.as_bytes()).as_ref().first_chunk().expect("a SHA-256 digest has 32 bytes")
 }
 
+fn fingerprint_of(digests: &Digests) -> Fingerprint {
+    let mut keys: Vec<_> =
+        digests.iter().map(|(digest, caller)| [&digest[..], &caller.principal.0].concat()).collect();
+    keys.sort();
+    Fingerprint::from_bytes(&keys.concat())
+}
+
 impl ApiKeys {
     pub fn read(file: &Path) -> anyhow::Result<Self> {
         let digests = parse(&std::fs::read(file)?).map_err(anyhow::Error::msg)?;
-        Ok(Self { file: file.to_owned(), known: ArcSwap::from_pointee(digests) })
+        let fingerprint = ArcSwap::from_pointee(fingerprint_of(&digests));
+        Ok(Self { file: file.to_owned(), fingerprint, known: ArcSwap::from_pointee(digests) })
     }
 
     /// Authenticates a request by its API key. Returns `None` if it carries no API key.
@@ -94,6 +104,16 @@ impl ApiKeys {
         self.known.load().values().find(|caller| caller.principal == principal).cloned()
     }
 
+    /// Returns the keys in use, which differ from the file's while the file is invalid.
+    pub fn snapshot(&self) -> Arc<Digests> {
+        self.known.load_full()
+    }
+
+    /// Identifies the keys in use and their names, whatever the file's order and comments.
+    pub fn fingerprint(&self) -> Fingerprint {
+        **self.fingerprint.load()
+    }
+
     /// Reloads the file whenever it changes. Never returns.
     pub async fn watch(&self) {
         watch_file(&self.file, |bytes| self.reload(bytes)).await;
@@ -104,6 +124,7 @@ impl ApiKeys {
         match parse(bytes) {
             Ok(digests) => {
                 tracing::info!(%file, keys = digests.len(), "the API keys were loaded");
+                self.fingerprint.store(fingerprint_of(&digests).into());
                 self.known.store(digests.into());
             }
             Err(why) => tracing::error!(%file, why, "invalid API key file; the API keys stay as they were"),
@@ -130,7 +151,7 @@ mod tests {
         let (spare, line) = new_key("alice").expect("a name");
         let file = format!("\u{feff}# scripts\r\n{one}\r\n\r\n  {other}  \r\n{line}");
         let known = ArcSwap::from_pointee(parse(file.as_bytes()).expect("keys"));
-        let keys = ApiKeys { file: PathBuf::new(), known };
+        let keys = ApiKeys { file: PathBuf::new(), known, fingerprint: ArcSwap::default() };
         let shown = |text: &str| {
             let value = HeaderValue::from_str(text).expect("a value");
             Headers::from_iter([(AUTHORIZATION, value)])

@@ -3,6 +3,7 @@
 use super::signatures::ALGORITHMS;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
+use proto::id::Fingerprint;
 use ringway_runtime::decode_text;
 
 /// Issuers publish only a few keys. A token without a key id is tried against every key for its algorithm.
@@ -14,6 +15,8 @@ pub struct KeySet(Vec<IssuerKey>);
 #[derive(Debug)]
 pub(super) struct IssuerKey {
     id: Option<String>,
+    /// Identifies the key's id and public parameters.
+    fingerprint: Fingerprint,
     algorithms: Vec<Algorithm>,
     pub(super) key: DecodingKey,
 }
@@ -42,6 +45,10 @@ impl KeySet {
 
     pub fn len(&self) -> usize {
         self.0.len()
+    }
+
+    pub(super) fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.0.iter().map(|key| key.fingerprint).collect()
     }
 
     /// Returns the keys that may have signed a token with this key id and algorithm.
@@ -79,7 +86,9 @@ impl IssuerKey {
         };
         let algorithms: Vec<_> = ALGORITHMS.iter().filter(fits).filter(is_declared).copied().collect();
         let key = DecodingKey::from_jwk(&jwk).ok().filter(|_| !algorithms.is_empty())?;
-        Some(Self { id: jwk.common.key_id, algorithms, key })
+        let fingerprint =
+            Fingerprint::from_bytes(&serde_json::to_vec(&(&jwk.common.key_id, &jwk.algorithm)).ok()?);
+        Some(Self { id: jwk.common.key_id, fingerprint, algorithms, key })
     }
 }
 

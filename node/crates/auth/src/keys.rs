@@ -6,6 +6,7 @@ use super::fetch::{Authorities, FETCH_TIME_MAX, fetch};
 use super::key_set::KeySet;
 use crate::settings::Jwks;
 use hyper::Uri;
+use proto::id::Fingerprint;
 use ringway_runtime::MutexExt;
 use ringway_runtime::file_watch::watch_file;
 use std::path::{Path, PathBuf};
@@ -85,6 +86,13 @@ impl IssuerKeys {
             known: watch::Sender::new(known),
             limiters: Mutex::new([FetchLimiter::new(Instant::now()); 2]),
         }
+    }
+
+    /// Identifies each key that was loaded from a file. Keys from a URL are omitted, since every node fetches them at
+    /// its own time.
+    pub fn file_fingerprints(&self) -> Vec<Fingerprint> {
+        let set = self.known().set.filter(|_| matches!(self.source, KeySource::File(_)));
+        set.map(|set| set.fingerprints()).unwrap_or_default()
     }
 
     pub(crate) fn known(&self) -> KeySnapshot {

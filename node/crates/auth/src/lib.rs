@@ -8,6 +8,7 @@
 pub mod api_keys;
 pub mod bearer;
 pub mod caller;
+pub mod caller_names;
 pub mod claims;
 mod client;
 mod client_secret;

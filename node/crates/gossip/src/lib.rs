@@ -2,6 +2,7 @@
 //! node's `membership` module passes the results to the cluster.
 
 mod carrier;
+mod fingerprints;
 pub mod forgotten;
 mod limit;
 mod liveness;
@@ -12,6 +13,7 @@ mod seeds;
 
 use crate::members::Census;
 pub use carrier::GossipChannel;
+pub use fingerprints::Fingerprints;
 pub use members::client_address;
 pub use reach::NodeReachability;
 pub use retired::{RETIRED_LEN_MAX, Retirements};
@@ -191,6 +193,15 @@ impl Gossip {
     /// Returns the merged upstream retirements announced by all nodes.
     pub async fn retired(&self, now_ms: u64) -> Retirements {
         self.handle.with_chitchat(|chitchat| retired::collect_all(chitchat, now_ms)).await
+    }
+
+    pub async fn announce_fingerprints(&self, own: &Fingerprints) {
+        self.handle.with_chitchat(|chitchat| fingerprints::announce(chitchat.self_node_state(), own)).await;
+    }
+
+    /// Returns the configuration fingerprints of all processes that announce any, including dead ones.
+    pub async fn fingerprints(&self) -> Vec<(NodeRef, Fingerprints)> {
+        self.handle.with_chitchat(|chitchat| fingerprints::collect_all(chitchat, &self.cluster)).await
     }
 
     pub fn stop(&self) {

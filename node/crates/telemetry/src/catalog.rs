@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, of: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 58] = [
+pub(super) const CATALOG: [MetricInfo; 59] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -101,6 +101,11 @@ pub(super) const CATALOG: [MetricInfo; 58] = [
         "ringway_config_refused_total",
         "",
         "Changed configurations that were not applied because of a mistake",
+    ),
+    gauge(
+        "ringway_config_differs",
+        "part = routes, rules, keys",
+        "1 while nodes have differed in this part of their configuration for 5 s or longer",
     ),
     gauge("ringway_lease_held", "", "1 while this node holds its lease and may serve sessions, else 0"),
     gauge(

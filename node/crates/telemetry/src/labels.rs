@@ -16,6 +16,7 @@ labels! {
     WayLabels { way: &'static str }
     ForwardLabels { peer: String, outcome: &'static str }
     PeerLabels { peer: String }
+    PartLabels { part: &'static str }
     PhaseLabels { phase: &'static str }
     StateLabels { state: &'static str }
     WhyLabels { why: &'static str }

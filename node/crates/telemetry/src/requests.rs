@@ -3,6 +3,7 @@
 
 use super::labels::{RequestLabels, WayLabels};
 use super::metrics::Metrics;
+use super::recent_calls::RouteTotals;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use ringway_config::Route;
@@ -44,9 +45,18 @@ const HOPS: [&str; 2] = ["0", "1"];
 /// Cached handles of the per-request metrics.
 pub struct RequestCounters {
     metrics: Arc<Metrics>,
-    /// Each route's path and its answered requests by hops, in configuration order.
-    routes: Vec<(String, [Counter; 2])>,
+    /// In configuration order.
+    routes: Vec<RouteCounters>,
     seconds: [Histogram; 4],
+}
+
+struct RouteCounters {
+    path: String,
+    /// The answered requests by hops.
+    answered: [Counter; 2],
+    totals: Arc<RouteTotals>,
+    /// A plain HTTP route has no tool calls, so each request counts as a call.
+    is_plain: bool,
 }
 
 impl fmt::Debug for RequestCounters {
@@ -69,7 +79,12 @@ impl RequestCounters {
                 let labels = RequestLabels { route: route.path.clone(), outcome: ANSWERED, hops };
                 metrics.requests.get_or_create_owned(&labels)
             };
-            (route.path.clone(), HOPS.map(count))
+            RouteCounters {
+                path: route.path.clone(),
+                answered: HOPS.map(count),
+                totals: metrics.tool_calls.recent.totals(&route.path),
+                is_plain: !route.speaks_mcp(),
+            }
         };
         let seconds = ServedBy::ALL
             .map(|way| metrics.request_seconds.get_or_create_owned(&WayLabels { way: way.as_str() }));
@@ -88,10 +103,16 @@ impl RequestCounters {
     ) {
         let route = route.and_then(|at| self.routes.get(at));
         let hops = usize::from(was_forwarded);
+        if let Some(route) = route.filter(|route| route.is_plain) {
+            route.totals.count_call(took, outcome != ANSWERED);
+        }
         match route {
-            Some((_, answered)) if outcome == ANSWERED => drop(answered[hops].inc()),
+            Some(route) if outcome == ANSWERED => drop(route.answered[hops].inc()),
             Some(_) | None => {
-                let route = route.map(|(path, _)| path.clone()).unwrap_or_default();
+                if let Some(route) = route {
+                    route.totals.count_refusal();
+                }
+                let route = route.map(|route| route.path.clone()).unwrap_or_default();
                 let labels = RequestLabels { route, outcome, hops: HOPS[hops] };
                 self.metrics.requests.get_or_create(&labels).inc();
             }

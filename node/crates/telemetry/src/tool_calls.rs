@@ -3,6 +3,7 @@
 
 use super::histograms::{Histograms, coarse_histogram};
 use super::labels::{ToolCallLabels, ToolLabels};
+use super::recent_calls::{RecentCalls, RouteTotals};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -62,6 +63,7 @@ impl CallOutcome {
 }
 
 pub struct ToolCalls {
+    pub recent: RecentCalls,
     pub(super) calls: Family<ToolCallLabels, Counter>,
     pub(super) seconds: Histograms<ToolLabels>,
     /// The series of each tool, by route and tool name.
@@ -72,6 +74,7 @@ pub struct ToolCalls {
 struct ToolSeries {
     outcomes: [Counter; CallOutcome::ALL.len()],
     seconds: Histogram,
+    route_totals: Arc<RouteTotals>,
 }
 
 impl fmt::Debug for ToolCalls {
@@ -83,6 +86,7 @@ impl fmt::Debug for ToolCalls {
 impl Default for ToolCalls {
     fn default() -> Self {
         Self {
+            recent: RecentCalls::default(),
             calls: Family::default(),
             seconds: Family::new_with_constructor(coarse_histogram),
             known: RwLock::default(),
@@ -95,9 +99,12 @@ impl ToolCalls {
     pub fn count(&self, route: &str, tool: &str, outcome: CallOutcome, took: Duration) {
         let is_real =
             matches!(outcome, CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired);
+        let is_error =
+            matches!(outcome, CallOutcome::ToolError | CallOutcome::Error | CallOutcome::Unanswered);
         let count = |series: &ToolSeries| {
             series.outcomes[outcome as usize].inc();
             series.seconds.observe(took.as_secs_f64());
+            series.route_totals.count_call(took, is_error);
         };
         if self.with_series(route, tool, count) {
             return;
@@ -142,6 +149,7 @@ impl ToolCalls {
             let outcomes = CallOutcome::ALL.map(counter);
             Arc::new(ToolSeries {
                 outcomes,
+                route_totals: self.recent.totals(&route),
                 seconds: self.seconds.get_or_create_owned(&ToolLabels { route, tool }),
             })
         });

@@ -42,7 +42,7 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use pipe::{OpenPipeError, Pipe, PipeState};
 use proto::id::Principal;
-use proto::wire::{Reason, Refusal, ReplicaState, StateContent, StateId, StateRef};
+use proto::wire::{Reason, Refusal, ReplicaState, StateContent, StateId, StateRef, StderrLine};
 use ringway_config::{ChildCommand, Route, ServedRoutes, Upstream};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
@@ -253,6 +253,12 @@ impl Upstreams {
             listed.extend((!served.is_former(at)).then(|| (route.path.clone(), command.clone())));
         }
         self.spares.configure(&self.launcher, listed.into_iter());
+    }
+
+    /// Returns the last stderr lines of a route's children, oldest first.
+    pub fn recent_stderr(&self, route: &Route) -> Vec<StderrLine> {
+        let health = route.command().map(|command| self.launcher.children.health(&route.path, command));
+        health.map(|health| health.recent_stderr()).unwrap_or_default()
     }
 
     /// Returns a replica's state and last error. For a stdio server, these include how its children fare.

@@ -2,9 +2,10 @@
 //!
 //! Each child has a [`ChildMonitor`], which reports to its route's [`CommandHealth`].
 
+use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
 use crate::reachability::LastError;
-use proto::wire::StartFailure;
+use proto::wire::{StartFailure, StderrLine};
 use ringway_config::{ChildCommand, Launch};
 use ringway_mcp::Rpc;
 use ringway_runtime::MutexExt;
@@ -41,6 +42,7 @@ struct Status {
     last_error: Option<LastError>,
     /// The number of children that have neither responded nor ended.
     starting: usize,
+    stderr: RecentStderr,
 }
 
 impl Status {
@@ -53,6 +55,10 @@ impl CommandHealth {
     /// Returns whether the last start has failed, or a child has just crashed.
     pub(crate) fn is_failing(&self) -> bool {
         self.0.borrow().failure.is_some_and(|(at, cause)| cause.is_some() || at.elapsed() < CRASH_PERIOD)
+    }
+
+    pub(crate) fn recent_stderr(&self) -> Vec<StderrLine> {
+        self.0.borrow().stderr.lines()
     }
 
     pub(crate) fn last_error(&self) -> Option<LastError> {
@@ -173,6 +179,12 @@ impl ChildMonitor {
             tail.error_line = std::mem::take(&mut tail.last_line);
         }
         line.clone_into(&mut tail.last_line);
+    }
+
+    /// Adds a line to the route's recent stderr.
+    pub(super) fn publish_stderr(&self, child: &str, line: &str) {
+        let line = self.secrets.mask_all(line);
+        self.health.0.send_modify(|status| status.stderr.push(child, &line));
     }
 
     /// Records that the child has ended on its own. `status` is `None` if its warden was killed.

@@ -70,6 +70,7 @@ impl StderrLogger<'_> {
         let ChildLabel { route, session } = self.name;
         if self.limiter.try_acquire(Instant::now()) {
             self.report_dropped();
+            self.monitor.publish_stderr(session, line);
             let line = self.monitor.secrets.mask_referenced(line);
             tracing::info!(target: "ringway::child", route, session, "{line}");
         }
@@ -78,6 +79,7 @@ impl StderrLogger<'_> {
     fn report_dropped(&mut self) {
         let ChildLabel { route, session } = self.name;
         if let Some(dropped) = self.limiter.take_dropped() {
+            self.monitor.publish_stderr(session, &format!("[ringway dropped {dropped} lines]"));
             tracing::warn!(
                 target: "ringway::child", route, session, dropped,
                 "a child logs too much: lines were dropped"

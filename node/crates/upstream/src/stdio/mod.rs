@@ -30,6 +30,7 @@ pub mod lines;
 mod log;
 mod processes;
 mod rate_limit;
+mod recent_stderr;
 mod secrets;
 
 use super::pipe::Pipe;

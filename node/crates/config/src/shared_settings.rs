@@ -1,0 +1,162 @@
+//! The settings that all nodes of a cluster should share, in a canonical form for comparison.
+//!
+//! Settings that may differ by host are omitted: capacity, the locations of key and certificate files, the addresses of
+//! sidecars, and the values of references. Nodes of different versions compare this form, so a new setting may appear
+//! in it only if the setting does not have its default value.
+
+use crate::affinity::AffinityKey;
+use crate::route::Route;
+use crate::server_settings::{HeaderTemplate, HttpVersion};
+use crate::template::Segment;
+use crate::upstream::{ChildCommand, HttpServer, Upstream};
+use crate::url::{ServerAddress, UpstreamUrl};
+use proto::core::routing::OnLoss;
+use ringway_auth::settings::{Auth, Jwks, Jwt, ToolRule};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// May contain secrets that are written in the configuration itself, so only a digest may leave the node.
+pub struct SharedSettings {
+    pub routes: String,
+    pub rules: String,
+}
+
+impl SharedSettings {
+    pub fn new(routes: &[Arc<Route>]) -> Self {
+        let mut routes = routes.to_vec();
+        routes.sort_by(|one, other| one.path.cmp(&other.path));
+        let rules =
+            routes.iter().filter_map(|route| Some(json!([route.path, rules_json(route.tools.as_ref()?)])));
+        Self {
+            routes: routes.iter().map(|route| route_json(route, &routes)).collect::<Value>().to_string(),
+            rules: rules.collect::<Value>().to_string(),
+        }
+    }
+}
+
+fn rules_json(rules: &[ToolRule]) -> Value {
+    let rule_json = |rule: &ToolRule| {
+        json!({
+            "action": if rule.denies { "deny" } else { "allow" },
+            "callers": rule.callers.as_ref().map(sorted),
+            "calls_per_minute": rule.calls_per_minute,
+            "claims": rule.claims,
+            "scopes": sorted(&rule.scopes),
+            "tools": sorted(&rule.names),
+        })
+    };
+    rules.iter().map(rule_json).collect()
+}
+
+fn sorted(items: impl IntoIterator<Item = impl ToString>) -> BTreeSet<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}
+
+fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
+    let members = route
+        .members
+        .iter()
+        .map(|member| json!([member.route, member.prefix, sorted(&member.passed_headers)]));
+    // Stands in for the location of the key file.
+    let first_with_same_auth = all.iter().position(|other| other.auth == route.auth);
+    json!([
+        route.path,
+        route.speaks_mcp(),
+        route.key.as_ref().map(key_json),
+        sorted(route.upstreams.iter().map(upstream_json)),
+        members.collect::<Value>(),
+        route.listens_to_all,
+        route.on_loss == OnLoss::Reinitialize,
+        route.idle_timeout,
+        route.body_len_max,
+        route.trust_annotations,
+        route.audits_arguments,
+        route.auth.as_deref().map(auth_json),
+        first_with_same_auth,
+    ])
+}
+
+fn key_json(key: &AffinityKey) -> Value {
+    match key {
+        AffinityKey::Principal => json!(["principal"]),
+        AffinityKey::Header(name) => json!(["header", name.as_str()]),
+        AffinityKey::Cookie(name) => json!(["cookie", name]),
+        AffinityKey::Query(name) => json!(["query", name]),
+    }
+}
+
+fn auth_json(auth: &Auth) -> Value {
+    match auth {
+        Auth::Jwt(jwt) => json!(["jwt", jwt_json(jwt)]),
+        Auth::Header(name) => json!(["header", name.as_str()]),
+        Auth::ApiKeys(_, jwt) => json!(["api_keys", jwt.as_ref().map(jwt_json)]),
+    }
+}
+
+fn jwt_json(jwt: &Jwt) -> Value {
+    let Jwt { issuer, audiences, scopes, required_scopes, client, jwks, ca: _ } = jwt;
+    let client = client.as_ref().map(|client| json!([client.id, sorted(&client.redirects)]));
+    let url = match jwks {
+        Jwks::Url(url) => Some(url.to_string()),
+        Jwks::File(_) => None,
+    };
+    json!([issuer, sorted(audiences), sorted(scopes), sorted(required_scopes), client, url])
+}
+
+fn upstream_json(upstream: &Upstream) -> Value {
+    match upstream {
+        Upstream::Http(server) => json!(["http", server_json(server)]),
+        Upstream::HttpSse(server) => json!(["sse", server_json(server)]),
+        Upstream::Stdio(command) => json!(["stdio", command_json(command)]),
+        Upstream::Merged => json!(["merged"]),
+    }
+}
+
+fn server_json(HttpServer { url, settings }: &HttpServer) -> Value {
+    let headers = settings.headers.iter().map(|(name, value)| json!([name.as_str(), literal_parts(value)]));
+    json!([
+        (!url.sources.is_empty() || !is_sidecar(url)).then(|| url.to_string()),
+        sorted(headers),
+        [settings.passes_authorization, settings.requires_authorization],
+        [settings.ca.is_some(), settings.identity.is_some()],
+        [settings.http_version == HttpVersion::Http1, settings.http_version == HttpVersion::Http2],
+        settings.tls_name,
+        settings.health_check,
+    ])
+}
+
+fn is_sidecar(url: &UpstreamUrl) -> bool {
+    match url.server() {
+        ServerAddress::Unix(_) => true,
+        ServerAddress::Tcp { address, .. } => {
+            address.starts_with("localhost:")
+                || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+        }
+    }
+}
+
+fn literal_parts(HeaderTemplate(template): &HeaderTemplate) -> Value {
+    let parts = template.0.iter().map(|segment| match segment {
+        Segment::Text(text) => json!(text),
+        Segment::Reference(..) => Value::Null,
+    });
+    parts.collect()
+}
+
+fn command_json(command: &ChildCommand) -> Value {
+    let state = &command.state;
+    let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
+    json!([
+        command.program,
+        command.arguments,
+        command.env,
+        command.cwd,
+        command.is_sandboxed,
+        command.sleep_after,
+        [state.scope.is_some(), state.is_per_caller(), state.is_serial],
+        [state.len_max, state.lag, state.retention],
+        tools.map(|call| json!([call.tool, call.arguments])).collect::<Value>(),
+    ])
+}

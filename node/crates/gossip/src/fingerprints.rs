@@ -1,0 +1,30 @@
+//! Gossip about each node's configuration. Versions before 0.4.0 neither read nor announce these keys.
+
+use super::members;
+use chitchat::{Chitchat, NodeState};
+use proto::id::NodeRef;
+use ringway_config::ClusterName;
+use std::collections::BTreeMap;
+
+const PREFIX: &str = "fingerprint.";
+
+/// A digest of each part of a node's configuration, by the part's name.
+pub type Fingerprints = BTreeMap<String, String>;
+
+pub(super) fn announce(me: &mut NodeState, own: &Fingerprints) {
+    for (part, digest) in own {
+        me.set(format!("{PREFIX}{part}"), digest);
+    }
+}
+
+pub(super) fn collect_all(chitchat: &Chitchat, cluster: &ClusterName) -> Vec<(NodeRef, Fingerprints)> {
+    let all = chitchat.node_states().iter().filter_map(|(id, state)| {
+        let (member, _) = members::parse_member(cluster, id, state, false)?;
+        let parts = state
+            .key_values()
+            .filter_map(|(key, digest)| Some((key.strip_prefix(PREFIX)?.to_owned(), digest.to_owned())));
+        let parts: Fingerprints = parts.collect();
+        (!parts.is_empty()).then_some((member.node, parts))
+    });
+    all.collect()
+}

@@ -1,0 +1,131 @@
+//! Counts each route's calls of the last minute, for operators without Prometheus. A call costs one atomic addition;
+//! the last minute is the difference from an earlier sample of the totals.
+
+use proto::id::RouteId;
+use proto::wire::RouteCalls;
+use ringway_runtime::MutexExt;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLES_MAX: usize = 61;
+/// Four buckets for each power of two of microseconds, so a bucket's middle is within 12.5 % of its durations.
+const BUCKETS: usize = 4 * 32;
+
+#[derive(Debug, Default)]
+pub struct RecentCalls(Mutex<BTreeMap<RouteId, RouteHistory>>);
+
+#[derive(Debug)]
+struct RouteHistory {
+    totals: Arc<RouteTotals>,
+    /// Oldest first, and never empty.
+    samples: VecDeque<RouteCalls>,
+}
+
+/// A route's calls since the node started.
+#[derive(Debug)]
+pub(crate) struct RouteTotals {
+    durations: [AtomicU64; BUCKETS],
+    errors: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl RecentCalls {
+    pub fn last_minute(&self, route: RouteId) -> RouteCalls {
+        let routes = self.0.locked();
+        routes.get(&route).map(|history| history.totals.since(&history.samples[0])).unwrap_or_default()
+    }
+
+    /// Samples the totals. Never returns.
+    pub async fn run(&self) {
+        let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+        loop {
+            ticks.tick().await;
+            self.sample();
+        }
+    }
+
+    pub(crate) fn totals(&self, path: &str) -> Arc<RouteTotals> {
+        let new_history = || {
+            let durations = [const { AtomicU64::new(0) }; BUCKETS];
+            let totals = Arc::new(RouteTotals { durations, errors: 0.into(), refused: 0.into() });
+            RouteHistory { totals, samples: [RouteCalls::default()].into() }
+        };
+        self.0.locked().entry(RouteId::from_path(path)).or_insert_with(new_history).totals.clone()
+    }
+
+    fn sample(&self) {
+        for RouteHistory { totals, samples } in self.0.locked().values_mut() {
+            if samples.len() == SAMPLES_MAX {
+                samples.pop_front();
+            }
+            samples.push_back(totals.since(&RouteCalls::default()));
+        }
+    }
+}
+
+impl RouteTotals {
+    pub(crate) fn count_call(&self, took: Duration, is_error: bool) {
+        let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX).max(8);
+        let power = micros.ilog2();
+        let quarter = (micros >> (power - 2)) % 4;
+        self.durations[(4 * power + quarter) as usize].fetch_add(1, Relaxed);
+        if is_error {
+            self.errors.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(crate) fn count_refusal(&self) {
+        self.refused.fetch_add(1, Relaxed);
+    }
+
+    fn since(&self, earlier: &RouteCalls) -> RouteCalls {
+        let mut durations = BTreeMap::new();
+        for (bucket, total) in (0u32..).zip(&self.durations) {
+            let eighth = (1u32 << (bucket / 4)) / 8;
+            let middle_us = eighth * (9 + 2 * (bucket % 4));
+            let count = total.load(Relaxed) - earlier.durations.get(&middle_us).unwrap_or(&0);
+            if count > 0 {
+                durations.insert(middle_us, count);
+            }
+        }
+        RouteCalls {
+            durations,
+            errors: self.errors.load(Relaxed) - earlier.errors,
+            refused: self.refused.load(Relaxed) - earlier.refused,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_expire_after_a_minute() {
+        let recent = RecentCalls::default();
+        let counts = || {
+            let calls = recent.last_minute(RouteId::from_path("/a"));
+            [calls.count(), calls.errors, calls.refused]
+        };
+        recent.totals("/a").count_call(Duration::ZERO, true);
+        recent.totals("/a").count_refusal();
+        (0..60).for_each(|_| recent.sample());
+        recent.totals("/a").count_call(Duration::MAX, false);
+        assert_eq!(counts(), [2, 1, 1]);
+        recent.sample();
+        assert_eq!(counts(), [1, 0, 0]);
+    }
+
+    #[test]
+    fn durations_are_within_an_eighth() {
+        for micros in [8u32, 100, 1_023, 1_024, 15_000_000, 3_600_000_000] {
+            let totals = RecentCalls::default().totals("/a");
+            totals.count_call(Duration::from_micros(micros.into()), false);
+            let median = totals.since(&RouteCalls::default()).percentile_us(50).expect("one call");
+            assert!(median.abs_diff(micros) <= micros / 8, "{median} for {micros}");
+        }
+    }
+}
