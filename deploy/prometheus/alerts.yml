@@ -144,6 +144,14 @@ groups:
           summary: "{{ $labels.instance }} was declared dead repeatedly"
           description: "It stalled for more than 1.5 s each time: too little CPU, swapping, or packet loss. Its sessions move to other nodes."
 
+      - alert: RingwayNodesDiffer
+        expr: max by (cluster, job, part) (ringway_config_differs) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes differ in their {{ $labels.part }}"
+          description: "Clients get different answers from different nodes, and a revoked key may still work. ringway members names the nodes."
+
       - alert: RingwayOverloaded
         expr: avg_over_time(ringway_overloaded[5m]) > 0.5
         labels: { severity: warning }

@@ -285,3 +285,19 @@ tests:
             exp_annotations:
               summary: "a could not restore the latest state of a server"
               description: "Acknowledged writes may be missing. Check the node's log; ringway state import restores a backup."
+
+  - name: Keys stay different, while a rollout of routes ends
+    interval: 1m
+    input_series:
+      - { series: 'ringway_config_differs{job="ringway",instance="a",cluster="c",part="keys"}', values: "1x20" }
+      - { series: 'ringway_config_differs{job="ringway",instance="b",cluster="c",part="keys"}', values: "1x20" }
+      - { series: 'ringway_config_differs{job="ringway",instance="a",cluster="c",part="routes"}', values: "1x8 0x12" }
+    alert_rule_test:
+      - { eval_time: 8m, alertname: RingwayNodesDiffer, exp_alerts: [] }
+      - eval_time: 11m
+        alertname: RingwayNodesDiffer
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, cluster: c, part: keys }
+            exp_annotations:
+              summary: "Nodes differ in their keys"
+              description: "Clients get different answers from different nodes, and a revoked key may still work. ringway members names the nodes."

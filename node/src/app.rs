@@ -6,6 +6,7 @@ use crate::authenticator::Authenticator;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
+use crate::config_drift;
 use crate::dns::NameServer;
 use crate::drain_signal::DrainSignal;
 use crate::events::{Events, OutgoingEvent, upstream_watch};
@@ -187,6 +188,7 @@ impl Node {
             peers.clone(),
             metrics.clone(),
             events.clone(),
+            auth.names.clone(),
         ));
 
         let own_peer = me.peer.to_string();
@@ -311,8 +313,10 @@ impl Node {
             peers: peers.clone(),
             drain_signal: drain_signal.clone(),
         };
-        let clients = serve_clients(port, front);
+        let clients = serve_clients(port, front.clone());
         let admin = Admin {
+            comparison: start_observers(&front, &gossip, &mut tasks),
+            front,
             silence: SilenceWatch::start(gossip.clone()),
             gossip: gossip.clone(),
             restoration: Restoration::watch(sessions.backends.states()),
@@ -459,6 +463,23 @@ fn start_membership(
     tasks.spawn(with_priority(maintain_lease(runner.clone(), signs, control)));
     tasks.spawn(forgotten_machines::sync(gossip.clone(), cluster.clone(), runner.clone()));
     tasks.spawn(check_seeds(cluster.clone(), peers.clone(), seeds));
+}
+
+/// Starts sampling the routes' calls, and comparing the nodes' configurations.
+fn start_observers(
+    front: &Arc<ArcSwap<Front>>,
+    gossip: &Arc<Gossip>,
+    tasks: &mut Tasks,
+) -> watch::Receiver<config_drift::Comparison> {
+    let metrics = front.load().metrics.clone();
+    tasks.spawn(run_essential(
+        "the call sampler stopped",
+        async move { metrics.tool_calls.recent.run().await },
+    ));
+    let (publish, comparison) = watch::channel(Default::default());
+    let comparing = config_drift::run(front.clone(), gossip.clone(), publish);
+    tasks.spawn(run_essential("the configuration comparison stopped", comparing));
+    comparison
 }
 
 fn serve_clients(port: ClientPort, front: Arc<ArcSwap<Front>>) -> RunningListener {

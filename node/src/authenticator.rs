@@ -2,10 +2,11 @@
 
 use hyper::header::{HeaderName, HeaderValue};
 use ipnet::IpNet;
-use proto::id::{Principal, RouteId};
+use proto::id::{Fingerprint, Principal, RouteId};
 use proto::wire::Caller;
 use ringway_auth::api_keys::ApiKeys;
 use ringway_auth::caller::{CallerIdentity, Denied};
+use ringway_auth::caller_names::CallerNames;
 use ringway_auth::header::CallerHeader;
 use ringway_auth::jwt::TokenVerifier;
 use ringway_auth::metadata::TokenError;
@@ -31,6 +32,8 @@ pub(crate) struct Authenticator {
     /// Whether any route lends a client. Precomputed, because every request checks it.
     lends_clients: bool,
     trusted_proxies: Vec<IpNet>,
+    /// Survives reloads.
+    pub(crate) names: Arc<CallerNames>,
 }
 
 /// The caller of a request, with its identity if the route authenticates callers.
@@ -86,7 +89,8 @@ impl Authenticator {
         let caller_headers = of_routes.values().filter_map(header).collect();
         let lends = |proof: &AuthMethod| proof.tokens().is_some_and(|tokens| tokens.lent_client.is_some());
         let lends_clients = of_routes.values().any(lends);
-        Ok(Self { routes: of_routes, methods, caller_headers, lends_clients, trusted_proxies })
+        let names = before.map(|before| before.names.clone()).unwrap_or_default();
+        Ok(Self { routes: of_routes, methods, caller_headers, lends_clients, trusted_proxies, names })
     }
 
     /// Removes headers that only trusted proxies may set. Must be called before anything else reads the headers.
@@ -120,6 +124,7 @@ impl Authenticator {
                 (None, None) => return Err(Denied::BadCredentials("An API key is required")),
             },
         };
+        self.names.remember(known.principal, &known.identity.name);
         Ok(AuthenticatedCaller { caller: Caller::Known(known.principal), identity: Some(known.identity) })
     }
 
@@ -141,6 +146,28 @@ impl Authenticator {
             .ok()
             .filter(|known| known.caller == Caller::Known(principal))?
             .identity
+    }
+
+    pub(crate) fn api_keys(&self, route: &Route) -> Option<&ApiKeys> {
+        let AuthMethod::ApiKey(keys, _) = self.routes.get(&route.id)? else { return None };
+        Some(keys)
+    }
+
+    /// Identifies the API keys and issuer keys that a route has loaded from files.
+    pub(crate) fn key_fingerprints(&self, route: &Route) -> BTreeSet<Fingerprint> {
+        let tokens = self.routes.get(&route.id).and_then(AuthMethod::tokens);
+        let issuer_keys = tokens.into_iter().flat_map(|tokens| tokens.keys.file_fingerprints());
+        issuer_keys.chain(self.api_keys(route).map(ApiKeys::fingerprint)).collect()
+    }
+
+    /// Remembers the names of all API keys, including those that no request has used since this node started.
+    pub(crate) fn remember_key_names(&self) {
+        for (_, method) in &self.methods {
+            let AuthMethod::ApiKey(keys, _) = method else { continue };
+            for caller in keys.snapshot().values() {
+                self.names.remember(caller.principal, &caller.identity.name);
+            }
+        }
     }
 
     /// Removes and returns an `Authorization` header with an API key, which only this node may see.

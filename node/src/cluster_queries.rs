@@ -1,6 +1,8 @@
 //! Operator queries across all nodes: list sessions, end a session, and collect load and [`upstreams`]. Results name
 //! the nodes that did not respond.
 
+pub(crate) mod groups;
+mod service;
 pub(crate) mod upstreams;
 
 use crate::cluster::Cluster;
@@ -14,6 +16,7 @@ use proto::wire::{
     EndOutcome, EndSession, ForwardReport, History, HistoryLine, ListSessions, LoadReport, SessionReport,
     SessionRole, SessionsListed,
 };
+use ringway_auth::caller_names::CallerNames;
 use ringway_peer::Peers;
 use ringway_telemetry::{ForwardStatus, Metrics, session_history};
 use std::cmp::Reverse;
@@ -48,6 +51,7 @@ pub(crate) struct ClusterQueries {
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     events: Arc<Events>,
+    names: Arc<CallerNames>,
 }
 
 impl ClusterQueries {
@@ -57,8 +61,9 @@ impl ClusterQueries {
         peers: Arc<Peers>,
         metrics: Arc<Metrics>,
         events: Arc<Events>,
+        names: Arc<CallerNames>,
     ) -> Self {
-        Self { cluster, sessions, peers, metrics, events }
+        Self { cluster, sessions, peers, metrics, events, names }
     }
 
     /// Lists the sessions that this node owns.
@@ -373,11 +378,11 @@ mod tests {
     use super::*;
     use proto::id::{Incarnation, Principal, RouteId, Tag};
 
-    fn node(tag: u32) -> NodeRef {
+    pub(super) fn node(tag: u32) -> NodeRef {
         NodeRef { tag: Tag(tag), inc: Incarnation(1) }
     }
 
-    fn entry(nonce: u8, epoch: u32, whose: SessionRole) -> SessionReport {
+    pub(super) fn entry(nonce: u8, epoch: u32, whose: SessionRole) -> SessionReport {
         let route = RouteId(1);
         let principal = Principal::ANYONE;
         SessionReport {
@@ -391,6 +396,7 @@ mod tests {
             client: None,
             protocol: None,
             server: Default::default(),
+            members: Vec::new(),
         }
     }
 

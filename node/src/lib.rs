@@ -7,6 +7,7 @@ mod backends;
 mod cluster;
 mod cluster_queries;
 mod commands;
+mod config_drift;
 mod dns;
 mod drain_signal;
 mod events;

@@ -172,6 +172,8 @@ async fn no_secret_reaches_logs_traces_audit_or_admin() {
     }
     for command in [
         &["upstreams"][..],
+        &["routes"],
+        &["stderr", "/child"],
         &["sessions", "--scope", "cluster"],
         &["locate", &sessions[0][..22]],
         &["events", "--session", &sessions[0][..22]],

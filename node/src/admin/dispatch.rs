@@ -3,7 +3,7 @@
 use super::respond::{denied_response, error_response, json_response, text_response};
 use super::routes::Resource;
 use super::{Admin, drain, events, forget, health, history, lookup, members, page};
-use super::{retired, sessions, state, traffic, upstreams};
+use super::{callers, retired, service, sessions, state, stderr, traffic, upstreams};
 use hyper::{Method, StatusCode};
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -49,6 +49,8 @@ impl Admin {
             Resource::Traffic => json_response(StatusCode::OK, &traffic::traffic_json(self).await),
             Resource::Events => events::stream_events(&self.events, &self.listener_permits, &request.headers),
             Resource::Forget => forget::forget(self, request.body).await,
+            Resource::Routes => json_response(StatusCode::OK, &service::list_routes(self).await),
+            Resource::Stderr => stderr::recent_stderr(self, query).await,
             Resource::Upstreams => match upstreams::is_cluster_scope(query) {
                 Ok(is_for_all) => {
                     json_response(StatusCode::OK, &upstreams::list_upstreams(self, is_for_all).await)
@@ -61,10 +63,9 @@ impl Admin {
             Resource::Retired => retired::retire(self, request.body).await,
             Resource::States => {
                 let short_id = |nonce| self.cluster.seal().short_id(nonce);
-                json_response(
-                    StatusCode::OK,
-                    &state::list_states(self.sessions.backends.states(), short_id).await,
-                )
+                let mut list = state::list_states(self.sessions.backends.states(), short_id).await;
+                callers::add_names(self, &mut list["states"]).await;
+                json_response(StatusCode::OK, &list)
             }
             Resource::State => {
                 state::handle(&self.sessions.backends, method, (rest, query), request.body).await

@@ -3,6 +3,7 @@
 use super::query::has_flag;
 use super::{Admin, zones};
 use crate::cluster::{Cluster, Topology};
+use crate::config_drift::Comparison;
 use proto::core::protocol::POINTS_PER_NODE;
 use proto::core::view::{Member, Phase};
 use ringway_state::handover::count_unconfirmed;
@@ -12,6 +13,7 @@ use std::sync::atomic::Ordering;
 pub(super) async fn members_json(admin: &Admin) -> Value {
     let departed = admin.gossip.departed().await;
     let reachability = admin.gossip.reachability().await;
+    let comparison = admin.comparison.borrow().clone();
     let cluster = &admin.cluster;
     let world = cluster.topology();
     let is_parked = |member: &Member| {
@@ -45,6 +47,7 @@ pub(super) async fn members_json(admin: &Admin) -> Value {
             "sessions": session_count(cluster, &world, at),
             "version": member.version,
             "wire": member.wire,
+            "differs": comparison.differing_parts(&member.name),
             // The transport from this node to the member.
             "transport": (!is_self).then(|| admin.peers.transport(member.peer)),
             "self": is_self,
@@ -60,9 +63,23 @@ pub(super) async fn members_json(admin: &Admin) -> Value {
         // The highest wire version that all members support.
         "wire": world.view.wire(),
         "cluster": admin.peers.cluster_name().as_str(),
+        "differences": differences_json(&comparison),
         "seeds": seeds_json(cluster),
         "zone_loss": zones::zone_loss_json(&world.view, exposed, |member| !is_parked(member) && !is_silent(member)),
     })
+}
+
+fn differences_json(comparison: &Comparison) -> Value {
+    let differences = comparison.lasting().map(|difference| {
+        json!({
+            "part": difference.part,
+            "groups": difference.groups,
+            "age_s": difference.age.as_secs(),
+            "why": difference.to_string(),
+            "remedy": difference.remedy(),
+        })
+    });
+    differences.collect()
 }
 
 /// Returns how many sessions the member at index `at` of the view owns. Other nodes' counts come from gossip.

@@ -1,6 +1,7 @@
 //! The admin endpoint: JSON over HTTP for operators, on its own address (docs/operations.md). [`routes`] lists the
 //! resources, [`guard`] controls access, and the other modules each serve one resource.
 
+mod callers;
 mod dispatch;
 mod drain;
 mod events;
@@ -15,9 +16,11 @@ mod query;
 mod respond;
 pub(crate) mod retired;
 mod routes;
+mod service;
 pub(crate) mod sessions;
 mod silence;
 mod state;
+mod stderr;
 mod traffic;
 pub(crate) mod upstreams;
 mod zones;
@@ -28,10 +31,13 @@ pub(crate) use silence::SilenceWatch;
 
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
+use crate::config_drift::Comparison;
 use crate::drain_signal::DrainSignal;
 use crate::events::Events;
+use crate::front::Front;
 use crate::membership::retired_upstreams::RetiredUpstreams;
 use crate::sessions::Sessions;
+use arc_swap::ArcSwap;
 use ringway_gossip::Gossip;
 use ringway_peer::Peers;
 use ringway_state::restoration::Restoration;
@@ -47,6 +53,8 @@ pub(crate) struct Admin {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) gossip: Arc<Gossip>,
+    pub(crate) front: Arc<ArcSwap<Front>>,
+    pub(crate) comparison: watch::Receiver<Comparison>,
     pub(crate) silence: SilenceWatch,
     pub(crate) queries: Arc<ClusterQueries>,
     /// Requests a drain with the given timeout.

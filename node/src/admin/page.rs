@@ -36,10 +36,14 @@ const FILES: &[(&str, &str, &str)] = &[
     file!(JAVASCRIPT, "main.js"),
     file!(JAVASCRIPT, "members.js"),
     file!(JAVASCRIPT, "ring.js"),
+    file!(JAVASCRIPT, "routes.js"),
     file!(JAVASCRIPT, "sessions.js"),
     file!(JAVASCRIPT, "source.js"),
+    file!(JAVASCRIPT, "states.js"),
+    file!(JAVASCRIPT, "stderr.js"),
     file!(JAVASCRIPT, "stream.js"),
     file!(JAVASCRIPT, "upstreams.js"),
+    file!(JAVASCRIPT, "views.js"),
     file!(JAVASCRIPT, "words.js"),
 ];
 

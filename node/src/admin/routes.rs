@@ -21,6 +21,8 @@ pub(super) enum Resource {
     Drain,
     /// Declares a node permanently gone.
     Forget,
+    Routes,
+    Stderr,
     Upstreams,
     /// The upstreams that operators have taken out of service.
     Retired,
@@ -31,7 +33,7 @@ pub(super) enum Resource {
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 16] = [
+    pub(super) const ALL: [Self; 18] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -43,6 +45,8 @@ impl Resource {
         Self::Events,
         Self::Drain,
         Self::Forget,
+        Self::Routes,
+        Self::Stderr,
         Self::Upstreams,
         Self::Retired,
         Self::States,
@@ -64,6 +68,8 @@ impl Resource {
             Self::Events => "/v1/events",
             Self::Drain => "/v1/drain",
             Self::Forget => "/v1/forget",
+            Self::Routes => "/v1/routes",
+            Self::Stderr => "/v1/stderr",
             Self::Upstreams => "/v1/upstreams",
             Self::Retired => "/v1/retired",
             Self::States => "/v1/state",
@@ -82,6 +88,8 @@ impl Resource {
             | Self::Sessions
             | Self::Traffic
             | Self::Events
+            | Self::Routes
+            | Self::Stderr
             | Self::Upstreams
             | Self::States
             | Self::Metrics => &[Method::GET],

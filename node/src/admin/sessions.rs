@@ -1,20 +1,24 @@
 //! `GET /v1/sessions` lists sessions, `DELETE /v1/sessions/ID` ends one.
 
 use super::Admin;
-use super::lookup;
 use super::respond::{error_response, json_response};
+use super::{callers, lookup};
 use crate::cluster::seconds_since_epoch;
+use crate::cluster_queries::groups::{SessionGroup, group_sessions};
 use crate::cluster_queries::{PAGE_LEN_MAX, SessionPage};
 use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
 use proto::core::ring::Position;
 use proto::core::view::Phase;
-use proto::id::{NodeRef, Nonce, short_id};
+use proto::id::{NodeRef, Nonce, Principal, short_id};
 use proto::wire::{EndOutcome, SessionReport};
 use ringway_http::response::Response;
+use ringway_state::caller_state_id;
 use serde_json::{Value, json};
 
 const LIMIT_DEFAULT: usize = 100;
+/// Only a merged session names its members, so grouping has to fetch all sessions: at this limit, about 1 MB.
+const GROUPED_SESSIONS_MAX: u64 = 5_000;
 
 /// Query parameters of the session list.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,12 +28,19 @@ pub(crate) struct ListQuery {
     /// The first nonce to list; `None` past the end.
     from: Option<Nonce>,
     full: bool,
+    /// Whether members follow their merged session, without counting towards `limit`.
+    grouped: bool,
 }
 
-/// Parses `scope=node|cluster&limit=&after=&full=1`.
+/// Parses `scope=node|cluster&limit=&after=&full=1&group=1`.
 pub(crate) fn list_query(query: &str) -> Result<ListQuery, String> {
-    let mut list_query =
-        ListQuery { cluster_wide: false, limit: LIMIT_DEFAULT, from: Some(Nonce([0; 12])), full: false };
+    let mut list_query = ListQuery {
+        cluster_wide: false,
+        limit: LIMIT_DEFAULT,
+        from: Some(Nonce([0; 12])),
+        full: false,
+        grouped: false,
+    };
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
         match (&*key, &*value) {
             ("scope", "node") => list_query.cluster_wide = false,
@@ -47,7 +58,9 @@ pub(crate) fn list_query(query: &str) -> Result<ListQuery, String> {
             }
             ("full", full @ ("0" | "1")) => list_query.full = full == "1",
             ("full", _) => return Err("full must be 0 or 1".to_owned()),
-            _ => return Err(format!("unknown key {key:?}; known are scope, limit, after and full")),
+            ("group", group @ ("0" | "1")) => list_query.grouped = group == "1",
+            ("group", _) => return Err("group must be 0 or 1".to_owned()),
+            _ => return Err(format!("unknown key {key:?}; known are scope, limit, after, full and group")),
         }
     }
     Ok(list_query)
@@ -57,19 +70,54 @@ pub(super) async fn list_sessions(admin: &Admin, list_query: &ListQuery) -> Valu
     let Some(from) = list_query.from else {
         return json!({ "sessions": [], "next": null, "unreachable": [] });
     };
-    let SessionPage { sessions, more, unreachable } = match list_query.cluster_wide {
-        true => admin.queries.query_sessions(from, list_query.limit).await,
-        false => admin.queries.own_sessions(from, list_query.limit),
+    let ListQuery { cluster_wide, limit, full, grouped, .. } = *list_query;
+    let (first, count) =
+        if grouped && groups_across_pages(admin) { (Nonce([0; 12]), usize::MAX) } else { (from, limit) };
+    let SessionPage { sessions, more, unreachable } = match cluster_wide {
+        true => admin.queries.query_sessions(first, count).await,
+        false => admin.queries.own_sessions(first, count),
     };
-    let last = sessions.last().map(|(_, seen)| seen.nonce);
-    let next = last.filter(|_| more).map(|nonce| BASE64URL_NOPAD.encode(&nonce.0));
-    let rows = sessions.iter().map(|(owner, seen)| session_json(admin, *owner, seen, list_query.full));
-    json!({ "sessions": rows.collect::<Vec<_>>(), "next": next, "unreachable": unreachable })
+    let last_fetched = sessions.last().map(|(_, session)| session.nonce);
+    let mut groups = match grouped {
+        true => group_sessions(sessions),
+        false => sessions.into_iter().map(|head| SessionGroup { head, members: Vec::new() }).collect(),
+    };
+    groups.retain(|group| group.head.1.nonce >= from);
+    let next = match groups.len() > limit {
+        true => Some(groups[limit - 1].head.1.nonce),
+        false => last_fetched.filter(|_| more),
+    };
+    let mut rows = groups.iter().take(limit).flat_map(|group| group_rows(admin, group, full)).collect();
+    callers::add_names(admin, &mut rows).await;
+    let next = next.map(|nonce| BASE64URL_NOPAD.encode(&nonce.0));
+    json!({ "sessions": rows, "next": next, "unreachable": unreachable })
+}
+
+/// Returns whether there may be merged sessions, and few enough sessions to fetch all of them for each page.
+fn groups_across_pages(admin: &Admin) -> bool {
+    let topology = admin.cluster.topology();
+    let live = topology.view.members().iter().enumerate().filter(|(_, member)| member.phase != Phase::Dead);
+    let sessions: u64 = live.map(|(index, _)| u64::from(topology.session_count(index))).sum();
+    sessions <= GROUPED_SESSIONS_MAX
+        && admin.sessions.backends.served_routes().iter().any(|route| route.is_merged())
+}
+
+fn group_rows(admin: &Admin, group: &SessionGroup, full: bool) -> Vec<Value> {
+    let mut rows = vec![session_json(admin, group.head.0, &group.head.1, full)];
+    for (owner, member) in &group.members {
+        let mut row = session_json(admin, *owner, member, full);
+        row["member_of"] = rows[0]["id"].clone();
+        rows.push(row);
+    }
+    rows
 }
 
 fn session_json(admin: &Admin, owner: NodeRef, seen: &SessionReport, full: bool) -> Value {
     // The id that the client holds, or an equivalent one if the secret has been rotated since.
     let sealed = admin.cluster.seal().seal(seen.nonce, &seen.birth).unwrap_or_default();
+    let caller = Some(seen.birth.principal).filter(|caller| *caller != Principal::ANYONE);
+    let route = admin.sessions.backends.route(seen.birth.route).filter(|route| route.has_caller_state());
+    let caller_state = route.zip(caller).map(|(route, caller)| caller_state_id(&route.path, caller));
     json!({
         "id": if full { &sealed } else { short_id(&sealed) },
         "route": admin.sessions.backends.route_path(seen.birth.route),
@@ -80,6 +128,8 @@ fn session_json(admin: &Admin, owner: NodeRef, seen: &SessionReport, full: bool)
         "idle_s": seen.idle_s,
         "streams": seen.streams,
         "client": seen.client,
+        "caller": caller.map(|caller| caller.to_string()),
+        "caller_state": caller_state.map(|id| id.to_string()),
         "protocol": seen.protocol,
         "asleep": seen.server.is_asleep,
         "saved": seen.server.saved.map(|(len, at_s)| {
@@ -148,6 +198,7 @@ mod tests {
             ("after=%20", "after"),
             ("after=AAAA", "after"),
             ("full=yes", "full"),
+            ("group=yes", "group"),
             ("page=2", "page"),
         ] {
             let told = list_query(bad).expect_err(bad);

@@ -1,8 +1,10 @@
 //! Lists this node's replicas for operators.
 
 use super::routes::Backends;
+use proto::id::RouteId;
 use proto::wire::{
-    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, UpstreamsListed,
+    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, StderrLine,
+    UpstreamsListed,
 };
 use ringway_config::Route;
 use ringway_runtime::is_unprintable;
@@ -26,6 +28,10 @@ impl Backends {
             }
         }
         all.into_values().collect()
+    }
+
+    pub(crate) fn recent_stderr(&self, route: RouteId) -> Vec<StderrLine> {
+        self.route(route).map(|route| self.upstreams.recent_stderr(&route)).unwrap_or_default()
     }
 
     /// Returns as many replicas as fit into one response.

@@ -89,6 +89,9 @@ impl PeerRequests {
             FrameKind::AskHistory => {
                 writer.write_message(&session_history(frame.read::<GetHistory>()?.nonce)).await
             }
+            FrameKind::GetRouteCalls => writer.write_message(&self.queries.local_calls(frame.read()?)).await,
+            FrameKind::GetStderr => writer.write_message(&self.queries.local_stderr(frame.read()?)).await,
+            FrameKind::GetCallerNames => writer.write_message(&self.queries.local_names(frame.read()?)).await,
             FrameKind::Hello
             | FrameKind::HelloAck
             | FrameKind::Gossip
@@ -109,6 +112,9 @@ impl PeerRequests {
             | FrameKind::CallTaken
             | FrameKind::CallCountsStored
             | FrameKind::History
+            | FrameKind::RouteCallsListed
+            | FrameKind::StderrListed
+            | FrameKind::CallerNamesListed
             | FrameKind::FetchFolder
             | FrameKind::FolderFetched
             | FrameKind::StateStream

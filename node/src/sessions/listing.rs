@@ -127,6 +127,11 @@ impl SessionDirectory {
                 is_asleep: activity.is_asleep,
                 saved: saved_state_size(self.backends.states(), record),
             },
+            members: record
+                .members()
+                .iter()
+                .filter_map(|member| Nonce::from_session_id(member.id.as_ref()?))
+                .collect(),
         }
     }
 }

@@ -14,8 +14,8 @@ const TRAFFIC_FIELDS: [(&str, &str); 6] = [
     ("leased", "/leased"),
 ];
 const MEMBER_FIELDS: [&str; 4] = ["phase", "zone", "listen", "version"];
-const SESSION_FIELDS: [&str; 10] =
-    ["id", "owner", "state", "epoch", "age_s", "idle_s", "streams", "route", "client", "protocol"];
+const SESSION_FIELDS: [&str; 11] =
+    ["id", "caller", "owner", "state", "epoch", "age_s", "idle_s", "streams", "route", "client", "protocol"];
 /// Ages keep growing, so they can only be compared with the response that the page rendered.
 const AGES: [&str; 2] = ["age_s", "idle_s"];
 const FORWARD_FIELDS: [&str; 4] = ["answered", "refused", "not_here", "unsent"];
@@ -30,7 +30,7 @@ pub(super) async fn api_data(cluster: &Cluster, name: &str) -> anyhow::Result<Va
         "ring": cluster.admin_json(name, "/v1/ring?arcs=1").await?,
         "traffic": cluster.admin_json(name, "/v1/traffic").await?,
         "upstreams": cluster.admin_json(name, "/v1/upstreams").await?,
-        "sessions": cluster.admin_json(name, "/v1/sessions?scope=cluster&limit=25").await?,
+        "sessions": cluster.admin_json(name, "/v1/sessions?scope=cluster&group=1&limit=25").await?,
         "lookup": null,
     }))
 }
@@ -51,6 +51,7 @@ fn check_all(page: &Value, api_data: &Value, with_ages: bool) -> anyhow::Result<
     compared += check_forwards(page, api_data)?;
     compared += check_upstreams(page, api_data)?;
     compared += check_sessions(page, api_data, with_ages)?;
+    compared += check_service(page)?;
     compared += check_lookup(page, api_data)?;
     ensure!(page["others"] == 0, "{} figures are on the page that nobody compares", page["others"]);
     let mut drawn: Vec<&str> = list(&page["arcs"]).iter().filter_map(Value::as_str).collect();
@@ -151,13 +152,41 @@ fn check_sessions(page: &Value, api_data: &Value, with_ages: bool) -> anyhow::Re
     let mut compared = 0;
     for (row, session) in shown.iter().zip(expected) {
         let what = session["id"].as_str().context("a session without an id")?;
-        let saved = ("saved", &session["saved"]["bytes"]);
+        let saved = (
+            "saved",
+            if session["caller_state"].is_null() {
+                &session["saved"]["bytes"]
+            } else {
+                &session["caller_state"]
+            },
+        );
         if with_ages {
             let all = SESSION_FIELDS.iter().map(|key| (*key, &session[*key])).chain([saved]);
             compared += check_row(what, row, &all.collect::<Vec<_>>())?;
         } else {
             for key in SESSION_FIELDS.iter().filter(|key| !AGES.contains(key)) {
                 check_value(what, key, &row[*key], &session[*key])?;
+                compared += 1;
+            }
+        }
+    }
+    Ok(compared)
+}
+
+/// Rates and ages change with time, so these tables are only compared with the responses that the page rendered.
+fn check_service(page: &Value) -> anyhow::Result<usize> {
+    let mut compared = 0;
+    for (table, keys) in [
+        ("routes", ["path", "calls", "errors", "refused", "p50_ms", "p99_ms"]),
+        ("states", ["id", "route", "session", "bytes", "saved_s_ago", "owner"]),
+    ] {
+        let (shown, expected) = (list(&page[table]), list(&page["last"][table][table]));
+        ensure!(shown.len() == expected.len(), "{} {table}, the JSON has {}", shown.len(), expected.len());
+        for item in expected {
+            let row = shown.iter().find(|row| row[keys[0]]["value"] == item[keys[0]]);
+            let row = row.with_context(|| format!("no row for {item}"))?;
+            for key in keys {
+                check_value(table, key, &row[key], item.get(key).unwrap_or(&item["last_minute"][key]))?;
                 compared += 1;
             }
         }
@@ -207,7 +236,9 @@ fn check_value(what: &str, key: &str, figure: &Value, expected: &Value) -> anyho
     let read = text.replace(',', "");
     let is_read = match expected {
         Value::Number(number) if PLAIN.contains(&key) => read == number.to_string(),
-        Value::String(string) => text.contains(string.as_str()) || matches!(key, "successors" | "phase"),
+        Value::String(string) => {
+            text.contains(string.as_str()) || matches!(key, "successors" | "phase" | "caller" | "saved")
+        }
         Value::Number(number) if key == "share" => {
             let percent = number.as_f64().unwrap_or_default() * 100.0;
             let read: f64 = read.trim_end_matches(" %").parse().unwrap_or(f64::NAN);

@@ -2,6 +2,7 @@
 
 mod figures;
 mod pictures;
+mod service;
 
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use super::prepare::{HttpSetup, counting_cluster};
 /// The page polls every 2 s, or every 8 s during an outage, and a request may take 8 s. The rest is margin for a busy
 /// machine.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(40);
+
+const CLUSTER_LINK: &str = "#views [href='#cluster']";
+const SERVICE_LINK: &str = "#views [href='#service']";
 
 /// A client name that would run a script if the page rendered it as HTML.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>";
@@ -36,7 +40,7 @@ async fn open_active_sessions(cluster: &Cluster, count: usize) -> (Vec<Session>,
     (sessions, streams)
 }
 
-/// Waits until the page matches the current admin API responses of the node `name`.
+/// Waits until the page matches the current admin API responses of the node `name`. The service view must be open.
 async fn wait_until_current(browser: &mut Browser, cluster: &Cluster, name: &str) -> Value {
     wait_for("the page shows what the admin JSON says", PAGE_TIMEOUT, async || {
         let answers = figures::api_data(cluster, name).await?;
@@ -62,6 +66,14 @@ async fn assert_no_page_errors(browser: &mut Browser) {
     assert_eq!(browser.page_errors().await.unwrap(), Vec::<String>::new());
 }
 
+async fn assert_fits_and_is_accessible(browser: &mut Browser, viewport: Viewport) {
+    let width = browser.evaluate("document.documentElement.scrollWidth - innerWidth").await.unwrap();
+    assert!(width.as_i64().is_some_and(|over| over <= 0), "{viewport:?}: {width} too wide");
+    let (broken, passed) = browser.check_accessibility().await.unwrap();
+    assert!(broken.is_empty(), "{viewport:?}: {broken:#?}");
+    assert!(passed > 20, "{passed} rules: axe did not look");
+}
+
 fn events_of<'a>(page: &'a Value, kind: &str) -> Vec<&'a str> {
     let events = page["events"].as_array().unwrap().iter();
     events.filter(|event| event["kind"] == kind).filter_map(|event| event["of"].as_str()).collect()
@@ -73,7 +85,7 @@ async fn shows_nodes_sessions_and_forwards_from_api() {
     let _cpu = Cost::Core.reserve().await;
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
-    browser.open(&cluster.node("b").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("b").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     let (sessions, streams) = open_active_sessions(&cluster, 6).await;
     let page = wait_until_current(&mut browser, &cluster, "b").await;
     assert_eq!(page["members"].as_object().unwrap().len(), 3);
@@ -102,7 +114,7 @@ async fn shows_node_death_and_rejoin() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let (sessions, streams) = open_active_sessions(&cluster, 8).await;
-    browser.open(&cluster.node("b").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("b").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     let before = wait_until_current(&mut browser, &cluster, "b").await;
     assert!(owners(&before).contains(&"a".to_owned()), "nothing is a's: {:?}", owners(&before));
     drop(streams);
@@ -163,7 +175,7 @@ async fn matches_api_during_repeated_node_restarts() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(4, 2).await;
     let (sessions, _streams) = open_active_sessions(&cluster, 6).await;
-    browser.open(&cluster.node("d").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("d").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     // Wait for the first response: an empty page would count as a mismatch.
     wait_until_current(&mut browser, &cluster, "d").await;
     let mut call = cluster.urls().len() as u64;
@@ -194,9 +206,10 @@ async fn keyboard_lookup_marks_session_on_ring() {
     let routes = [Route::merge(&[("/notes", "")]), Route::upstream(&server.url).at("/notes")];
     let cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let session = Session::open(&cluster.url("c")).await.unwrap();
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
-    // Tab order: the skip link, one button per node, then the lookup field.
+    browser.click(CLUSTER_LINK).await.unwrap();
+    // Tab order: the views, one button per node, then the lookup field.
     let mut steps = 0;
     while browser.evaluate("document.activeElement.id").await.unwrap() != "look" {
         browser.press("Tab").await.unwrap();
@@ -233,6 +246,7 @@ async fn keyboard_lookup_marks_session_on_ring() {
     let found = cluster.admin_json("a", "/v1/ring/lookup?key=job%2F1%20%26%20more").await.unwrap();
     wait_for_text(&mut browser, "#why", found["why"].as_str().unwrap()).await;
     // The session list shows shortened ids, which are enough for a lookup.
+    browser.click(SERVICE_LINK).await.unwrap();
     browser.click("#sessions button").await.unwrap();
     wait_for_text(&mut browser, "#why", why).await;
     assert_no_page_errors(&mut browser).await;
@@ -248,7 +262,7 @@ async fn paginates_session_list() {
     for _ in 0..30 {
         Session::open(&url).await.unwrap();
     }
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     let first = wait_until_current(&mut browser, &cluster, "a").await;
     browser.click("#sessions-next").await.unwrap();
     wait_for_text(&mut browser, "#sessions-page", "page 2").await;
@@ -272,7 +286,7 @@ async fn reports_unreachable_node_and_recovers() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let admin = cluster.node("a").admin.to_string();
-    browser.open(&cluster.node("a").admin_url("/"), Viewport::DESKTOP).await.unwrap();
+    browser.open(&cluster.node("a").admin_url("/#service"), Viewport::DESKTOP).await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
     cluster.kill("a").await.unwrap();
     let said = wait_for_text(&mut browser, "#silence", "This node has not answered since ").await;
@@ -281,6 +295,7 @@ async fn reports_unreachable_node_and_recovers() {
     cluster.settled().await.unwrap();
     wait_until_current(&mut browser, &cluster, "a").await;
     assert_eq!(browser.text("#silence").await.unwrap(), None, "it is not said any more");
+    browser.click(CLUSTER_LINK).await.unwrap();
     wait_for("the events go on", PAGE_TIMEOUT, async || {
         let text = browser.text("#events-state").await?;
         anyhow::ensure!(text.as_deref() == Some(""), "{text:?}");
@@ -351,11 +366,7 @@ async fn is_responsive_and_accessible_in_both_themes() {
         browser.fill("#look", &sessions[0].id).await.unwrap();
         browser.press("Enter").await.unwrap();
         wait_for_text(&mut browser, "#why", ".").await;
-        let width = browser.evaluate("document.documentElement.scrollWidth - innerWidth").await.unwrap();
-        assert!(width.as_i64().is_some_and(|over| over <= 0), "{viewport:?}: {width} too wide");
-        let (broken, passed) = browser.check_accessibility().await.unwrap();
-        assert!(broken.is_empty(), "{viewport:?}: {broken:#?}");
-        assert!(passed > 20, "{passed} rules: axe did not look");
+        assert_fits_and_is_accessible(&mut browser, viewport).await;
         let ground = browser.evaluate("getComputedStyle(document.body).backgroundColor").await.unwrap();
         assert_eq!(ground == "rgb(14, 17, 22)", viewport.dark, "{viewport:?}: {ground}");
     }

@@ -5,7 +5,7 @@ use cluster_tests::real::browser::{Browser, Viewport};
 use cluster_tests::real::{Session, places, wait_for};
 
 use super::super::prepare::{HttpSetup, counting_cluster};
-use super::{PAGE_TIMEOUT, wait_for_text, wait_until_current};
+use super::{CLUSTER_LINK, PAGE_TIMEOUT, wait_for_text, wait_until_current};
 
 const CLIENTS: [&str; 6] =
     ["claude-code", "cursor-vscode", "Visual Studio Code", "librechat", "mcp-inspector", "goose"];
@@ -48,8 +48,9 @@ async fn regenerate_screenshots() {
     let desk = Viewport { height: 900, ..Viewport::DESKTOP };
     let phone = Viewport { height: 1400, scale: 1, ..Viewport::PHONE };
     for (name, viewport) in [("light", desk), ("dark", Viewport { dark: true, ..desk }), ("phone", phone)] {
-        browser.open(&cluster.node("a").admin_url("/"), viewport).await.unwrap();
+        browser.open(&cluster.node("a").admin_url("/#service"), viewport).await.unwrap();
         wait_until_current(&mut browser, &cluster, "a").await;
+        browser.click(CLUSTER_LINK).await.unwrap();
         browser.fill("#look", &of_c[0].id).await.unwrap();
         browser.press("Enter").await.unwrap();
         wait_for_text(&mut browser, "#why", "c").await;

@@ -112,7 +112,7 @@ fn other_fields(event: &Value, except: &[&str]) -> String {
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339 in UTC.
-fn format_time(ms: u64) -> String {
+pub(super) fn format_time(ms: u64) -> String {
     let at = std::time::UNIX_EPOCH + Duration::from_millis(ms);
     let date = httpdate::HttpDate::from(at).to_string();
     // `Sun, 06 Nov 1994 08:49:37 GMT`: RFC 9110 fixes the length.

@@ -33,7 +33,7 @@ pub(super) fn print_members(args: &AdminArgs) -> Result<(), CliError> {
         format_cell(&response["view"]),
         format_cell(&response["wire"])
     ));
-    for note in zone_notes(&response) {
+    for note in zone_notes(&response).into_iter().chain(difference_notes(&response)) {
         table::print_line(&note);
     }
     for problem in response["seeds"].as_array().into_iter().flatten().map(|seed| &seed["problem"]) {
@@ -79,6 +79,26 @@ fn zone_notes(response: &Value) -> Vec<String> {
         .filter(|line| !line.is_null())
         .map(|line| format!("zones: {}", format_cell(line)))
         .collect()
+}
+
+/// Returns a line for each part of the configuration in which nodes differ, and one for nodes that can't be compared.
+fn difference_notes(response: &Value) -> Vec<String> {
+    let Some(differences) = response["differences"].as_array() else { return Vec::new() };
+    let mut notes = Vec::new();
+    for difference in differences {
+        let [why, remedy] = ["why", "remedy"].map(|key| format_cell(&difference[key]));
+        notes.push(format!("{why} for {}: {remedy}", table::duration_cell(&difference["age_s"])));
+    }
+    let members = || response["members"].as_array().into_iter().flatten();
+    let own_version = members().find(|member| member["self"] == true).map(|member| &member["version"]);
+    let is_too_old = |member: &&Value| {
+        member["differs"].is_null() && member["phase"] != "dead" && Some(&member["version"]) != own_version
+    };
+    let names: Vec<_> = members().filter(is_too_old).map(|member| format_cell(&member["name"])).collect();
+    if !names.is_empty() {
+        notes.push(format!("routes, rules and keys are not compared with {}", names.join(", ")));
+    }
+    notes
 }
 
 pub(super) fn print_ring(args: &AdminArgs) -> Result<(), CliError> {
@@ -144,6 +164,16 @@ pub(super) fn end_session(args: &AdminArgs, id: &str) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Fails if some nodes did not contribute to a list.
+pub(super) fn check_complete(response: &Value) -> Result<(), CliError> {
+    let silent: Vec<_> = response["unreachable"].as_array().into_iter().flatten().map(format_cell).collect();
+    if !silent.is_empty() {
+        let silent = silent.join(", ");
+        return Err(anyhow::anyhow!("the list is incomplete: these nodes did not answer: {silent}").into());
+    }
+    Ok(())
+}
+
 pub(super) fn print_json(value: &Value) -> Result<(), CliError> {
     table::print_line(&value.to_string());
     Ok(())
@@ -165,6 +195,17 @@ mod tests {
         let last: Vec<_> = member_rows(&response).into_iter().map(|row| row[8].clone()).collect();
         assert_eq!(last, ["ZONE", "-", "east"]);
         assert_eq!(zone_notes(&response), ["zones: no", "zones: add one"]);
+    }
+
+    #[test]
+    fn older_nodes_are_named_as_not_compared() {
+        let members = json!([
+            { "name": "a", "version": "0.4.0", "differs": [], "self": true },
+            { "name": "b", "version": "0.3.0" },
+            { "name": "c", "version": "0.3.0", "phase": "dead" },
+        ]);
+        let notes = difference_notes(&json!({ "members": members, "differences": [] }));
+        assert_eq!(notes, ["routes, rules and keys are not compared with b"]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
     let mut unreachable = BTreeSet::new();
     let mut next = args.after.clone();
     loop {
-        let page = admin.get(&list_path(args, next.as_deref()))?;
+        let page = fetch_page(&admin, args, next.as_deref())?;
         sessions.extend(page["sessions"].as_array().into_iter().flatten().cloned());
         unreachable.extend(page["unreachable"].as_array().into_iter().flatten().map(format_cell));
         next = page["next"].as_str().map(str::to_owned);
@@ -50,6 +50,18 @@ pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
         .into());
     }
     Ok(())
+}
+
+fn fetch_page(admin: &AdminClient, args: &SessionsArgs, after: Option<&str>) -> Result<Value, CliError> {
+    let path = list_path(args, after);
+    if args.admin.json {
+        return admin.get(&path);
+    }
+    match admin.get(&format!("{path}&group=1")) {
+        // Nodes before 0.4.0 can't group.
+        Err(CliError::Running(error)) if error.to_string().contains("unknown key") => admin.get(&path),
+        page => page,
+    }
 }
 
 fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {
@@ -84,8 +96,9 @@ fn print_table(sessions: &[Value]) {
         ["ID", "ROUTE", "OWNER", "STATE", "AGE", "IDLE", "STREAMS", "EPOCH", "CLIENT", "PROTOCOL", "SAVED"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
     rows.extend(sessions.iter().map(|row| {
+        let indent = if row["member_of"].is_null() { "" } else { "  " };
         vec![
-            format_cell(&row["id"]),
+            format!("{indent}{}", format_cell(&row["id"])),
             format_cell(&row["route"]),
             format_cell(&row["owner"]),
             if row["asleep"] == true { "asleep".to_owned() } else { format_cell(&row["state"]) },
@@ -95,8 +108,14 @@ fn print_table(sessions: &[Value]) {
             format_cell(&row["epoch"]),
             format_cell(&row["client"]),
             format_cell(&row["protocol"]),
-            saved_cell(&row["saved"]),
+            if row["caller_state"].is_null() { saved_cell(&row["saved"]) } else { "per caller".to_owned() },
         ]
     }));
+    if sessions.iter().any(|session| !session["caller"].is_null()) {
+        rows[0].push("CALLER".to_owned());
+        for (row, session) in rows[1..].iter_mut().zip(sessions) {
+            row.push(table::caller_cell(session));
+        }
+    }
     table::print(&rows);
 }

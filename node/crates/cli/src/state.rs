@@ -121,7 +121,7 @@ fn print_table(response: &Value) {
             format_cell(&state["id"]),
             format_cell(&state["route"]),
             if state["session"].is_null() {
-                format!("caller {:.8}", format_cell(&state["caller"]))
+                format!("caller {}", table::caller_cell(state))
             } else {
                 format_cell(&state["session"])
             },

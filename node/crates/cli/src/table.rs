@@ -13,6 +13,14 @@ pub(super) fn format_cell(value: &Value) -> String {
     }
 }
 
+/// Formats the caller of a session or state: the name, or else the start of the caller's hash.
+pub(super) fn caller_cell(row: &Value) -> String {
+    match &row["caller_name"] {
+        name if name.is_null() => format!("{:.8}", format_cell(&row["caller"])),
+        name => format_cell(name),
+    }
+}
+
 /// Formats a number of seconds in its two largest units.
 pub(super) fn duration_cell(seconds: &Value) -> String {
     let Some(seconds) = seconds.as_u64() else { return "-".to_owned() };

@@ -2,7 +2,7 @@
 
 use super::admin::AdminClient;
 use super::args::UpstreamsArgs;
-use super::query::print_json;
+use super::query::{check_complete, print_json};
 use super::runtime::CliError;
 use super::table::{self, duration_cell, format_cell};
 use serde_json::Value;
@@ -17,12 +17,7 @@ pub(super) fn run(args: &UpstreamsArgs) -> Result<(), CliError> {
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
     rows.extend(response["upstreams"].as_array().into_iter().flatten().map(upstream_row));
     table::print(&rows);
-    let silent: Vec<_> = response["unreachable"].as_array().into_iter().flatten().map(format_cell).collect();
-    if !silent.is_empty() {
-        let silent = silent.join(", ");
-        return Err(anyhow::anyhow!("the list is incomplete: these nodes did not answer: {silent}").into());
-    }
-    Ok(())
+    check_complete(&response)
 }
 
 fn upstream_row(upstream: &Value) -> Vec<String> {

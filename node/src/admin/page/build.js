@@ -64,6 +64,12 @@ export function head(element, columns) {
   element.append(make('tr', {}, ...cells));
 }
 
+/** Makes an empty row for `columns`, whose first cell is the row's heading. */
+export function emptyRow(columns) {
+  const cells = columns.slice(1).map(([, kind]) => make('td', { class: kind ?? '' }));
+  return make('tr', {}, make('th', { scope: 'row', class: 'mono' }), ...cells);
+}
+
 function dress(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   element.append(...children);

@@ -10,10 +10,18 @@ export function showHealth(into, { members, traffic, upstreams }) {
   if (!members) return;
   const [words, kind] = sentence(members.members, traffic, members.waits_for ?? []);
   const [servers, kindOfServers] = troubleOfServers(upstreams) ?? ['', 'good'];
-  say(into.health, servers + words + upgrade(members.members));
-  into.health.className = ['bad', 'warn'].find((one) => one === kind || one === kindOfServers) ?? 'good';
+  const differences = members.differences ?? [];
+  const differing = differences.length > 0 ? `Nodes differ in their ${list(differences.map(({ part }) => part))}. ` : '';
+  say(into.health, servers + differing + words + upgrade(members.members));
+  into.health.className = ['bad', 'warn'].find((one) => one === kind || one === kindOfServers) ?? (differing ? 'warn' : 'good');
+  showDifferences(into.differences, differences);
   showZones(into.zones, members.zone_loss);
   showTotals(into.totals, members.members, traffic);
+}
+
+function showDifferences(lines, differences) {
+  lines.hidden = differences.length === 0;
+  say(lines, differences.map(({ why, remedy }) => `The ${why}: ${remedy}.`).join('\n'));
 }
 
 function showZones(line, loss) {

@@ -11,14 +11,18 @@ import { showHealth } from './health.js';
 import { listenToLookups, lookupPath, showFound, showRefusal } from './lookup.js';
 import { showMembers } from './members.js';
 import { drawRing } from './ring.js';
+import { showRoutes } from './routes.js';
 import { sessionsPath, showSessions, turnPages } from './sessions.js';
 import { Source } from './source.js';
+import { showStates } from './states.js';
+import { showStderr, showStderrRoutes, stderrPath } from './stderr.js';
 import { Stream } from './stream.js';
 import { showUpstreams } from './upstreams.js';
+import { currentView, listenToViews, openView } from './views.js';
 import { time } from './words.js';
 
 const at = (id) => document.getElementById(id);
-const last = { members: null, ring: null, traffic: null, upstreams: null, sessions: null, lookup: null };
+const last = { members: null, ring: null, traffic: null, upstreams: null, sessions: null, lookup: null, routes: null, states: null, stderr: null };
 window.ringway = { last };
 
 /** The node that is highlighted on the ring, or null. */
@@ -27,6 +31,9 @@ let picked = null;
 let silentSince = null;
 /** The same for each resource. */
 const staleSince = {};
+
+// Listing the states makes every node report all its copies.
+const STATES_PAUSE_MS = 8_000;
 
 const sources = {
   members: new Source({ path: () => '/v1/members', show: showAll('members'), told: toldOfNode }),
@@ -38,17 +45,25 @@ const sources = {
   }),
   traffic: new Source({ path: () => '/v1/traffic', show: showAll('traffic'), told: toldOf('traffic') }),
   upstreams: new Source({ path: () => '/v1/upstreams', show: showAll('upstreams'), told: toldOf('upstreams') }),
-  sessions: new Source({ path: sessionsPath, show: showAll('sessions'), told: toldOf('sessions') }),
+  sessions: serviceSource('sessions', sessionsPath),
+  routes: serviceSource('routes', () => '/v1/routes'),
+  states: serviceSource('states', () => '/v1/state', STATES_PAUSE_MS),
+  stderr: serviceSource('stderr', stderrPath),
   lookup: new Source({ path: lookupPath, show: showAll('lookup'), told: toldOfLookup }),
 };
 
 const events = new Stream({ path: '/v1/events', heard, told: toldOfEvents });
 
+/** A resource that is polled only while the service view is open. */
+function serviceSource(name, path, pauseMs) {
+  return new Source({ path: () => (currentView() === 'service' ? path() : null), show: showAll(name), told: toldOf(name), pauseMs });
+}
+
 function showAll(name) {
   return (json) => {
     last[name] = json;
     const members = { head: at('members-head'), body: at('members') };
-    const health = { health: at('health'), zones: at('zones'), totals: at('totals') };
+    const health = { health: at('health'), differences: at('differences'), zones: at('zones'), totals: at('totals') };
     switch (name) {
       case 'members':
         json.members.forEach((member) => colour(member.name));
@@ -77,12 +92,30 @@ function showAll(name) {
       case 'sessions':
         showSessions(sessionsParts(), json, lookUp);
         break;
+      case 'routes':
+        showRoutes(tableParts(name), json);
+        showStderrRoutes(stderrParts(), json, () => sources.stderr.now());
+        break;
+      case 'states':
+        showStates(tableParts(name), json);
+        break;
+      case 'stderr':
+        showStderr(stderrParts(), json);
+        break;
       case 'lookup':
         showFound(at('found'), json);
         drawRing(at('ring'), { found: json });
         break;
     }
   };
+}
+
+function tableParts(name) {
+  return { head: at(`${name}-head`), body: at(name), note: at(`${name}-note`) };
+}
+
+function stderrParts() {
+  return { card: at('stderr-card'), routes: at('stderr-routes'), lines: at('stderr'), none: at('stderr-none') };
 }
 
 function sessionsParts() {
@@ -94,6 +127,8 @@ function sessionsParts() {
 
 /** Looks up the session that was clicked in the table. */
 function lookUp(id) {
+  openView('cluster');
+  at('look').focus();
   at('look').value = id;
   at('look-form').elements.kind.value = 'session';
   at('look-form').requestSubmit();
@@ -193,6 +228,7 @@ at('token-form').addEventListener('submit', (event) => {
   at('token').value = '';
   begin();
 });
+listenToViews(everythingNow);
 listenToLookups(at('look-form'), () => sources.lookup.now());
 turnPages(sessionsParts(), () => sources.sessions.now());
 document.addEventListener('visibilitychange', () => {

@@ -1,8 +1,8 @@
 // The table of nodes: phase and addresses from gossip, each node's own counters, and its share of the ring.
 
-import { figure, head, keyed, make } from './build.js';
+import { figure, head, keyed, make, say } from './build.js';
 import { swatch } from './colours.js';
-import { count, percent } from './words.js';
+import { count, list, percent } from './words.js';
 
 const COLUMNS = [
   ['Node'], ['Phase'], ['Zone', 'zone'], ['Share', 'number'], ['Live', 'number'], ['Idle', 'number'], ['Streams', 'number'],
@@ -31,14 +31,15 @@ function row(member, pick) {
   const button = make('button', { type: 'button', class: 'name', 'aria-pressed': 'false' }, swatch(member.name), member.name);
   button.addEventListener('click', () => pick(member.name));
   const cells = COLUMNS.slice(1).map(([, kind]) => make('td', { class: kind ?? '' }));
-  const name = make('th', { scope: 'row' }, button, make('span', { class: 'self' }, 'this node'));
+  const name = make('th', { scope: 'row' }, button, make('span', { class: 'self' }, 'this node'), make('small', { class: 'differs' }));
   return make('tr', { 'data-node': member.name }, name, ...cells);
 }
 
 function fill(made, member, share, own, pressed) {
   const [name, phase, zone, part, live, idle, streams, children, requests, lease, listen, version] = made.cells;
   name.firstChild.setAttribute('aria-pressed', String(pressed));
-  name.lastChild.hidden = !member.self;
+  name.querySelector('.self').hidden = !member.self;
+  say(name.querySelector('.differs'), member.differs?.length > 0 ? `${list(member.differs)} differ` : '');
   const shown = shownPhase(member);
   phase.className = `phase ${shown}`;
   figure(phase, 'phase', member.phase, `${SIGNS[shown] ?? '?'} ${shown}`);

@@ -1,25 +1,27 @@
 // The table of the cluster's sessions, in pages. Each page names the beginning of the next one; the earlier ones are
 // remembered here.
 
-import { figure, head, keyed, make } from './build.js';
+import { figure, head, keyed, make, say } from './build.js';
 import { swatch } from './colours.js';
-import { count, duration, size } from './words.js';
+import { callerOf, count, duration, plural, size } from './words.js';
 
 const LIMIT = 25;
 
 const COLUMNS = [
-  ['Session'], ['Owner'], ['State'], ['Epoch', 'number'], ['Age', 'number'], ['Idle for', 'number'],
-  ['Streams', 'number'], ['Saved', 'number'], ['Route'], ['Client'], ['Protocol', 'spare'],
+  ['Session'], ['Caller', 'cut'], ['Route'], ['Owner'], ['State'], ['Epoch', 'number'], ['Age', 'number'], ['Idle for', 'number'],
+  ['Streams', 'number'], ['Saved', 'number'], ['Client'], ['Protocol', 'spare'],
 ];
 
 /** The `after` values of the pages up to the current one; null for the first. */
 let begins = [null];
 let next = null;
+/** The ids of the merged sessions whose members are shown. */
+const expanded = new Set();
 
 export function sessionsPath() {
   const after = begins.at(-1);
   const place = after === null ? '' : `&after=${encodeURIComponent(after)}`;
-  return `/v1/sessions?scope=cluster&limit=${LIMIT}${place}`;
+  return `/v1/sessions?scope=cluster&group=1&limit=${LIMIT}${place}`;
 }
 
 /** Calls `turned()` when another page is chosen. */
@@ -38,6 +40,7 @@ export function showSessions(into, json, lookUp) {
   next = json.next ?? null;
   head(into.head, COLUMNS);
   keyed(into.body, json.sessions, (session) => session.id, (session) => row(session, lookUp), fill);
+  foldMembers(into.body);
   into.none.hidden = json.sessions.length > 0;
   const page = begins.length;
   into.page.textContent = `page ${page}`;
@@ -56,11 +59,34 @@ function row(session, lookUp) {
   const button = make('button', { type: 'button', class: 'name mono', title: 'look it up', 'data-figure': 'id', 'data-value': session.id }, session.id);
   button.addEventListener('click', () => lookUp(session.id));
   const cells = COLUMNS.slice(1).map(([, kind]) => make('td', { class: kind ?? '' }));
-  return make('tr', { 'data-session': session.id }, make('th', { scope: 'row' }, button), ...cells);
+  const fold = make('button', { type: 'button', class: 'fold' });
+  fold.addEventListener('click', () => {
+    if (!expanded.delete(session.id)) expanded.add(session.id);
+    foldMembers(fold.closest('tbody'));
+  });
+  return make('tr', { 'data-session': session.id }, make('th', { scope: 'row' }, button, fold), ...cells);
+}
+
+/** Shows or hides the member rows under each merged session. */
+function foldMembers(body) {
+  const rows = [...body.rows];
+  for (const made of rows) {
+    const { session, memberOf } = made.dataset;
+    const members = rows.filter((other) => other.dataset.memberOf === session).length;
+    const fold = made.querySelector('.fold');
+    made.hidden = memberOf !== '' && !expanded.has(memberOf);
+    fold.hidden = members === 0;
+    fold.setAttribute('aria-expanded', String(expanded.has(session)));
+    say(fold, `${expanded.has(session) ? '▾' : '▸'} ${plural(members, 'member')}`);
+  }
 }
 
 function fill(made, session) {
-  const [, owner, state, epoch, age, idle, streams, saved, route, client, protocol] = made.cells;
+  const [, caller, route, owner, state, epoch, age, idle, streams, saved, client, protocol] = made.cells;
+  made.dataset.memberOf = session.member_of ?? '';
+  made.classList.toggle('member', Boolean(session.member_of));
+  figure(caller, 'caller', session.caller, callerOf(session));
+  caller.title = callerOf(session) ?? '';
   if (owner.dataset.value !== String(session.owner)) {
     figure(owner, 'owner', session.owner);
     if (session.owner !== null) owner.prepend(swatch(session.owner));
@@ -73,6 +99,10 @@ function fill(made, session) {
   figure(streams, 'streams', session.streams, count(session.streams ?? 0));
   figure(saved, 'saved', session.saved?.bytes ?? null, session.saved && size(session.saved.bytes));
   saved.title = session.saved ? `the state of its server, changed ${duration(session.saved.age_s)} ago` : '';
+  if (session.caller_state) {
+    figure(saved, 'saved', session.caller_state, 'per caller');
+    saved.title = `saved state ${session.caller_state}`;
+  }
   figure(route, 'route', session.route);
   route.className = 'mono';
   figure(client, 'client', session.client);

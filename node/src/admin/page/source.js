@@ -19,8 +19,8 @@ export class Source {
    * `path()` gives the path, or null while there is nothing to request; `show(json)` draws the answer;
    * `told(outcome, error)` is called after each attempt with 'answered', 'silent', 'refused' or 'token'.
    */
-  constructor({ path, show, told }) {
-    Object.assign(this, { path, show, told });
+  constructor({ path, show, told, pauseMs = PAUSE_MS }) {
+    Object.assign(this, { path, show, told, pauseMs });
   }
 
   /** Polls now, or again right after the request in progress. */
@@ -64,7 +64,7 @@ export class Source {
     if (this.#again && outcome === 'answered') {
       this.#wait(BURST_MS);
     } else {
-      this.#wait(Math.min(PAUSE_MS * 2 ** Math.max(0, this.#failures - 1), PAUSE_MS_MAX));
+      this.#wait(Math.min(this.pauseMs * 2 ** Math.max(0, this.#failures - 1), PAUSE_MS_MAX));
     }
   }
 

@@ -1,6 +1,6 @@
 // The table of the servers behind the nodes, and what the verdict on the cluster says of them.
 
-import { figure, head, keyed, make, say } from './build.js';
+import { emptyRow, figure, head, keyed, say } from './build.js';
 import { count, duration, list, plural } from './words.js';
 
 const COLUMNS = [
@@ -15,13 +15,8 @@ const NAMED_MAX = 3;
 export function showUpstreams(into, { upstreams }) {
   head(into.head, COLUMNS);
   const key = ({ route, upstream, address }) => JSON.stringify([route, upstream, address]);
-  keyed(into.body, upstreams, key, row, fill);
+  keyed(into.body, upstreams, key, () => emptyRow(COLUMNS), fill);
   into.none.hidden = upstreams.length > 0;
-}
-
-function row() {
-  const cells = COLUMNS.slice(1).map(([, kind]) => make('td', { class: kind ?? '' }));
-  return make('tr', {}, make('th', { scope: 'row', class: 'mono' }), ...cells);
 }
 
 function fill(made, seen) {

@@ -33,6 +33,15 @@ export function duration(seconds) {
   return `${Math.floor(whole / 86_400)} d ${Math.floor((whole % 86_400) / 3_600)} h`;
 }
 
+export function latency(ms) {
+  return ms < 1_000 ? `${ms.toFixed(ms < 10 ? 1 : 0)} ms` : `${(ms / 1_000).toFixed(1)} s`;
+}
+
+/** The caller of a session or state: the name, or else the start of the caller's hash. */
+export function callerOf(row) {
+  return row.caller_name ?? row.caller?.slice(0, 8);
+}
+
 export function size(bytes) {
   if (bytes < 1_024) return `${bytes} B`;
   return bytes < 1_048_576 ? `${Math.floor(bytes / 1_024)} KiB` : `${Math.floor(bytes / 1_048_576)} MiB`;

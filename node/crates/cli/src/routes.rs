@@ -1,0 +1,55 @@
+//! `ringway routes`: lists the routes with their auth, rules and recent calls.
+
+use super::admin::AdminClient;
+use super::args::AdminArgs;
+use super::query::{check_complete, print_json};
+use super::runtime::CliError;
+use super::table::{self, format_cell};
+use serde_json::Value;
+
+pub(super) fn run(args: &AdminArgs) -> Result<(), CliError> {
+    let response = AdminClient::new(args)?.get("/v1/routes")?;
+    if args.json {
+        return print_json(&response);
+    }
+    let routes = response["routes"].as_array().into_iter().flatten();
+    let headings = ["ROUTE", "KIND", "CALLS/MIN", "ERRORS", "REFUSED", "P50", "P99", "AUTH"];
+    let mut rows = vec![headings.map(str::to_owned).to_vec()];
+    rows.extend(routes.clone().map(route_row));
+    table::print(&rows);
+    routes.for_each(print_details);
+    check_complete(&response)
+}
+
+fn route_row(route: &Value) -> Vec<String> {
+    let calls = &route["last_minute"];
+    let mut row = vec![format_cell(&route["path"]), format_cell(&route["kind"])];
+    row.extend(["calls", "errors", "refused"].map(|key| format_cell(&calls[key])));
+    row.extend(["p50_ms", "p99_ms"].map(|key| latency_cell(&calls[key])));
+    row.push(if route["auth"].is_null() { "none".to_owned() } else { format_cell(&route["auth"]) });
+    row
+}
+
+fn latency_cell(milliseconds: &Value) -> String {
+    match milliseconds.as_f64() {
+        None => "-".to_owned(),
+        Some(ms @ ..10.0) => format!("{ms:.1}ms"),
+        Some(ms @ ..1_000.0) => format!("{ms:.0}ms"),
+        Some(ms) => format!("{:.1}s", ms / 1e3),
+    }
+}
+
+fn print_details(route: &Value) {
+    let path = format_cell(&route["path"]);
+    let members: Vec<_> = route["members"].as_array().into_iter().flatten().map(format_cell).collect();
+    if !members.is_empty() {
+        table::print_line(&format!("\n{path} merges {}", members.join(", ")));
+    }
+    if let Some(rules) = route["rules"].as_array() {
+        table::print_line(&format!("\n{path} has tool rules:"));
+        for rule in rules {
+            table::print_line(&format!("  {}", format_cell(rule)));
+        }
+        table::print_line("  otherwise deny");
+    }
+}

@@ -1,0 +1,91 @@
+//! Collects the routes' calls, the servers' stderr and the callers' names from all nodes.
+
+use super::ClusterQueries;
+use proto::id::{NodeName, Principal, RouteId};
+use proto::wire::{
+    CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed, StderrLine,
+    StderrListed,
+};
+use ringway_peer::Peers;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A list has already waited for a hung node once, and is useful without the names.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl ClusterQueries {
+    pub(crate) fn local_calls(&self, GetRouteCalls { routes }: GetRouteCalls) -> RouteCallsListed {
+        let recent = &self.metrics.tool_calls.recent;
+        RouteCallsListed { routes: routes.into_iter().map(|route| recent.last_minute(route)).collect() }
+    }
+
+    pub(crate) fn local_stderr(&self, GetStderr { route }: GetStderr) -> StderrListed {
+        StderrListed { lines: self.sessions.backends.recent_stderr(route) }
+    }
+
+    pub(crate) fn local_names(&self, GetCallerNames { callers }: GetCallerNames) -> CallerNamesListed {
+        CallerNamesListed { names: self.names.find(&callers) }
+    }
+
+    /// Returns the last minute's calls of each of `routes`, and the nodes that did not respond.
+    pub(crate) async fn query_calls(&self, routes: Vec<RouteId>) -> (Vec<RouteCalls>, BTreeSet<NodeName>) {
+        let fetch = |peers: Arc<Peers>, node, address| {
+            let routes = routes.clone();
+            async move {
+                let mut calls = Vec::new();
+                for chunk in routes.chunks(GetRouteCalls::ROUTES_MAX) {
+                    let query = GetRouteCalls { routes: chunk.to_vec() };
+                    calls.extend(peers.route_calls(node, address, &query).await?.routes);
+                }
+                Some(calls)
+            }
+        };
+        let (nodes, unreachable) = self.query_peers(fetch).await;
+        let mut totals = self.local_calls(GetRouteCalls { routes }).routes;
+        for (_, calls) in nodes {
+            totals.iter_mut().zip(&calls).for_each(|(total, calls)| total.merge(calls));
+        }
+        (totals, unreachable)
+    }
+
+    /// Returns a route's recent stderr, oldest first, and the nodes that did not respond.
+    pub(crate) async fn query_stderr(
+        &self,
+        route: RouteId,
+    ) -> (Vec<(NodeName, StderrLine)>, BTreeSet<NodeName>) {
+        let query = GetStderr { route };
+        let fetch =
+            move |peers: Arc<Peers>, node, address| async move { peers.stderr(node, address, &query).await };
+        let (mut nodes, unreachable) = self.query_peers(fetch).await;
+        nodes.push((self.cluster.name().clone(), self.local_stderr(query)));
+        let mut lines = Vec::new();
+        for (name, listed) in nodes {
+            lines.extend(listed.lines.into_iter().map(|line| (name.clone(), line)));
+        }
+        lines.sort_by_key(|(name, line)| (line.at_ms, name.clone()));
+        (lines, unreachable)
+    }
+
+    /// Returns the names of those callers that some node knows. Only the entry nodes of a caller's requests see its token.
+    pub(crate) async fn query_names(&self, callers: &[Principal]) -> HashMap<Principal, String> {
+        let mut names: HashMap<_, _> = self.names.find(callers).into_iter().collect();
+        let is_missing = |caller: &Principal| !names.contains_key(caller);
+        let missing: HashSet<_> = callers.iter().copied().filter(is_missing).collect();
+        let deadline = tokio::time::Instant::now() + NAMES_TIMEOUT;
+        for chunk in Vec::from_iter(missing).chunks(GetCallerNames::CALLERS_MAX) {
+            let fetch = |peers: Arc<Peers>, node, address| {
+                let query = GetCallerNames { callers: chunk.to_vec() };
+                async move {
+                    tokio::time::timeout_at(deadline, peers.caller_names(node, address, &query)).await.ok()?
+                }
+            };
+            let (nodes, _) = self.query_peers(fetch).await;
+            for (caller, name) in nodes.into_iter().flat_map(|(_, listed)| listed.names) {
+                self.names.remember(caller, &name);
+                names.insert(caller, name);
+            }
+        }
+        names
+    }
+}

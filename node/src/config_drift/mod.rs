@@ -1,0 +1,71 @@
+//! Detects nodes whose routes, rules or keys differ. Each node gossips a [`fingerprint`] of each part, and makes its own
+//! [`comparison`].
+
+mod comparison;
+mod fingerprint;
+
+pub(crate) use comparison::Comparison;
+
+use crate::front::Front;
+use arc_swap::ArcSwap;
+use fingerprint::PARTS;
+use proto::core::view::{Phase, View};
+use proto::id::NodeName;
+use ringway_gossip::{Fingerprints, Gossip};
+use ringway_telemetry::{Metrics, PartLabels};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+const COMPARE_EVERY: Duration = Duration::from_secs(1);
+
+/// Announces this node's fingerprints and publishes each comparison. Never returns.
+pub(crate) async fn run(
+    front: Arc<ArcSwap<Front>>,
+    gossip: Arc<Gossip>,
+    published: watch::Sender<Comparison>,
+) {
+    let mut routes = front.load().routes.clone();
+    let mut own = fingerprint::of_settings(routes.configured());
+    loop {
+        let current = front.load_full();
+        if !Arc::ptr_eq(&routes, &current.routes) {
+            routes = current.routes.clone();
+            own = fingerprint::of_settings(routes.configured());
+        }
+        // Key files change without a reload.
+        own.extend(fingerprint::of_keys(routes.configured(), &current.auth));
+        gossip.announce_fingerprints(&own).await;
+
+        let nodes = member_fingerprints(&gossip, &current.cluster.topology().view).await;
+        published.send_modify(|comparison| {
+            let next = comparison.next(&nodes, Instant::now());
+            report(comparison, &next, &current.metrics);
+            *comparison = next;
+        });
+        tokio::time::sleep(COMPARE_EVERY).await;
+    }
+}
+
+async fn member_fingerprints(gossip: &Gossip, view: &View) -> BTreeMap<NodeName, Fingerprints> {
+    let announced = gossip.fingerprints().await.into_iter();
+    let of_members = announced.filter_map(|(node, fingerprints)| {
+        let member = view.get(node).filter(|member| member.phase != Phase::Dead)?;
+        Some((member.name.clone(), fingerprints))
+    });
+    of_members.collect()
+}
+
+fn report(before: &Comparison, now: &Comparison, metrics: &Metrics) {
+    for part in PARTS {
+        let [before, now] =
+            [before, now].map(|comparison| comparison.lasting().find(|difference| difference.part == part));
+        metrics.config_differs.get_or_create(&PartLabels { part }).set(now.is_some().into());
+        match (before, now) {
+            (None, Some(difference)) => tracing::warn!(part, "{difference}: {}", difference.remedy()),
+            (Some(_), None) => tracing::info!(part, "all nodes have the same {part} again"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+    }
+}
