@@ -63,6 +63,7 @@ mod sandbox;
 mod saved_state;
 mod sdk_clients;
 mod server_itself;
+mod service;
 mod sessions;
 mod sessions_listing;
 mod slow_clients;

@@ -14,9 +14,11 @@ mod import;
 mod process;
 mod query;
 mod retire;
+mod routes;
 mod runtime;
 mod sessions;
 mod state;
+mod stderr;
 mod table;
 mod upstreams;
 
@@ -128,6 +130,15 @@ enum Command {
         #[command(flatten)]
         admin: AdminArgs,
     },
+    /// List the routes, with their auth, tool rules, and the last minute's calls, errors and latency
+    Routes(AdminArgs),
+    /// Show the recent stderr of a route's stdio servers on all nodes
+    Stderr {
+        /// The route's path, such as /mcp
+        route: String,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
     /// List the upstream servers, with their state, sessions and last error
     Upstreams(UpstreamsArgs),
     /// Take a server out of service on all nodes: it gets no new sessions, and its existing ones move to other servers
@@ -203,6 +214,8 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Events { session: None, admin } => events::run(&admin),
         Command::Events { session: Some(id), admin } => events::print_history(&admin, &id),
         Command::Forget { name, yes, admin } => forget::run(&admin, &name, yes),
+        Command::Routes(args) => routes::run(&args),
+        Command::Stderr { route, admin } => stderr::run(&admin, &route),
         Command::Upstreams(args) => upstreams::run(&args),
         Command::Retire(args) => retire::run(&args),
         Command::State(args) => state::run(args),
