@@ -74,7 +74,7 @@ impl Call {
             Err(Unresolved::Unknown) => {
                 Err(self.error(INVALID_PARAMS, &format!("Unknown {noun}: {name:.128}")))
             }
-            Err(Unresolved::ListUnknown(seat)) => Err(self.list_unknown(seat, kind.field())),
+            Err(Unresolved::ListUnknown(seat, others)) => Err(self.list_unknown(seat, &others, noun, &name)),
             Err(Unresolved::Ambiguous(members)) => {
                 let message = format!("Ambiguous {noun}: {name:.128} exists at {}", members.join(" and "));
                 Err(self.error(INVALID_PARAMS, &message))
@@ -134,9 +134,12 @@ impl Call {
         Err(seat.name_in_error(response))
     }
 
-    /// Returns the error for a request that may be meant for a member whose list is unknown.
-    pub(crate) fn list_unknown(&self, seat: &Seat, what: &str) -> Bytes {
-        let detail = format!("the request may be meant for this member, but its {what} can't be listed");
+    /// Returns the error for a request that may be meant for `seat` or `others`, whose lists are unknown.
+    pub(crate) fn list_unknown(&self, seat: &Seat, others: &[&Seat], noun: &str, name: &str) -> Bytes {
+        let members = ringway_runtime::join_list([seat].iter().chain(others).map(|seat| &seat.member.path));
+        let detail = format!(
+            "the {noun} {name:.128} is mistyped, or belongs to a member that is down or starting: {members}"
+        );
         Failure::not_run(Reason::UpstreamUnreachable, detail).to_response(&self.id, &seat.member.path)
     }
 

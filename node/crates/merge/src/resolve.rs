@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// Why no member gets a name.
 pub(crate) enum Unresolved<'a> {
     Unknown,
-    /// The name may belong to this member, whose list is unknown.
-    ListUnknown(&'a Seat),
+    /// The name may belong to these members, whose lists are unknown. The likeliest is first.
+    ListUnknown(&'a Seat, Vec<&'a Seat>),
     /// The paths of the members that have the name.
     Ambiguous(Vec<String>),
 }
@@ -72,9 +72,10 @@ pub(crate) async fn by_name<'a, 'n>(
     }
     match bare[..] {
         [only] => Ok((only, name)), // servers may have tools that they don't list
+        _ if unknown.is_empty() => Err(Unresolved::Unknown),
         _ => {
-            let likeliest = unknown.into_iter().min_by_key(|seat| has_listed(seat) != Some(true));
-            Err(likeliest.map_or(Unresolved::Unknown, Unresolved::ListUnknown))
+            unknown.sort_by_key(|seat| has_listed(seat) != Some(true));
+            Err(Unresolved::ListUnknown(unknown.remove(0), unknown))
         }
     }
 }

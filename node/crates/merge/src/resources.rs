@@ -58,7 +58,9 @@ impl Call {
         let candidates = resolve::by_uri(&self.seats, &uri, &self.request.headers).await;
         // Servers complete any reference, so a result would not show that the member has this one.
         if let [Candidate { seat, claim: Claim::Unknown }, _, ..] = candidates[..] {
-            return Err(self.list_unknown(seat, "resources"));
+            let others = candidates[1..].iter().filter(|other| other.claim == Claim::Unknown);
+            let others: Vec<_> = others.map(|other| other.seat).collect();
+            return Err(self.list_unknown(seat, &others, "resource", &uri));
         }
         match self.search(&candidates, MemberSession::COMPLETIONS, &self.request.json).await? {
             Ok((_, response)) => Ok(Some(response)),

@@ -201,3 +201,12 @@ async fn members_session_limit_is_reported_as_overload() {
     let session = World::new([limited]).initialize().await;
     assert_eq!(session.greeting["error"]["data"]["reason"], "overloaded");
 }
+
+#[tokio::test(start_paused = true)]
+async fn error_names_the_tool_and_all_absent_members() {
+    let world = World::new(["one", "two", "three"].map(|tool| Server::with_tools("", &[tool])));
+    set_down(&world, "/a");
+    set_down(&world, "/c");
+    let response = world.connect().await.call("three").await.to_string();
+    assert!(response.contains("tool three") && response.contains("starting: /a, /c"), "{response}");
+}
