@@ -33,7 +33,7 @@ pub fn import(bytes: &[u8]) {
     };
     let text = &imported.toml;
     // No local file may be read.
-    if text.len() > LOADED_LEN_MAX || text.contains("${file:") {
+    if text.len() > LOADED_LEN_MAX || text.contains("${file:") || text.contains("env_file") {
         return drop(toml::from_str::<toml::Table>(text).expect("TOML"));
     }
     let errors = load(Some((Path::new("/nowhere-at-all/node.toml"), text)), Flags::default()).err();

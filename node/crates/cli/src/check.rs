@@ -2,10 +2,11 @@
 
 use super::runtime::CliError;
 use proto::id::ClusterSecret;
-use ringway_config::{self as config, Flags, Variables};
-use ringway_runtime::escape_unprintable;
+use ringway_config::{self as config, Auth, Flags, Route, Variables};
+use ringway_runtime::{escape_unprintable, join_list};
 use ringway_state::Store;
 use std::path::Path;
+use std::sync::Arc;
 
 pub(super) fn run(file: &Path) -> Result<(), CliError> {
     let shown = file.display().to_string();
@@ -48,13 +49,32 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             {
                 print_line(&format!("warning: {warning}"));
             }
-            for route in config.routes {
-                let upstreams: Vec<_> = route.upstreams.iter().map(ToString::to_string).collect();
-                print_line(&format!("{} -> {}", route.path, upstreams.join(", ")));
-            }
+            print_routes(&config.routes);
             Ok(())
         }
         Err(errors) => Err(CliError::Usage(format!("{shown}: errors: {}\n{errors}", errors.0.len()))),
+    }
+}
+
+fn print_routes(routes: &[Arc<Route>]) {
+    for route in routes {
+        print_line(&format!("{} -> {}", route.path, join_list(&route.upstreams)));
+        print_line(&format!("  auth: {}", describe_auth(route)));
+    }
+    let local = routes.iter().filter(|route| route.command().is_some() && !route.keeps_state());
+    let paths = join_list(local.map(|route| &route.path));
+    if !paths.is_empty() {
+        print_line(&format!("note on {paths}: {}", config::LOCAL_FILES));
+    }
+}
+
+fn describe_auth(route: &Route) -> String {
+    match route.auth.as_deref() {
+        None => "none, open to anyone unless the server checks callers".to_owned(),
+        Some(Auth::Header(name)) => format!("the header {name} of a trusted proxy"),
+        Some(Auth::Jwt(_)) => "tokens (JWT)".to_owned(),
+        Some(Auth::ApiKeys(file, None)) => format!("API keys in {}", file.display()),
+        Some(Auth::ApiKeys(file, Some(_))) => format!("API keys in {}, or tokens (JWT)", file.display()),
     }
 }
 

@@ -15,5 +15,8 @@ pub(super) fn run(file: &Path, merge: Option<&str>) -> Result<(), CliError> {
         ringway_config::import(&path, &bytes, merge).map_err(|what| CliError::Usage(message(&what)))?;
     std::io::stdout().write_all(imported.toml.as_bytes()).context("can't write the configuration")?;
     imported.warnings.iter().for_each(|warning| eprintln!("{}", message(warning)));
+    if imported.has_commands {
+        eprintln!("{}", message(ringway_config::LOCAL_FILES));
+    }
     Ok(())
 }

@@ -17,6 +17,7 @@ pub(super) struct CommandSettings {
     save: Option<Located<ToolCall>>,
     load: Option<Located<ToolCall>>,
     cwd: Option<Located<String>>,
+    env_file: Option<Located<String>>,
     sandbox: Option<Located<bool>>,
     spare: Option<Located<usize>>,
     sleep_after: Option<Located<Duration>>,
@@ -29,6 +30,7 @@ impl CommandSettings {
             save: tool_call(table, "save_state", m),
             load: tool_call(table, "load_state", m),
             cwd: table.take_string("cwd", m),
+            env_file: table.take_string("env_file", m),
             sandbox: table.take_boolean("sandbox", m),
             spare: table.take_integer("spare", m),
             sleep_after: read_duration("sleep_after", table.take_string("sleep_after", m), m),
@@ -42,19 +44,20 @@ impl CommandSettings {
             self.save.map(|at| at.place),
             self.load.map(|at| at.place),
             self.cwd.map(|at| at.place),
+            self.env_file.map(|at| at.place),
             self.sandbox.map(|at| at.place),
             self.spare.map(|at| at.place),
             self.sleep_after.map(|at| at.place),
         ];
         if let Some(place) = places.into_iter().flatten().next() {
-            let keys =
-                state::KEYS.join(", ") + ", cwd, sandbox, save_state, load_state, spare and sleep_after";
+            let keys = state::KEYS.join(", ")
+                + ", cwd, env_file, sandbox, save_state, load_state, spare and sleep_after";
             m.add(place, format!("{keys} are for a command"));
         }
     }
 
     pub(super) fn apply(self, command: ChildCommand, m: &mut ConfigErrors) -> ChildCommand {
-        let Self { state, save, load, cwd, sandbox, spare, sleep_after } = self;
+        let Self { state, save, load, cwd, env_file, sandbox, spare, sleep_after } = self;
         let keeps_state = state.value.scope.is_some();
         for at in [&save, &load].into_iter().flatten().filter(|_| !keeps_state) {
             if has_placeholder(&at.value, STATE_PLACEHOLDER) {
@@ -80,6 +83,7 @@ impl CommandSettings {
         }
         ChildCommand {
             cwd: cwd.map(|at| at.value),
+            env_file: env_file.map(|at| at.value),
             is_sandboxed: sandbox.value,
             state: state.value,
             state_tools,

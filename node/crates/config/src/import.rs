@@ -1,6 +1,7 @@
 //! Converts the `mcpServers` file of an MCP client into a configuration. Runs nothing, and reads neither the variables
 //! nor the files that the servers refer to.
 
+mod known_servers;
 mod restrictions;
 mod secrets;
 mod server;
@@ -10,6 +11,7 @@ mod toml_text;
 mod values;
 
 use crate::merge::MEMBERS_MAX;
+use crate::pasted::with_cause;
 use jsonc_parser::ParseOptions;
 use proto::id::RouteId;
 use restrictions::{check_enabled, unconverted_keys};
@@ -19,9 +21,22 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use values::{Converter, Inputs};
 
-const PREAMBLE: &str = "# Written by `ringway import`. All clients of a route share its server's files and tokens:\n\
-                        # set `auth` before other people can reach this node.\n\
-                        # Any copied value may be a secret, also where no comment says so.\n";
+const PREAMBLE: &str = r#"# Written by `ringway import`. Any copied value may be a secret, also where no comment says so.
+#
+# Settings of the node belong here, above the routes. All clients of a route use its server's tokens:
+# set `auth` before other people can reach this node.
+# auth = { api_keys = "api-keys" }  # from `ringway api-key NAME >> api-keys`
+# listen = "0.0.0.0:8080"
+#
+# For a cluster:
+# peer = "0.0.0.0:7400"
+# seeds = ["10.0.0.1:7400"]
+# secret_file = "secret"  # from `ringway secret`, the same on all hosts
+"#;
+
+/// The warning about commands without `state`.
+pub const LOCAL_FILES: &str = "files that a command writes stay on one host, so each node has its own: \
+                               a route's `state` keeps them at every node";
 
 /// Where clients list their servers, as JSON pointers. opencode's list is `/mcp` itself.
 const SERVER_LISTS: [&str; 4] = ["/mcpServers", "/servers", "/mcp/servers", "/context_servers"];
@@ -30,8 +45,10 @@ const SERVER_LISTS: [&str; 4] = ["/mcpServers", "/servers", "/mcp/servers", "/co
 #[derive(Debug)]
 pub struct Imported {
     pub toml: String,
-    /// Servers that were left out, and restrictions that were not converted. `toml` has them as comments.
+    /// Servers that were left out, and settings that were not converted. `toml` has them as comments.
     pub warnings: Vec<String>,
+    /// Whether [`LOCAL_FILES`] applies.
+    pub has_commands: bool,
 }
 
 /// Converts the content of the file at the absolute `path`. With `merged_path`, adds a route that merges the others.
@@ -39,10 +56,7 @@ pub struct Imported {
 /// # Errors
 /// If the file is not JSON, or has no server that can be converted.
 pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Imported, String> {
-    // Extended escapes would silently drop the backslashes of unescaped paths.
-    let options = ParseOptions { allow_extended_string_escapes: false, ..ParseOptions::default() };
-    let file: Value = jsonc_parser::parse_to_serde_value(decode_text(bytes)?, &options)
-        .map_err(|error| format!("invalid JSON: {error}"))?;
+    let file = parse(decode_text(bytes)?)?;
     let folder = path.parent().unwrap_or(path);
     // Claude Code keeps the settings of each project in the user's file.
     let projects = file["projects"].as_object().into_iter().flatten();
@@ -55,14 +69,18 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
     let mut paths = Vec::new();
     let mut names = BTreeSet::new();
     let mut inputs = Inputs::default();
-    for &(folder, scope) in &scopes {
+    let mut has_commands = false;
+    for (index, &(folder, scope)) in scopes.iter().enumerate() {
         for (name, entry, is_opencode) in servers(scope) {
             let mut converter = Converter::new(folder, is_opencode, &mut inputs);
+            converter.is_project = index > 0 || !is_user_file(path);
             match check_enabled(scope, name).and_then(|()| server::convert(entry, &mut converter)) {
                 Ok(settings) => {
                     names.insert(name.to_ascii_lowercase());
                     let path = claim_path(name, &mut ids);
                     paths.push((path.clone(), converter.logs_users_in));
+                    has_commands |= converter.has_command;
+                    warnings.extend(converter.warnings.iter().map(|warning| format!("{name:?}: {warning}")));
                     let notes: String = converter.into_notes().iter().map(|note| comment(note)).collect();
                     routes += &format!("\n{}{notes}[[route]]\npath = \"{path}\"\n{settings}", comment(name));
                 }
@@ -74,7 +92,10 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
         routes += &merged_route(merged_path, &paths, &mut warnings)?;
     }
     match (routes.is_empty(), warnings.is_empty()) {
-        (true, true) => Err("found no servers under mcpServers, servers, mcp or context_servers".to_owned()),
+        (true, true) => {
+            Err("found no servers at the top level or under mcpServers, servers, mcp or context_servers"
+                .to_owned())
+        }
         (true, false) => Err(format!("no server can be converted: {}", warnings.join("; "))),
         (false, _) => {
             for &(folder, scope) in &scopes {
@@ -85,11 +106,62 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
                     ));
                 }
             }
-            let comments: String =
-                warnings.iter().map(|warning| comment(&format!("Warning: {warning}"))).collect();
-            Ok(Imported { toml: format!("{PREAMBLE}{comments}{routes}"), warnings })
+            let comments: String = warnings
+                .iter()
+                .map(String::as_str)
+                .chain(has_commands.then_some(LOCAL_FILES))
+                .map(|warning| comment(&format!("Warning: {warning}")))
+                .collect();
+            Ok(Imported { toml: format!("{PREAMBLE}\n{comments}{routes}"), warnings, has_commands })
         }
     }
+}
+
+/// Parses a client's file. Servers at the top level, as in a plugin's file, are moved under `mcpServers`.
+fn parse(text: &str) -> Result<Value, String> {
+    // Editors end a comment at a lone CR, and the parser does not.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    // Extended escapes would silently drop the backslashes of unescaped paths.
+    let options = ParseOptions { allow_extended_string_escapes: false, ..ParseOptions::default() };
+    let file: Value = jsonc_parser::parse_to_serde_value(&text, &options).map_err(|error| {
+        let line = text.lines().nth(error.line_display() - 1).unwrap_or_default();
+        with_cause(&format!("invalid JSON: {error}"), line)
+    })?;
+
+    let is_server = |entry: &Value| {
+        entry["command"].is_array()
+            || ["command", "url", "httpUrl", "serverUrl"].iter().any(|key| entry[key].is_string())
+    };
+    // A client's settings have other commands too, such as Claude Code's status line.
+    let is_server = |entry: &Value| is_server(entry) && entry["type"] != "command";
+    let has_list = SERVER_LISTS
+        .iter()
+        .chain(&["/mcp", "/projects"])
+        .any(|list| file.pointer(list).is_some_and(|list| !is_server(list)));
+    match file.as_object() {
+        Some(entries) if !has_list && entries.values().any(is_server) => {
+            Ok(serde_json::json!({ "mcpServers": entries }))
+        }
+        _ => Ok(file),
+    }
+}
+
+/// Returns whether a file holds a user's settings for all projects.
+fn is_user_file(path: &Path) -> bool {
+    let known = [
+        "claude_desktop_config.json",
+        ".claude.json",
+        "windsurf/mcp_config.json",
+        "User/mcp.json",
+        "User/settings.json",
+        "zed/settings.json",
+        ".config/opencode/opencode.json",
+        "cline_mcp_settings.json",
+    ];
+    let folder = path.parent().unwrap_or(path);
+    let workspace = values::workspace_of(folder);
+    known.iter().any(|end| path.ends_with(end))
+        || (workspace != folder && std::env::home_dir().is_some_and(|home| home == workspace))
 }
 
 /// Writes a route at `path` that merges `routes`: their paths, and whether their servers log users in.

@@ -64,7 +64,6 @@ pub(super) const KEYS: &[Key] = &[
 pub(super) struct Key {
     pub(super) name: &'static str,
     /// False for a setting that exists only as a variable.
-    #[cfg_attr(not(test), allow(dead_code, reason = "compared with the manual"))]
     is_in_file: bool,
     /// Displays the value, if changing it needs a restart.
     fixed: Option<fn(&Config) -> String>,
@@ -93,6 +92,11 @@ impl Key {
 /// Finds the key of an environment variable, given its name without the prefix, in any case.
 pub(super) fn by_variable(name: &[u8]) -> Option<&'static Key> {
     KEYS.iter().find(|key| name.eq_ignore_ascii_case(key.name.as_bytes()))
+}
+
+/// Returns whether `name` is a key of the file's top level.
+pub(super) fn is_node_key(name: &str) -> bool {
+    KEYS.iter().any(|key| key.is_in_file && key.name == name)
 }
 
 /// A setting's key and its displayed value.

@@ -42,7 +42,8 @@ impl ChildCommand {
         let word =
             |text: &String| self.template(text).expand(folder).map_err(|why| format!("command: {why}"));
         let private = self.private.snapshot();
-        let mut env = BTreeMap::new();
+        let mut env = self.file_variables()?;
+        env.retain(|name, _| !self.env.contains_key(name));
         let mut withheld = self.withheld_variables();
         for (name, text) in &self.env {
             let value = self.template(text).expand_for(folder, caller_env);
@@ -80,8 +81,10 @@ impl ChildCommand {
 
     pub(super) fn sources(&self) -> Vec<ValueSource> {
         let texts = [&self.program].into_iter().chain(&self.arguments).chain(self.env.values());
-        let templates: Vec<_> = texts.chain(&self.cwd).map(|text| self.template(text)).collect();
-        templates.iter().flat_map(Template::sources).cloned().collect()
+        let templates: Vec<_> =
+            texts.chain(&self.cwd).chain(&self.env_file).map(|text| self.template(text)).collect();
+        let env_file = self.env_file.as_ref().and_then(|text| self.expand_path(text, None).ok());
+        templates.iter().flat_map(Template::sources).cloned().chain(env_file.map(ValueSource::File)).collect()
     }
 
     pub(super) fn template(&self, text: &str) -> Template {
@@ -89,15 +92,26 @@ impl ChildCommand {
     }
 
     fn working_dir(&self, text: &str, folder: Option<&str>) -> Result<PathBuf, String> {
-        let path = self.template(text).expand(folder)?;
         if text.starts_with(STATE_PLACEHOLDER) {
+            let path = self.template(text).expand(folder)?;
             let path = self.state.scope.map(|_| path.into()); // the warden creates it
             return path.ok_or_else(|| format!("{STATE_PLACEHOLDER} is for a command with state = true"));
         }
-        let path = match (Path::new(&path).strip_prefix("~"), std::env::home_dir()) {
+        let path = self.expand_path(text, folder)?;
+        if path.is_dir() { Ok(path) } else { Err("no such directory".to_owned()) }
+    }
+
+    fn file_variables(&self) -> Result<BTreeMap<String, String>, String> {
+        let Some(text) = &self.env_file else { return Ok(BTreeMap::new()) };
+        let variables = self.expand_path(text, None).and_then(|path| crate::env_file::read(&path));
+        variables.map_err(|why| format!("env_file {text:?}: {why}"))
+    }
+
+    fn expand_path(&self, text: &str, folder: Option<&str>) -> Result<PathBuf, String> {
+        let path = self.template(text).expand(folder)?;
+        Ok(match (Path::new(&path).strip_prefix("~"), std::env::home_dir()) {
             (Ok(below), Some(home)) => home.join(below),
             _ => self.base.join(path),
-        };
-        if path.is_dir() { Ok(path) } else { Err("no such directory".to_owned()) }
+        })
     }
 }

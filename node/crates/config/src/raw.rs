@@ -1,6 +1,7 @@
 //! Reads raw settings from a TOML file and the environment, with their locations. Collects all errors instead of
 //! stopping at the first.
 
+use super::pasted::with_cause;
 use super::variables::{Variables, variable_name};
 use ringway_runtime::escape_unprintable;
 use serde_json::{Number, Value as Json};
@@ -12,6 +13,9 @@ use std::rc::Rc;
 use std::str::FromStr;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
+
+/// The remedy for a setting of the node that TOML has put into a route.
+pub(crate) const MOVE_ABOVE_ROUTES: &str = "move it above the first [[route]]";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Location {
@@ -155,8 +159,12 @@ impl<'a> ConfigTable<'a> {
     pub(crate) fn parse(text: &'a str, variables: &'a Variables, errs: &mut ConfigErrors) -> Self {
         let (table, errors) = DeTable::parse_recoverable(text);
         let source = ValueOrigin::File(memchr::memchr_iter(b'\n', text.as_bytes()).collect());
+        // Each line is taken once, so that only its first error names the cause.
+        let mut lines: Vec<_> = text.lines().collect();
         for error in errors {
-            errs.add(error.span().and_then(|span| source.place(&span)), error.message());
+            let place = error.span().and_then(|span| source.place(&span));
+            let line = place.and_then(Location::line).and_then(|number| lines.get_mut(number - 1));
+            errs.add(place, with_cause(error.message(), line.map(std::mem::take).unwrap_or_default()));
         }
         Self { variables: Some(variables), ..Self::new(source, table.into_inner(), "the configuration") }
     }
@@ -354,6 +362,17 @@ impl<'a> ConfigTable<'a> {
             }
         }
         tables
+    }
+
+    /// Removes and reports the remaining keys that `is_node_key` selects.
+    pub(crate) fn reject_node_keys(&mut self, is_node_key: fn(&str) -> bool, errs: &mut ConfigErrors) {
+        let misplaced: Vec<_> =
+            self.entries.keys().filter(|key| is_node_key(key.get_ref())).cloned().collect();
+        for key in misplaced {
+            self.entries.remove(&key);
+            let message = format!("{:?} is a setting of the node: {MOVE_ABOVE_ROUTES}", key.get_ref());
+            errs.add(self.source.place(&key.span()), message);
+        }
     }
 
     /// Reports the remaining keys as unknown.

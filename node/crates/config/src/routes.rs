@@ -3,7 +3,7 @@
 use super::auth::AuthSetting;
 use super::command::CommandSettings;
 use super::literal_references::LiteralReferences;
-use super::raw::{ConfigErrors, ConfigTable, Located, Location};
+use super::raw::{ConfigErrors, ConfigTable, Located, Location, MOVE_ABOVE_ROUTES};
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::{
     AffinityKey, Auth, ChildCommand, HiddenResources, HttpServer, Protocol, ServerSettings, Upstream,
@@ -198,6 +198,7 @@ fn read_route(
         }
         route.body_len_max = at.value;
     }
+    table.reject_node_keys(crate::keys::is_node_key, m);
     table.finish(m);
     path.map(|_| route)
 }
@@ -208,6 +209,9 @@ fn listens_to_all(listen: Located<String>, route: &Route, m: &mut ConfigErrors) 
             m.add(listen.place, "listen = \"all\" is for MCP servers that speak Streamable HTTP");
         }
         "all" | "one" => {}
+        address if address.contains(|c: char| c == ':' || c.is_ascii_digit()) => {
+            m.add(listen.place, format!("listen {address:?} is the node's address: {MOVE_ABOVE_ROUTES}"));
+        }
         other => m.add(listen.place, format!("listen {other:?} is neither \"one\" nor \"all\"")),
     }
     listen.value == "all"

@@ -60,6 +60,8 @@ pub struct ChildCommand {
     pub arguments: Vec<String>,
     /// Added to the node's own environment.
     pub env: BTreeMap<String, String>,
+    /// A file with further variables, which `env` overrides.
+    pub env_file: Option<String>,
     pub cwd: Option<String>,
     /// Base directory of relative paths in `cwd` and in references.
     pub base: PathBuf,

@@ -1,13 +1,35 @@
 //! Warnings about the routes of a valid configuration.
 
 use super::Route;
+use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+const NO_ROUTES: &str =
+    "there is no route, so clients get 404: add a [[route]], --upstream URL or -- COMMAND";
+
 /// Returns all warnings. The routes' confidential variables must have been registered.
 pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
-    ineffective_rules(routes).chain(missing_programs(routes)).chain(withheld_variables(routes))
+    let no_routes = routes.is_empty().then(|| NO_ROUTES.to_owned());
+    ineffective_rules(routes)
+        .chain(missing_programs(routes))
+        .chain(withheld_variables(routes))
+        .chain(appended_auth(routes))
+        .chain(no_routes)
+}
+
+/// Warns if only the last route has `auth`, as happens when the line is appended to the file.
+fn appended_auth(routes: &[Arc<Route>]) -> Option<String> {
+    let (last, others) = routes.split_last()?;
+    let others_are_open =
+        others.iter().any(|route| route.speaks_mcp()) && others.iter().all(|route| route.auth.is_none());
+    (last.auth.is_some() && others_are_open).then(|| {
+        format!(
+            "auth protects only the last route, {}; to protect all routes, {MOVE_ABOVE_ROUTES}",
+            last.path
+        )
+    })
 }
 
 /// Returns a warning for each tool rule that has no effect.

@@ -1,6 +1,7 @@
 //! Converts one server's entry into the settings of a route.
 
-use super::toml_text::format_value;
+use super::known_servers::offer_state;
+use super::toml_text::{format_key, format_value};
 use super::values::{Converter, fill};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
@@ -11,6 +12,8 @@ use std::path::Path;
 use toml::Value as Toml;
 
 const NO_COMMAND: &str = "it has no command and no url";
+const HEADERS_HELPER: &str = "headersHelper is not run, so the server may refuse the node: keep each value in a file, \
+                              and add headers = { NAME = \"${file:PATH}\" }";
 
 /// A server's entry. Keys are removed as they are converted.
 struct Entry(Map<String, Value>);
@@ -46,8 +49,8 @@ pub(super) fn convert(entry: &Value, converter: &mut Converter<'_>) -> Result<St
         Some(other) => return Err(format!("Ringway does not support the transport {other:?}")),
     };
     let rules = tool_rules(&mut entry)?;
-    if entry.0.remove("envFile").is_some() {
-        converter.note("envFile is not read: add its variables to env.");
+    if entry.0.remove("headersHelper").is_some() {
+        converter.warnings.insert(HEADERS_HELPER.to_owned());
     }
     if entry.0.remove("oauth").is_some_and(|oauth| oauth != false && oauth["enabled"] != false) {
         converter.logs_users_in = true;
@@ -60,12 +63,13 @@ pub(super) fn convert(entry: &Value, converter: &mut Converter<'_>) -> Result<St
     Ok(settings + &rules)
 }
 
-fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, String> {
+/// Takes the program and its arguments.
+fn command_words(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Vec<String>, String> {
     let mut words = entry.list(&["command"])?.filter(|words| !words.is_empty()).ok_or(NO_COMMAND)?;
     words.extend(entry.list(&["args"])?.unwrap_or_default());
     // Cursor accepts a whole command line.
     if let [line] = &words[..]
-        && line.split_once(' ').is_some_and(|(program, _)| !program.contains(['/', '$']))
+        && line.split_once(char::is_whitespace).is_some_and(|(program, _)| !program.contains(['/', '$']))
         && !line.contains(['"', '\'', '\\'])
     {
         converter.note("The command was split at its spaces.");
@@ -82,14 +86,22 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
     if words.iter().any(|word| word.split('@').next() == Some("mcp-remote")) {
         converter.note("mcp-remote only relays: its URL could be this route's upstream.");
     }
+    Ok(words)
+}
+
+fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, String> {
+    converter.has_command = true;
+    let words = command_words(entry, converter)?;
     let variables = entry.pairs(&["env", "environment"])?;
     let mut env = toml::Table::new();
     for (name, value) in &variables {
         env.insert(name.clone(), converter.convert_named(name, value)?.1.into());
     }
     let is_relative = words.iter().any(|word| word.starts_with("./") || word.starts_with("../"));
-    let cwd = entry.string(&["cwd"])?.or(is_relative.then(String::new));
-    let cwd = cwd.map(|cwd| converter.convert_dir(&cwd)).transpose()?;
+    let cwd = entry.string(&["cwd"])?.or((converter.is_project || is_relative).then(String::new));
+    let cwd = cwd.map(|cwd| converter.convert_path(&cwd)).transpose()?;
+    let env_file = entry.string(&["envFile"])?.filter(|path| !path.is_empty());
+    let env_file = env_file.map(|path| converter.convert_path(&path)).transpose()?;
     // A shell or mcp-remote expands these from `env`; the node does not have them.
     converter
         .keep_as_text(variables.into_iter().filter(|(_, value)| !value.contains('$')).map(|(name, _)| name));
@@ -101,9 +113,20 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
         converted.push(converter.convert(&format!("Argument {index}"), name, word)?.1);
         flag = if is_flag && !word.contains('=') { word.as_str() } else { "" };
     }
+
+    let offer = offer_state(&converted, &env);
+    let env: String = match offer {
+        Some(_) => env
+            .into_iter()
+            .map(|(name, value)| line(&format!("env.{}", format_key(&name)), Some(value)))
+            .collect(),
+        None => line("env", Some(env).filter(|env| !env.is_empty())),
+    };
     Ok(line("command", Some(converted))
-        + &line("env", Some(env).filter(|env| !env.is_empty()))
-        + &line("cwd", cwd))
+        + &env
+        + &line("env_file", env_file)
+        + &line("cwd", cwd)
+        + &offer.unwrap_or_default())
 }
 
 /// `is_sse` is `None` if the entry does not name its transport.

@@ -1,14 +1,17 @@
 //! Tests of the conversion of clients' files.
 
+mod projects;
+
 use super::*;
 use crate::{Flags, Upstream, load};
 use proptest::prelude::*;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// Imports a file, and asserts that the result is valid apart from missing variables and files.
+/// Imports a user's file, and asserts that the result is valid apart from missing variables and files.
 fn convert(file: &str) -> Imported {
-    let imported = import(Path::new("/project/.editor/mcp.json"), file.as_bytes(), None).expect(file);
+    let imported =
+        import(Path::new("/project/.editor/claude_desktop_config.json"), file.as_bytes(), None).expect(file);
     let errors = load(Some((Path::new("/node.toml"), &imported.toml)), Flags::default()).err();
     for error in errors.unwrap_or_default().0 {
         let message = error.message.to_lowercase();
@@ -56,8 +59,8 @@ fn converts_each_kind_of_server() {
         ),
         (
             json!({ "command": "node ./a.js", "envFile": ".env" }),
-            json!({ "command": ["node", "./a.js"], "cwd": "/project/" }),
-            "envFile is not read",
+            json!({ "command": ["node", "./a.js"], "cwd": "/project/", "env_file": "/project/.env" }),
+            "stay on one host",
         ),
         (
             json!({ "serverUrl": "http://h/sse?a=b", "headers": { "X": "Bearer ${input:my-token}", "Connection": "a" } }),
@@ -274,6 +277,8 @@ fn errors_name_the_cause() {
         ("{\n\"mcpServers\": ]", "line 2"),
         (r#"{ "servers": { "a": { "command": "a\qb" } } }"#, "invalid JSON"),
         ("", "no servers"),
+        ("```json\n{}\n```", "Markdown fence"),
+        (r#"{ "statusLine": { "type": "command", "command": "x" } }"#, "no servers"),
         (r#"{ "servers": { "a": 1 } }"#, "not an object"),
     ] {
         let error = import(Path::new("/mcp.json"), file.as_bytes(), None).expect_err(file);

@@ -16,7 +16,7 @@ pub(super) fn format_value(value: &Value) -> String {
     }
 }
 
-fn format_key(key: &str) -> String {
+pub(super) fn format_key(key: &str) -> String {
     let is_bare = !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     if is_bare { key.to_owned() } else { quote(key) }
 }

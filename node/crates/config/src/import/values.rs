@@ -1,6 +1,7 @@
 //! Translates the clients' notations for variables into Ringway's references, and keeps all other text literal.
 
 use super::secrets::looks_secret;
+use crate::pasted::NO_BREAK_SPACES;
 use crate::template::{Segment, Template, ValueSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -41,22 +42,28 @@ pub(super) struct Converter<'a> {
     /// Variables that the node must have.
     required: BTreeSet<String>,
     notes: BTreeSet<String>,
+    /// Problems that may keep the server from working.
+    pub(super) warnings: BTreeSet<String>,
+    /// Whether the entry belongs to a project, and not to the user.
+    pub(super) is_project: bool,
+    pub(super) has_command: bool,
     pub(super) logs_users_in: bool,
 }
 
 impl<'a> Converter<'a> {
     pub(super) fn new(folder: &'a Path, is_opencode: bool, inputs: &'a mut Inputs) -> Self {
-        let is_hidden = folder.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        let workspace = folder.parent().filter(|_| is_hidden).unwrap_or(folder); // above .vscode, .cursor, ...
         let text = |path: &'a Path| path.to_str().unwrap_or(".");
         Self {
             folder: text(folder),
-            workspace: text(workspace),
+            workspace: text(workspace_of(folder)),
             is_opencode,
             inputs,
             literal: BTreeSet::new(),
             required: BTreeSet::new(),
             notes: BTreeSet::new(),
+            warnings: BTreeSet::new(),
+            is_project: false,
+            has_command: false,
             logs_users_in: false,
         }
     }
@@ -84,6 +91,9 @@ impl<'a> Converter<'a> {
         value: &str,
     ) -> Result<(Template, String), String> {
         let (template, text) = self.convert_after(String::new(), value)?;
+        if value.contains(NO_BREAK_SPACES) {
+            self.warnings.insert(format!("{label} has a no-break space, which may be meant as a space"));
+        }
         if looks_secret(name, &fill(&template, "")) {
             self.note(format!(
                 "{label} was copied. If it holds a secret, use ${{env:NAME}} or ${{file:PATH}}."
@@ -97,11 +107,11 @@ impl<'a> Converter<'a> {
         self.convert(&format!("The value of {name}"), name, value)
     }
 
-    /// Converts a working directory, which may be relative to the workspace.
-    pub(super) fn convert_dir(&mut self, dir: &str) -> Result<String, String> {
-        let is_absolute = dir.starts_with(['/', '~', '$']) || self.is_opencode && dir.starts_with("{env:");
+    /// Converts a path, which may be relative to the workspace.
+    pub(super) fn convert_path(&mut self, path: &str) -> Result<String, String> {
+        let is_absolute = path.starts_with(['/', '~', '$']) || self.is_opencode && path.starts_with("{env:");
         let start = if is_absolute { String::new() } else { format!("{}/", self.workspace) };
-        Ok(self.convert_after(start, dir.strip_prefix("./").unwrap_or(dir))?.1)
+        Ok(self.convert_after(start, path.strip_prefix("./").unwrap_or(path))?.1)
     }
 
     /// Converts `value` and appends it to the literal `text`.
@@ -165,6 +175,11 @@ impl<'a> Converter<'a> {
                 self.note(format!("{name} stands for the input {id:?}."));
                 env(&name)
             }
+            (name @ ("CLAUDE_PLUGIN_ROOT" | "CLAUDE_PROJECT_DIR"), _)
+            | (_, Some((name @ ("CLAUDE_PLUGIN_ROOT" | "CLAUDE_PROJECT_DIR"), _))) => {
+                self.note(format!("{name} was replaced by {}.", self.workspace));
+                Some(Segment::Text(self.workspace.to_owned()))
+            }
             ("userHome", _) => env("HOME"),
             ("workspaceFolder" | "workspaceRoot", _) => Some(Segment::Text(self.workspace.to_owned())),
             ("workspaceFolderBasename", _) => {
@@ -174,6 +189,12 @@ impl<'a> Converter<'a> {
             _ => env(inner),
         }
     }
+}
+
+/// Returns the project's folder for a file in `folder`: the parent of `.vscode`, `.claude-plugin` and the like.
+pub(super) fn workspace_of(folder: &Path) -> &Path {
+    let is_hidden = folder.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    folder.parent().filter(|_| is_hidden).unwrap_or(folder)
 }
 
 /// Returns a template's text, with the default or else `unknown` in place of each reference.

@@ -1,0 +1,86 @@
+//! Tests of projects' and plugins' files, and of the settings that the output offers.
+
+use super::*;
+
+fn import_at(path: impl AsRef<Path>, file: &Value) -> Imported {
+    import(path.as_ref(), file.to_string().as_bytes(), None).expect("servers")
+}
+
+#[test]
+fn only_project_commands_get_a_cwd() {
+    let file = json!({ "servers": { "a": { "command": "node", "args": ["dist/a.js"] } } });
+    for path in ["/p/.mcp.json", "/p/.vscode/mcp.json"] {
+        assert_eq!(routes(&import_at(path, &file))[0]["cwd"], "/p/");
+    }
+    let own = std::env::home_dir().expect("a home").join(".cursor/mcp.json");
+    assert_eq!(routes(&import_at(own, &file))[0]["cwd"], Value::Null);
+}
+
+#[test]
+fn converts_plugin_files() {
+    let file = json!({
+        "mcp": { "command": "${CLAUDE_PLUGIN_ROOT}/x", "args": ["${CLAUDE_PROJECT_DIR:-.}"], "env": {} },
+        "web": { "url": "http://h/", "headersHelper": "token.sh" },
+    });
+    let imported = import_at("/p/.mcp.json", &file);
+    assert_eq!(routes(&imported)[0], json!({ "path": "/mcp", "command": ["/p/x", "/p"], "cwd": "/p/" }));
+    assert!(matches!(&imported.warnings[..], [only] if only.contains("headersHelper")));
+}
+
+#[test]
+fn env_file_is_read_at_each_start_and_yields_to_env() {
+    let dir = std::env::temp_dir().join(format!("ringway-env-file-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).expect("writable");
+    std::fs::write(dir.join(".env"), "A=old").expect("writable");
+    let file = json!({ "a": { "command": "x", "envFile": "${workspaceFolder}/.env" } });
+    let text = import_at(dir.join(".mcp.json"), &file).toml + "env = { B = 'own', C = '${header:C}' }";
+    let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid");
+    assert!(config.private.snapshot().files.contains(&dir.join(".env")));
+
+    let launch = || config.routes[0].command().expect("a command").launch(None, &BTreeMap::new());
+    std::fs::write(dir.join(".env"), "A=new\nB=file\nC=file").expect("writable");
+    assert_eq!(json!(launch().expect("readable").env), json!({ "A": "new", "B": "own" }));
+    std::fs::remove_dir_all(&dir).expect("ours");
+    assert!(launch().expect_err("no file").starts_with("env_file"));
+}
+
+#[test]
+fn offered_state_works_when_uncommented() {
+    for (command, variable, expected) in [
+        ("npx -y @modelcontextprotocol/server-memory@1", "A", r#""/s/graph.jsonl""#),
+        ("mcp-server-memory", "MEMORY_FILE_PATH", r#""/s/graph.jsonl""#),
+        ("node /m/server-filesystem/index.js /a /b", "A", r#"index.js", "/s"]"#),
+        ("uvx mcp-server-sqlite --db-path a.db", "A", r#"sqlite", "--db-path", "/s/data.db"]"#),
+    ] {
+        let text =
+            import_at("/mcp.json", &json!({ "a": { "command": command, "env": { variable: "x" } } })).toml;
+        let mut edited = "auth = { header = 'X-User' }\n[[route]]\n".to_owned();
+        for line in text.lines().skip_while(|line| *line != "[[route]]") {
+            if line.split_once(" = ").is_some_and(|(key, _)| !text.contains(&format!("remove the `{key}`"))) {
+                edited += &format!("{}\n", line.trim_start_matches("# "));
+            }
+        }
+        let config = load(Some((Path::new("/node.toml"), &edited)), Flags::default()).expect(&edited);
+        assert!(config.routes[0].has_caller_state());
+        let launch = config.routes[0].command().expect("a command").launch(Some("/s"), &BTreeMap::new());
+        assert!(format!("{launch:?}").contains(expected), "{launch:?}");
+    }
+}
+
+#[test]
+fn appended_mistakes_get_their_remedy() {
+    let imported = convert_server(&json!({ "command": "x" })).toml;
+    for (line, remedy) in [
+        ("auth = { header = 'X-User' }", "move it above"),
+        ("listen = '0.0.0.0:8080'", "move it above"),
+        ("seeds = []", "move it above"),
+        ("max_buffered_bytes = 1", "move it above"),
+        ("seedz = []", "unknown key"),
+        ("```", "Markdown fence"),
+        ("spare\u{a0}= 1", "no-break space"),
+    ] {
+        let loaded = load(Some((Path::new("/node.toml"), &format!("{imported}{line}"))), Flags::default());
+        let said = loaded.map_or_else(|errors| errors.to_string(), |config| config.warnings.concat());
+        assert!(said.contains(remedy), "{line}: {said}");
+    }
+}
