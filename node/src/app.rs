@@ -110,14 +110,17 @@ impl Sockets {
         let (peer, advertise) = own_address::find_own_address(config).await?;
         let (tls, renewal) = config.tls.clone().map(ServerTls::open).transpose().context("tls")?.unzip();
         let clients = front::bind(config.listen, config.limits, tls).await;
-        let clients = clients.with_context(|| format!("listen {}", config.listen))?;
+        let clients =
+            clients.with_context(|| format!("listen {} (change it with --listen)", config.listen))?;
         let limits = Limits { connections_max: ADMIN_CONNECTIONS_MAX, ..config.limits };
         let limits = Limits { connections_per_client_max: None, ..limits };
         let operators = front::bind(config.admin, limits, None).await;
-        let operators = operators.with_context(|| format!("admin {}", config.admin))?;
+        let operators =
+            operators.with_context(|| format!("admin {} (change it with --admin)", config.admin))?;
         config.private.set_admin_port(operators.addr.port());
         let bound = PeerEndpoint::bind(peer, &config.secrets, &config.cluster, &config.name);
-        let (bound, control) = bound.with_context(|| format!("peer {peer} (UDP and TCP)"))?;
+        let (bound, control) =
+            bound.with_context(|| format!("peer {peer} (UDP and TCP; change it with --peer)"))?;
         let peer = bound.local_addr()?;
         let mut advertise = advertise.unwrap_or(peer);
         if advertise.port() == 0 {

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_tests::real::{Session, places, run_ringway};
+use cluster_tests::real::{Plan, Session, places, run_ringway, wait_until};
 use serde_json::Value;
 
 use super::prepare::{HttpSetup, counting_cluster};
 
 /// `ringway drain` reports completion just before the node's process exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A configuration with routes of every kind.
 const EXAMPLE: &str = r#"name = "a"
@@ -61,6 +62,13 @@ async fn example_config_is_valid() {
 #[tokio::test]
 async fn check_warns_and_exits_with_0() {
     for (text, warning) in [
+        ("name = 'a'", "warning: there is no route"),
+        ("[[route]]\npath = '/a'\ncommand = 'cat'", "auth: none, open to anyone"),
+        (
+            "[[route]]\npath = '/a'\ncommand = 'cat'",
+            "note on /a: files that a command writes stay on one host",
+        ),
+        ("auth = { header = 'X-User' }\nupstream = 'http://127.0.0.1:9'", "auth: the header x-user"),
         ("", "warning: the file is empty"),
         ("\u{feff} \n", "warning: the file is empty"),
         (
@@ -112,6 +120,38 @@ async fn mcp_servers_file_is_recognized_and_imported() {
     std::fs::write(&path, said.stdout).unwrap();
     let said = run_ringway(&["check", file]).await.unwrap();
     assert!(said.code == Some(0) && said.stdout.contains("/my-notes -> "), "{}{}", said.stdout, said.stderr);
+}
+
+#[tokio::test]
+async fn wrong_urls_log_their_remedy() {
+    let server = Plan::nodes(1).start().await.unwrap();
+    let sse = server.node("a").url("/sse");
+    let tls = sse.replace("http:", "https:");
+    let config =
+        format!("[[route]]\npath = '/a'\nupstream = '{sse}'\n[[route]]\npath = '/b'\nupstream = '{tls}'");
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let node = cluster.node("a");
+    for (path, remedy) in [("/a", "with transport ="), ("/b", "does not speak TLS"), ("/c", "/a, /b")] {
+        let url = node.url(path);
+        let client = tokio::spawn(async move { drop(Session::open(&url).await) });
+        wait_until(remedy, LOG_TIMEOUT, async || node.process.log().contains(remedy)).await;
+        client.abort();
+    }
+}
+
+#[tokio::test]
+async fn taken_port_names_its_flag() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = listener.local_addr().unwrap().to_string();
+    let flags = ["--listen", "--admin", "--peer"];
+    for flag in flags {
+        let mut args = vec!["node", "--name", "a"];
+        args.extend(
+            flags.into_iter().flat_map(|other| [other, if other == flag { &taken } else { "127.0.0.1:0" }]),
+        );
+        let said = run_ringway(&args).await.unwrap().assert_code(1);
+        assert!(said.stderr.contains(&format!("change it with {flag}")), "{}", said.stderr);
+    }
 }
 
 #[tokio::test]

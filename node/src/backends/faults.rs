@@ -68,6 +68,14 @@ fn fault_in_head(replica: &Replica, response: &Response) -> Option<Fault> {
     }
 }
 
+fn no_endpoint_remedy(replica: &Replica) -> &'static str {
+    if matches!(&replica.upstream, ringway_config::Upstream::Http(server) if server.url.ends_in_sse()) {
+        "for an HTTP+SSE server, write a [[route]] with transport = \"sse\" in the --config file"
+    } else {
+        "if this lasts, check the path in the route's upstream"
+    }
+}
+
 fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
     let Some(fault) = fault else {
         if response.status().is_success() {
@@ -78,7 +86,7 @@ fn record(replica: &Replica, response: &Response, fault: Option<Fault>) {
     match fault {
         Fault::NoEndpoint(status) => replica.diagnose(
             &format!("it answered initialize with {}", status.as_u16()),
-            "if this lasts, check the path in the route's upstream",
+            no_endpoint_remedy(replica),
         ),
         Fault::Redirect => {} // every redirect is diagnosed when it arrives
         Fault::NotMcp => replica.diagnose("its response is not an MCP message", "check the route's upstream"),

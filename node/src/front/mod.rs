@@ -101,7 +101,10 @@ impl Front {
             (_, _, Some(login)) => out_of_line(|| self.handle_login(login, request, &guard)).await,
             (None, None, None) => {
                 let path = escape_for_log(request.uri.path());
-                tracing::info!(method = %record.method, path, "no route has this path");
+                // Only the log lists the paths: a path may be all that protects a route.
+                let routes =
+                    ringway_runtime::join_list(self.routes.configured().iter().map(|route| &route.path));
+                tracing::info!(method = %record.method, path, routes, "no route has this path");
                 reject(Rejection::NoRoute)
             }
             (Some(route), None, None) => {

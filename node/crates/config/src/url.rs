@@ -141,6 +141,11 @@ impl UpstreamUrl {
         &self.host
     }
 
+    /// Returns whether the path is the usual one of an HTTP+SSE server.
+    pub fn ends_in_sse(&self) -> bool {
+        self.path.trim_end_matches('/').ends_with("/sse")
+    }
+
     pub fn is_tls(&self) -> bool {
         matches!(self.server, ServerAddress::Tcp { is_tls: true, .. })
     }

@@ -22,7 +22,10 @@ use serde_json::json;
 pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
     let no_calls = Calls::None;
     match rejection {
-        Rejection::NoRoute => text_response(StatusCode::NOT_FOUND, "no route has this path\n"),
+        Rejection::NoRoute => text_response(
+            StatusCode::NOT_FOUND,
+            "no route has this path; the node's log and `ringway check` list the paths\n",
+        ),
         Rejection::BadHostCount => {
             text_response(StatusCode::BAD_REQUEST, "HTTP/1.1 requires one Host header\n")
         }

@@ -160,13 +160,15 @@ async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Appends a remedy to certificate errors.
+/// Appends a remedy to TLS errors.
 fn with_advice(error: io::Error) -> io::Error {
     let text = error.to_string();
     let advice = if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
         "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }"
     } else if text.contains("not valid for name") || text.contains("NotValidForName") {
         "the certificate is for another name: use that in the URL, or set upstream_tls = { name = \"...\" }"
+    } else if text.contains("InvalidContentType") {
+        "the port does not speak TLS: write http:// in the URL, or use the server's TLS port"
     } else {
         return error;
     };
