@@ -153,6 +153,7 @@ fn command_json(command: &ChildCommand) -> Value {
         command.arguments,
         command.env,
         command.cwd,
+        command.env_file,
         command.is_sandboxed,
         command.sleep_after,
         [state.scope.is_some(), state.is_per_caller(), state.is_serial],
