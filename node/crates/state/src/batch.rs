@@ -116,9 +116,18 @@ fn apply(
             copy.learn(Arc::unwrap_or_clone(head));
             Ok(true)
         }
-        Step::Check => Ok(stored_version() >= Some(version)
-            && holder.serving_tenure().is_some_and(|tenure| copy.is_current_in(tenure))
-            && !holder.network.is_draining()),
+        Step::Check => {
+            let tenure = holder.serving_tenure().filter(|_| !holder.network.is_draining());
+            Ok(tenure.is_some()
+                && copy.read_status(|status| {
+                    let is_held = status.stored.has_data && status.current_in == tenure;
+                    status
+                        .stored
+                        .head
+                        .as_ref()
+                        .is_some_and(|own| own.version >= version && (is_held || own.root.is_none()))
+                }))
+        }
     }
 }
 

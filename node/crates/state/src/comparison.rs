@@ -39,6 +39,7 @@ pub(super) async fn run(client: &HolderClient) {
 async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Result<()> {
     let holder = &client.0;
     let me = client.network().me();
+    let members = client.members();
     let mut after = None;
     // What the responder knew before its first page applies to all pages.
     let mut awaited = None;
@@ -61,7 +62,9 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         };
         holder.clocks.record(&peer.name, differences.now_s);
         differences.newer.into_iter().for_each(|(id, head)| holder.copy(id).learn(head));
-        let members = client.members();
+        if client.members() != members {
+            return Ok(()); // the next poll begins again
+        }
         for id in differences.same {
             let at = entries
                 .binary_search_by_key(&id, |(id, ..)| *id)

@@ -56,6 +56,11 @@ impl CopyStatus {
         }
     }
 
+    /// Returns whether this node has heard of a version that it has not stored.
+    pub(super) fn is_behind(&self) -> bool {
+        self.pointer.as_ref().map(|head| head.version) > self.stored.head.as_ref().map(|head| head.version)
+    }
+
     /// Returns the head, if this node has its data and knows of no later claim.
     pub(super) fn settled_head(&self) -> Option<&StateHead> {
         let is_settled = |head: &&StateHead| {
@@ -134,10 +139,10 @@ impl LocalCopy {
         self.status.locked().confirmation = confirmation;
     }
 
-    /// Remembers a head that another node has, until [`Self::store_pointer`] stores it.
+    /// Remembers a head that another node has, for [`Self::store_pointer`]. A node with data keeps its own head.
     pub(super) fn learn(&self, head: StateHead) {
         let mut status = self.status.locked();
-        if status.known().head.is_none_or(|own| own.version < head.version) && !status.stored.has_data {
+        if status.known().head.is_none_or(|own| own.version < head.version) {
             status.pointer = Some(head);
         }
     }
@@ -148,7 +153,10 @@ impl LocalCopy {
         if let Some(head) = known.head.filter(|head| status.stored.head.as_ref() != Some(head)) {
             self.replace_with_pointer(head, &status.stored)?;
         }
-        self.status.locked().pointer.take_if(|pointer| Some(&*pointer) == status.pointer.as_ref());
+        self.status
+            .locked()
+            .pointer
+            .take_if(|pointer| !status.stored.has_data && Some(&*pointer) == status.pointer.as_ref());
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -29,11 +29,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub async fn finish(states: &States) {
     states.stopping.cancel();
     let _ = roster::persist(states).await;
+    // Each poll passes over all confirmed states, so a long handover is polled less often.
+    let began = Instant::now();
     while !states.holder().ownerships().is_empty()
         || (has_heir(states) && unconfirmed(states).next().is_some())
     {
-        sleep(POLL_INTERVAL / 2).await;
+        sleep((began.elapsed() / 10).clamp(POLL_INTERVAL / 2, RETRY_DELAY)).await;
     }
+    let notice = StoreRequest::HandedOver(states.network().me().node);
+    let _ = timeout(RETRY_DELAY, states.client.call_all(remaining_nodes(states), &notice)).await;
 }
 
 /// Returns whether another active node can store states.
@@ -83,23 +87,29 @@ pub(super) async fn run(states: &Arc<States>) {
 /// Relocates this node's share of the small states, and waits while other draining holders relocate theirs.
 async fn hand_over_in_batches(states: &States) {
     let mut relocation = Relocation::new(states);
-    let mut due = confirm_idle(states, &mut relocation).await;
-    if due.is_empty() {
-        return;
+    let due = confirm_idle(states, &mut relocation).await;
+    for ids in due.chunks(BATCH_LEN * 5) {
+        // Other holders may begin to drain meanwhile.
+        let share: Vec<_> = ids.iter().copied().filter(|id| is_own_share(states, *id)).collect();
+        for batch in share.chunks(BATCH_LEN) {
+            relocation.run_batch(batch.iter().copied()).await;
+        }
     }
+    // A few states are quicker to hand over one by one.
+    if due.len() > BATCH_LEN {
+        while !confirm_idle(states, &mut relocation).await.is_empty() && states.holder().is_relocating() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Divides the states among the holders that drain at once.
+fn is_own_share(states: &States, id: StateId) -> bool {
     let members = states.client.members();
-    due.retain(|id| {
-        let mut holders = states.holder().copy(*id).status().holder_nodes;
-        holders.retain(|node| members.iter().any(|peer| peer.node == *node));
-        holders.sort_unstable();
-        holders.iter().cycle().nth(id.0[0].into()) == Some(&members[0].node)
-    });
-    for batch in due.chunks(BATCH_LEN) {
-        relocation.run_batch(batch.iter().copied()).await;
-    }
-    while confirm_idle(states, &mut relocation).await.len() > BATCH_LEN && states.holder().is_relocating() {
-        sleep(RETRY_DELAY).await;
-    }
+    let mut holders = states.holder().copy(id).read_status(|status| status.holder_nodes.clone());
+    holders.retain(|node| members.iter().any(|peer| peer.node == *node && peer.is_draining));
+    holders.sort_unstable();
+    usize::from(id.0[15]).checked_rem(holders.len()).is_some_and(|index| holders[index] == members[0].node)
 }
 
 /// Asks the remaining nodes for all idle states that are unconfirmed. Returns the states that stay unconfirmed.
@@ -125,6 +135,11 @@ async fn confirm_idle(states: &States, relocation: &mut Relocation<'_>) -> Vec<S
 /// Has a remaining node confirm the copy, after transferring the copy if necessary.
 async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -> Result<()> {
     let mut holders = remaining_nodes(&states);
+    if head.root.is_none() {
+        // A node with an old copy stores the tombstone in its own maintenance.
+        states.client.call_all(holders.clone(), &StoreRequest::Announce { id: copy.id, head }).await;
+        return confirm(&states, &copy, holders, |_| true).await.then_some(()).ok_or(StateError::NotFound);
+    }
     // After a claim, the state may have other holders already.
     if copy.term() == head.version.term {
         holders.retain(|peer| head.holders.contains(&peer.name));
@@ -164,14 +179,19 @@ fn remaining_nodes(states: &States) -> Vec<StatePeer> {
     states.network().others().into_iter().filter(|peer| peer.is_active).collect()
 }
 
-/// Lists the copies that must not be discarded yet, with their heads.
+/// Lists the copies and tombstones that must not be discarded yet, with their heads.
 fn unconfirmed(states: &States) -> impl Iterator<Item = (Arc<LocalCopy>, StateHead)> {
     let me = states.network().me().name;
     let remaining = remaining_nodes(states);
     states.holder().copies().filter_map(move |copy| {
         let is_unsaved = states.holder().is_unsaved(copy.id);
         let head = copy.read_status(|status| {
-            let head = status.stored.head.as_ref().filter(|_| status.stored.has_data)?;
+            let head = status.stored.head.as_ref()?;
+            // An old copy of a deleted state may still return.
+            let is_needed_tombstone = head.root.is_none() && head.has_strays && !remaining.is_empty();
+            if !(status.stored.has_data || is_needed_tombstone) {
+                return None;
+            }
             let Confirmation { version, by } = &status.confirmation;
             // The owner that wrote a later version has it too, and answers for it in its own drain.
             let is_covered = head.version <= *version || head.holders.first() != Some(&me);

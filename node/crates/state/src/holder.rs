@@ -282,7 +282,7 @@ impl Holder {
                 awaited: awaited.clone(),
                 is_leaving: self.network.is_draining(),
                 is_informed,
-                drained: drained.clone(),
+                drained: if status.is_behind() { Vec::new() } else { drained.clone() },
                 holder_nodes: status.holder_nodes,
                 now_s: Some(self.store.now_s()),
             }

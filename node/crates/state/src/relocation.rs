@@ -14,12 +14,14 @@ use super::transfer::{self, BatchItem, Step};
 use bytes::Bytes;
 use proto::id::NodeRef;
 use proto::wire::{StateHead, StateId, StateVersion};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// States per batch. Their callers wait until the batch has ended.
 pub(super) const BATCH_LEN: usize = 64;
+/// A node gets no further batches after it has left this many unanswered.
+const UNANSWERED_MAX: u32 = 2;
 
 /// The change of one state's holders. Both lists of nodes begin with this node.
 struct Move {
@@ -71,13 +73,17 @@ pub(super) struct Relocation<'a> {
     states: &'a States,
     /// The members at the start of the current batch, with this node first.
     members: Vec<StatePeer>,
-    /// The nodes that have not answered a batch. They get no further one.
-    silent: BTreeSet<NodeRef>,
+    /// How many batches in a row each node has left unanswered.
+    unanswered: BTreeMap<NodeRef, u32>,
 }
 
 impl<'a> Relocation<'a> {
     pub(super) fn new(states: &'a States) -> Self {
-        Self { states, members: Vec::new(), silent: BTreeSet::new() }
+        Self { states, members: Vec::new(), unanswered: BTreeMap::new() }
+    }
+
+    fn is_silent(&self, node: NodeRef) -> bool {
+        self.unanswered.get(&node) >= Some(&UNANSWERED_MAX)
     }
 
     /// Relocates up to [`BATCH_LEN`] states, and returns those that have their new holders.
@@ -130,7 +136,7 @@ impl<'a> Relocation<'a> {
             holders.iter().map(|peer| (peer.name.clone(), peer.node)).unzip();
         let drops_holder = before.holders.iter().any(|name| !holders.contains(name));
         let adds_holder = to.iter().any(|node| !from.contains(node));
-        let is_reachable = from.iter().chain(&to).all(|node| !self.silent.contains(node));
+        let is_reachable = from.iter().chain(&to).all(|node| !self.is_silent(*node));
         if to.len() < 2 || !(drops_holder || adds_holder) || !is_reachable {
             return None;
         }
@@ -164,7 +170,7 @@ impl<'a> Relocation<'a> {
             if items.is_empty() {
                 continue;
             }
-            let (client, is_silent) = (self.states.client.clone(), self.silent.contains(&peer.node));
+            let (client, is_silent) = (self.states.client.clone(), self.is_silent(peer.node));
             requests.spawn(async move {
                 let ids: Vec<_> = items.iter().map(|item| item.id).collect();
                 (peer.node, ids, if is_silent { None } else { client.send_batch(&peer, items).await })
@@ -173,9 +179,8 @@ impl<'a> Relocation<'a> {
 
         let mut outcomes = Outcomes::new();
         for (node, ids, reply) in requests.join_all().await {
-            if reply.is_none() {
-                self.silent.insert(node);
-            }
+            let unanswered = self.unanswered.entry(node).or_default();
+            *unanswered = if reply.is_some() { 0 } else { *unanswered + 1 };
             for (index, id) in ids.into_iter().enumerate() {
                 outcomes
                     .entry(id)

@@ -71,6 +71,7 @@ impl Holder {
                 let _ = tokio::time::timeout(POINTER_WAIT, copy.run(LocalCopy::store_pointer)).await;
             }
             StoreRequest::Lost(id) => self.record_loss(id),
+            StoreRequest::HandedOver(node) => self.standing().record_handover(node),
             StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),
             StoreRequest::Evict(id) => {
                 self.ownership(id).iter().for_each(|ownership| ownership.evictions.send_replace(()))

@@ -71,6 +71,8 @@ pub(super) enum StoreRequest {
     Evict(StateId),
     /// Notifies the owner that changes from an earlier history are lost.
     Lost(StateId),
+    /// Remaining nodes have confirmed all states of this draining node. Since 0.4.0.
+    HandedOver(NodeRef),
     /// Incarnations that ended before the sender started.
     Ended(Vec<NodeRef>),
 }
@@ -118,7 +120,8 @@ pub(super) enum Step {
     /// See [`StoreRequest::Confirm`].
     Confirm,
     Announce(Arc<StateHead>),
-    /// Succeeds if the receiver stays in the cluster, and is current with this version or a later one.
+    /// Succeeds if the receiver stays in the cluster, and has this version or a later one: as a current copy, or as a
+    /// tombstone.
     Check,
 }
 

@@ -50,6 +50,12 @@ pub(crate) struct Observation {
     pub(crate) now: Duration,
 }
 
+impl Observation {
+    fn has_member(&self, node: NodeRef) -> bool {
+        self.others.iter().any(|peer| peer.node == node)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
     tenure: Tenure,
@@ -67,6 +73,10 @@ pub(crate) struct Standing {
     restarting: BTreeMap<NodeName, Duration>,
     /// The absent nodes that this node saw drain, each with the time of its exit.
     drained: BTreeMap<NodeName, Duration>,
+    /// The members that have reported the end of their handover.
+    handed_over: BTreeSet<NodeRef>,
+    /// The absent nodes that stopped in the middle of a drain. Drained nodes may have left their states there.
+    interrupted: BTreeMap<NodeName, Duration>,
 }
 
 impl Standing {
@@ -85,6 +95,7 @@ impl Standing {
             self.follow_tenure(&last, &now);
             self.follow_restarts(&last, &now);
             self.follow_drains(&last, &now);
+            self.follow_unread(&last, &now);
         }
         self.knows_cluster |= now.is_leased && !now.is_awaiting_seeds;
         self.follow_expected(&now.others);
@@ -120,10 +131,27 @@ impl Standing {
 
     fn follow_drains(&mut self, last: &Observation, now: &Observation) {
         let has_watched = now.me.is_active && now.is_leased && now.lease_lapses == last.lease_lapses;
-        let draining = last.others.iter().filter(|peer| peer.is_draining && has_watched);
-        self.drained.extend(draining.map(|peer| (peer.name.clone(), now.now)));
+        for peer in last.others.iter().filter(|peer| !now.has_member(peer.node)) {
+            let has_finished = self.handed_over.remove(&peer.node);
+            if has_finished && has_watched && self.has_compared(peer.node) {
+                self.drained.insert(peer.name.clone(), now.now);
+            } else if peer.is_draining {
+                self.interrupted.insert(peer.name.clone(), now.now);
+            }
+        }
         let is_absent = |name: &NodeName| now.others.iter().all(|peer| peer.name != *name);
-        self.drained.retain(|name, since| is_absent(name) && now.now < *since + DRAINED_MEMORY);
+        for departures in [&mut self.drained, &mut self.interrupted] {
+            departures.retain(|name, since| is_absent(name) && now.now < *since + DRAINED_MEMORY);
+        }
+    }
+
+    /// Reads all lists again if a member has stopped before its list was read. That member may not have known this
+    /// node, and may have created a state after the other lists were read.
+    fn follow_unread(&mut self, last: &Observation, now: &Observation) {
+        let has_left_unread = |peer: &StatePeer| !now.has_member(peer.node) && !self.has_compared(peer.node);
+        if !self.is_informed && last.others.iter().any(has_left_unread) {
+            self.compared.clear();
+        }
     }
 
     fn follow_expected(&mut self, others: &[StatePeer]) {
@@ -188,6 +216,11 @@ impl Standing {
         }
     }
 
+    /// Records that remaining nodes have confirmed all states of a draining member.
+    pub(crate) fn record_handover(&mut self, node: NodeRef) {
+        self.handed_over.insert(node);
+    }
+
     pub(crate) fn tenure(&self) -> Tenure {
         self.tenure
     }
@@ -240,10 +273,72 @@ impl Standing {
     }
 
     pub(crate) fn drained(&self) -> Vec<NodeName> {
-        self.drained.keys().cloned().collect()
+        self.drained.keys().filter(|_| self.interrupted.is_empty()).cloned().collect()
     }
 
     pub(crate) fn restarting(&self) -> Vec<NodeName> {
         self.restarting.keys().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::id::{Incarnation, Tag};
+
+    /// A capital letter is a draining node.
+    fn peer(letter: char) -> StatePeer {
+        let name = letter.to_ascii_lowercase();
+        let node = NodeRef { tag: Tag(name.into()), inc: Incarnation(1) };
+        StatePeer {
+            name: name.to_string().parse().expect("a name"),
+            node,
+            zone: None,
+            is_active: name == letter,
+            is_draining: name != letter,
+        }
+    }
+
+    impl Standing {
+        fn see(&mut self, others: &str) {
+            let (me, others) = (peer('a'), others.chars().map(peer).collect());
+            let now = Observation {
+                me,
+                others,
+                is_leased: true,
+                lease_lapses: 0,
+                is_awaiting_seeds: false,
+                now: Duration::ZERO,
+            };
+            self.observe(now, |_| false);
+        }
+
+        fn read_list_of(&mut self, letter: char) {
+            self.record_list(self.tenure, peer(letter).node, None);
+        }
+    }
+
+    #[test]
+    fn death_of_an_unread_member_needs_new_lists() {
+        let mut standing = Standing::default();
+        standing.see("bc");
+        standing.read_list_of('b');
+        standing.see("b");
+        assert!(!standing.is_informed());
+        standing.read_list_of('b');
+        standing.see("b");
+        assert!(standing.is_informed());
+    }
+
+    #[test]
+    fn interrupted_drain_voids_finished_ones() {
+        let mut standing = Standing::default();
+        standing.see("Bc");
+        "bc".chars().for_each(|letter| standing.read_list_of(letter));
+        standing.record_handover(peer('b').node);
+        standing.see("C");
+        assert_eq!(standing.drained(), [peer('b').name]);
+        standing.see("");
+        assert_eq!(standing.drained(), []);
     }
 }

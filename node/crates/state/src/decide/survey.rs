@@ -94,8 +94,8 @@ impl HolderReport {
         // The first transfer to a new backup has a version number of its own, which no other node stores.
         let content = |head: &StateHead| (head.version.history, head.root, head.is_incomplete);
         let is_enough = |own: &StateHead| {
-            (own.version >= head.version || content(own) == content(head))
-                && (self.stored.has_data || own.root.is_none())
+            (own.version >= head.version || (head.root.is_some() && content(own) == content(head)))
+                && (self.stored.has_data || own.root.is_none() || head.root.is_none())
         };
         !self.is_leaving && self.stored.head.as_ref().is_some_and(is_enough)
     }

@@ -252,6 +252,10 @@ impl Pack {
         backing.write(0, &bytes)?;
         backing.sync()?;
         backing.write(HEADER_LEN as u64, &bytes)?;
+        // If the first header is damaged after a power loss, only another holder can show that the second one is old.
+        if header.stored.head.as_ref().is_some_and(|head| head.holders.len() == 1) {
+            backing.sync()?;
+        }
         self.header = header;
         Ok(())
     }

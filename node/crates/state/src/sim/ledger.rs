@@ -152,6 +152,13 @@ impl Ledger {
             // A forgotten node may return and write while others consider it gone. A damaged header has no term.
             let is_unknown = kind == Destruction::Forget || history.is_damaged_at(at);
             let term = stored(machines, at, state).map_or(0, |stored| stored.term());
+            // A snapshot may also replace a disk that was destroyed before.
+            let term = history
+                .destroyed
+                .iter()
+                .filter(|it| it.1 == at && kind == Destruction::Rollback)
+                .map(|it| it.2)
+                .fold(term, u64::max);
             history.destroyed.push((kind, at, if is_unknown { u64::MAX } else { term }));
         }
     }

@@ -82,6 +82,19 @@ async fn replacing_all_nodes_takes_fewer_requests_than_states() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn drain_hands_over_a_deletion() {
+    let mut cluster = Cluster::new("abc");
+    let id = cluster.save_text('a', 1, "one").await;
+    cluster.kill("c").await;
+    crate::operations::delete(cluster.node('a'), id).await.expect("deleted");
+    cluster.start("d");
+    assert_eq!((cluster.drain('a').await, cluster.drain('b').await), (0, 0));
+    cluster.kill("ab").await;
+    cluster.start("c");
+    assert!(matches!(cluster.node('c').open(id, OpenMode::Existing).await, Err(crate::StateError::NotFound)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn drain_without_a_confirmation_reports_the_state() {
     let cluster = Cluster::new("abc");
     cluster.write('a', "one").await;
