@@ -58,6 +58,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
         log: args.log,
         log_format: args.log_format,
         otlp: args.otlp,
+        trial: args.trial.then_some(config::Trial { api_keys: args.trial_keys }),
         variables,
         ..Flags::default()
     };

@@ -55,6 +55,12 @@ pub struct NodeArgs {
     /// OTLP/HTTP collector for the spans of sampled requests, such as http://127.0.0.1:4318
     #[arg(long, value_name = "URL")]
     pub otlp: Option<String>,
+    /// Ignore the file's settings for its own host and cluster; used by temporary local clusters
+    #[arg(long, hide = true)]
+    pub trial: bool,
+    /// Accept these API keys instead of the configured credentials
+    #[arg(long, hide = true, requires = "trial")]
+    pub trial_keys: Option<PathBuf>,
     /// Command that starts a stdio MCP server for the route /mcp
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,

@@ -51,6 +51,9 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
         return Err(errs); // after a syntax error, further errors would be guesses
     }
     let file_has_settings = !table.is_empty();
+    if flags.trial.is_some() {
+        crate::Trial::discard_host_settings(&mut table);
+    }
     let cluster = cluster_name(read_setting(&mut table, "cluster", flags.cluster, m), m);
     let name = read_setting(&mut table, "name", flags.name, m);
     let zone = read_zone(read_setting(&mut table, "zone", flags.zone, m), file.map(|(path, _)| path), m);
@@ -106,6 +109,9 @@ pub fn load(file: Option<(&Path, &str)>, flags: Flags) -> Result<Config, ConfigE
     let mut literals = LiteralReferences::new(&flags.private);
     let route_tables = table.take_tables("route", "a route", m);
     let mut routes = routes::read(route_tables, short, (auth, beside), &mut literals, m);
+    if let Some(trial) = &flags.trial {
+        trial.replace_api_keys(&mut routes);
+    }
     routes::attach_hidden(&mut routes, &flags.private, &state_folders.parent, m);
     let buffered_len_max = limits::buffered_len_max(&mut table, &routes, m);
     table.finish(m);

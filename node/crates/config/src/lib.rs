@@ -37,6 +37,7 @@ pub mod test_util;
 mod time;
 mod token;
 mod tool_rules;
+mod trial;
 mod upstream;
 mod url;
 mod variables;
@@ -65,6 +66,7 @@ pub use state::{EVICTABLE_AFTER, StatePolicy, StateScope, check_dir, temporary_d
 pub use template::STATE_PLACEHOLDER;
 pub use time::parse_duration;
 pub use token::{AdminToken, parse_admin_token};
+pub use trial::Trial;
 pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall, Upstream};
 pub use url::{ServerAddress, UpstreamUrl, redacted};
 pub use variables::{Variables, is_confidential, is_setting};
@@ -199,6 +201,7 @@ pub struct Flags {
     pub log: Option<String>,
     pub log_format: Option<LogFormat>,
     pub otlp: Option<String>,
+    pub trial: Option<Trial>,
     /// Environment variables override the file, and flags override both.
     pub variables: Variables,
     /// Shared by all configurations that are loaded with these flags.

@@ -320,6 +320,11 @@ impl<'a> ConfigTable<'a> {
         Some(Located { value: StringOrTable::Table(Self::new(source, entries, name)), place })
     }
 
+    /// Ignores the file's value of a key.
+    pub(crate) fn discard(&mut self, key: &str) {
+        self.entries.remove(key);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -1,0 +1,53 @@
+//! Runs a deployment's configuration in the temporary local cluster of `demo`, `chaos`, `tools` or `call`.
+
+use super::raw::ConfigTable;
+use super::{Auth, Route};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The settings that tie a node to its host, its cluster or its operators.
+const IGNORED_KEYS: [&str; 19] = [
+    "admin_token_file",
+    "advertise",
+    "allowed_hosts",
+    "audit",
+    "client_address",
+    "dns_listen",
+    "dns_name",
+    "dns_servers",
+    "dns_ttl",
+    "isolated",
+    "log_format",
+    "otlp",
+    "peers_behind_proxy",
+    "secret_file",
+    "seeds",
+    "state_dir",
+    "tls",
+    "trusted_proxies",
+    "zone",
+];
+
+/// Marks a node of a temporary cluster. Flags set the node's name and addresses.
+#[derive(Clone, Debug, Default)]
+pub struct Trial {
+    /// Replaces the API keys of every route that accepts keys or tokens.
+    pub api_keys: Option<PathBuf>,
+}
+
+impl Trial {
+    pub(super) fn discard_host_settings(table: &mut ConfigTable<'_>) {
+        for key in IGNORED_KEYS {
+            table.discard(key);
+        }
+    }
+
+    pub(super) fn replace_api_keys(&self, routes: &mut [Route]) {
+        let Some(file) = &self.api_keys else { return };
+        for route in routes {
+            if matches!(route.auth.as_deref(), Some(Auth::Jwt(_) | Auth::ApiKeys(..))) {
+                route.auth = Some(Arc::new(Auth::ApiKeys(file.clone(), None)));
+            }
+        }
+    }
+}
