@@ -1,7 +1,7 @@
 //! The `chaos` tool: injects faults into a real cluster under load, and checks what its clients observe.
 //!
-//! - `options` is the command line, and `schedule` generates the faults.
-//! - `runner` times the faults, and `testbed` runs the cluster and injects them, using `links`, `namespace`, `settings`
+//! - `options` is the command line, and [`ringway_chaos`] generates and times the faults.
+//! - `experiment` records the faults, and `testbed` runs the cluster, using `links`, `namespace`, `settings`
 //!   and `backend`.
 //! - `load`, `streams` and `agents` are the clients, which pick nodes from `targets` and classify `answers`.
 //! - `ledger` checks their observations, `svg` draws the `timeline`, and `report` prints the result.
@@ -11,6 +11,7 @@ mod agents;
 mod answers;
 mod backend;
 mod context;
+mod experiment;
 mod ledger;
 pub mod links;
 mod load;
@@ -19,8 +20,6 @@ pub mod options;
 mod progress;
 mod quantiles;
 mod report;
-mod runner;
-pub mod schedule;
 mod settings;
 pub mod state;
 mod streams;
@@ -29,17 +28,20 @@ mod targets;
 mod testbed;
 mod timeline;
 
+pub use ringway_chaos::schedule;
+
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use crate::dice::SeededRng;
+use crate::dice::{SeededRng, clock_seed};
 use crate::real::binaries;
 use agents::Agents;
 use context::RunContext;
+use experiment::FixtureExperiment;
 use ledger::Ledger;
 use links::Links;
 use load::Load;
@@ -47,7 +49,6 @@ use namespace::{MOUNTS, NETWORK};
 use options::{Mode, Options};
 use progress::progress;
 use report::Report;
-use runner::FaultRunner;
 use schedule::{FaultKind, Schedule};
 use streams::StreamTally;
 use targets::Targets;
@@ -132,8 +133,8 @@ async fn run_faults(options: &Options, loopback: Option<String>) -> anyhow::Resu
         options.zones.unwrap_or(1),
     );
     let agents = Agents::start(&scene, options, dice).await.context("starting agents")?;
-    let mut runner = FaultRunner { options, scene: scene.clone(), load: load.clone(), testbed };
-    runner.run_schedule(schedule).await;
+    let mut experiment = FixtureExperiment { options, scene: scene.clone(), load: load.clone(), testbed };
+    ringway_chaos::runner::run(experiment.timing(), schedule, &mut experiment).await;
 
     agents.finish().await;
     progress("checking every session once more");
@@ -163,9 +164,4 @@ fn supported_faults(
         }
     }
     (can, left_out)
-}
-
-fn clock_seed() -> u64 {
-    // Any number will do; a short one is easier to type.
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |time| time.as_millis() as u64 % 1_000_000)
 }

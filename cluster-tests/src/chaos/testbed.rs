@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use ringway_chaos::nodes::{self, DrainBy, Nodes};
 
 use super::agents::AGENT_HEADER;
 use super::backend::Backend;
@@ -15,7 +16,7 @@ use super::ledger::Drain;
 use super::links::Links;
 use super::load::Load;
 use super::options::{Options, Upstreams};
-use super::schedule::{Fault, FaultKind, Glitch, zone_of};
+use super::schedule::{Fault, FaultKind, zone_of};
 use super::settings;
 use super::state::{Scope, Server};
 use super::targets::Target;
@@ -139,11 +140,12 @@ impl Testbed {
     pub(super) async fn inject(&mut self, fault: &Fault, load: &Arc<Load>) -> anyhow::Result<()> {
         if fault.kind.needs_links() {
             self.links()?.take_down(&fault.links(&self.names)).await?;
+            for name in fault.nodes.iter().filter(|_| fault.kind != FaultKind::ZoneLoss) {
+                self.record_phase(name, Phase::CutOff);
+            }
         }
-        for name in &fault.nodes {
-            ensure!(self.is_running(name), "{name} does not run");
-            self.inject_at_node(fault.kind, name).await?;
-        }
+        let rollout = if self.options.drain_in.is_some() { DrainBy::AdminApi } else { DrainBy::Signal };
+        nodes::inject(self, fault, rollout).await?;
         match fault.kind {
             FaultKind::Upstream(fault) => {
                 self.backend
@@ -152,7 +154,6 @@ impl Testbed {
                     .inject(fault, &self.cluster, load)
                     .await
             }
-            FaultKind::Rollout => self.roll_out().await,
             FaultKind::Loss => self.links()?.start_loss().await,
             FaultKind::Busy => {
                 self.busy = Some(CpuHog::start()?);
@@ -164,6 +165,7 @@ impl Testbed {
             | FaultKind::OneWay
             | FaultKind::Drain
             | FaultKind::Restart
+            | FaultKind::Rollout
             | FaultKind::Glitch(_)
             | FaultKind::ZoneLoss => Ok(()),
         }
@@ -176,14 +178,8 @@ impl Testbed {
         if fault.kind.needs_links() {
             self.links()?.bring_up(&fault.links(&self.names)).await?;
         }
-        let took_all = fault.kind == FaultKind::Rollout;
-        let nodes = if took_all { self.names.clone() } else { fault.nodes.clone() };
-        for name in &nodes {
-            if !self.is_running(name) {
-                self.start(name).await?;
-            } else if fault.kind.freezes() {
-                self.cluster.thaw(name)?;
-            }
+        nodes::revert(self, fault).await?;
+        for name in &fault.nodes {
             self.record_phase(name, Phase::Up);
         }
         if fault.kind == FaultKind::Loss {
@@ -193,49 +189,35 @@ impl Testbed {
         Ok(())
     }
 
-    /// Restarts one node after the other, as docs/upgrades.md#rolling-restart describes.
-    async fn roll_out(&mut self) -> anyhow::Result<()> {
-        let how = if self.options.drain_in.is_some() { FaultKind::Drain } else { FaultKind::Restart };
-        for name in self.names.clone() {
-            ensure!(self.is_running(&name), "{name} does not run");
-            self.inject_at_node(how, &name).await?;
-            self.start(&name).await?;
-            let what = format!("{name} is ready again");
-            wait::try_wait_for(&what, SETTLE_DEADLINE, async || {
-                let ready = self.cluster.admin(&name, "/readyz").await?;
-                ensure!(ready.status == 200, "{}", ready.text().trim());
-                Ok(())
-            })
-            .await?;
+    async fn kill_local_server(&mut self, name: &str) -> anyhow::Result<()> {
+        if let Some(mut server) = self.local.remove(name) {
+            server.process.kill().await?;
         }
         Ok(())
     }
 
-    async fn inject_at_node(&mut self, kind: FaultKind, name: &str) -> anyhow::Result<()> {
-        match kind {
-            FaultKind::Kill | FaultKind::ZoneLoss => {
-                self.record_phase(name, Phase::Down);
-                self.cluster.kill(name).await?;
-                self.kill_local_server(name).await?;
-            }
-            FaultKind::Freeze | FaultKind::Glitch(Glitch::Pause) => {
-                self.record_phase(name, Phase::Frozen);
-                self.cluster.freeze(name)?;
-            }
-            FaultKind::Partition | FaultKind::OneWay | FaultKind::Glitch(_) => {
-                self.record_phase(name, Phase::CutOff);
-            }
-            FaultKind::Drain | FaultKind::Restart => self.drain(kind, name).await?,
-            FaultKind::Rollout | FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_) => {}
-        }
-        Ok(())
+    fn links(&self) -> anyhow::Result<&Links> {
+        self.links.as_ref().context("the nodes have no links that could be cut")
     }
 
-    /// Drains a node through its admin API or by a signal, and waits until it has left.
-    async fn drain(&mut self, kind: FaultKind, name: &str) -> anyhow::Result<()> {
+    fn record_phase(&self, name: &str, phase: Phase) {
+        self.scene.timeline().record_phase(name, self.scene.now(), phase);
+    }
+}
+
+impl Nodes for Testbed {
+    fn names(&self) -> Vec<String> {
+        self.names.clone()
+    }
+
+    fn is_running(&self, name: &str) -> bool {
+        self.cluster.names().iter().any(|running| running == name)
+    }
+
+    async fn drain(&mut self, name: &str, by: DrainBy) -> anyhow::Result<()> {
         let Options { drain_in, drain_timeout, linger, .. } = self.options;
         let timeout =
-            drain_in.filter(|_| kind == FaultKind::Drain).or(drain_timeout).unwrap_or(LEAVE_DEADLINE);
+            drain_in.filter(|_| by == DrainBy::AdminApi).or(drain_timeout).unwrap_or(LEAVE_DEADLINE);
         let began = self.scene.now();
         self.scene.ledger().record_drain(Drain {
             began,
@@ -243,7 +225,7 @@ impl Testbed {
             deadline: began + timeout,
         });
         self.record_phase(name, Phase::Draining);
-        let status = if kind == FaultKind::Drain {
+        let status = if by == DrainBy::AdminApi {
             self.cluster.drain(name, timeout).await?
         } else {
             self.cluster.terminate(name, timeout + LEAVE_GRACE).await?
@@ -289,23 +271,28 @@ impl Testbed {
         Ok(())
     }
 
-    async fn kill_local_server(&mut self, name: &str) -> anyhow::Result<()> {
-        if let Some(mut server) = self.local.remove(name) {
-            server.process.kill().await?;
-        }
-        Ok(())
+    async fn wait_until_ready(&mut self, name: &str) -> anyhow::Result<()> {
+        wait::try_wait_for(&format!("{name} is ready again"), SETTLE_DEADLINE, async || {
+            let ready = self.cluster.admin(name, "/readyz").await?;
+            ensure!(ready.status == 200, "{}", ready.text().trim());
+            Ok(())
+        })
+        .await
     }
 
-    fn is_running(&self, name: &str) -> bool {
-        self.cluster.names().iter().any(|running| running == name)
+    async fn kill(&mut self, name: &str) -> anyhow::Result<()> {
+        self.record_phase(name, Phase::Down);
+        self.cluster.kill(name).await?;
+        self.kill_local_server(name).await
     }
 
-    fn links(&self) -> anyhow::Result<&Links> {
-        self.links.as_ref().context("the nodes have no links that could be cut")
+    fn freeze(&mut self, name: &str) -> anyhow::Result<()> {
+        self.record_phase(name, Phase::Frozen);
+        self.cluster.freeze(name)
     }
 
-    fn record_phase(&self, name: &str, phase: Phase) {
-        self.scene.timeline().record_phase(name, self.scene.now(), phase);
+    fn thaw(&mut self, name: &str) -> anyhow::Result<()> {
+        self.cluster.thaw(name)
     }
 }
 

@@ -119,10 +119,9 @@ async fn listen(mut client: Client<'_>) -> anyhow::Result<()> {
             stream = client.listen(last.as_deref()).await?;
         }
         client.call("announce", &format!(r#"{{"n":{number}}}"#)).await?;
-        let event = stream.event().await?;
-        let said: Value = serde_json::from_str(&event.data)?;
+        let said = stream.next_message().await?.context("the stream has ended")?;
         ensure!(said["params"]["data"]["announced"] == number, "not {number}: {said}");
-        last = event.id;
+        last = stream.last_id.clone();
     }
     client.close().await
 }

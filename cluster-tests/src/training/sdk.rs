@@ -5,23 +5,13 @@
 //! httpx.
 
 use bytes::Bytes;
+use ringway_client::RequestKind;
 
 /// The SDK that a client imitates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sdk {
     TypeScript,
     Python,
-}
-
-/// The kind of an MCP HTTP request.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum RequestKind<'a> {
-    /// Sends a message.
-    Post(&'a str),
-    /// Opens the GET stream, optionally resuming after an event id.
-    Listen { after: Option<&'a str> },
-    /// Ends the session.
-    Delete,
 }
 
 /// An HTTP request with ordered, case-preserving headers.
@@ -46,11 +36,7 @@ impl Sdk {
         mcp: &[(&'static str, String)],
         kind: RequestKind<'_>,
     ) -> Request {
-        let (method, body) = match kind {
-            RequestKind::Post(message) => ("POST", message),
-            RequestKind::Listen { .. } => ("GET", ""),
-            RequestKind::Delete => ("DELETE", ""),
-        };
+        let (method, body) = kind.method_and_body();
         let mut headers = Headers(Vec::with_capacity(16));
         match self {
             Sdk::TypeScript => {
@@ -94,11 +80,11 @@ impl Sdk {
 
     /// Formats a JSON-RPC request, or a notification if `id` is `None`. `params` is raw JSON or empty.
     pub(super) fn message(self, is_modern: bool, id: Option<u64>, method: &str, params: &str) -> String {
+        if self == Sdk::Python && is_modern {
+            return ringway_client::format_message(id, method, params);
+        }
         let params = if params.is_empty() { String::new() } else { format!(r#","params":{params}"#) };
         let id = id.map(|id| format!(r#","id":{id}"#)).unwrap_or_default();
-        if self == Sdk::Python && is_modern {
-            return format!(r#"{{"jsonrpc":"2.0"{id},"method":"{method}"{params}}}"#);
-        }
         format!(r#"{{"method":"{method}"{params},"jsonrpc":"2.0"{id}}}"#)
     }
 }

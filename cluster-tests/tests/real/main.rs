@@ -46,6 +46,7 @@ mod merged;
 mod modern;
 mod orphans;
 mod outgoing_proxy;
+mod own_servers;
 mod packages;
 mod plain_routes;
 mod prepare;

@@ -50,6 +50,10 @@ impl AdminClient {
         Ok(Self { url: admin.map_or_else(|| DEFAULT_URL.to_owned(), parse_admin_url), bearer })
     }
 
+    pub(super) fn without_token(url: String) -> Self {
+        Self { url, bearer: None }
+    }
+
     /// Sends a blocking GET, for commands without a runtime.
     pub(super) fn get(&self, path: &str) -> Result<Value, CliError> {
         Ok(build_runtime()?.block_on(self.fetch(Method::GET, path, String::new()))?)

@@ -1,9 +1,10 @@
 //! Command-line flags.
 
 use clap::Args;
-use ringway_config::LogFormat;
+use ringway_config::{LogFormat, parse_duration};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct NodeArgs {
@@ -66,20 +67,10 @@ pub struct NodeArgs {
     pub command: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct DemoArgs {
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
-    pub(super) nodes: u8,
-    /// Let the system choose all ports, instead of starting from 8080, 7400 and 9400
-    #[arg(long)]
-    pub(super) any_ports: bool,
-    /// URL of your own MCP server, instead of the built-in one
-    #[arg(long, value_name = "URL")]
-    pub(super) upstream: Option<String>,
-    /// Command that starts your own stdio MCP server
-    #[arg(last = true, value_name = "COMMAND")]
-    pub(super) command: Vec<String>,
+/// Parses seconds, or a duration with a unit.
+pub(crate) fn parse_time(text: &str) -> Result<Duration, String> {
+    let time = text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text))?;
+    if time <= Duration::from_secs(86_400) { Ok(time) } else { Err("the maximum is one day".to_owned()) }
 }
 
 #[derive(Debug, Args)]

@@ -1,7 +1,7 @@
 //! `ringway drain`: drains a node and shows the progress until it has left.
 
 use super::admin::AdminClient;
-use super::args::AdminArgs;
+use super::args::{AdminArgs, parse_time};
 use super::runtime::{CliError, build_runtime};
 use super::table;
 use anyhow::{Context, bail};
@@ -28,9 +28,7 @@ const DEADLINE_S_DEFAULT: u64 = 60;
 
 /// Parses `--deadline` into whole seconds, rounding up.
 pub(super) fn parse_deadline(text: &str) -> Result<u64, String> {
-    let time = text.parse().map(Duration::from_secs).or_else(|_| ringway_config::parse_duration(text))?;
-    let seconds = time.as_secs_f64().ceil() as u64;
-    if seconds <= 86_400 { Ok(seconds) } else { Err("the maximum is one day".to_owned()) }
+    Ok(parse_time(text)?.as_secs_f64().ceil() as u64)
 }
 
 pub(super) fn run(args: &AdminArgs, deadline_s: Option<u64>) -> Result<(), CliError> {

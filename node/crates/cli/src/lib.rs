@@ -1,29 +1,36 @@
 //! The command-line interface. Exit codes: 0 success, 1 runtime failure, 2 invalid usage or configuration, 3 another
-//! node has this node's name. A restart does not help after 2 or 3.
+//! node has this node's name, 130 interrupted. A restart does not help after 2 or 3.
 
 mod admin;
 mod args;
+mod chaos;
 mod check;
+mod client_settings;
 mod confirm;
+mod connector;
 mod demo;
 mod drain;
 mod events;
 mod forget;
 mod generate;
 mod import;
+mod inspect;
+mod local;
 mod process;
 mod query;
 mod retire;
 mod runtime;
 mod sessions;
 mod state;
+mod survey;
 mod table;
+mod tool_call;
 mod upstreams;
 
 pub use args::NodeArgs;
 pub use runtime::{CliError, build_runtime};
 
-use args::{AdminArgs, DemoArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
+use args::{AdminArgs, RetireArgs, SessionsArgs, UpstreamsArgs};
 use clap::{CommandFactory, Parser, Subcommand};
 use ringway_auth::api_keys::new_key;
 use ringway_runtime::{random, sys};
@@ -56,8 +63,19 @@ struct Cli {
 enum Command {
     /// Run one node until SIGTERM or SIGINT
     Node(Box<NodeArgs>),
-    /// Run a local demo cluster with a built-in MCP server
-    Demo(DemoArgs),
+    /// Run a local demo cluster with a built-in MCP server, or with your own servers
+    Demo(demo::DemoArgs),
+    /// List a route's tools and its time to start, or the reason that it fails
+    Tools(Box<inspect::tools::ToolsArgs>),
+    /// Call a tool and print its result
+    #[command(
+        override_usage = "ringway call [OPTIONS] [ROUTE] <TOOL> [KEY=VALUE | JSON]... [-- <COMMAND>...]"
+    )]
+    Call(Box<inspect::call::CallArgs>),
+    /// Test your servers in a temporary local cluster whose nodes are killed, frozen, drained and restarted
+    ///
+    /// Exits with 0 if the test passes, 1 if it fails, 2 for invalid usage, and 130 if it is interrupted.
+    Chaos(Box<chaos::ChaosArgs>),
     /// Run the built-in demo MCP server: stdio, or HTTP when an address is given
     McpDemo {
         /// Serve HTTP at this address instead of stdio
@@ -189,6 +207,9 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
     let done = match cli.command {
         Command::Node(args) => (servers.node)(*args),
         Command::Demo(args) => demo::run(&args),
+        Command::Tools(args) => inspect::tools::run(&args),
+        Command::Call(args) => inspect::call::run(&args),
+        Command::Chaos(args) => chaos::run(&args),
         Command::McpDemo { http } => (servers.mcp_demo)(http).map_err(CliError::from),
         Command::Secret => print_new_secret(),
         Command::ApiKey { name } => api_key(&name),
@@ -215,6 +236,7 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Ok(()) => return ExitCode::SUCCESS,
         Err(CliError::Running(error)) => (format!("ringway: {error:#}"), 1),
         Err(CliError::Reported) => return ExitCode::FAILURE,
+        Err(CliError::Interrupted) => ("ringway: interrupted".to_owned(), 130),
         Err(CliError::Usage(what)) => (what, 2),
         Err(CliError::NameTaken(error)) => (format!("ringway: {error:#}"), 3),
     };

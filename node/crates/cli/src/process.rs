@@ -1,4 +1,4 @@
-//! A child process of the demo.
+//! A process of a local cluster.
 
 use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
@@ -7,48 +7,61 @@ use ringway_config::is_setting;
 use ringway_runtime::sys;
 use std::io;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 /// Startup timeout. Binding the sockets takes milliseconds, and probing absent seeds a second.
 const READY_TIME: Duration = Duration::from_secs(15);
+/// Timeout for stopping a process. An idle node drains in about a second.
+const END_TIME: Duration = Duration::from_secs(5);
+const REAP_EVERY: Duration = Duration::from_millis(20);
+/// The settings that describe this machine, not a node.
+const INHERITED: [&str; 3] = [sys::SYSTEM_ENV_VAR, "RINGWAY_OUTGOING_PROXY", "RINGWAY_NO_PROXY"];
 
-pub(super) struct DemoChild {
+pub(super) struct ChildProcess {
+    pub(super) started: Instant,
     child: Child,
-    /// Closed when the demo dies. Kept outside `child`, whose `wait` would close it.
+    /// Closed when the command dies. Kept outside `child`, whose `wait` would close it.
     _stdin: Option<ChildStdin>,
     /// The words of its ready line.
     ready: Vec<String>,
 }
 
-impl DemoChild {
+impl ChildProcess {
     /// Starts this executable with `args`, and waits for the line `ringway ... ready ...`.
-    pub(super) async fn start(args: &[String], state_dir: Option<PathBuf>) -> anyhow::Result<Self> {
+    pub(super) async fn start(
+        args: &[String],
+        state_dir: Option<PathBuf>,
+        stderr: Stdio,
+    ) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("can't find this program's path")?;
         let mut command = Command::new(program);
         // Each process gets its own settings.
         std::env::vars_os()
-            .filter(|(name, _)| is_setting(name) && name != sys::SYSTEM_ENV_VAR)
+            .filter(|(name, _)| is_setting(name) && !INHERITED.iter().any(|kept| name == kept))
             .for_each(|(name, _)| _ = command.env_remove(name));
         command.envs(state_dir.map(|dir| ("RINGWAY_STATE_DIR", dir)));
         let (flags, server) = args.split_at(args.iter().position(|arg| arg == "--").unwrap_or(args.len()));
         command.args(flags).arg("--exit-with-stdin").args(server);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        command.process_group(0); // Ctrl-C reaches only the demo, which then stops its processes in order
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr).kill_on_drop(true);
+        command.process_group(0); // Ctrl-C reaches only the command, which then stops its processes in order
         sys::current().kill_with_parent(command.as_std_mut()); // a stopped process can't read its stdin
-        let mut child = command.spawn().with_context(|| format!("can't start ringway {}", args.join(" ")))?;
+        let mut child = command.spawn().with_context(|| format!("can't start ringway {}", args[0]))?;
         let stdout = child.stdout.take().context("the child has no stdout")?;
         let mut lines = BufReader::new(stdout).lines();
         match tokio::time::timeout(READY_TIME, lines.next_line()).await {
             Ok(Ok(Some(line))) => Ok(Self {
                 _stdin: child.stdin.take(),
+                started: Instant::now(),
                 child,
                 ready: line.split_whitespace().map(str::to_owned).collect(),
             }),
-            Ok(_) => bail!("ringway {} ended before it was ready", args.join(" ")),
-            Err(_) => bail!("ringway {} is not ready after {READY_TIME:?}", args.join(" ")),
+            Ok(_) => bail!("ringway {} ended before it was ready", args[0]),
+            Err(_) => bail!("ringway {} is not ready after {READY_TIME:?}", args[0]),
         }
     }
 
@@ -62,26 +75,44 @@ impl DemoChild {
         self.ready.last().cloned().context("the ready line is empty")
     }
 
-    /// Waits for the process to exit, and describes its status.
-    pub(super) async fn wait_exit(&mut self) -> String {
-        match self.child.wait().await {
-            Ok(status) => status.to_string(),
-            Err(error) => error.to_string(),
-        }
+    /// Returns `None` once the process has been reaped. Until then, no other process can get its pid.
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.child.id()
     }
 
-    /// Sends SIGTERM, and SIGKILL after `grace`.
-    pub(super) async fn terminate(mut self, grace: Duration) {
-        if let Some(pid) = self.child.id().and_then(|pid| i32::try_from(pid).ok()) {
-            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
-        }
-        if tokio::time::timeout(grace, self.child.wait()).await.is_err() {
+    pub(super) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        let pid = self.pid().context("the process has exited")?;
+        Ok(kill(Pid::from_raw(pid.try_into()?), signal)?)
+    }
+
+    pub(super) async fn wait(&mut self) -> anyhow::Result<ExitStatus> {
+        Ok(self.child.wait().await?)
+    }
+
+    /// Sends SIGTERM, and SIGKILL after [`END_TIME`].
+    async fn terminate(mut self) {
+        let _ = self.signal(Signal::SIGTERM);
+        if tokio::time::timeout(END_TIME, self.child.wait()).await.is_err() {
             let _ = self.child.kill().await;
         }
     }
 }
 
-/// Exits when standard input is closed, which tells a [`DemoChild`] that the demo has died.
+/// Stops one group after the other, and waits until the nodes' guardians have stopped the stdio servers. The groups
+/// must hold all remaining child processes of the command.
+pub(super) async fn stop_all(groups: impl IntoIterator<Item = Vec<ChildProcess>>) {
+    // Where this is unsupported, the guardians finish after the command.
+    let _ = sys::current().adopt_orphans();
+    for group in groups {
+        group.into_iter().map(ChildProcess::terminate).collect::<JoinSet<()>>().join_all().await;
+    }
+    let deadline = Instant::now() + END_TIME;
+    while sys::reap(|_, _| ()) && Instant::now() < deadline {
+        tokio::time::sleep(REAP_EVERY).await;
+    }
+}
+
+/// Exits when standard input is closed, which tells a [`ChildProcess`] that the command has died.
 pub(super) fn exit_with_stdin() {
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());

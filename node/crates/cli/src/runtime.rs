@@ -1,17 +1,31 @@
 //! The runtime and error type shared by all commands.
 
-use ringway_runtime::random;
+use ringway_runtime::{escape_unprintable, random};
 
 /// Why a command failed.
+#[derive(Debug)]
 pub enum CliError {
     /// A runtime failure: exit code 1.
     Running(anyhow::Error),
-    /// A failure that the JSON output has described: exit code 1.
+    /// A failure that the output has described: exit code 1.
     Reported,
     /// Invalid usage or configuration: exit code 2.
     Usage(String),
     /// Another node has this node's name: exit code 3.
     NameTaken(anyhow::Error),
+    /// A signal has ended the command before it had a result: exit code 130.
+    Interrupted,
+}
+
+/// These constructors escape the message, which may quote a server.
+impl CliError {
+    pub(crate) fn usage(message: impl AsRef<str>) -> Self {
+        Self::Usage(format!("ringway: {}", escape_unprintable(message.as_ref())))
+    }
+
+    pub(crate) fn failure(message: impl AsRef<str>) -> Self {
+        Self::Running(anyhow::anyhow!("{}", escape_unprintable(message.as_ref())))
+    }
 }
 
 impl From<anyhow::Error> for CliError {

@@ -77,7 +77,7 @@ pub enum UpstreamFault {
 
 impl FaultKind {
     /// Parses the name of any fault, including those that are not injected by default.
-    pub(super) fn parser() -> impl TypedValueParser<Value = FaultKind> {
+    pub fn parser() -> impl TypedValueParser<Value = FaultKind> {
         let of_nodes = FaultKind::value_variants().iter().filter_map(ValueEnum::to_possible_value);
         let of_upstreams = UpstreamFault::value_variants().iter().filter_map(ValueEnum::to_possible_value);
         let glitches = Glitch::value_variants().iter().filter_map(ValueEnum::to_possible_value);
@@ -94,7 +94,7 @@ impl FaultKind {
         })
     }
 
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             FaultKind::Kill => "kill",
             FaultKind::Freeze => "freeze",
@@ -124,26 +124,26 @@ impl FaultKind {
     }
 
     /// Returns whether every node keeps serving, so that no session needs a new owner.
-    pub(super) fn keeps_owners(self) -> bool {
+    pub fn keeps_owners(self) -> bool {
         self.is_partial() || matches!(self, FaultKind::Loss | FaultKind::Busy | FaultKind::Upstream(_))
     }
 
     /// Returns whether the fault breaks the link between only two nodes.
-    pub(super) fn is_partial(self) -> bool {
+    pub fn is_partial(self) -> bool {
         matches!(self, FaultKind::Glitch(Glitch::Partial | Glitch::PartialOneWay))
     }
 
-    pub(super) fn is_glitch(self) -> bool {
+    pub fn is_glitch(self) -> bool {
         matches!(self, FaultKind::Glitch(_))
     }
 
     /// Returns whether the fault takes nodes without warning, so that in-flight calls are lost or stuck.
-    pub(super) fn is_abrupt(self) -> bool {
+    pub fn is_abrupt(self) -> bool {
         self == FaultKind::Kill || self.is_silent()
     }
 
     /// Returns whether the affected nodes go silent, so that their peers can't tell whether they are alive.
-    pub(super) fn is_silent(self) -> bool {
+    pub fn is_silent(self) -> bool {
         match self {
             FaultKind::Freeze | FaultKind::Partition | FaultKind::OneWay | FaultKind::ZoneLoss => true,
             FaultKind::Glitch(glitch) => glitch != Glitch::Outage && !self.is_partial(),
@@ -158,35 +158,35 @@ impl FaultKind {
     }
 
     /// Returns whether the fault stops the processes of its nodes.
-    pub(super) fn freezes(self) -> bool {
+    pub fn freezes(self) -> bool {
         matches!(self, FaultKind::Freeze | FaultKind::Glitch(Glitch::Pause))
     }
 
     /// Returns whether the fault needs controllable network links.
-    pub(super) fn needs_links(self) -> bool {
+    pub fn needs_links(self) -> bool {
         (self == FaultKind::Loss || self.is_silent() || self.is_glitch()) && !self.freezes()
     }
 }
 
 /// A directed link: the packets from the first node to the second.
-pub(super) type Link = (String, String);
+pub type Link = (String, String);
 
 /// Returns the zone of the node at `index`. Nodes are dealt to the zones in turn.
-pub(super) fn zone_of(index: usize, zones: u8) -> usize {
+pub fn zone_of(index: usize, zones: u8) -> usize {
     index % usize::from(zones)
 }
 
 /// A fault and the nodes that it affects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fault {
-    pub(super) kind: FaultKind,
+pub struct Fault {
+    pub kind: FaultKind,
     /// The affected nodes; empty if all are affected.
-    pub(super) nodes: Vec<String>,
+    pub nodes: Vec<String>,
 }
 
 impl Fault {
     /// Returns the links between `all` nodes that this fault takes down.
-    pub(super) fn links(&self, all: &[String]) -> BTreeSet<Link> {
+    pub fn links(&self, all: &[String]) -> BTreeSet<Link> {
         let is_hit = |node| self.nodes.contains(node);
         let pairs = all.iter().flat_map(|from| all.iter().map(move |to| (from, to)));
         let down = pairs.filter(|(from, to)| from != to).filter(|&(from, to)| match self.kind {
@@ -224,7 +224,7 @@ impl fmt::Display for Fault {
 
 /// An endless iterator of random faults.
 #[derive(Debug)]
-pub(super) struct Schedule {
+pub struct Schedule {
     dice: SeededRng,
     kinds: Vec<FaultKind>,
     /// The kinds that remain in the current round.
@@ -235,7 +235,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(
+    pub fn new(
         seed: u64,
         kinds: &[FaultKind],
         nodes: &[String],

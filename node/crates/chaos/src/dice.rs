@@ -1,6 +1,6 @@
 //! Seeded pseudo-random numbers for `bench` and `chaos`.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// SplitMix64 (Steele, Lea and Flood, 2014).
 #[derive(Debug, Clone)]
@@ -38,4 +38,10 @@ impl SeededRng {
         let (first, second) = (self.next_u64().to_le_bytes(), self.next_u64().to_le_bytes());
         std::array::from_fn(|at| if at < 8 { first[at] } else { second[at - 8] })
     }
+}
+
+/// Returns a seed for a run that was given none.
+pub fn clock_seed() -> u64 {
+    // Any number will do; a short one is easier to type.
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |time| time.as_millis() as u64 % 1_000_000)
 }

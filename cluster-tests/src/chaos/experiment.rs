@@ -1,0 +1,110 @@
+//! Connects the fault runner to the testbed, the load and the ledger.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringway_chaos::runner::{Experiment, Timing};
+
+use super::context::RunContext;
+use super::ledger::{DETECTION_TIME, RecoveryGoal, TAKEOVER_LIMIT};
+use super::load::Load;
+use super::options::{Options, Upstreams};
+use super::progress::progress;
+use super::schedule::{Fault, FaultKind};
+use super::testbed::Testbed;
+
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The default of `--hold`.
+const HOLD: Duration = Duration::from_secs(10);
+
+pub(super) struct FixtureExperiment<'a> {
+    pub(super) options: &'a Options,
+    pub(super) scene: Arc<RunContext>,
+    pub(super) load: Arc<Load>,
+    pub(super) testbed: Testbed,
+}
+
+impl FixtureExperiment<'_> {
+    pub(super) fn timing(&self) -> Timing {
+        let Options { count, length, pause, down, hold, glitch, .. } = *self.options;
+        Timing {
+            count,
+            length,
+            pause,
+            down,
+            hold,
+            glitch,
+            default_hold: HOLD,
+            takeover_limit: TAKEOVER_LIMIT,
+            recovery_timeout: RECOVERY_TIMEOUT,
+        }
+    }
+
+    /// Reads all in-memory state before and after a glitch, so that a loss is blamed on the right fault.
+    async fn check_states(&self, fault: &Fault) {
+        if fault.kind.is_glitch() && matches!(self.options.upstream, Upstreams::Local | Upstreams::Stdio) {
+            self.check(&format!("checking the states around {fault}"), self.load.locate_all().await);
+        }
+    }
+}
+
+impl Experiment for FixtureExperiment<'_> {
+    async fn begin(&mut self, fault: &mut Fault) {
+        self.check_states(fault).await;
+        let at = self.scene.now();
+        self.scene.ledger().record_fault_start(fault.clone(), at);
+        self.scene.timeline().record_fault_start(fault.to_string(), at);
+        self.load.probe_until_served(RecoveryGoal::Takeover, &fault.nodes);
+    }
+
+    async fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        let at = self.scene.now();
+        self.testbed.inject(fault, &self.load).await?;
+        if fault.kind == FaultKind::ZoneLoss {
+            tokio::time::sleep(DETECTION_TIME).await;
+            self.load.count_all(at + TAKEOVER_LIMIT, &fault.nodes).await;
+        }
+        Ok(())
+    }
+
+    async fn revert(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        self.testbed.revert(fault).await
+    }
+
+    fn record_healing(&mut self) {
+        let healed = self.scene.now();
+        self.scene.ledger().record_healing(healed);
+        self.scene.timeline().record_healing(healed);
+        self.load.probe_until_served(RecoveryGoal::Service, &[]);
+    }
+
+    async fn end(&mut self, fault: &Fault, _is_settled: bool) {
+        self.scene.ledger().record_recovery(self.scene.now());
+        self.check_states(fault).await;
+    }
+
+    fn awaiting_takeover(&self) -> usize {
+        self.scene.ledger().waiting(RecoveryGoal::Takeover).len()
+    }
+
+    fn awaiting_service(&self) -> usize {
+        self.scene.ledger().waiting(RecoveryGoal::Service).len()
+    }
+
+    fn lost_sessions(&self) -> usize {
+        self.scene.ledger().losses().count()
+    }
+
+    async fn wait_until_settled(&self) -> anyhow::Result<()> {
+        self.testbed.wait_until_settled().await
+    }
+
+    fn record_error(&self, error: String) {
+        self.scene.ledger().record_fault_error(error);
+    }
+
+    fn log(&self, what: &str) {
+        progress(&format!("{:5.1} s  {what}", self.scene.now().as_secs_f64()));
+    }
+}

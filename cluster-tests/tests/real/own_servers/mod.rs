@@ -1,0 +1,177 @@
+//! Tests `ringway tools`, `call`, `chaos` and `demo --config` with a user's own servers.
+
+mod user;
+
+use cluster_tests::real::process::{Process, Ready};
+use cluster_tests::real::upstream::Upstream;
+use cluster_tests::real::{binaries, places, prepared, system};
+use serde_json::{Value, json};
+
+use user::{DEADLINE, User};
+
+/// A deployment's file. None of the files for its host exist.
+const PRODUCTION: &str = r#"
+listen = "127.0.0.1:443"
+advertise = "127.0.0.1:7"
+secret_file = "cluster.key"
+admin_token_file = "admin.token"
+tls = { cert = "cert.pem", key = "key.pem" }
+dns_name = "gateway.example"
+audit = "audit.jsonl"
+state_dir = "state"
+auth = { api_keys = "api-keys" }
+
+[[route]]
+path = "/all"
+merge = [{ route = "/counter", prefix = "my_" }]
+
+[[route]]
+path = "/counter"
+command = ["ringway", "mcp-demo"]
+state = true
+tools = [{ name = "echo", caller = "ann" }, { name = "count" }]
+"#;
+
+/// Returns a user with [`PRODUCTION`] in `project/node.toml`, and Ann's key in `ann.key`.
+async fn operator() -> User {
+    let user = User::new().await;
+    let key = user.run("api-key ann", 0).await;
+    user.write("project/api-keys", &key.stdout);
+    user.write("ann.key", key.stderr.rsplit(' ').next().unwrap());
+    user.write("project/node.toml", PRODUCTION);
+    user
+}
+
+async fn spawn(user: &User, line: &str, ready: Ready<'_>) -> Process {
+    let logs = places::scratch("own-servers").unwrap();
+    Process::spawn("ringway", user.command(line), &logs, ready, DEADLINE).await.unwrap().0
+}
+
+#[tokio::test]
+async fn tools_and_call_start_a_production_file() {
+    let user = operator().await;
+    let broken = "[[route]]\npath = '/broken'\ncommand = ['sh', '-c', 'echo no database >&2; exit 3']";
+    user.write("project/node.toml", &format!("{PRODUCTION}{broken}"));
+    let list = user.json("tools", "--config project/node.toml", 1).await;
+    let [counter, broken, merged] = [0, 1, 2].map(|index| &list["routes"][index]);
+    assert!(counter["start_s"].is_number());
+    assert!(broken["error"].as_str().unwrap().contains("no database"));
+    assert_eq!([&merged["tools"][0]["name"], &merged["tools"][0]["member"]], ["my_count", "/counter"]);
+
+    let call = "call /all my_echo text=12 --config project/node.toml";
+    assert!(user.run(call, 2).await.stderr.contains("tools are: my_count"));
+    assert_eq!(user.run(&format!("{call} --caller ann"), 0).await.stdout, "12\n");
+    assert_eq!(std::fs::read_dir(user.home.join("project")).unwrap().count(), 2, "no state or audit file");
+}
+
+#[tokio::test]
+async fn call_speaks_both_eras() {
+    let server = Upstream::fixture().await.unwrap();
+    for (protocol, words, code, text) in [
+        ("modern", &["test_x_mcp_header", "region=Zürich"][..], 0, "Zürich"),
+        ("session", &["greet", r#"{"name": "Ann"}"#], 0, "Hello, Ann!"),
+        ("session", &["test_reconnection"], 0, ""),
+        ("session", &["test_error_handling"], 1, "intentionally"),
+    ] {
+        let args = [&["call", "--protocol", protocol, &server.url], words].concat();
+        assert!(binaries::run_ringway(&args).await.unwrap().assert_code(code).stdout.contains(text));
+    }
+}
+
+#[tokio::test]
+async fn demo_serves_a_file_with_its_own_keys() {
+    let user = operator().await;
+    let mut demo = spawn(&user, "demo --any-ports --config project/node.toml", Ready::Stdout("Ctrl-C")).await;
+    let line = demo.stdout().into_iter().find(|line| line.starts_with("  node a")).unwrap();
+    let [_, _, _, url, _, admin, "pid", pid] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+        panic!("{line}")
+    };
+    let run = async |args: &[&str], code| binaries::run_ringway(args).await.unwrap().assert_code(code).stdout;
+    assert_eq!(run(&["ring", "--admin", admin], 0).await.matches("active").count(), 3);
+    let node = system::descendants(demo.pid()).into_iter().find(|node| node.pid.to_string() == pid);
+    assert!(node.unwrap().command.contains("--name a "));
+
+    assert!(run(&["tools", url], 1).await.contains("--key-file"));
+    let key = user.home.join("ann.key").display().to_string();
+    let list = run(&["tools", url, "--key-file", &key, "--admin", admin], 0).await;
+    assert!(list.contains("my_echo   /counter"), "{list}");
+    assert!(demo.terminate(DEADLINE).await.unwrap().success());
+    user.assert_nothing_is_left();
+}
+
+#[tokio::test]
+async fn interrupted_chaos_leaves_nothing_behind() {
+    let user = operator().await;
+    let line = "chaos --config project/node.toml --faults freeze --pause 0 --call count";
+    let mut chaos = spawn(&user, line, Ready::Stderr("chaos: freeze")).await;
+    let started = system::descendants(chaos.pid());
+    assert!(started.iter().any(|process| process.command.contains("mcp-demo")));
+    chaos.signal(libc::SIGINT).unwrap();
+    assert_eq!(chaos.wait(DEADLINE).await.unwrap().code(), Some(130));
+    user.assert_nothing_is_left();
+    let is_started = |process: &system::ProcessInfo| started.iter().any(|known| known.pid == process.pid);
+    assert!(system::is_portable() || !system::live_processes().iter().any(is_started));
+}
+
+#[tokio::test]
+async fn chaos_fails_only_the_server_that_loses_state() {
+    let user = User::new().await;
+    let flags = "--faults kill --pause 0 --seed 1 --call count --read count --";
+    let lost = user.json("chaos", &format!("{flags} fixture-mcp"), 1).await;
+    assert_eq!(lost["faults"][0]["lost_state"], 1);
+    assert_eq!(lost["problems"][0]["setting"], "state");
+    let kept = user.json("chaos", &format!("{flags} ringway mcp-demo"), 0).await;
+    assert_eq!(kept["faults"][0]["lost_state"], 0);
+    assert_eq!(kept["faults"][0]["nodes"], lost["faults"][0]["nodes"]);
+}
+
+#[tokio::test]
+#[ignore = "takes half a minute"]
+async fn chaos_fails_a_server_that_cannot_restart() {
+    let user = User::new().await;
+    // One start for the first list, and one for each session.
+    user.write("server", "for n in 1 2 3 4; do mkdir lock$n && exec ringway mcp-demo; done; exit 1");
+    let report = user.json("chaos", "--faults kill --pause 0 -- sh server", 1).await;
+    assert!(report["faults"][0]["failed"].as_u64().unwrap() > 0);
+    assert_eq!(report["faults"][0]["recovery_s"], Value::Null);
+}
+
+#[tokio::test]
+#[ignore = "needs Node.js and Python"]
+async fn imported_servers_pass_chaos_only_with_state() {
+    let user = User::new().await;
+    user.install(&prepared::program("node").unwrap(), "node").await;
+    user.install(&prepared::npm("typescript").unwrap().dir.join("node_modules"), "node_modules").await;
+    let fastmcp = Upstream::fastmcp().await.unwrap();
+    let script =
+        |name| user.home.join(format!("node_modules/@modelcontextprotocol/server-{name}/dist/index.js"));
+    let graph = user.home.join("graph.jsonl").display().to_string();
+    let servers = json!({ "mcpServers": {
+        "files": { "command": "node", "args": [script("filesystem"), user.home.join("project")] },
+        "memory": { "command": "node", "args": [script("memory")], "env": { "MEMORY_FILE_PATH": graph } },
+        "notes": { "type": "http", "url": fastmcp.url },
+    } });
+    user.write(".mcp.json", &servers.to_string());
+
+    let config = user.run("import .mcp.json", 0).await.stdout;
+    user.write("ringway.toml", &config);
+    user.run("check ringway.toml", 0).await;
+    let list = user.run("tools --config ringway.toml", 0).await.stdout;
+    assert!(["read_graph", "list_directory", "notebook"].iter().all(|tool| list.contains(tool)));
+
+    let flags = r#"--config ringway.toml --pause 0 --read read_graph
+        --call create_entities {"entities":[{"name":"{id}","entityType":"test","observations":[]}]}"#;
+    let report = user.run(&format!("chaos --faults kill {flags}"), 1).await.stdout;
+    assert!(report.contains("problem: /memory: state is lost") && report.contains("`state = true`"));
+
+    let config = config.replace("\npath = \"/memory\"", "\nstate = true\npath = \"/memory\"");
+    user.write("ringway.toml", &config);
+    let report = user.json("chaos", &format!("--faults drain --route /memory {flags}"), 1).await;
+    assert_eq!(report["problems"][0]["setting"], "state", "the file is still outside the state folder");
+
+    user.write("ringway.toml", &config.replace(&graph, "{state}/graph.jsonl"));
+    let report = user.json("chaos", flags, 0).await;
+    for fault in [0, 1, 2, 3].map(|index| &report["faults"][index]) {
+        assert!(fault["sessions"].as_u64() >= Some(3) && fault["lost_state"] == 0, "{fault}");
+    }
+}

@@ -1,0 +1,140 @@
+//! What the read call must return if a session's state has survived.
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Expectation {
+    /// The id of every acknowledged write.
+    AllIds(Vec<String>),
+    /// The ids of the first and the last acknowledged write, for a read call that looks up one id.
+    Lookups(Vec<String>),
+    /// A number that each write increases.
+    AtLeast(Option<i64>),
+    /// The same text as before. Writes happen only between faults, because sessions may share the state.
+    Unchanged(Option<String>),
+}
+
+/// The results of the read call around two writes.
+pub(super) struct Sample {
+    pub(super) ids: [String; 2],
+    /// Whether the read call takes an id. It then got the second one.
+    pub(super) is_lookup: bool,
+    /// `None` if the tool has reported an error.
+    pub(super) before: Option<String>,
+    pub(super) after: String,
+    pub(super) repeated: String,
+}
+
+impl Expectation {
+    /// Chooses the strictest check that the sample passes, or says why the read call can't reveal a loss.
+    pub(super) fn infer(sample: Sample) -> Result<Self, &'static str> {
+        let Sample { ids: [first, second], is_lookup, before, after, repeated } = sample;
+        if before.as_ref() == Some(&after) {
+            return Err("returns the same before and after --call");
+        }
+        if is_lookup {
+            let is_echoed = before.is_some_and(|text| text.contains(&second));
+            let is_found = after.contains(&second) && !is_echoed;
+            return is_found
+                .then_some(Self::Lookups(vec![second]))
+                .ok_or("must return an id only after --call has written it");
+        }
+        if after.contains(&first) && after.contains(&second) {
+            return Ok(Self::AllIds(vec![first, second]));
+        }
+        // A clock grows too, but not by whole steps per call.
+        let counts = [before.as_deref().unwrap_or("0"), &after, &repeated].map(parse_number);
+        if let [Some(start), Some(count), Some(next)] = counts
+            && count.saturating_sub(start) >= 2
+            && (next == count || next.saturating_sub(count).saturating_mul(3) == count.saturating_sub(start))
+        {
+            return Ok(Self::AtLeast(Some(count)));
+        }
+        (after == repeated).then_some(Self::Unchanged(Some(after))).ok_or("changes even without --call")
+    }
+
+    /// Returns the same kind of check for a session that has written nothing.
+    pub(super) fn blank(&self) -> Self {
+        match self {
+            Self::AllIds(_) => Self::AllIds(Vec::new()),
+            Self::Lookups(_) => Self::Lookups(Vec::new()),
+            Self::AtLeast(_) => Self::AtLeast(None),
+            Self::Unchanged(_) => Self::Unchanged(None),
+        }
+    }
+
+    pub(super) fn is_blank(&self) -> bool {
+        *self == self.blank()
+    }
+
+    /// Returns the id for each read call of a check. [`Self::check`] takes the joined results.
+    pub(super) fn lookup_ids(&self) -> Vec<String> {
+        if let Self::Lookups(ids) = self { ids.clone() } else { vec![String::new()] }
+    }
+
+    pub(super) fn record_write(&mut self, id: String) {
+        match self {
+            Self::AllIds(ids) => ids.push(id),
+            Self::Lookups(ids) => {
+                ids.truncate(1);
+                ids.push(id);
+            }
+            Self::AtLeast(count) => *count = Some(count.map_or(i64::MIN, |count| count.saturating_add(1))),
+            Self::Unchanged(_) => {}
+        }
+    }
+
+    /// Returns whether a read shows the state. After a loss the check starts anew, so that each loss counts once.
+    pub(super) fn check(&mut self, text: &str) -> bool {
+        let has_survived = match self {
+            Self::AllIds(ids) | Self::Lookups(ids) => ids.iter().all(|id| text.contains(id)),
+            Self::AtLeast(count) => std::mem::replace(count, parse_number(text)) <= *count,
+            Self::Unchanged(expected) => expected.get_or_insert_with(|| text.to_owned()) == text,
+        };
+        if !has_survived {
+            *self = self.blank();
+        }
+        has_survived
+    }
+}
+
+fn parse_number(text: &str) -> Option<i64> {
+    text.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn infer(is_lookup: bool, reads: [&str; 3]) -> Result<Expectation, &'static str> {
+        let [before, after, repeated] = reads.map(str::to_owned);
+        Expectation::infer(Sample {
+            ids: ["x1", "x2"].map(str::to_owned),
+            is_lookup,
+            before: Some(before),
+            after,
+            repeated,
+        })
+    }
+
+    #[test]
+    fn each_check_notices_one_lost_write() {
+        for (is_lookup, reads, kept, lost) in [
+            (false, ["", "x1 x2", "x2 x1"], "x3 x2 x1 y", "x1 x3"),
+            (true, ["none", "x2", "x2"], "x2 x3", "none x3"),
+            (false, ["0", "2", "2"], "3", "2"),
+            (false, ["1", "4", "5"], "7", "none"),
+            (false, ["", "x2", "x2"], "x2", "x1"),
+        ] {
+            let mut expected = infer(is_lookup, reads).expect("a usable read call");
+            expected.record_write("x3".to_owned());
+            assert!(expected.clone().check(kept), "{expected:?}");
+            assert!(!expected.check(lost) && expected.is_blank(), "{reads:?}");
+        }
+    }
+
+    #[test]
+    fn refuses_reads_that_cannot_show_a_loss() {
+        assert!(infer(false, ["ok", "ok", "ok"]).is_err());
+        assert!(infer(false, ["1000", "1017", "1021"]).is_err());
+        assert!(infer(true, ["x2 not found", "x2", "x2"]).is_err());
+    }
+}

@@ -1,0 +1,184 @@
+//! Connects the fault runner to the local cluster, the sessions and the ledger.
+
+use super::args::ChaosArgs;
+use super::ledger::{Ledger, Outcome};
+use super::load::Load;
+use super::preflight;
+use super::report::progress;
+use super::session::Session;
+use super::testbed::Testbed;
+use super::workload::Workload;
+use crate::survey::Gateway;
+use anyhow::{Context, ensure};
+use ringway_chaos::dice::SeededRng;
+use ringway_chaos::nodes::{self, DrainBy, Nodes};
+use ringway_chaos::runner::{self, Experiment, Timing};
+use ringway_chaos::schedule::{Fault, Schedule};
+use ringway_runtime::MutexExt;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a node stays killed or frozen after every session has been answered without it.
+const HOLD_TIME: Duration = Duration::from_secs(2);
+/// The time for a node to rejoin.
+const REJOIN_TIME: Duration = Duration::from_secs(60);
+/// A running round and the next one have five requests each.
+const REQUESTS_TO_RECOVER: u32 = 10;
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
+pub(super) struct ServerExperiment<'a> {
+    pub(super) args: &'a ChaosArgs,
+    pub(super) gateway: &'a Gateway,
+    pub(super) testbed: &'a mut Testbed,
+    pub(super) load: &'a mut Load,
+    /// The route with the user's calls comes first.
+    pub(super) workloads: Vec<Arc<Workload>>,
+    pub(super) rng: SeededRng,
+    /// When the current fault began, or was reverted.
+    pub(super) since: Instant,
+}
+
+impl ServerExperiment<'_> {
+    pub(super) async fn run(&mut self) -> anyhow::Result<()> {
+        let names = self.testbed.names();
+        let schedule = Schedule::new(self.rng.next_u64(), &self.args.faults, &names, 1, 1);
+        self.testbed.settle().await?;
+        for workload in self.workloads.clone() {
+            progress(&format!("{}: opening sessions", workload.listing.path));
+            for name in names.iter().cycle().take(self.args.sessions.into()) {
+                self.open_session(&workload, name).await?;
+            }
+        }
+        let timing = Timing {
+            count: Some(self.args.faults.len() * usize::from(self.args.rounds)),
+            pause: self.args.pause,
+            down: HOLD_TIME,
+            hold: Some(HOLD_TIME),
+            recovery_timeout: self.recovery_timeout(),
+            ..Timing::default()
+        };
+        Box::pin(runner::run(timing, schedule, self)).await;
+        self.await_round().await
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.testbed.traffic.ledger.locked()
+    }
+
+    fn recovery_timeout(&self) -> Duration {
+        self.gateway.connector.timeout * REQUESTS_TO_RECOVER + self.args.interval + REJOIN_TIME
+    }
+
+    async fn open_session(&mut self, workload: &Arc<Workload>, node: &str) -> anyhow::Result<()> {
+        let origin = self.testbed.cluster.node(node)?.origin();
+        let caller = self.ledger().sessions.len();
+        let client = Box::pin(preflight::open(self.gateway, &workload.listing, &origin, caller)).await;
+        let client = client.with_context(|| format!("{}: can't open a session", workload.listing.path))?;
+        let rng = SeededRng::new(self.rng.next_u64());
+        self.load.add(
+            Session::new(client, workload.clone(), self.testbed.traffic.clone(), rng),
+            self.args.interval,
+        );
+        Ok(())
+    }
+
+    /// Waits until every session has made a new round of calls.
+    async fn await_round(&mut self) -> anyhow::Result<()> {
+        self.since = Instant::now();
+        while self.awaiting_service() > 0 {
+            ensure!(self.since.elapsed() < self.recovery_timeout(), "some sessions are not served");
+            sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the fault hits sessions that have state. Earlier faults may have emptied the node.
+    async fn prepare(&mut self, fault: &mut Fault) -> anyhow::Result<()> {
+        if let Some(victim) = fault.nodes.first_mut() {
+            for (index, workload) in self.workloads.clone().iter().enumerate() {
+                if !self.ledger().owners(&workload.listing.path).contains(victim) {
+                    self.open_session(workload, victim).await?;
+                }
+                // With state per caller, the cluster chooses a session's node.
+                let mut owners = self.ledger().owners(&workload.listing.path);
+                if index == 0
+                    && !owners.contains(victim)
+                    && let Some(owner) = owners.pop()
+                {
+                    *victim = owner;
+                }
+            }
+        }
+        self.load.renew_snapshots().await;
+        // A new session writes in its first round, and reads in the second.
+        self.await_round().await?;
+        self.await_round().await
+    }
+}
+
+impl Experiment for ServerExperiment<'_> {
+    async fn begin(&mut self, fault: &mut Fault) {
+        let prepared = self.prepare(fault).await;
+        self.check(&format!("before {fault}"), prepared);
+        self.ledger().begin(fault);
+        self.since = Instant::now();
+    }
+
+    async fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        nodes::inject(self.testbed, fault, DrainBy::Signal).await?;
+        // The others must serve the sessions without the node and its disk.
+        self.await_round().await
+    }
+
+    async fn revert(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        nodes::revert(self.testbed, fault).await
+    }
+
+    fn record_healing(&mut self) {
+        self.since = Instant::now();
+        self.ledger().current.healed = Some(self.since);
+    }
+
+    async fn end(&mut self, _fault: &Fault, is_settled: bool) {
+        let mut ledger = self.ledger();
+        let unserved = ledger.count_outcomes(self.since, None)
+            + ledger.count_outcomes(self.since, Some(Outcome::Failed));
+        ledger.current.has_recovered = is_settled && unserved == 0 && ledger.current.lost_sessions.is_empty();
+    }
+
+    fn awaiting_takeover(&self) -> usize {
+        let ledger = self.ledger();
+        let is_waiting =
+            |session: &&usize| ledger.outcome_since(**session, self.since) != Some(Outcome::Served);
+        ledger.current.hit.iter().filter(is_waiting).count()
+    }
+
+    fn awaiting_service(&self) -> usize {
+        self.ledger().count_outcomes(self.since, None)
+    }
+
+    fn lost_sessions(&self) -> usize {
+        let ledger = self.ledger();
+        let is_lost = |session: &usize| {
+            ledger.current.lost_state.contains(session)
+                || matches!(
+                    ledger.outcome_since(*session, self.since),
+                    Some(Outcome::Failed | Outcome::SessionLost)
+                )
+        };
+        (0..ledger.sessions.len()).filter(is_lost).count()
+    }
+
+    async fn wait_until_settled(&self) -> anyhow::Result<()> {
+        self.testbed.settle().await
+    }
+
+    fn record_error(&self, error: String) {
+        self.ledger().errors.push(error);
+    }
+
+    fn log(&self, line: &str) {
+        progress(line);
+    }
+}

@@ -1,0 +1,191 @@
+//! Records what the sessions observe, and attributes it to faults.
+
+use ringway_chaos::schedule::{Fault, FaultKind};
+use ringway_client::Error;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time from one fault to the next. The first period has no fault.
+#[derive(Default)]
+pub(super) struct Period {
+    pub(super) fault: Option<Fault>,
+    /// The sessions that the fault's nodes served.
+    pub(super) hit: Vec<usize>,
+    pub(super) calls: usize,
+    /// Calls that failed because a node was killed or frozen while they ran.
+    pub(super) interrupted: usize,
+    /// All other failed calls.
+    pub(super) failed: usize,
+    /// The first of these failures on each route.
+    pub(super) errors: BTreeMap<String, String>,
+    pub(super) has_timeouts: bool,
+    pub(super) lost_state: BTreeSet<usize>,
+    pub(super) lost_sessions: BTreeSet<usize>,
+    /// The longest time from a request to its session's next result.
+    pub(super) longest_wait: Duration,
+    pub(super) longest_drain: Duration,
+    pub(super) has_recovered: bool,
+    /// When the fault was reverted.
+    pub(super) healed: Option<Instant>,
+}
+
+impl Period {
+    pub(super) fn is_of(&self, test: impl FnOnce(FaultKind) -> bool) -> bool {
+        self.fault.as_ref().is_some_and(|fault| test(fault.kind))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SessionRecord {
+    pub(super) path: String,
+    pub(super) owner: Option<String>,
+    /// The start and the outcome of the last round of calls that no fault has interrupted.
+    pub(super) last_round: Option<(Instant, Outcome)>,
+    failing_since: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Served,
+    Interrupted,
+    Failed,
+    SessionLost,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    earlier: Vec<Period>,
+    pub(super) current: Period,
+    pub(super) sessions: Vec<SessionRecord>,
+    /// Failures other than those of a session's calls.
+    pub(super) errors: Vec<String>,
+}
+
+impl Ledger {
+    pub(super) fn periods(&self) -> impl Iterator<Item = &Period> {
+        self.earlier.iter().chain([&self.current])
+    }
+
+    /// Returns the new session's index.
+    pub(super) fn add_session(&mut self, path: &str, owner: Option<&str>) -> usize {
+        self.sessions.push(SessionRecord {
+            path: path.to_owned(),
+            owner: owner.map(str::to_owned),
+            ..SessionRecord::default()
+        });
+        self.sessions.len() - 1
+    }
+
+    /// Returns the nodes that serve a route's sessions.
+    pub(super) fn owners(&self, path: &str) -> Vec<String> {
+        self.sessions
+            .iter()
+            .filter(|session| session.path == path)
+            .filter_map(|session| session.owner.clone())
+            .collect()
+    }
+
+    pub(super) fn begin(&mut self, fault: &Fault) {
+        let is_hit = |owner: &String| fault.nodes.is_empty() || fault.nodes.contains(owner);
+        let hit = (0..self.sessions.len())
+            .filter(|index| self.sessions[*index].owner.as_ref().is_some_and(is_hit))
+            .collect();
+        let next = Period { fault: Some(fault.clone()), hit, ..Period::default() };
+        self.earlier.push(std::mem::replace(&mut self.current, next));
+    }
+
+    /// Returns the outcome of a session's last round, if that began after `since` or has ended the session.
+    pub(super) fn outcome_since(&self, session: usize, since: Instant) -> Option<Outcome> {
+        let (began, outcome) = self.sessions[session].last_round?;
+        (began >= since || outcome == Outcome::SessionLost).then_some(outcome)
+    }
+
+    pub(super) fn count_outcomes(&self, since: Instant, outcome: Option<Outcome>) -> usize {
+        (0..self.sessions.len()).filter(|session| self.outcome_since(*session, since) == outcome).count()
+    }
+
+    pub(super) fn record_result(&mut self, session: usize, began: Instant, owner: Option<&str>) {
+        let session = &mut self.sessions[session];
+        if let Some(owner) = owner {
+            session.owner = Some(owner.to_owned());
+        }
+        let wait = session.failing_since.take().unwrap_or(began).elapsed();
+        self.current.calls += 1;
+        self.current.longest_wait = self.current.longest_wait.max(wait);
+    }
+
+    /// Records the failure of a call that was sent to the node `entry`.
+    pub(super) fn record_error(
+        &mut self,
+        index: usize,
+        began: Instant,
+        entry: &str,
+        error: &Error,
+    ) -> Outcome {
+        let (session, period) = (&mut self.sessions[index], &mut self.current);
+        session.failing_since.get_or_insert(began);
+        period.calls += 1;
+
+        let is_entry_lost = matches!(error, Error::Transport(_))
+            && period.fault.iter().flat_map(|fault| &fault.nodes).any(|node| node == entry);
+        let is_owner_lost = matches!(
+            error.gateway_reason(),
+            Some("owner_lost" | "owner_broke" | "owner_unreachable" | "answer_lost")
+        );
+        let is_during_fault =
+            period.is_of(FaultKind::is_abrupt) && period.healed.is_none_or(|healed| began < healed);
+        if is_during_fault && (is_entry_lost || is_owner_lost) {
+            period.interrupted += 1;
+            return Outcome::Interrupted;
+        }
+
+        period.failed += 1;
+        period.has_timeouts |= matches!(error, Error::Timeout(_));
+        period.errors.entry(session.path.clone()).or_insert_with(|| error.to_string());
+        if matches!(error, Error::Status { status: 404, .. }) {
+            period.lost_sessions.insert(index);
+            session.owner = None;
+            return Outcome::SessionLost;
+        }
+        Outcome::Failed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_sudden_loss_of_a_node_excuses_a_failure() {
+        let gateway = |reason: &str| Error::Rpc(json!({ "code": -31001, "data": { "reason": reason } }));
+        let reset = || Error::Transport(anyhow::anyhow!("reset"));
+        for (kind, is_healed, entry, error, expected) in [
+            (FaultKind::Kill, false, "b", gateway("owner_lost"), Outcome::Interrupted),
+            (FaultKind::Freeze, false, "a", reset(), Outcome::Interrupted),
+            (FaultKind::Kill, false, "b", reset(), Outcome::Failed),
+            (FaultKind::Kill, true, "b", gateway("owner_lost"), Outcome::Failed),
+            (FaultKind::Kill, false, "b", gateway("upstream_broke"), Outcome::Failed),
+            (FaultKind::Kill, false, "a", Error::Tool(String::new()), Outcome::Failed),
+            (FaultKind::Drain, false, "b", gateway("owner_lost"), Outcome::Failed),
+            (
+                FaultKind::Kill,
+                false,
+                "b",
+                Error::Status { status: 404, message: String::new() },
+                Outcome::SessionLost,
+            ),
+        ] {
+            let mut ledger = Ledger::default();
+            let session = ledger.add_session("/mcp", Some("a"));
+            ledger.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
+            ledger.current.healed = is_healed.then(Instant::now);
+            assert_eq!(
+                ledger.record_error(session, Instant::now(), entry, &error),
+                expected,
+                "{kind:?}: {error:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The set of busy sessions.
+
+use super::ledger::Outcome;
+use super::session::{Session, SnapshotStep};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+#[derive(Default)]
+pub(super) struct Load {
+    sessions: Vec<Arc<Mutex<Session>>>,
+    with_snapshots: Vec<Arc<Mutex<Session>>>,
+    tasks: JoinSet<()>,
+}
+
+impl Load {
+    pub(super) fn add(&mut self, session: Session, interval: Duration) {
+        let uses_snapshots = session.uses_snapshots();
+        let session = Arc::new(Mutex::new(session));
+        self.sessions.push(session.clone());
+        self.with_snapshots.extend(uses_snapshots.then(|| session.clone()));
+        self.tasks.spawn(async move {
+            while session.lock().await.run_round().await != Outcome::SessionLost {
+                tokio::time::sleep(interval).await;
+            }
+        });
+    }
+
+    pub(super) async fn renew_snapshots(&self) {
+        for step in [SnapshotStep::Forget, SnapshotStep::Write, SnapshotStep::Read] {
+            for session in &self.with_snapshots {
+                session.lock().await.renew_snapshot(step).await;
+            }
+        }
+    }
+
+    /// Stops the calls and ends the sessions, which HTTP servers would otherwise keep.
+    pub(super) async fn stop(mut self) {
+        self.tasks.shutdown().await;
+        for session in self.sessions {
+            self.tasks.spawn(async move { session.lock().await.close().await });
+        }
+        self.tasks.join_all().await;
+    }
+}

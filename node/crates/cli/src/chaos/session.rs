@@ -1,0 +1,162 @@
+//! A client that repeats its workload through random nodes.
+
+use super::expectation::Expectation;
+use super::ledger::{Ledger, Outcome};
+use super::workload::{Workload, invoke, is_from_server, new_id};
+use crate::connector::{McpClient, close, within};
+use crate::tool_call::ToolCall;
+use anyhow::anyhow;
+use ringway_chaos::dice::SeededRng;
+use ringway_client::Error;
+use ringway_runtime::MutexExt;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The state that all sessions share.
+#[derive(Default)]
+pub(super) struct Traffic {
+    pub(super) ledger: Mutex<Ledger>,
+    /// The origins of the nodes that get new requests, by name, as behind a balancer with health checks.
+    pub(super) rotation: Mutex<BTreeMap<String, String>>,
+    pub(super) frozen: watch::Sender<Option<String>>,
+    pub(super) timeout: Duration,
+}
+
+pub(super) struct Session {
+    index: usize,
+    client: McpClient,
+    workload: Arc<Workload>,
+    expected: Option<Expectation>,
+    traffic: Arc<Traffic>,
+    rng: SeededRng,
+}
+
+#[derive(Clone, Copy)]
+enum Request<'a> {
+    Ping,
+    List,
+    Call(&'a ToolCall, &'a str),
+}
+
+/// The step of a session whose state is compared with a snapshot. All sessions take each step before any takes the next.
+#[derive(Clone, Copy)]
+pub(super) enum SnapshotStep {
+    Forget,
+    Write,
+    Read,
+}
+
+impl Session {
+    pub(super) fn new(
+        client: McpClient,
+        workload: Arc<Workload>,
+        traffic: Arc<Traffic>,
+        rng: SeededRng,
+    ) -> Self {
+        let index = traffic.ledger.locked().add_session(&workload.listing.path, client.node());
+        let expected = workload.read.as_ref().map(|(_, blank)| blank.clone());
+        Self { index, client, workload, expected, traffic, rng }
+    }
+
+    pub(super) async fn run_round(&mut self) -> Outcome {
+        let began = Instant::now();
+        let outcome = Box::pin(self.send_requests()).await.err().unwrap_or(Outcome::Served);
+        if outcome != Outcome::Interrupted {
+            self.traffic.ledger.locked().sessions[self.index].last_round = Some((began, outcome));
+        }
+        outcome
+    }
+
+    pub(super) async fn renew_snapshot(&mut self, step: SnapshotStep) {
+        // The ledger has any failure.
+        match step {
+            SnapshotStep::Forget => self.expected = Some(Expectation::Unchanged(None)),
+            SnapshotStep::Write => _ = self.write().await,
+            SnapshotStep::Read => _ = self.read().await,
+        }
+    }
+
+    pub(super) fn uses_snapshots(&self) -> bool {
+        matches!(self.expected, Some(Expectation::Unchanged(_)))
+    }
+
+    pub(super) async fn close(&mut self) {
+        self.pick_entry();
+        close(&mut self.client).await;
+    }
+
+    async fn send_requests(&mut self) -> Result<(), Outcome> {
+        for request in [Request::Ping, Request::List] {
+            self.send(request).await.map_err(|(outcome, _)| outcome)?;
+        }
+        // Read first, since a write could hide a loss.
+        if self.expected.as_ref().is_some_and(|expected| !expected.is_blank()) {
+            self.read().await?;
+        }
+        if self.uses_snapshots() { Ok(()) } else { self.write().await }
+    }
+
+    async fn write(&mut self) -> Result<(), Outcome> {
+        let Some(write) = &self.workload.clone().write else { return Ok(()) };
+        let id = new_id();
+        self.send(Request::Call(write, &id)).await.map_err(|(outcome, _)| outcome)?;
+        if let Some(expected) = &mut self.expected {
+            expected.record_write(id);
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<(), Outcome> {
+        let Some((read, _)) = &self.workload.clone().read else { return Ok(()) };
+        let ids = self.expected.as_ref().map(Expectation::lookup_ids).unwrap_or_default();
+        let mut text = String::new();
+        for id in &ids {
+            match self.send(Request::Call(read, id)).await {
+                Ok(result) => text += &result,
+                // Many servers report missing data as an error.
+                Err((_, error)) if is_from_server(&error) => {}
+                Err((outcome, _)) => return Err(outcome),
+            }
+        }
+        if self.expected.as_mut().is_some_and(|expected| !expected.check(&text)) {
+            self.traffic.ledger.locked().current.lost_state.insert(self.index);
+        }
+        Ok(())
+    }
+
+    /// Sends a request to a random node, and records the outcome.
+    async fn send(&mut self, request: Request<'_>) -> Result<String, (Outcome, Error)> {
+        let entry = self.pick_entry();
+        let began = Instant::now();
+        let mut frozen = self.traffic.frozen.subscribe();
+        let response = Box::pin(async {
+            match request {
+                Request::Ping => self.client.ping().await.map(|()| String::new()),
+                Request::List => self.client.list_tools().await.map(|_| String::new()),
+                Request::Call(call, id) => invoke(&mut self.client, call, id).await,
+            }
+        });
+        // Waiting at a frozen node would measure only the client's own timeout.
+        let result = tokio::select! {
+            result = within(self.traffic.timeout, response) => result,
+            _ = frozen.wait_for(|node| node.as_ref() == Some(&entry)) => Err(Error::Transport(anyhow!("frozen"))),
+        };
+        let mut ledger = self.traffic.ledger.locked();
+        if result.is_ok() {
+            ledger.record_result(self.index, began, self.client.node());
+        }
+        result.map_err(|error| (ledger.record_error(self.index, began, &entry, &error), error))
+    }
+
+    /// Points the client at the nodes in random order, and returns the first node's name.
+    fn pick_entry(&mut self) -> String {
+        let mut nodes = Vec::from_iter(self.traffic.rotation.locked().clone());
+        self.rng.shuffle(&mut nodes);
+        self.client.transport.urls =
+            nodes.iter().map(|(_, origin)| format!("{origin}{}", self.workload.listing.path)).collect();
+        nodes.into_iter().next().unwrap_or_default().0
+    }
+}

@@ -1,0 +1,211 @@
+//! Turns observations into problems, which fail the run, and notes. Each names the setting that would help.
+
+use super::ledger::{Ledger, Period};
+use crate::survey::Listing;
+use proto::core::routing::OnLoss;
+use ringway_chaos::schedule::FaultKind;
+use ringway_config::{Config, Route};
+use ringway_runtime::join_list;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A start that users notice.
+const SLOW_START: Duration = Duration::from_secs(3);
+
+#[derive(Serialize)]
+pub(super) struct Finding {
+    pub(super) message: String,
+    setting: Option<&'static str>,
+    pub(super) remedy: Option<&'static str>,
+}
+
+/// A setting, and how to change it.
+type Advice = (&'static str, &'static str);
+
+const ADD_STATE: Advice = (
+    "state",
+    "set `state = true` on the route, or `state = \"caller\"` with `auth`, and point the server's files to {state}, as in env = { MEMORY_FILE_PATH = \"{state}/memory.jsonl\" }",
+);
+const USE_STATE: Advice = (
+    "state",
+    "`state` saves only the folder {state}: name that folder in the route's `command`, `env` or `cwd`. For data in memory, add `save_state` and `load_state`; if overlapping calls lose writes, `serial_calls = true`",
+);
+const NO_LAG: Advice =
+    ("max_state_lag", "remove `max_state_lag`, which acknowledges writes before they are saved");
+const SPARE: Advice = ("spare", "set `spare = 2` on the route to start its processes in advance");
+const DRAIN_TIMEOUT: Advice = ("drain_timeout", "set `drain_timeout` 10 s above your longest call");
+const TAKEOVER_AFTER: Advice = ("takeover_after", "set `takeover_after` below your clients' timeout");
+const ON_LOSS: Advice =
+    ("on_loss", "remove `on_loss = \"expire\"`, or set `state`, so that sessions outlive their server");
+
+impl Finding {
+    fn new(message: String, advice: Option<Advice>) -> Self {
+        let (setting, remedy) = advice.unzip();
+        Self { message, setting, remedy }
+    }
+}
+
+/// What the run has learned before the faults.
+#[derive(Default)]
+pub(super) struct Baseline {
+    pub(super) listings: Vec<Listing>,
+    /// The route of the server whose state is read.
+    pub(super) checked_path: Option<String>,
+    pub(super) is_host_bound: bool,
+}
+
+pub(super) struct Evidence<'a> {
+    pub(super) config: &'a Config,
+    pub(super) baseline: &'a Baseline,
+    pub(super) ledger: &'a Ledger,
+}
+
+impl Evidence<'_> {
+    pub(super) fn problems(&self) -> Vec<Finding> {
+        let failures: BTreeSet<_> = self.baseline.listings.iter().flat_map(Listing::failures).collect();
+        let errors = failures.iter().chain(&self.ledger.errors);
+        let mut problems: Vec<_> = errors.map(|error| Finding::new(error.clone(), None)).collect();
+        problems.extend(self.state_loss());
+        for period in self.ledger.periods() {
+            for (path, error) in &period.errors {
+                problems.push(Finding::new(
+                    format!("{path}: calls failed {}: {error}", when(period)),
+                    self.failure_advice(period, path),
+                ));
+            }
+            if period.fault.is_some() && !period.has_recovered && period.errors.is_empty() {
+                problems.push(Finding::new(format!("the cluster did not recover {}", when(period)), None));
+            }
+        }
+        problems
+    }
+
+    pub(super) fn notes(&self) -> Vec<Finding> {
+        let mut notes = Vec::new();
+        let mut unsaved = Vec::new();
+        for Listing { path, start_time, .. } in
+            self.baseline.listings.iter().filter(|listing| listing.error.is_none())
+        {
+            let Some(route) = self.route(path) else { continue };
+            if *start_time >= SLOW_START && can_add_spare(route) {
+                notes.push(Finding::new(
+                    format!(
+                        "{path} needs {:.1} s to start",
+                        start_time.as_secs_f64()
+                    ),
+                    Some(SPARE),
+                ));
+            }
+            let is_checked = self.baseline.checked_path.as_ref() == Some(path);
+            if is_checked && !route.is_bridged() {
+                notes.push(Finding::new(
+                    format!("{path} is an HTTP server, which the faults did not stop"),
+                    None,
+                ));
+            }
+            if !is_checked
+                && route
+                    .command()
+                    .is_some_and(|command| command.state.scope.is_none() && command.state_tools.is_none())
+            {
+                unsaved.push(path);
+            }
+        }
+        if self.baseline.checked_path.is_none() {
+            notes.push(Finding::new(
+                "state was not checked: name a write with --call and a read with --read".to_owned(),
+                None,
+            ));
+        }
+        if !unsaved.is_empty() {
+            let message = format!(
+                "no `state` on {}: any files of these servers are lost with their host",
+                join_list(unsaved)
+            );
+            notes.push(Finding { message, setting: Some("state"), remedy: None });
+        }
+        notes
+    }
+
+    fn route(&self, path: &str) -> Option<&Route> {
+        self.config.routes.iter().find(|route| route.path == path).map(AsRef::as_ref)
+    }
+
+    fn state_loss(&self) -> Option<Finding> {
+        let path = self.baseline.checked_path.as_ref()?;
+        let losses: Vec<_> =
+            self.ledger.periods().filter(|period| !period.lost_state.is_empty()).map(when).collect();
+        let message = if self.baseline.is_host_bound {
+            format!(
+                "{path}: state is lost with its host, because the server keeps its data where Ringway does not save it \
+                 (if that is a database that all hosts reach, pass --shared-storage)"
+            )
+        } else if losses.is_empty() {
+            return None;
+        } else {
+            format!("{path}: state was lost {}", join_list(losses))
+        };
+        let advice = self.route(path).and_then(Route::command).map(|command| match command.state.scope {
+            _ if !command.state.lag.is_zero() && !self.baseline.is_host_bound => NO_LAG,
+            Some(_) => USE_STATE,
+            None => ADD_STATE,
+        });
+        Some(Finding::new(message, advice))
+    }
+
+    fn failure_advice(&self, period: &Period, path: &str) -> Option<Advice> {
+        let route = self.route(path).filter(|_| period.fault.is_some())?;
+        if !period.lost_sessions.is_empty() && route.on_loss == OnLoss::Expire {
+            Some(ON_LOSS)
+        } else if period.longest_drain > self.config.drain_timeout / 2 {
+            // A node cuts off calls some time before its deadline.
+            Some(DRAIN_TIMEOUT)
+        } else if period.has_timeouts && period.is_of(FaultKind::freezes) {
+            Some(TAKEOVER_AFTER)
+        } else {
+            (period.has_timeouts && can_add_spare(route)).then_some(SPARE)
+        }
+    }
+}
+
+fn can_add_spare(route: &Route) -> bool {
+    route.command().is_some_and(|command| command.spare == 0 && command.state.scope.is_none())
+}
+
+fn when(period: &Period) -> String {
+    period.fault.as_ref().map_or_else(|| "before any fault".to_owned(), |fault| format!("after {fault}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringway_chaos::schedule::Fault;
+    use ringway_client::Error;
+    use ringway_config::{Flags, load};
+    use std::path::Path;
+    use tokio::time::Instant;
+
+    #[test]
+    fn failure_names_the_setting_that_helps() {
+        let text = "[[route]]\npath = '/mcp'\ncommand = ['sh']\non_loss = 'expire'";
+        let config = load(Some((Path::new("node.toml"), text)), Flags::default()).expect("valid");
+        let status = |status| Error::Status { status, message: String::new() };
+        for (kind, drain_s, error, setting) in [
+            (FaultKind::Kill, 0, Error::Timeout(SLOW_START), Some("spare")),
+            (FaultKind::Freeze, 0, Error::Timeout(SLOW_START), Some("takeover_after")),
+            (FaultKind::Kill, 0, status(404), Some("on_loss")),
+            (FaultKind::Restart, 29, status(503), Some("drain_timeout")),
+            (FaultKind::Restart, 1, status(503), None),
+        ] {
+            let mut ledger = Ledger::default();
+            let session = ledger.add_session("/mcp", Some("a"));
+            ledger.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
+            ledger.current.longest_drain = Duration::from_secs(drain_s);
+            ledger.record_error(session, Instant::now(), "b", &error);
+            let problems =
+                Evidence { config: &config, baseline: &Baseline::default(), ledger: &ledger }.problems();
+            assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.setting)), [setting]);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The routes that `tools` and `call` work on: at a running node, or at a node that the command starts.
+
+use crate::admin::AdminClient;
+use crate::args::AdminArgs;
+use crate::client_settings;
+use crate::connector::{ClientArgs, Connector};
+use crate::local::{LocalCluster, ServerArgs, Setup, interruption};
+use crate::process::stop_all;
+use crate::query::print_json;
+use crate::runtime::{CliError, build_runtime};
+use crate::survey::Gateway;
+use crate::table::print_line;
+use clap::Args;
+use hyper::Uri;
+use ringway_config::{Auth, Config, Flags, Variables, redacted};
+use serde_json::json;
+
+const DEFAULT_ORIGIN: &str = "http://127.0.0.1:8080";
+
+#[derive(Debug, Args)]
+pub(super) struct TargetArgs {
+    /// The route, instead of the first argument
+    #[arg(long = "route", id = "route_flag", value_name = "ROUTE")]
+    route: Option<String>,
+    /// Only print the route's settings for Claude Code, Codex, Cursor and VS Code
+    #[arg(long)]
+    pub(super) settings: bool,
+    /// A running node's admin address, to learn a merged route's members and the causes of failures
+    #[arg(long, value_name = "URL", conflicts_with = "server")]
+    admin: Option<String>,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+impl TargetArgs {
+    /// Runs `work` with the gateway and the paths of the chosen routes.
+    pub(super) fn run(
+        &self,
+        route: Option<&String>,
+        work: impl AsyncFnOnce(&Gateway, &[String]) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let route = self.route(route)?;
+        build_runtime()?.block_on(async {
+            if self.server.is_empty() {
+                let (origin, path) = split_url(route.as_deref())?;
+                let admin = self.admin.clone().map(|url| {
+                    AdminClient::new(&AdminArgs { admin: Some(url), token_file: None, json: false })
+                });
+                let connector = Connector::new(&self.client)?;
+                return work(
+                    &Gateway { origin, connector, admin: admin.transpose()?, routes: Vec::new() },
+                    &[path],
+                )
+                .await;
+            }
+
+            let interrupted = interruption()?;
+            let mut setup = Setup::new(&self.server)?;
+            let paths: Vec<_> =
+                setup.select_routes(route.as_slice())?.iter().map(|route| route.path.clone()).collect();
+            let connector = Connector::local(&self.client, &mut setup, 1)?;
+            let mut cluster = LocalCluster::new(&setup, self.client.logs())?;
+            let working = Box::pin(async {
+                let node = cluster.start(1).await?;
+                let routes = setup.config.routes.clone();
+                work(&Gateway { origin: node.origin(), connector, admin: Some(node.admin()), routes }, &paths)
+                    .await
+            });
+            let result = tokio::select! {
+                result = working => result,
+                () = interrupted => Err(CliError::Interrupted),
+            };
+            stop_all([cluster.take_processes()]).await;
+            result
+        })
+    }
+
+    pub(super) fn print_settings(&self, route: Option<&String>) -> Result<(), CliError> {
+        let mut entries = Vec::new();
+        for (url, needs_key) in self.client_urls(self.route(route)?)? {
+            for has_key in [false, true].into_iter().filter(|has_key| *has_key || !needs_key) {
+                if self.client.json {
+                    entries.extend(client_settings::settings(&url, has_key).map(|(client, file, text)| {
+                        json!({ "url": url, "client": client, "api_key": has_key, "file": file, "text": text })
+                    }));
+                } else {
+                    let with = if has_key { "with" } else { "without" };
+                    print_line(&format!(
+                        "{url}, {with} an API key:\n{}\n",
+                        client_settings::format(&url, has_key)
+                    ));
+                }
+            }
+        }
+        if self.client.json { print_json(&json!({ "settings": entries })) } else { Ok(()) }
+    }
+
+    /// Returns each route's URL in the real deployment, and whether the route is known to need a key.
+    fn client_urls(&self, route: Option<String>) -> Result<Vec<(String, bool)>, CliError> {
+        if self.server.is_empty() {
+            let (origin, path) = split_url(route.as_deref())?;
+            return Ok(vec![(origin + &path, false)]);
+        }
+        let origin =
+            public_origin(&self.server.load(Flags { variables: Variables::from_env(), ..Flags::default() })?);
+        let routes = Setup::new(&self.server)?.select_routes(route.as_slice())?;
+        let needs_key = |auth: Option<&Auth>| matches!(auth, Some(Auth::ApiKeys(_, None)));
+        Ok(routes
+            .iter()
+            .map(|route| (format!("{origin}{}", route.path), needs_key(route.auth.as_deref())))
+            .collect())
+    }
+
+    fn route(&self, argument: Option<&String>) -> Result<Option<String>, CliError> {
+        match argument {
+            Some(_) if self.route.is_some() => {
+                Err(CliError::usage("give the route as an argument or with --route, not both"))
+            }
+            Some(file) if file.ends_with(".toml") => Err(CliError::usage(format!("write --config {file}"))),
+            _ => Ok(argument.or(self.route.as_ref()).cloned()),
+        }
+    }
+}
+
+fn public_origin(config: &Config) -> String {
+    let scheme = if config.tls.is_some() { "https" } else { "http" };
+    let mut address = config.client_addresses.first().copied().unwrap_or(config.listen);
+    if address.port() == 0 {
+        address.set_port(config.listen.port());
+    }
+    let host = match &config.dns {
+        Some(dns) => dns.name.trim_end_matches('.').to_owned(),
+        None if address.ip().is_unspecified() => {
+            nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
+        }
+        None => return format!("{scheme}://{address}"),
+    };
+    format!("{scheme}://{host}:{}", address.port())
+}
+
+/// Splits a URL into its origin and its path. The scheme, or the whole origin, may be left out.
+fn split_url(route: Option<&str>) -> Result<(String, String), CliError> {
+    let url = match route.unwrap_or("/mcp").trim() {
+        path if path.starts_with('/') => format!("{DEFAULT_ORIGIN}{path}"),
+        address if address.contains([':', '/']) && !address.contains("://") => format!("http://{address}"),
+        url => url.to_owned(),
+    };
+    let uri = url.parse::<Uri>().unwrap_or_default();
+    match (uri.scheme_str(), uri.authority(), uri.path_and_query()) {
+        (Some(scheme @ ("http" | "https")), Some(host), Some(path)) => {
+            Ok((format!("{scheme}://{host}"), path.to_string()))
+        }
+        _ => Err(CliError::usage(format!(
+            "{} is not a route: write a URL, or a path such as /mcp",
+            redacted(&url)
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn route_is_a_url_or_a_path() {
+        let url = |route| split_url(route).ok().map(|(origin, path)| format!("{origin} {path}"));
+        assert_eq!(url(None).as_deref(), Some("http://127.0.0.1:8080 /mcp"));
+        assert_eq!(url(Some("gw:81/a?b")).as_deref(), Some("http://gw:81 /a?b"));
+        assert_eq!(url(Some("https://gw")).as_deref(), Some("https://gw /"));
+        assert_eq!((url(Some("memory")), url(Some("ftp://gw/"))), (None, None));
+    }
+}

@@ -1,0 +1,157 @@
+//! Starts and stops node processes on loopback.
+
+use super::setup::Setup;
+use crate::admin::AdminClient;
+use crate::process::ChildProcess;
+use crate::runtime::random_hex;
+use anyhow::{Context, anyhow, ensure};
+use hyper::Method;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SETTLE_TIME: Duration = Duration::from_secs(60);
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const LISTENERS: [&str; 3] = ["listen", "peer", "admin"];
+
+/// How much of the nodes' logs goes to stderr.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Logs {
+    Hidden,
+    Warnings,
+    All,
+}
+
+pub(crate) struct LocalCluster {
+    /// All local clusters use the development secret. A random name keeps out the nodes of another one, which may later
+    /// reuse a port of this one.
+    pub(crate) name: String,
+    pub(crate) nodes: BTreeMap<String, LocalNode>,
+    dir: PathBuf,
+    flags: Vec<String>,
+    logs: Logs,
+}
+
+pub(crate) struct LocalNode {
+    pub(crate) process: ChildProcess,
+    /// In the order of [`LISTENERS`].
+    ports: [u16; 3],
+    own_flags: Vec<String>,
+}
+
+impl LocalNode {
+    pub(crate) fn origin(&self) -> String {
+        format!("http://127.0.0.1:{}", self.ports[0])
+    }
+
+    pub(crate) fn peer_address(&self) -> String {
+        format!("127.0.0.1:{}", self.ports[1])
+    }
+
+    pub(crate) fn admin_url(&self) -> String {
+        format!("http://127.0.0.1:{}", self.ports[2])
+    }
+
+    pub(crate) fn admin(&self) -> AdminClient {
+        AdminClient::without_token(self.admin_url())
+    }
+}
+
+impl LocalCluster {
+    pub(crate) fn new(setup: &Setup, logs: Logs) -> anyhow::Result<Self> {
+        let name = format!("demo-{}", random_hex()?);
+        let dir = setup.dir.join(&name);
+        fs::create_dir(&dir).with_context(|| format!("can't create {}", dir.display()))?;
+        Ok(Self { name, nodes: BTreeMap::new(), dir, flags: setup.flags.clone(), logs })
+    }
+
+    /// Starts `count` nodes on free ports, and waits until they have formed a cluster. Returns the first node.
+    pub(crate) async fn start(&mut self, count: u8) -> anyhow::Result<&LocalNode> {
+        for _ in 0..count {
+            self.add([0; 3], Vec::new()).await?;
+        }
+        self.wait_until_settled().await?;
+        self.nodes.values().next().context("the cluster has no node")
+    }
+
+    /// Starts another node, on `ports` where these are free.
+    pub(crate) async fn add(&mut self, ports: [u16; 3], own_flags: Vec<String>) -> anyhow::Result<()> {
+        let name = ('a'..='z').nth(self.nodes.len()).context("too many nodes")?;
+        self.spawn(&name.to_string(), ports, own_flags).await
+    }
+
+    /// Starts a node that has exited, with its disk and if possible its ports.
+    pub(crate) async fn restart(&mut self, name: &str) -> anyhow::Result<()> {
+        let node = self.node(name)?;
+        let (ports, own_flags) = (node.ports, node.own_flags.clone());
+        self.spawn(name, ports, own_flags).await
+    }
+
+    pub(crate) fn node(&mut self, name: &str) -> anyhow::Result<&mut LocalNode> {
+        self.nodes.get_mut(name).with_context(|| format!("there is no node {name}"))
+    }
+
+    /// Waits until all nodes are ready and know each other.
+    pub(crate) async fn wait_until_settled(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + SETTLE_TIME;
+        loop {
+            match self.check_settled().await {
+                Err(_) if Instant::now() < deadline => sleep(POLL_EVERY).await,
+                result => return result.context("the nodes have not formed a cluster"),
+            }
+        }
+    }
+
+    /// Gives up the nodes' processes, for stopping them.
+    pub(crate) fn take_processes(&mut self) -> Vec<ChildProcess> {
+        std::mem::take(&mut self.nodes).into_values().map(|node| node.process).collect()
+    }
+
+    async fn check_settled(&self) -> anyhow::Result<()> {
+        let mut views = BTreeSet::new();
+        for (name, node) in &self.nodes {
+            let (status, reason) = node.admin().request(Method::GET, "/readyz", String::new()).await?;
+            ensure!(status.is_success(), "{name} is not ready: {}", String::from_utf8_lossy(&reason).trim());
+            let list = node.admin().fetch(Method::GET, "/v1/members", String::new()).await?;
+            let is_active = |member: &&Value| member["phase"] == "active";
+            let active = list["members"].as_array().into_iter().flatten().filter(is_active).count();
+            ensure!(active == self.nodes.len(), "{name} knows {active} active nodes");
+            views.insert(list["view"].to_string());
+        }
+        ensure!(views.len() == 1, "the nodes' views differ");
+        Ok(())
+    }
+
+    async fn spawn(&mut self, name: &str, mut ports: [u16; 3], own_flags: Vec<String>) -> anyhow::Result<()> {
+        let level = if self.logs == Logs::All { "info" } else { "warn" };
+        let mut args = ["node", "--trial", "--cluster", &self.name, "--name", name, "--log", level]
+            .map(str::to_owned)
+            .to_vec();
+        for (listener, port) in LISTENERS.iter().zip(ports) {
+            args.push(format!("--{listener}=127.0.0.1:{}", if is_free(port) { port } else { 0 }));
+        }
+        let others = self.nodes.iter().filter(|(other, _)| *other != name);
+        args.extend(others.map(|(_, node)| format!("--seed={}", node.peer_address())));
+        args.extend(own_flags.iter().chain(&self.flags).cloned());
+
+        let log = self.dir.join(format!("{name}.log"));
+        let stderr = if self.logs == Logs::Hidden { File::create(&log)?.into() } else { Stdio::inherit() };
+        let process = ChildProcess::start(&args, Some(self.dir.join("state")), stderr)
+            .await
+            .map_err(|error| anyhow!("{error:#}. {}", fs::read_to_string(&log).unwrap_or_default().trim()))?;
+        for (listener, port) in LISTENERS.iter().zip(&mut ports) {
+            *port = process.ready_value(listener)?.parse::<SocketAddr>()?.port();
+        }
+        self.nodes.insert(name.to_owned(), LocalNode { process, ports, own_flags });
+        Ok(())
+    }
+}
+
+fn is_free(port: u16) -> bool {
+    TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok()
+}

@@ -1,0 +1,21 @@
+//! The temporary local cluster of `demo`, `chaos`, `tools` and `call`.
+
+mod cluster;
+mod setup;
+
+pub(crate) use cluster::{LocalCluster, Logs};
+pub(crate) use setup::{ServerArgs, Setup};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Catches the signals that end a command, so that the command can clean up. The future waits for the first one.
+pub(crate) fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}

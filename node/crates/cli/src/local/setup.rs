@@ -1,0 +1,124 @@
+//! The configuration and the temporary directory of a local cluster.
+
+use crate::runtime::{CliError, random_hex};
+use anyhow::Context;
+use clap::Args;
+use ringway_auth::api_keys::new_key;
+use ringway_config::{Config, Flags, Route, Trial, load_file};
+use ringway_runtime::join_list;
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[derive(Clone, Debug, Default, Args)]
+#[group(id = "server", multiple = false)]
+pub(crate) struct ServerArgs {
+    /// Start the routes of this configuration file. Its addresses, seeds, TLS, audit trail and state_dir are not used
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<String>,
+    /// URL of your own MCP server
+    #[arg(long, value_name = "URL")]
+    pub(crate) upstream: Option<String>,
+    /// Command that starts your own stdio MCP server
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<String>,
+}
+
+impl ServerArgs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.node_flags().is_empty()
+    }
+
+    /// Loads the configuration that a node would have with these arguments and `flags`.
+    pub(crate) fn load(&self, flags: Flags) -> Result<Config, CliError> {
+        let read =
+            |path: &String| fs::read(path).map_err(|error| CliError::usage(format!("{path}: {error}")));
+        let bytes = self.config.as_ref().map(read).transpose()?;
+        let flags = Flags {
+            upstreams: Vec::from_iter(self.upstream.clone()),
+            command: self.command.clone(),
+            ..flags
+        };
+        load_file(self.config.as_ref().map(Path::new).zip(bytes.as_deref()), flags)
+            .map_err(|errors| CliError::Usage(format!("ringway: invalid configuration\n{errors}")))
+    }
+
+    fn node_flags(&self) -> Vec<String> {
+        match (&self.config, &self.upstream) {
+            (Some(file), _) => vec![format!("--config={file}")],
+            (None, Some(url)) => vec![format!("--upstream={url}")],
+            (None, None) if self.command.is_empty() => Vec::new(),
+            (None, None) => [vec!["--".to_owned()], self.command.clone()].concat(),
+        }
+    }
+}
+
+pub(crate) struct Setup {
+    pub(crate) config: Config,
+    /// Readable only by this user, and removed on drop.
+    pub(super) dir: PathBuf,
+    /// The last arguments of every node.
+    pub(super) flags: Vec<String>,
+}
+
+impl Setup {
+    pub(crate) fn new(server: &ServerArgs) -> Result<Self, CliError> {
+        let any_port = || Some("127.0.0.1:0".to_owned());
+        let config = server.load(Flags {
+            name: Some("a".to_owned()),
+            listen: any_port(),
+            peer: any_port(),
+            admin: any_port(),
+            trial: Some(Trial::default()),
+            ..Flags::default()
+        })?;
+        if config.routes.is_empty() && !server.is_empty() {
+            return Err(CliError::usage(
+                "the configuration has no route: add a [[route]], or run `ringway import`",
+            ));
+        }
+        let dir = std::env::temp_dir().join(format!("ringway-demo-{}", random_hex()?));
+        let created = fs::DirBuilder::new().mode(0o700).create(&dir);
+        created
+            .with_context(|| format!("can't create {}; set TMPDIR to a writable directory", dir.display()))?;
+        Ok(Self { config, dir, flags: server.node_flags() })
+    }
+
+    /// Makes the nodes accept a new API key for each caller, instead of the configured credentials. Returns the keys.
+    pub(crate) fn issue_keys(&mut self, callers: &[String]) -> anyhow::Result<Vec<String>> {
+        let (keys, lines): (Vec<_>, Vec<_>) =
+            callers.iter().map(|name| new_key(name)).collect::<anyhow::Result<_>>()?;
+        let file = self.dir.join("api-keys");
+        fs::write(&file, lines.join("\n")).with_context(|| format!("can't write {}", file.display()))?;
+        self.flags.insert(0, format!("--trial-keys={}", file.display()));
+        Ok(keys)
+    }
+
+    /// Returns the MCP routes with these paths, or all MCP routes if `paths` is empty.
+    pub(crate) fn select_routes(&self, paths: &[String]) -> Result<Vec<Arc<Route>>, CliError> {
+        let all: Vec<_> = self.config.routes.iter().filter(|route| route.speaks_mcp()).cloned().collect();
+        if all.is_empty() {
+            return Err(CliError::usage("the configuration has no MCP route"));
+        }
+        if paths.is_empty() {
+            return Ok(all);
+        }
+        let known = join_list(all.iter().map(|route| &route.path));
+        let find = |path: &String| {
+            let route = all.iter().find(|route| route.path.trim_matches('/') == path.trim_matches('/'));
+            route
+                .cloned()
+                .ok_or_else(|| CliError::usage(format!("{path} is not an MCP route; the routes are {known}")))
+        };
+        paths.iter().map(find).collect()
+    }
+}
+
+impl Drop for Setup {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.dir) {
+            eprintln!("ringway: can't remove {}: {error}", self.dir.display());
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! The protocol: handshakes, requests, and the server's own requests.
+
+use crate::error::Error;
+use crate::events::{EventStream, parse, read_to_end};
+use crate::tools::{Tool, header_text, mirror_arguments};
+use crate::transport::{Header, RequestKind, Response, Transport};
+use anyhow::anyhow;
+use hyper::HeaderMap;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const MODERN_REVISION: &str = "2026-07-28";
+const SESSION_REVISION: &str = "2025-11-25";
+const CLIENT_INFO: &str = concat!(r#"{"name":"ringway","version":""#, env!("CARGO_PKG_VERSION"), r#""}"#);
+/// The pause before a stream that the server has closed early is resumed.
+const RESUME_DELAY: Duration = Duration::from_millis(500);
+/// How long a stream may stay open after its result. Closing it at once would look like a cancellation.
+const STREAM_END_TIME: Duration = Duration::from_millis(250);
+const PAGES_MAX: usize = 1_000;
+
+/// A family of protocol revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Era {
+    /// Up to 2025-11-25, with `initialize`.
+    Session,
+    /// From 2026-07-28, without sessions.
+    Modern,
+}
+
+pub struct Client<T> {
+    pub transport: T,
+    era: Era,
+    /// `None` during `initialize`.
+    revision: Option<String>,
+    session_id: Option<String>,
+    modern_capabilities: &'static str,
+    node: Option<String>,
+    next_id: u64,
+}
+
+impl<T: Transport> Client<T> {
+    /// Creates a client that sends modern requests, with these capabilities, until it is initialized.
+    pub fn new(transport: T, modern_capabilities: &'static str) -> Self {
+        let revision = Some(MODERN_REVISION.to_owned());
+        Self {
+            transport,
+            era: Era::Modern,
+            revision,
+            session_id: None,
+            modern_capabilities,
+            node: None,
+            next_id: 0,
+        }
+    }
+
+    /// Connects without capabilities. Without `era`, tries a session first.
+    pub async fn connect(transport: T, era: Option<Era>) -> Result<Self, Error> {
+        let mut client = Self::new(transport, "{}");
+        if era == Some(Era::Modern) {
+            return client.ping().await.map(|()| client);
+        }
+        let Err(error) = client.initialize(SESSION_REVISION, "{}").await else { return Ok(client) };
+        let is_refusal = matches!(error, Error::Rpc(_) | Error::Status { status: 400 | 404 | 405, .. });
+        if era.is_some() || !is_refusal || error.gateway_reason().is_some() {
+            return Err(error);
+        }
+        let mut client = Self::new(client.transport, "{}");
+        match client.ping().await {
+            Ok(()) => Ok(client),
+            Err(second) if second.to_string() == error.to_string() => Err(error),
+            Err(second) => Err(Error::Invalid(format!("{error}; without a session: {second}"))),
+        }
+    }
+
+    /// Opens a session. `capabilities` is raw JSON.
+    pub async fn initialize(&mut self, revision: &str, capabilities: &str) -> Result<(), Error> {
+        (self.era, self.revision, self.session_id) = (Era::Session, None, None);
+        let params = format!(
+            r#"{{"protocolVersion":"{revision}","capabilities":{capabilities},"clientInfo":{CLIENT_INFO}}}"#
+        );
+        let result = self.request("initialize", &params).await?;
+        let revision = result["protocolVersion"].as_str();
+        self.revision = Some(revision.ok_or_else(|| unexpected(&result))?.to_owned());
+        let message = self.transport.format(false, None, "notifications/initialized", "");
+        self.deliver(RequestKind::Post(&message)).await
+    }
+
+    pub fn session_id(&self) -> Option<&str> {
+        self.session_id.as_deref()
+    }
+
+    pub fn revision(&self) -> Option<&str> {
+        self.revision.as_deref()
+    }
+
+    /// Returns the Ringway node that served the last request.
+    pub fn node(&self) -> Option<&str> {
+        self.node.as_deref()
+    }
+
+    pub fn next_id(&self) -> u64 {
+        self.next_id
+    }
+
+    /// Checks that the server responds. The modern era has no `ping`, and some older servers lack it too.
+    pub async fn ping(&mut self) -> Result<(), Error> {
+        if self.era == Era::Modern {
+            return self.request("server/discover", "").await.map(drop);
+        }
+        match self.request("ping", "").await {
+            Err(error) if !is_unknown_method(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads all pages of the tool list. A server with only resources or prompts has an empty list.
+    pub async fn list_tools(&mut self) -> Result<Vec<Tool>, Error> {
+        let mut tools = Vec::new();
+        let mut params = String::new();
+        for _ in 0..PAGES_MAX {
+            let page = match self.request("tools/list", &params).await {
+                Err(error) if params.is_empty() && is_unknown_method(&error) => return Ok(tools),
+                page => page?,
+            };
+            let listed = page["tools"].as_array().filter(|listed| listed.iter().all(Value::is_object));
+            tools.extend(listed.ok_or_else(|| unexpected(&page))?.iter().cloned().map(Tool));
+            match page["nextCursor"].as_str() {
+                None | Some("") => return Ok(tools),
+                Some(cursor) => params = json!({ "cursor": cursor }).to_string(),
+            }
+        }
+        Err(Error::Invalid(format!("the tool list has more than {PAGES_MAX} pages")))
+    }
+
+    /// Calls a tool and returns its result, which may have `isError`.
+    pub async fn call_tool(&mut self, tool: &Tool, arguments: &Value) -> Result<Value, Error> {
+        let params = json!({ "name": tool.name(), "arguments": arguments }).to_string();
+        let (id, message, mut headers) = self.next_request("tools/call", &params);
+        if self.era == Era::Modern {
+            mirror_arguments(tool.schema(), arguments, &mut headers);
+        }
+        let result = self.exchange(id, &message, &headers, answer_ping).await?;
+        match result["resultType"].as_str() {
+            None | Some("complete") => Ok(result),
+            Some(other) => Err(Error::Invalid(format!("the tool needs an interactive client: {other}"))),
+        }
+    }
+
+    /// Sends a request and returns its result. `params` is a raw JSON object or empty.
+    pub async fn request(&mut self, method: &str, params: &str) -> Result<Value, Error> {
+        self.request_with(method, params, answer_ping).await
+    }
+
+    /// Like [`Self::request`]. `on_message` gets each message that precedes the result. For a request of the server,
+    /// it returns a raw result, or `None` to refuse.
+    pub async fn request_with(
+        &mut self,
+        method: &str,
+        params: &str,
+        on_message: impl FnMut(&Value) -> Option<&'static str>,
+    ) -> Result<Value, Error> {
+        let (id, message, headers) = self.next_request(method, params);
+        self.exchange(id, &message, &headers, on_message).await
+    }
+
+    /// Opens the GET stream, optionally resuming after an event id.
+    pub async fn listen(&mut self, after: Option<&str>) -> Result<EventStream<T::Body>, Error> {
+        let headers = self.headers();
+        let response = self.send(&headers, RequestKind::Listen { after }).await?;
+        if !is_event_stream(&response.headers) {
+            return Err(Error::Invalid("the response to a GET is not an event stream".to_owned()));
+        }
+        Ok(EventStream::new(response.body, after.map(str::to_owned)))
+    }
+
+    /// Deletes the session, if there is one.
+    pub async fn close(&mut self) -> Result<(), Error> {
+        if self.session_id.is_none() {
+            return Ok(());
+        }
+        self.deliver(RequestKind::Delete).await
+    }
+
+    /// Builds the next request. Returns its id, body and MCP headers.
+    fn next_request(&mut self, method: &str, params: &str) -> (u64, String, Vec<Header>) {
+        let id = self.next_id;
+        self.next_id += 1;
+        let mut headers = self.headers();
+        if self.era == Era::Session {
+            return (id, self.transport.format(false, Some(id), method, params), headers);
+        }
+
+        headers.push(("mcp-method".into(), method.to_owned()));
+        let parsed: Value = serde_json::from_str(params).unwrap_or_default();
+        let name = ["name", "uri", "taskId"].iter().find_map(|key| parsed.get(key));
+        headers.extend(name.map(|name| ("mcp-name".into(), header_text(name))));
+
+        let version = format!("{MODERN_REVISION:?}");
+        let meta = [
+            ("protocolVersion", version.as_str()),
+            ("clientInfo", CLIENT_INFO),
+            ("clientCapabilities", self.modern_capabilities),
+        ];
+        let meta = meta.map(|(key, value)| format!(r#""io.modelcontextprotocol/{key}":{value}"#)).join(",");
+        let unclosed = params.strip_suffix('}').unwrap_or("{");
+        let comma = if unclosed == "{" { "" } else { "," };
+        let params = format!(r#"{unclosed}{comma}"_meta":{{{meta}}}}}"#);
+        (id, self.transport.format(true, Some(id), method, &params), headers)
+    }
+
+    fn headers(&self) -> Vec<Header> {
+        let headers = [("mcp-session-id", &self.session_id), ("mcp-protocol-version", &self.revision)];
+        headers.into_iter().filter_map(|(name, value)| Some((name.into(), value.clone()?))).collect()
+    }
+
+    async fn exchange(
+        &mut self,
+        id: u64,
+        request: &str,
+        headers: &[Header],
+        mut on_message: impl FnMut(&Value) -> Option<&'static str>,
+    ) -> Result<Value, Error> {
+        let response = self.send(headers, RequestKind::Post(request)).await?;
+        self.node = header(&response.headers, "ringway-node");
+        if self.revision.is_none() {
+            self.session_id = header(&response.headers, "mcp-session-id");
+        }
+        if !is_event_stream(&response.headers) {
+            return into_result(parse(&self.finish(response.body).await?)?, id);
+        }
+
+        let mut stream = EventStream::new(response.body, None);
+        loop {
+            let Some(message) = stream.next_message().await? else {
+                stream = self.resume(stream.last_id).await?;
+                continue;
+            };
+            if message.get("method").is_none() {
+                let _ = tokio::time::timeout(STREAM_END_TIME, self.finish(stream.body)).await;
+                return into_result(message, id);
+            }
+            let result = on_message(&message);
+            if let Some(id) = message.get("id") {
+                self.deliver(RequestKind::Post(&format_reply(id, result))).await?;
+            }
+        }
+    }
+
+    async fn resume(&mut self, last_id: Option<String>) -> Result<EventStream<T::Body>, Error> {
+        if last_id.is_none() || self.era == Era::Modern {
+            return Err(Error::Transport(anyhow!("the response ended without a result")));
+        }
+        tokio::time::sleep(RESUME_DELAY).await;
+        self.listen(last_id.as_deref()).await
+    }
+
+    /// Sends a request that has no result.
+    async fn deliver(&mut self, kind: RequestKind<'_>) -> Result<(), Error> {
+        let headers = self.headers();
+        let response = self.send(&headers, kind).await?;
+        self.finish(response.body).await.map(drop)
+    }
+
+    async fn send(&mut self, headers: &[Header], kind: RequestKind<'_>) -> Result<Response<T::Body>, Error> {
+        let response = self.transport.send(headers, kind).await.map_err(Error::Transport)?;
+        let status = response.status;
+        match header(&response.headers, "location") {
+            _ if (200..300).contains(&status) => Ok(response),
+            Some(location) => Err(Error::Status { status, message: format!("use the URL {location}") }),
+            None => Err(Error::from_status(status, &self.finish(response.body).await?)),
+        }
+    }
+
+    async fn finish(&mut self, mut body: T::Body) -> Result<Vec<u8>, Error> {
+        let bytes = read_to_end(&mut body).await?;
+        self.transport.recycle(body);
+        Ok(bytes)
+    }
+}
+
+fn answer_ping(message: &Value) -> Option<&'static str> {
+    (message["method"] == "ping").then_some("{}")
+}
+
+fn format_reply(id: &Value, result: Option<&str>) -> String {
+    match result {
+        Some(result) => format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#),
+        None => {
+            format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{{"code":-32601,"message":"Method not found"}}}}"#)
+        }
+    }
+}
+
+fn into_result(mut response: Value, id: u64) -> Result<Value, Error> {
+    if response["error"].is_object() {
+        return Err(Error::Rpc(response["error"].take()));
+    }
+    if response["id"] != id || !response["result"].is_object() {
+        return Err(unexpected(&response));
+    }
+    Ok(response["result"].take())
+}
+
+fn is_unknown_method(error: &Error) -> bool {
+    matches!(error, Error::Rpc(error) if error["code"] == -32601)
+}
+
+fn unexpected(response: &Value) -> Error {
+    Error::Invalid(format!("unexpected response: {response}"))
+}
+
+fn header(headers: &HeaderMap, name: &str) -> Option<String> {
+    Some(headers.get(name)?.to_str().ok()?.to_owned())
+}
+
+fn is_event_stream(headers: &HeaderMap) -> bool {
+    header(headers, "content-type")
+        .is_some_and(|kind| kind.to_ascii_lowercase().starts_with("text/event-stream"))
+}

@@ -1,0 +1,55 @@
+//! Why a request has no result.
+
+use serde_json::Value;
+use std::fmt;
+use std::time::Duration;
+
+#[derive(Debug)]
+pub enum Error {
+    /// The connection could not be made, or broke.
+    Transport(anyhow::Error),
+    /// An HTTP status other than 2xx.
+    Status {
+        status: u16,
+        message: String,
+    },
+    /// The `error` of a JSON-RPC response.
+    Rpc(Value),
+    /// The text of a result with `isError`.
+    Tool(String),
+    /// A response that this client can't use.
+    Invalid(String),
+    Timeout(Duration),
+}
+
+impl Error {
+    /// Returns the `reason` of Ringway's error -31001.
+    pub fn gateway_reason(&self) -> Option<&str> {
+        let Self::Rpc(error) = self else { return None };
+        error["data"]["reason"].as_str().filter(|_| error["code"] == -31001)
+    }
+
+    pub(crate) fn from_status(status: u16, body: &[u8]) -> Self {
+        let json: Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = String::from_utf8_lossy(body);
+        let message = json["error"]["message"].as_str().or(json["error_description"].as_str());
+        Self::Status { status, message: message.unwrap_or(text.trim()).to_owned() }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Transport(error) => write!(f, "{error:#}"),
+            Self::Status { status, message } => write!(f, "HTTP {status}: {message:.500}"),
+            Self::Rpc(error) => {
+                write!(f, "{:.1000} (error {})", error["message"].as_str().unwrap_or_default(), error["code"])
+            }
+            Self::Tool(text) => write!(f, "the tool reported an error: {text:.500}"),
+            Self::Invalid(problem) => write!(f, "{problem:.500}"),
+            Self::Timeout(limit) => write!(f, "no response within {limit:?}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
