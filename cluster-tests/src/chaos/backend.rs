@@ -8,12 +8,12 @@ use anyhow::ensure;
 use tokio::time::sleep;
 
 use super::load::Load;
-use super::schedule::UpstreamFault;
 use crate::real::cluster::{Cluster, SETTLE_DEADLINE};
 use crate::real::route::Route;
 use crate::real::sticky::StickyBalancer;
 use crate::real::upstream::Upstream;
 use crate::real::wait;
+use ringway_chaos::schedule::UpstreamFault;
 
 /// A node ends a session whose server forgets it five times in a row, each within 10 s (docs/failover.md#limits). To stay
 /// within that limit, the next kill waits for [`COOLDOWN`] after this many kills.

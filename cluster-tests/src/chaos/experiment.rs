@@ -10,8 +10,8 @@ use super::ledger::{DETECTION_TIME, RecoveryGoal, TAKEOVER_LIMIT};
 use super::load::Load;
 use super::options::{Options, Upstreams};
 use super::progress::progress;
-use super::schedule::{Fault, FaultKind};
 use super::testbed::Testbed;
+use ringway_chaos::schedule::{Fault, FaultKind};
 
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -15,12 +15,12 @@ mod work;
 use std::collections::BTreeMap;
 
 use super::options::Upstreams;
-use super::schedule::{Fault, FaultKind};
 use book::SessionHistory;
 pub(super) use impact::{ClientStats, DETECTION_TIME, FaultImpact, RecoveryGoal, TAKEOVER_LIMIT};
 pub(super) use observations::{
     Call, CallKind, Finding, FollowUp, Outcome, Ownership, RunTime, SessionNo, ViolationKind,
 };
+use ringway_chaos::schedule::{Fault, FaultKind};
 pub(super) use tally::{CallTally, Failure};
 pub(super) use work::{Drain, Work};
 

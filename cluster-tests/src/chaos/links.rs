@@ -18,9 +18,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
-use super::schedule::{Fault, FaultKind, Glitch, Link};
 use crate::real::places;
 use crate::real::process::{Process, Ready, die_with_parent};
+use ringway_chaos::schedule::{Fault, FaultKind, Glitch, Link};
 
 /// The subnets of the two bridges. They can't collide, since the namespaces are private to this run.
 const CLIENTS: [u8; 3] = [10, 77, 0];

@@ -28,8 +28,6 @@ mod targets;
 mod testbed;
 mod timeline;
 
-pub use ringway_chaos::schedule;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,7 +47,7 @@ use namespace::{MOUNTS, NETWORK};
 use options::{Mode, Options};
 use progress::progress;
 use report::Report;
-use schedule::{FaultKind, Schedule};
+use ringway_chaos::schedule::{FaultKind, Schedule};
 use streams::StreamTally;
 use targets::Targets;
 use testbed::Testbed;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
 
-use super::schedule::FaultKind;
 use super::state::StateOptions;
 use crate::real::binaries;
+use ringway_chaos::schedule::FaultKind;
 
 /// Injects faults into a real cluster under load, and reports what its clients observed.
 ///

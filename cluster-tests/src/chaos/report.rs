@@ -16,10 +16,10 @@ use super::load::Load;
 use super::options::Options;
 use super::progress::progress;
 use super::quantiles::Quantiles;
-use super::schedule::FaultKind;
 use super::streams::StreamTally;
 use super::svg;
 use crate::real::places;
+use ringway_chaos::schedule::FaultKind;
 
 /// How many violations, failures and losses are listed individually; the rest are only counted.
 const LISTED_MAX: usize = 10;
@@ -389,8 +389,8 @@ fn write(file: &PathBuf, text: &str) -> anyhow::Result<()> {
 mod tests {
     use super::super::ledger::{Call, CallKind, Outcome, Ownership};
     use super::super::options::Upstreams;
-    use super::super::schedule::Fault;
     use super::*;
+    use ringway_chaos::schedule::Fault;
 
     /// Returns a ledger with two sessions of node `a`, one of which `b` served 300 ms after `a` was killed.
     fn ledger_after_kill() -> Ledger {

@@ -16,7 +16,6 @@ use super::ledger::Drain;
 use super::links::Links;
 use super::load::Load;
 use super::options::{Options, Upstreams};
-use super::schedule::{Fault, FaultKind, zone_of};
 use super::settings;
 use super::state::{Scope, Server};
 use super::targets::Target;
@@ -25,6 +24,7 @@ use crate::real::cluster::{Cluster, Plan, SETTLE_DEADLINE};
 use crate::real::route::Route;
 use crate::real::upstream::Upstream;
 use crate::real::{binaries, places, upstream, wait};
+use ringway_chaos::schedule::{Fault, FaultKind, zone_of};
 
 /// The number of MCP server replicas; several, to check that each session sticks to its own.
 const REPLICAS: usize = 3;

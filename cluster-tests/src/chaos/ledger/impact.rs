@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::super::schedule::{Fault, FaultKind, UpstreamFault};
 use super::observations::{Call, CallKind, Outcome, RunTime, SessionNo};
+use ringway_chaos::schedule::{Fault, FaultKind, UpstreamFault};
 
 /// The time that nodes get to notice a fault: for their leases to expire, or to find a way around a broken link.
 pub(in super::super) const DETECTION_TIME: Duration = Duration::from_secs(3);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::super::schedule::{FaultKind, UpstreamFault};
 use super::impact::SessionRecovery;
 use super::*;
+use ringway_chaos::schedule::{FaultKind, UpstreamFault};
 
 mod operation;
 

@@ -11,8 +11,8 @@ use super::faults::{BURST_MAX, FREEZE_MAX, Injector};
 use super::reads;
 use crate::chaos::links::Links;
 use crate::chaos::progress::progress;
-use crate::chaos::schedule::{self, FaultKind, Link};
 use crate::dice::SeededRng;
+use ringway_chaos::schedule::{self, FaultKind, Link};
 
 /// The longest wait for writes during a cut. A write may stall for about 10 s while a holder is silent.
 const STALL_MAX: Duration = Duration::from_secs(15);

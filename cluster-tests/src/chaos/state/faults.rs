@@ -13,11 +13,11 @@ use super::idle::IdleStates;
 use super::reads;
 use super::workload::Workload;
 use crate::chaos::links::Links;
-use crate::chaos::schedule::FaultKind;
-use crate::chaos::schedule::Glitch::{Deaf, Mute, Partial, PartialOneWay};
 use crate::dice::SeededRng;
 use crate::real::cluster::Cluster;
 use crate::real::{marked, system};
+use ringway_chaos::schedule::FaultKind;
+use ringway_chaos::schedule::Glitch::{Deaf, Mute, Partial, PartialOneWay};
 
 pub(super) const BURST_MAX: Duration = Duration::from_millis(150);
 /// The longest time for which a node is down or a disk is full.

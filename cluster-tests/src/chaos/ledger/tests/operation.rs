@@ -1,7 +1,7 @@
 //! Tests the rules for drains with long work, glitches and the loss of a zone.
 
-use super::super::super::schedule::Glitch;
 use super::*;
+use ringway_chaos::schedule::Glitch;
 
 fn failed_work(sent: u64, due: u64, done: u64) -> Work {
     let (entry, failure) = ("b".to_owned(), Some("broke".to_owned()));
