@@ -177,11 +177,7 @@ impl Gateway {
     }
 
     /// Returns the path and prefix of each member, from the configuration or else from the admin API.
-    async fn members(
-        &self,
-        path: &str,
-        session_id: Option<&str>,
-    ) -> Result<Vec<(String, String)>, Error> {
+    async fn members(&self, path: &str, session_id: Option<&str>) -> Result<Vec<(String, String)>, Error> {
         if let Some(route) = self.route(path) {
             return Ok(route
                 .members
@@ -193,7 +189,11 @@ impl Gateway {
         let session = admin.fetch(Method::GET, &format!("/v1/sessions/{id}"), String::new()).await;
         let session = session.map_err(|error| Error::Invalid(format!("{error:#}")))?;
         let members = session["members"].as_array().into_iter().flatten();
-        Ok(members.filter_map(|member| Some((member["route"].as_str()?.to_owned(), member["prefix"].as_str()?.to_owned()))).collect())
+        Ok(members
+            .filter_map(|member| {
+                Some((member["route"].as_str()?.to_owned(), member["prefix"].as_str()?.to_owned()))
+            })
+            .collect())
     }
 }
 

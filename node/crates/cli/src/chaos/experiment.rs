@@ -112,7 +112,9 @@ impl ServerExperiment<'_> {
         }
         self.load.renew_snapshots().await;
         // A new session writes in its first round, and reads in the second.
-        self.await_round().await?;
+        if !self.args.read.is_empty() {
+            self.await_round().await?;
+        }
         self.await_round().await
     }
 }

@@ -144,7 +144,9 @@ impl<'a> Run<'a> {
             self.baseline.is_host_bound = trial.is_host_bound;
             workloads.push(trial.workload);
         }
-        for listing in &self.baseline.listings {
+        // A merged route still lists and pings while a member is down, so members get sessions of their own.
+        let members = self.baseline.listings.iter().flat_map(|listing| &listing.members);
+        for listing in self.baseline.listings.iter().chain(members.map(|member| &member.listing)) {
             if workloads.iter().all(|workload| workload.listing.path != listing.path) {
                 workloads.push(Workload { listing: listing.clone(), write: None, read: None });
             }

@@ -67,6 +67,7 @@ impl Evidence<'_> {
         let errors = failures.iter().chain(&self.ledger.errors);
         let mut problems: Vec<_> = errors.map(|error| Finding::new(error.clone(), None)).collect();
         problems.extend(self.state_loss());
+        problems.extend(self.overlong_call());
         for period in self.ledger.periods() {
             for (path, error) in &period.errors {
                 problems.push(Finding::new(
@@ -90,10 +91,7 @@ impl Evidence<'_> {
             let Some(route) = self.route(path) else { continue };
             if *start_time >= SLOW_START && can_add_spare(route) {
                 notes.push(Finding::new(
-                    format!(
-                        "{path} needs {:.1} s to start",
-                        start_time.as_secs_f64()
-                    ),
+                    format!("{path} needs {:.1} s to start", start_time.as_secs_f64()),
                     Some(SPARE),
                 ));
             }
@@ -154,6 +152,15 @@ impl Evidence<'_> {
         Some(Finding::new(message, advice))
     }
 
+    /// A drain that happens to begin near the end of such a call does not cut it off.
+    fn overlong_call(&self) -> Option<Finding> {
+        let longest = self.ledger.periods().next().filter(|healthy| healthy.failed == 0)?.longest_wait;
+        let limit = self.config.drain_timeout;
+        let has_drained = self.ledger.periods().any(|period| !period.longest_drain.is_zero());
+        let message = format!("a call took {longest:.1?}, but a drain cuts off calls after {limit:?}");
+        (has_drained && longest > limit).then(|| Finding::new(message, Some(DRAIN_TIMEOUT)))
+    }
+
     fn failure_advice(&self, period: &Period, path: &str) -> Option<Advice> {
         let route = self.route(path).filter(|_| period.fault.is_some())?;
         if !period.lost_sessions.is_empty() && route.on_loss == OnLoss::Expire {
@@ -185,6 +192,18 @@ mod tests {
     use ringway_config::{Flags, load};
     use std::path::Path;
     use tokio::time::Instant;
+
+    #[test]
+    fn call_longer_than_a_drain_fails_even_if_not_cut_off() {
+        let config = load(None, Flags::default()).expect("valid");
+        let mut ledger = Ledger::default();
+        ledger.current.longest_wait = config.drain_timeout * 2;
+        ledger.begin(&Fault { kind: FaultKind::Drain, nodes: vec!["a".to_owned()] });
+        (ledger.current.longest_drain, ledger.current.has_recovered) = (Duration::from_secs(1), true);
+        let problems =
+            Evidence { config: &config, baseline: &Baseline::default(), ledger: &ledger }.problems();
+        assert_eq!(problems[0].setting, Some("drain_timeout"));
+    }
 
     #[test]
     fn failure_names_the_setting_that_helps() {

@@ -64,6 +64,9 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn new(server: &ServerArgs) -> Result<Self, CliError> {
+        if server.config.iter().any(|path| fs::metadata(path).is_ok_and(|file| !file.is_file())) {
+            return Err(CliError::usage("--config must name a regular file, because every node reads it"));
+        }
         let any_port = || Some("127.0.0.1:0".to_owned());
         let config = server.load(Flags {
             name: Some("a".to_owned()),
