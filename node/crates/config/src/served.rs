@@ -38,9 +38,9 @@ impl ServedRoutes {
         self.all.iter().find(|route| route.id == id)
     }
 
-    /// Returns all routes but the former ones.
-    pub fn configured(&self) -> &[Arc<Route>] {
-        &self.all[..self.configured]
+    /// Like `by_id`, but excludes former routes. For requests without a session.
+    pub fn configured_by_id(&self, id: RouteId) -> Option<&Arc<Route>> {
+        self.configured().iter().find(|route| route.id == id)
     }
 }
 
