@@ -115,7 +115,10 @@ impl ServerExperiment<'_> {
         if !self.args.read.is_empty() {
             self.await_round().await?;
         }
-        self.await_round().await
+        self.await_round().await?;
+        // A round has just ended. The fault should meet running calls.
+        sleep(self.args.interval + POLL_EVERY).await;
+        Ok(())
     }
 }
 
