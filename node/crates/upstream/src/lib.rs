@@ -257,7 +257,7 @@ impl Upstreams {
 
     /// Returns the last stderr lines of a route's children, oldest first.
     pub fn recent_stderr(&self, route: &Route) -> Vec<StderrLine> {
-        let health = route.command().map(|command| self.launcher.children.health(&route.path, command));
+        let health = route.command().map(|command| self.children.health(&route.path, command));
         health.map(|health| health.recent_stderr()).unwrap_or_default()
     }
 
