@@ -215,8 +215,9 @@ impl Http1 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)] // test setup may panic
-    use super::super::sdk::{RequestKind, Sdk};
+    use super::super::sdk::Sdk;
     use super::*;
+    use ringway_client::RequestKind;
 
     #[tokio::test]
     async fn reads_sized_and_chunked_bodies_split_anywhere() {

@@ -3,20 +3,42 @@
 use super::runtime::CliError;
 use anyhow::Context;
 use ringway_runtime::escape_unprintable;
-use std::io::Write;
-use std::path::Path;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 pub(super) fn run(file: &Path, merge: Option<&str>) -> Result<(), CliError> {
     let message =
         |what: &str| escape_unprintable(&format!("ringway: {}: {what}", file.display())).into_owned();
-    let read = std::fs::read(file).and_then(|bytes| Ok((std::path::absolute(file)?, bytes)));
-    let (path, bytes) = read.map_err(|error| CliError::Usage(message(&error.to_string())))?;
+    let (path, bytes) = read(file).map_err(|error| CliError::Usage(message(&error.to_string())))?;
     let imported =
         ringway_config::import(&path, &bytes, merge).map_err(|what| CliError::Usage(message(&what)))?;
-    std::io::stdout().write_all(imported.toml.as_bytes()).context("can't write the configuration")?;
+    io::stdout().write_all(imported.toml.as_bytes()).context("can't write the configuration")?;
     imported.warnings.iter().for_each(|warning| eprintln!("{}", message(warning)));
     if imported.has_commands {
         eprintln!("{}", message(ringway_config::LOCAL_FILES));
     }
     Ok(())
+}
+
+/// Returns a file's absolute path and its content. Standard input and pipes count as files of the current directory.
+fn read(file: &Path) -> io::Result<(PathBuf, Vec<u8>)> {
+    let mut bytes = Vec::new();
+    if file == Path::new("-") {
+        io::stdin().read_to_end(&mut bytes)?;
+    } else {
+        bytes = std::fs::read(file)?;
+    }
+    let is_stream = !file.is_file() || file.starts_with("/dev/stdin") || file.starts_with("/dev/fd");
+    Ok((std::path::absolute(if is_stream { Path::new(".mcp.json") } else { file })?, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_belongs_to_the_current_directory() {
+        let (path, _) = read(Path::new("/dev/null")).expect("readable");
+        assert_eq!(path.parent(), std::env::current_dir().ok().as_deref());
+    }
 }

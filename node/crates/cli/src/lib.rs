@@ -98,7 +98,7 @@ enum Command {
     },
     /// Print a configuration for the servers in an MCP client's file (mcpServers)
     Import {
-        /// The JSON file of Claude, Cursor, VS Code, Gemini CLI, Windsurf or opencode
+        /// The JSON file of Claude, Cursor, VS Code, Gemini CLI, Windsurf or opencode; - for standard input
         file: PathBuf,
         /// Add a route at this path, such as /all, that serves all servers as one
         #[arg(long, value_name = "PATH")]

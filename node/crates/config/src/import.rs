@@ -71,8 +71,11 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
     let mut inputs = Inputs::default();
     let mut has_commands = false;
     for (index, &(folder, scope)) in scopes.iter().enumerate() {
+        // Claude Code's files name the project's own folder, which may be hidden.
+        let workspace =
+            if index > 0 || path.ends_with(".mcp.json") { folder } else { values::workspace_of(folder) };
         for (name, entry, is_opencode) in servers(scope) {
-            let mut converter = Converter::new(folder, is_opencode, &mut inputs);
+            let mut converter = Converter::new(folder, workspace, is_opencode, &mut inputs);
             converter.is_project = index > 0 || !is_user_file(path);
             match check_enabled(scope, name).and_then(|()| server::convert(entry, &mut converter)) {
                 Ok(settings) => {
@@ -161,7 +164,9 @@ fn is_user_file(path: &Path) -> bool {
     let folder = path.parent().unwrap_or(path);
     let workspace = values::workspace_of(folder);
     known.iter().any(|end| path.ends_with(end))
-        || (workspace != folder && std::env::home_dir().is_some_and(|home| home == workspace))
+        || (workspace != folder
+            && !path.ends_with(".mcp.json")
+            && std::env::home_dir().is_some_and(|home| home == workspace))
 }
 
 /// Writes a route at `path` that merges `routes`: their paths, and whether their servers log users in.

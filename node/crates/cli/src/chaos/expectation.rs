@@ -24,18 +24,24 @@ pub(super) struct Sample {
 }
 
 impl Expectation {
-    /// Chooses the strictest check that the sample passes, or says why the read call can't reveal a loss.
+    /// Chooses the strictest check that the sample passes, or says why the read call can't reveal a loss, with the remedy.
     pub(super) fn infer(sample: Sample) -> Result<Self, &'static str> {
         let Sample { ids: [first, second], is_lookup, before, after, repeated } = sample;
         if before.as_ref() == Some(&after) {
-            return Err("returns the same before and after --call");
+            return Err(
+                "returns the same before and after --call. Put {id} in a value that --call stores, and read with a tool that returns such values",
+            );
         }
         if is_lookup {
-            let is_echoed = before.is_some_and(|text| text.contains(&second));
-            let is_found = after.contains(&second) && !is_echoed;
-            return is_found
+            if before.is_some_and(|text| text.contains(&second)) {
+                return Err(
+                    "repeats an unknown id without reporting an error. Read with a tool that lists all values",
+                );
+            }
+            return after
+                .contains(&second)
                 .then_some(Self::Lookups(vec![second]))
-                .ok_or("must return an id only after --call has written it");
+                .ok_or("does not return the id. Put {id} also in the value that --call stores");
         }
         if after.contains(&first) && after.contains(&second) {
             return Ok(Self::AllIds(vec![first, second]));
@@ -48,7 +54,7 @@ impl Expectation {
         {
             return Ok(Self::AtLeast(Some(count)));
         }
-        (after == repeated).then_some(Self::Unchanged(Some(after))).ok_or("changes even without --call")
+        (after == repeated).then_some(Self::Unchanged(Some(after))).ok_or("changes even without --call. Put {id} in a value that --call stores, and read with a tool that returns such values")
     }
 
     /// Returns the same kind of check for a session that has written nothing.

@@ -69,11 +69,7 @@ impl Preflight<'_> {
 
         let sample = self.explained(sample(client, &write, &read, timeout).await).await?;
         let expected = Expectation::infer(sample).map_err(|problem| {
-            CliError::usage(format!(
-                "--read {} can't show a loss, because it {problem}. Put {{id}} in a value that --call stores, and read \
-                 with a tool that returns such values",
-                read.tool.name()
-            ))
+            CliError::usage(format!("--read {} can't show a loss, because it {problem}", read.tool.name()))
         })?;
         let is_stdio = self.gateway.route(&server_path).is_some_and(|route| route.command().is_some());
         let is_host_bound = is_stdio && self.is_visible_outside(&read, expected.clone()).await?;

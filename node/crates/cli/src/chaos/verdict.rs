@@ -29,7 +29,11 @@ const ADD_STATE: Advice = (
 );
 const USE_STATE: Advice = (
     "state",
-    "`state` saves only the folder {state}: name that folder in the route's `command`, `env` or `cwd`. For data in memory, add `save_state` and `load_state`; if overlapping calls lose writes, `serial_calls = true`",
+    "`state` saves only the folder {state}: name that folder in the route's `command`, `env` or `cwd`. For data in memory, add `save_state` and `load_state`; if overlapping calls lose writes, `serial_calls = true`. A --read that returns only one page also looks like a loss",
+);
+const WHOLE_READ: Advice = (
+    "serial_calls",
+    "if --read returns only one page, raise its limit or look up `{id}`; if overlapping calls lose writes, set `serial_calls = true`",
 );
 const NO_LAG: Advice =
     ("max_state_lag", "remove `max_state_lag`, which acknowledges writes before they are saved");
@@ -134,6 +138,12 @@ impl Evidence<'_> {
         let path = self.baseline.checked_path.as_ref()?;
         let losses: Vec<_> =
             self.ledger.periods().filter(|period| !period.lost_state.is_empty()).map(when).collect();
+        if self.ledger.periods().any(|period| period.fault.is_none() && !period.lost_state.is_empty()) {
+            return Some(Finding::new(
+                format!("{path}: the read lacks writes even before any fault"),
+                Some(WHOLE_READ),
+            ));
+        }
         let message = if self.baseline.is_host_bound {
             format!(
                 "{path}: state is lost with its host, because the server keeps its data where Ringway does not save it \

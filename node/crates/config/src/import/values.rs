@@ -51,11 +51,16 @@ pub(super) struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    pub(super) fn new(folder: &'a Path, is_opencode: bool, inputs: &'a mut Inputs) -> Self {
+    pub(super) fn new(
+        folder: &'a Path,
+        workspace: &'a Path,
+        is_opencode: bool,
+        inputs: &'a mut Inputs,
+    ) -> Self {
         let text = |path: &'a Path| path.to_str().unwrap_or(".");
         Self {
             folder: text(folder),
-            workspace: text(workspace_of(folder)),
+            workspace: text(workspace),
             is_opencode,
             inputs,
             literal: BTreeSet::new(),

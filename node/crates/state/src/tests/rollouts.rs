@@ -89,9 +89,7 @@ async fn drain_hands_over_a_deletion() {
     crate::operations::delete(cluster.node('a'), id).await.expect("deleted");
     cluster.start("d");
     assert_eq!((cluster.drain('a').await, cluster.drain('b').await), (0, 0));
-    cluster.kill("ab").await;
-    cluster.start("c");
-    assert!(matches!(cluster.node('c').open(id, OpenMode::Existing).await, Err(crate::StateError::NotFound)));
+    assert_eq!(cluster.node('d').holder().head(id).map(|head| head.root), Some(None));
 }
 
 #[tokio::test(start_paused = true)]

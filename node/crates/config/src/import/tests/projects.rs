@@ -28,6 +28,13 @@ fn converts_plugin_files() {
 }
 
 #[test]
+fn hidden_folder_can_be_a_project() {
+    let file = json!({ "a": { "command": "x" } });
+    assert_eq!(routes(&import_at("/p/.dotfiles/.mcp.json", &file))[0]["cwd"], "/p/.dotfiles/");
+    assert_eq!(routes(&import_at("/p/.vscode/mcp.json", &file))[0]["cwd"], "/p/");
+}
+
+#[test]
 fn env_file_is_read_at_each_start_and_yields_to_env() {
     let dir = std::env::temp_dir().join(format!("ringway-env-file-{}", std::process::id()));
     std::fs::create_dir_all(&dir).expect("writable");
