@@ -49,7 +49,12 @@ impl CallWords {
         for (key, text) in &self.pairs {
             let json = serde_json::from_str(text)
                 .ok()
-                .filter(|_| !accepts_string(&tool.schema()["properties"][key]));
+                .filter(|_| !accepts_string(tool.schema(), &tool.schema()["properties"][key]));
+            if json.as_ref().is_some_and(Value::is_f64) && !text.contains(['.', 'e', 'E']) {
+                return Err(CliError::usage(format!(
+                    "{key}: {text} does not fit a 64-bit integer, and would be rounded"
+                )));
+            }
             arguments.insert(key.clone(), json.unwrap_or_else(|| Value::from(text.as_str())));
         }
         Ok(ToolCall { tool: tool.clone(), arguments: arguments.into() })
@@ -62,11 +67,25 @@ impl CallWords {
     }
 }
 
-fn accepts_string(schema: &Value) -> bool {
-    let items = |key: &str| schema[key].as_array().into_iter().flatten();
-    schema["type"] == "string"
-        || items("type").any(|kind| kind == "string")
-        || items("anyOf").chain(items("oneOf")).any(accepts_string)
+/// Returns whether `schema`, a part of `root`, allows a string.
+fn accepts_string(root: &Value, schema: &Value) -> bool {
+    let mut pending = vec![schema];
+    let mut followed = BTreeSet::new();
+    while let Some(schema) = pending.pop() {
+        let items = |key: &str| schema[key].as_array().into_iter().flatten();
+        if items("type").chain([&schema["type"]]).any(|kind| kind == "string")
+            || items("enum").chain([&schema["const"]]).any(Value::is_string)
+        {
+            return true;
+        }
+        pending.extend(items("anyOf").chain(items("oneOf")).chain(items("allOf")));
+        if let Some(pointer) = schema["$ref"].as_str().and_then(|uri| uri.strip_prefix('#'))
+            && followed.insert(pointer)
+        {
+            pending.extend(root.pointer(pointer));
+        }
+    }
+    false
 }
 
 #[cfg(test)]
@@ -85,6 +104,21 @@ mod tests {
             call.arguments,
             json!({ "zip": "123", "tag": "true", "n": 4, "query": "a=b", "list": [1] })
         );
+    }
+
+    #[test]
+    fn follows_references_and_refuses_to_round() {
+        let properties = json!({ "r": { "$ref": "#/$defs/R" }, "e": { "enum": ["1"] }, "n": { "$ref": "#/properties/n" } });
+        let schema = json!({ "properties": properties, "$defs": { "R": { "type": "string" } } });
+        let tools = [Tool(json!({ "name": "t", "inputSchema": schema }))];
+        let resolve = |last| {
+            CallWords::parse(&["t", "r=4", "e=1", last].map(str::to_owned))
+                .expect("valid")
+                .expect("a call")
+                .resolve(&tools)
+        };
+        assert_eq!(resolve("n=2").expect("listed").arguments, json!({ "r": "4", "e": "1", "n": 2 }));
+        assert!(resolve("n=123456789012345678901234").is_err());
     }
 
     #[test]

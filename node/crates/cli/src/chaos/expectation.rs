@@ -1,5 +1,8 @@
-//! What the read call must return if a session's state has survived.
+//! What a session's calls must return after a fault.
 
+use ringway_client::Error;
+
+/// What the read call must return if a session's state has survived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expectation {
     /// The id of every acknowledged write.
@@ -102,6 +105,26 @@ impl Expectation {
     }
 }
 
+/// Notices a server that has lost all its tools. Other changes of a list may be intended.
+pub(super) enum ToolWatch {
+    Off,
+    NoneYet,
+    Listed,
+}
+
+impl ToolWatch {
+    pub(super) fn check(&mut self, count: usize) -> Result<(), Error> {
+        match self {
+            Self::Listed if count == 0 => {
+                return Err(Error::Invalid("the server no longer lists any tool".to_owned()));
+            }
+            Self::NoneYet if count > 0 => *self = Self::Listed,
+            Self::Off | Self::NoneYet | Self::Listed => {}
+        }
+        Ok(())
+    }
+}
+
 fn parse_number(text: &str) -> Option<i64> {
     text.trim().parse().ok()
 }
@@ -135,6 +158,12 @@ mod tests {
             assert!(expected.clone().check(kept), "{expected:?}");
             assert!(!expected.check(lost) && expected.is_blank(), "{reads:?}");
         }
+    }
+
+    #[test]
+    fn empty_list_fails_only_after_a_full_one() {
+        let mut tools = ToolWatch::NoneYet;
+        assert_eq!([0, 3, 2, 0].map(|count| tools.check(count).is_ok()), [true, true, true, false]);
     }
 
     #[test]

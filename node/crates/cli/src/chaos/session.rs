@@ -1,6 +1,6 @@
 //! A client that repeats its workload through random nodes.
 
-use super::expectation::Expectation;
+use super::expectation::{Expectation, ToolWatch};
 use super::ledger::{Ledger, Outcome};
 use super::workload::{Workload, invoke, is_from_server, new_id};
 use crate::connector::{McpClient, close, within};
@@ -32,6 +32,7 @@ pub(super) struct Session {
     expected: Option<Expectation>,
     traffic: Arc<Traffic>,
     rng: SeededRng,
+    tools: ToolWatch,
 }
 
 #[derive(Clone, Copy)]
@@ -58,7 +59,9 @@ impl Session {
     ) -> Self {
         let index = traffic.ledger.locked().add_session(&workload.listing.path, client.node());
         let expected = workload.read.as_ref().map(|(_, blank)| blank.clone());
-        Self { index, client, workload, expected, traffic, rng }
+        // A merged route leaves out members that are restarting. Each member has sessions of its own.
+        let tools = if workload.listing.members.is_empty() { ToolWatch::NoneYet } else { ToolWatch::Off };
+        Self { tools, index, client, workload, expected, traffic, rng }
     }
 
     pub(super) async fn run_round(&mut self) -> Outcome {
@@ -135,7 +138,9 @@ impl Session {
         let response = Box::pin(async {
             match request {
                 Request::Ping => self.client.ping().await.map(|()| String::new()),
-                Request::List => self.client.list_tools().await.map(|_| String::new()),
+                Request::List => {
+                    self.tools.check(self.client.list_tools().await?.len()).map(|()| String::new())
+                }
                 Request::Call(call, id) => invoke(&mut self.client, call, id).await,
             }
         });
