@@ -10,6 +10,7 @@ use hyper::header::HeaderValue;
 use proto::wire::Caller;
 use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::Endpoint;
+use ringway_config::TOO_MANY_CALLS;
 use ringway_http::forwarded;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -58,7 +59,7 @@ impl Front {
                 tracing::info!(?wait, "call refused: calls_per_minute exceeded");
                 let seconds = wait.as_secs_f64().ceil();
                 let text =
-                    format!("Too many calls of {tool:.SHOWN_LEN_MAX$}. Try again in {seconds} seconds.");
+                    format!("{TOO_MANY_CALLS} {tool:.SHOWN_LEN_MAX$}. Try again in {seconds} seconds.");
                 return Err(ToolRejection::Reply(mcp::tool_errors(&parsed.calls, &text), None));
             }
         }

@@ -149,9 +149,10 @@ pub(crate) async fn close(client: &mut McpClient) {
 /// Describes an error with its remedy, or with the cause that the node has recorded for the route at `path`.
 pub(crate) async fn explain(error: &Error, path: &str, admin: Option<&AdminClient>) -> String {
     let detail = match error {
-        Error::Status { status: 401, .. } => {
-            Some("give a valid API key or token with --key-file FILE".to_owned())
-        }
+        Error::Status { status: 401, .. } => Some(
+            "give a valid API key or token with --key-file FILE, or a trusted proxy's header with --header"
+                .to_owned(),
+        ),
         Error::Timeout(_) => Some("--timeout allows more time".to_owned()),
         Error::Transport(_) => Some("check the URL, or start the route with --config FILE".to_owned()),
         Error::Status { .. } | Error::Rpc(_) | Error::Invalid(_) => last_error(path, admin).await,

@@ -70,6 +70,7 @@ pub use state::{EVICTABLE_AFTER, StatePolicy, StateScope, check_dir, temporary_d
 pub use template::STATE_PLACEHOLDER;
 pub use time::parse_duration;
 pub use token::{AdminToken, parse_admin_token};
+pub use tool_rules::TOO_MANY_CALLS;
 pub use trial::Trial;
 pub use upstream::{ChildCommand, HttpServer, MergedMember, StateTools, ToolCall, Upstream};
 pub use url::{ServerAddress, UpstreamUrl, redacted};

@@ -8,6 +8,9 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use wildmatch::WildMatch;
 
+/// The start of the tool error for a call above `calls_per_minute`.
+pub const TOO_MANY_CALLS: &str = "Too many calls of";
+
 /// Reads the `tools` of an MCP route. Returns `None` if every caller may use every tool.
 pub(super) fn read(
     table: &mut ConfigTable<'_>,

@@ -11,9 +11,15 @@ export function draw(tag, attributes = {}, ...children) {
   return dress(document.createElementNS(SVG, tag), attributes, children);
 }
 
+/** Replaces the characters with which a name could reorder its own or neighbouring text. */
+function withoutBidiControls(child) {
+  return typeof child === 'string' ? child.replace(/[\u202a-\u202e\u2066-\u2069]/g, '\ufffd') : child;
+}
+
 /** Writes text only if it has changed, so that a selection stays and screen readers don't repeat it. */
 export function say(element, text) {
-  if (element.textContent !== text) element.textContent = text;
+  const shown = withoutBidiControls(text);
+  if (element.textContent !== shown) element.textContent = shown;
 }
 
 /**
@@ -72,6 +78,6 @@ export function emptyRow(columns) {
 
 function dress(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
-  element.append(...children);
+  element.append(...children.map(withoutBidiControls));
   return element;
 }

@@ -91,6 +91,19 @@ impl Expectation {
         }
     }
 
+    pub(super) fn describe_mismatch(&self, text: &str) -> String {
+        let excerpt = |text: &str| format!("{:?}", format!("{text:.120}"));
+        let wanted = match self {
+            Self::AllIds(ids) | Self::Lookups(ids) => {
+                let found = ids.iter().filter(|id| text.contains(*id)).count();
+                return format!("a read had {found} of {} written ids", ids.len());
+            }
+            Self::AtLeast(count) => format!("at least {}", count.unwrap_or(0).max(1)),
+            Self::Unchanged(before) => excerpt(before.as_deref().unwrap_or_default()),
+        };
+        format!("a read returned {} instead of {wanted}", excerpt(text))
+    }
+
     /// Returns whether a read shows the state. After a loss the check starts anew, so that each loss counts once.
     pub(super) fn check(&mut self, text: &str) -> bool {
         let has_survived = match self {

@@ -58,6 +58,8 @@ pub(super) struct Ledger {
     earlier: Vec<Period>,
     pub(super) current: Period,
     pub(super) sessions: Vec<SessionRecord>,
+    /// How the first read that showed a loss differed from its expectation.
+    pub(super) first_loss: Option<String>,
     /// Failures other than those of a session's calls.
     pub(super) errors: Vec<String>,
 }

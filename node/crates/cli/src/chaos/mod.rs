@@ -25,6 +25,7 @@ use crate::runtime::{CliError, build_runtime};
 use crate::survey::{Gateway, Listing, route_with_tool};
 use crate::tool_call::CallWords;
 use anyhow::Context;
+use expectation::Expectation;
 use experiment::ServerExperiment;
 use load::Load;
 use preflight::Preflight;
@@ -142,6 +143,8 @@ impl<'a> Run<'a> {
             }
             self.baseline.checked_path = self.read.is_some().then_some(trial.server_path);
             self.baseline.is_host_bound = trial.is_host_bound;
+            self.baseline.uses_snapshots =
+                matches!(trial.workload.read, Some((_, Expectation::Unchanged(_))));
             workloads.push(trial.workload);
         }
         // A merged route still lists and pings while a member is down, so members get sessions of their own.

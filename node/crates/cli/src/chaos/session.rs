@@ -124,8 +124,12 @@ impl Session {
                 Err((outcome, _)) => return Err(outcome),
             }
         }
-        if self.expected.as_mut().is_some_and(|expected| !expected.check(&text)) {
-            self.traffic.ledger.locked().current.lost_state.insert(self.index);
+        let Some(expected) = &mut self.expected else { return Ok(()) };
+        let before = expected.clone();
+        if !expected.check(&text) {
+            let mut ledger = self.traffic.ledger.locked();
+            ledger.current.lost_state.insert(self.index);
+            ledger.first_loss.get_or_insert_with(|| before.describe_mismatch(&text));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::ledger::{Ledger, Period};
 use crate::survey::Listing;
 use proto::core::routing::OnLoss;
 use ringway_chaos::schedule::FaultKind;
-use ringway_config::{Config, Route};
+use ringway_config::{Config, Route, TOO_MANY_CALLS};
 use ringway_runtime::join_list;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -37,6 +37,8 @@ const WHOLE_READ: Advice = (
 );
 const NO_LAG: Advice =
     ("max_state_lag", "remove `max_state_lag`, which acknowledges writes before they are saved");
+const RATE_LIMIT: Advice =
+    ("calls_per_minute", "raise --interval, so that the test stays below the rule's `calls_per_minute`");
 const SPARE: Advice = ("spare", "set `spare = 2` on the route to start its processes in advance");
 const DRAIN_TIMEOUT: Advice = ("drain_timeout", "set `drain_timeout` 10 s above your longest call");
 const TAKEOVER_AFTER: Advice = ("takeover_after", "set `takeover_after` below your clients' timeout");
@@ -57,6 +59,7 @@ pub(super) struct Baseline {
     /// The route of the server whose state is read.
     pub(super) checked_path: Option<String>,
     pub(super) is_host_bound: bool,
+    pub(super) uses_snapshots: bool,
 }
 
 pub(super) struct Evidence<'a> {
@@ -120,6 +123,12 @@ impl Evidence<'_> {
                 None,
             ));
         }
+        if self.baseline.uses_snapshots {
+            let message =
+                "writes during faults were not checked, because --read returns neither the ids nor a counter";
+            notes.push(Finding::new(message.to_owned(), None));
+        }
+        notes.extend(self.ledger.first_loss.clone().map(|mismatch| Finding::new(mismatch, None)));
         if !unsaved.is_empty() {
             let message = format!(
                 "no `state` on {}: any files of these servers are lost with their host",
@@ -172,6 +181,9 @@ impl Evidence<'_> {
     }
 
     fn failure_advice(&self, period: &Period, path: &str) -> Option<Advice> {
+        if period.errors.get(path).is_some_and(|error| error.contains(TOO_MANY_CALLS)) {
+            return Some(RATE_LIMIT);
+        }
         let route = self.route(path).filter(|_| period.fault.is_some())?;
         if !period.lost_sessions.is_empty() && route.on_loss == OnLoss::Expire {
             Some(ON_LOSS)
@@ -225,6 +237,7 @@ mod tests {
             (FaultKind::Freeze, 0, Error::Timeout(SLOW_START), Some("takeover_after")),
             (FaultKind::Kill, 0, status(404), Some("on_loss")),
             (FaultKind::Restart, 29, status(503), Some("drain_timeout")),
+            (FaultKind::Kill, 0, Error::Tool(format!("{TOO_MANY_CALLS} add.")), Some("calls_per_minute")),
             (FaultKind::Restart, 1, status(503), None),
         ] {
             let mut ledger = Ledger::default();

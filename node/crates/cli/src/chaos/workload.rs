@@ -6,6 +6,7 @@ use crate::runtime::random_hex;
 use crate::survey::Listing;
 use crate::tool_call::ToolCall;
 use ringway_client::{Error, result_text};
+use ringway_config::TOO_MANY_CALLS;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -52,7 +53,8 @@ pub(super) async fn try_read(
 }
 
 pub(super) fn is_from_server(error: &Error) -> bool {
-    matches!(error, Error::Tool(_) | Error::Rpc(_)) && error.gateway_reason().is_none()
+    let is_limited = matches!(error, Error::Tool(text) if text.starts_with(TOO_MANY_CALLS));
+    matches!(error, Error::Tool(_) | Error::Rpc(_)) && !is_limited && error.gateway_reason().is_none()
 }
 
 /// Writes twice, and reads before and after.

@@ -7,7 +7,7 @@ const LEN_MIN: usize = 8;
 
 /// The values of one child that may be secret, longest first.
 pub(super) struct Secrets {
-    /// What references have added to the variables and arguments.
+    /// What references and `env_file` have added to the variables and arguments.
     referenced: Vec<String>,
     /// Also the variables' whole values.
     all: Vec<String>,
@@ -17,7 +17,7 @@ impl Secrets {
     pub(super) fn new(command: &ChildCommand, launch: &Launch) -> Self {
         let variables =
             command.env.iter().filter_map(|(name, written)| Some((written, launch.env.get(name)?)));
-        let pairs = variables.clone().chain(command.arguments.iter().zip(&launch.arguments));
+        let pairs = variables.chain(command.arguments.iter().zip(&launch.arguments));
         // A shell's own `${NAME}` is left as it is written.
         let inserted =
             pairs.filter(|(written, expanded)| written != expanded).filter_map(|(written, expanded)| {
@@ -30,10 +30,13 @@ impl Secrets {
                         .unwrap_or(expanded),
                 )
             });
-        // A server may print a token without its `Bearer`, one line of a key, or the password of a URL.
-        let is_separator = |c: char| c.is_whitespace() || "\"',:;@&=".contains(c);
-        let referenced = inserted.flat_map(|value| value.split(is_separator).chain([value]));
-        let values = variables.map(|(_, expanded)| expanded.as_str()).filter(|value| !value.starts_with('/'));
+        let values = launch.env.iter().filter(|(_, value)| !value.starts_with('/'));
+        let from_file = values
+            .clone()
+            .filter(|(name, _)| !command.env.contains_key(*name))
+            .map(|(_, value)| value.as_str());
+        let referenced = inserted.chain(from_file).flat_map(with_parts);
+        let values = values.flat_map(|(_, value)| with_parts(value));
         Self { referenced: longest_first(referenced.clone()), all: longest_first(referenced.chain(values)) }
     }
 
@@ -48,6 +51,11 @@ impl Secrets {
     }
 }
 
+/// A server may print a token without its `Bearer`, one line of a key, or the password of a URL.
+fn with_parts(value: &str) -> impl Iterator<Item = &str> + Clone {
+    value.split(|c: char| c.is_whitespace() || "\"',:;@&=".contains(c)).chain([value])
+}
+
 fn longest_first<'a>(values: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut values: Vec<_> = values.filter(|value| value.len() >= LEN_MIN).map(str::to_owned).collect();
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
@@ -56,4 +64,20 @@ fn longest_first<'a>(values: impl Iterator<Item = &'a str>) -> Vec<String> {
 
 fn mask(line: &str, secrets: &[String]) -> String {
     secrets.iter().fold(line.to_owned(), |line, secret| line.replace(secret, "***"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn masks_env_file_values_and_lines_of_a_key() {
+        let mut command = ChildCommand::default();
+        command.env.insert("PEM".to_owned(), "first-line\nsecond-line".to_owned());
+        let mut launch = Launch { env: command.env.clone(), ..Launch::default() };
+        launch.env.insert("TOKEN".to_owned(), "from-the-file".to_owned());
+        let secrets = Secrets::new(&command, &launch);
+        assert_eq!(secrets.mask_all("second-line from-the-file"), "*** ***");
+        assert_eq!(secrets.mask_referenced("bad key from-the-file"), "bad key ***");
+    }
 }
