@@ -25,6 +25,9 @@ async fn visit(host: &Host, states: &Arc<States>, state: usize, writes: usize) -
     let began = Instant::now();
     let volume = states.open(state_id(state), OpenMode::OrCreate(&label(state))).await?;
     let mut checkout = Checkout::new(states, volume).await?;
+    if writes > 0 {
+        faults::cut_after_claim(world, at);
+    }
     // As in a server's gate, a result is released only after a save.
     let is_told = checkout.is_incomplete;
     checkout.begin_save().await.commit(None, is_told).await?;

@@ -81,6 +81,7 @@ pub(super) async fn inject(world: &Arc<World>) {
     kinds.retain(|_| world.rng.percent(30));
     kinds.extend([Start, Heal, Crash]);
     if world.rng.percent(40) {
+        world.machines().cuts_after_claim = world.rng.percent(30);
         kinds.extend([
             Ambush,
             Ambush,
@@ -219,6 +220,17 @@ fn apply_to_disk(world: &Arc<World>, fault: Fault, at: usize) {
             }
         }
         _ => {}
+    }
+}
+
+/// Cuts one link of a new owner, so that its notices are lost, and prepares an [`ambush`].
+pub(super) fn cut_after_claim(world: &World, owner: usize) {
+    let mut machines = world.machines();
+    if std::mem::take(&mut machines.cuts_after_claim) {
+        let other = world.rng.pick(&machines.present()).filter(|other| *other != owner);
+        machines.cuts.extend(other.map(|other| (owner, other)));
+        machines.is_ambushed = true;
+        world.trace(format_args!("cuts {:?}", machines.cuts));
     }
 }
 

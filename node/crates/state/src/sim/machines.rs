@@ -45,6 +45,8 @@ pub(super) struct Machines {
     pub(super) has_drained: bool,
     /// Whether the holders of the next acknowledged write crash.
     pub(super) is_ambushed: bool,
+    /// Whether the next writer loses a link between its claim and its first save.
+    pub(super) cuts_after_claim: bool,
     /// Whether a node with an empty disk has stopped waiting for missing seeds, which it outnumbers.
     pub(super) has_ignored_seeds: bool,
     pub(super) incarnations: u64,

@@ -55,6 +55,9 @@ impl Host {
                     return;
                 }
                 sleep(STEP).await;
+                if !self.mount.is_alive() {
+                    return; // a dead process retransmits nothing
+                }
             }
             if !receiver.mount.is_alive() || to.send(frame).await.is_err() {
                 return;

@@ -44,6 +44,7 @@ impl World {
             has_ignored_seeds: false,
             has_drained: false,
             is_ambushed: false,
+            cuts_after_claim: false,
             incarnations: 0,
             rng: rng.clone(),
         };
