@@ -2,6 +2,7 @@
 
 use super::copy::{CopyStatus, LocalCopy};
 use super::decide::expiry::is_expired;
+use super::decide::rules::Rule;
 use super::decide::survey::{StateSurvey, StoredMetadata};
 use super::error::{Result, StateError};
 use super::relocation::{BATCH_LEN, Relocation};
@@ -81,7 +82,10 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         let is_needed =
             survey.newest_with_data().is_some() || (newest.root.is_some() && newest.label.session.is_none());
         // A dead node may return with a copy of a deleted state, however late.
-        let is_needed = is_needed || (newest.has_strays && !states.holder().standing().dead().is_empty());
+        let is_needed = is_needed
+            || (newest.has_strays
+                && Rule::KeepTombstones.is_on()
+                && !states.holder().standing().dead().is_empty());
         return if is_needed { Ok(()) } else { copy.run(move |copy| copy.remove(&own)).await };
     }
     // Only an owner can notify the model that a diverged copy's changes are lost.

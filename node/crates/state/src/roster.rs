@@ -1,6 +1,5 @@
 //! Persists the membership that a restarted cluster can't learn from gossip.
 
-use super::decide::standing::Roster;
 use super::error::Result;
 use super::states::States;
 use super::transfer::StoreRequest;
@@ -36,16 +35,13 @@ pub(super) async fn persist(states: &States) -> Result<()> {
     let me = network.me();
     let ended_before = states.holder().ended_nodes.locked().clone();
     ended_before.iter().for_each(|node| network.report_ended(*node));
-    let (mut members, expected, drained) = {
-        let standing = states.holder().standing();
-        (standing.awaited(), standing.expected(), standing.drained())
-    };
+    let mut roster = states.holder().standing().to_roster();
     if !store.exists() || !network.is_leased() {
         return Ok(());
     }
-    members.extend(network.others().into_iter().map(|peer| (peer.name, peer.node)));
-    members.sort();
-    members.dedup_by(|a, b| a.0 == b.0);
+    roster.members.extend(network.others().into_iter().map(|peer| (peer.name, peer.node)));
+    roster.members.sort();
+    roster.members.dedup_by(|a, b| a.0 == b.0);
     let homes: BTreeSet<_> = states
         .holder()
         .copies()
@@ -56,7 +52,7 @@ pub(super) async fn persist(states: &States) -> Result<()> {
     let ended = homes
         .into_iter()
         .filter(|home| home.tag == me.node.tag || ended_before.contains(home) || network.has_ended(*home));
-    let roster = Roster { members, ended: ended.collect(), expected, drained };
+    roster.ended = ended.collect();
     if store.has_roster(&roster) {
         return Ok(());
     }

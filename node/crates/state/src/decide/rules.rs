@@ -20,7 +20,7 @@ pub(crate) enum Rule {
     ClocksAgree,
     /// An export checks that its version is the newest.
     ExportNewest,
-    /// The deletion of a caller's state is remembered forever.
+    /// The deletion of a caller's state is remembered forever, and that of a session's state while a node is dead.
     KeepTombstones,
 }
 

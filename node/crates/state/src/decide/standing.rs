@@ -36,6 +36,9 @@ pub(crate) struct Roster {
     /// The nodes that have drained recently.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) drained: Vec<NodeName>,
+    /// The nodes whose recent drain is not known to have finished.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) interrupted: Vec<NodeName>,
 }
 
 /// What the cluster tells a node at one moment.
@@ -86,6 +89,7 @@ impl Standing {
             awaited: roster.members.iter().cloned().collect(),
             expected: roster.expected.iter().cloned().collect(),
             drained: roster.drained.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
+            interrupted: roster.interrupted.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
             ..Self::default()
         }
     }
@@ -276,6 +280,17 @@ impl Standing {
         self.drained.keys().filter(|_| self.interrupted.is_empty()).cloned().collect()
     }
 
+    /// Returns what a restart must not forget. The caller adds the present members and the ended incarnations.
+    pub(crate) fn to_roster(&self) -> Roster {
+        Roster {
+            members: self.awaited(),
+            ended: Vec::new(),
+            expected: self.expected(),
+            drained: self.drained.keys().cloned().collect(),
+            interrupted: self.interrupted.keys().cloned().collect(),
+        }
+    }
+
     pub(crate) fn restarting(&self) -> Vec<NodeName> {
         self.restarting.keys().cloned().collect()
     }
@@ -331,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_drain_voids_finished_ones() {
+    fn interrupted_drain_suspends_finished_ones() {
         let mut standing = Standing::default();
         standing.see("Bc");
         "bc".chars().for_each(|letter| standing.read_list_of(letter));
@@ -340,5 +355,11 @@ mod tests {
         assert_eq!(standing.drained(), [peer('b').name]);
         standing.see("");
         assert_eq!(standing.drained(), []);
+
+        let mut restarted = Standing::new(true, &standing.to_roster());
+        restarted.see("");
+        assert_eq!(restarted.drained(), []);
+        restarted.see("c");
+        assert_eq!(restarted.drained(), [peer('b').name]);
     }
 }

@@ -47,16 +47,16 @@ fn worlds_keep_the_invariant() {
 
 /// Each rule, with a world that fails without it.
 const WITNESSES: [(Rule, u64); 10] = [
-    (Rule::LapseEndsTenure, 435),
-    (Rule::AwaitRelease, 148),
-    (Rule::ConfirmLater, 531),
-    (Rule::AwaitAnnouncement, 531),
+    (Rule::LapseEndsTenure, 52),
+    (Rule::AwaitRelease, 11),
+    (Rule::ConfirmLater, 271),
+    (Rule::AwaitAnnouncement, 11),
     (Rule::CompareLists, 3),
-    (Rule::PointerIsNoCopy, 833),
-    (Rule::TwoCopies, 0),
-    (Rule::ClocksAgree, 296),
-    (Rule::ExportNewest, 7),
-    (Rule::KeepTombstones, 198),
+    (Rule::PointerIsNoCopy, 2123),
+    (Rule::TwoCopies, 16),
+    (Rule::ClocksAgree, 124),
+    (Rule::ExportNewest, 4),
+    (Rule::KeepTombstones, 879),
 ];
 
 /// After a change that alters the worlds, `RINGWAY_WORLDS` finds new witnesses.
