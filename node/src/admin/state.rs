@@ -90,12 +90,13 @@ pub(super) async fn handle(
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discarding).await;
     result.unwrap_or_else(|failure| {
         let status = match &failure {
-            StateError::NotFound => StatusCode::NOT_FOUND,
+            StateError::NotFound | StateError::SessionDeleted => StatusCode::NOT_FOUND,
             StateError::TooLarge(_) | StateError::NodeFull => StatusCode::PAYLOAD_TOO_LARGE,
             StateError::Io(error) if error.kind() == io::ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
             StateError::OwnedBy(_)
             | StateError::AwaitingNodes(_)
             | StateError::MissingSeeds
+            | StateError::UnknownTo(_)
             | StateError::NoLease
             | StateError::Fenced
             | StateError::DiskDown

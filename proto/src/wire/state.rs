@@ -90,12 +90,18 @@ pub struct StateHead {
     /// All nodes were told that this caller's state exists. Nodes before 0.4.0 drop this field.
     #[serde(default)]
     pub is_announced: bool,
+    /// The client has deleted the session, unlike an operator who deletes only its state. Since 0.4.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_session_deleted: bool,
 }
 
 impl StateHead {
     /// Returns whether `other` has changes that this version's history has skipped.
     pub fn lacks_changes_of(&self, other: StateVersion) -> bool {
-        other.history < self.version.history && (other.history != self.origin.history || other > self.origin)
+        // A session's owner may store its record anew while the former holders are down, which loses nothing.
+        self.label.content != StateContent::RecordOnly
+            && other.history < self.version.history
+            && (other.history != self.origin.history || other > self.origin)
     }
 }
 

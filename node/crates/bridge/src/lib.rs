@@ -392,7 +392,10 @@ async fn start_server(
     started.map(Pipe::from).map_err(|error| {
         tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
         // `Other` includes a failure to spawn the process, which is not a fault of the state.
-        let cause = Some(error.to_failure()).filter(|cause| *cause != proto::wire::StateFailure::Other);
-        Refusal::not_run(cause.map_or(Reason::UpstreamUnreachable, Reason::StateUnavailable))
+        let refusal = error.to_refusal();
+        if refusal == Refusal::not_run(Reason::StateUnavailable(proto::wire::StateFailure::Other)) {
+            return Refusal::not_run(Reason::UpstreamUnreachable);
+        }
+        refusal
     })
 }

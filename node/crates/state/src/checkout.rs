@@ -76,6 +76,9 @@ impl Checkout {
         draft.head.is_incomplete |= volume.take_lost_changes_flag();
         let manifest = draft.manifest().await?;
         if draft.is_deleted() {
+            if draft.head.is_session_deleted {
+                return Err(StateError::SessionDeleted);
+            }
             draft.save(manifest.clone()).await?;
         }
 

@@ -1,8 +1,10 @@
 //! Errors from opening or saving a state. Operators and models see their messages.
 
 use proto::id::NodeName;
-use proto::wire::StateFailure;
+use proto::wire::{GoneReason, Reason, Refusal, StateFailure};
 use std::{fmt, io};
+
+const AWAITING_NODES: &str = "absent nodes may have a newer copy";
 
 #[derive(Debug)]
 pub enum StateError {
@@ -11,10 +13,14 @@ pub enum StateError {
     AwaitingNodes(Vec<NodeName>),
     /// The live nodes have no saved state, and have not reached all their seeds.
     MissingSeeds,
+    /// These holders have not heard of this node's incarnation.
+    UnknownTo(Vec<NodeName>),
     NoLease,
     /// Another node has claimed the state.
     Fenced,
     NotFound,
+    /// The state's session was deleted by its client.
+    SessionDeleted,
     Damaged,
     /// The working folder was removed or replaced.
     FolderGone,
@@ -38,8 +44,31 @@ impl StateError {
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::OwnedBy(_) | Self::AwaitingNodes(_) | Self::MissingSeeds | Self::NoLease | Self::Fenced
+            Self::OwnedBy(_)
+                | Self::AwaitingNodes(_)
+                | Self::MissingSeeds
+                | Self::UnknownTo(_)
+                | Self::NoLease
+                | Self::Fenced
         )
+    }
+
+    /// Returns the refusal of a request that has not run because of this error.
+    pub fn to_refusal(&self) -> Refusal {
+        if matches!(self, Self::SessionDeleted) {
+            return Refusal::Gone(GoneReason::Deleted);
+        }
+        Refusal::not_run(Reason::StateUnavailable(self.to_failure()))
+    }
+
+    /// Returns the cause of the error that `message` quotes. The owner of a caller's state reports errors only as text.
+    pub fn failure_quoted_in(message: &str) -> StateFailure {
+        if message.contains(AWAITING_NODES) {
+            return StateFailure::AbsentNodes;
+        }
+        let mut errors = [Self::MissingSeeds, Self::Damaged, Self::DiskDown].into_iter();
+        let quoted = errors.find(|error| message.contains(&error.to_string()));
+        quoted.map_or(StateFailure::Other, |error| error.to_failure())
     }
 
     /// Returns the cause that is reported to a session's client.
@@ -53,7 +82,9 @@ impl StateError {
             Self::OwnedBy(_)
             | Self::NoLease
             | Self::Fenced
+            | Self::UnknownTo(_)
             | Self::NotFound
+            | Self::SessionDeleted
             | Self::FolderGone
             | Self::TooLarge(_)
             | Self::NodeFull
@@ -74,10 +105,12 @@ impl fmt::Display for StateError {
             Self::OwnedBy(node) => write!(f, "node {node} is using the state"),
             Self::AwaitingNodes(nodes) => write!(
                 f,
-                "absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good",
+                "{AWAITING_NODES}: {}; start them, or run `ringway forget NAME` if they are gone for good",
                 nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
             ),
             Self::MissingSeeds => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"),
+            Self::UnknownTo(nodes) => write!(f, "holders have not heard of this node yet: {}", ringway_text::join_list(nodes)),
+            Self::SessionDeleted => f.write_str("its client has deleted the session"),
             Self::NoLease => f.write_str("this node is stopping, or is cut off from the others"),
             Self::Fenced => f.write_str("another node has taken the state over"),
             Self::NotFound => f.write_str("there is no such state"),

@@ -162,7 +162,7 @@ async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -
 
     let transfer = repair::maintain_copy(&states, copy.clone(), Duration::ZERO).await;
     // While a state waits for absent nodes, no copy can become current.
-    let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_)));
+    let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_) | StateError::UnknownTo(_)));
     confirm(&states, &copy, remaining_nodes(&states), |report| is_waiting || report.is_current).await;
     transfer
 }

@@ -322,7 +322,7 @@ impl States {
         match survey.owner() {
             Some(owner) => Err(StateError::OwnedBy(owner.node.clone())),
             None if survey.is_existence_unknown() => Err(StateError::MissingSeeds),
-            None if !unaware.is_empty() => Err(StateError::AwaitingNodes(unaware)),
+            None if !unaware.is_empty() => Err(StateError::UnknownTo(unaware)),
             None => Ok(survey),
         }
     }
@@ -341,6 +341,14 @@ impl States {
             OpenMode::StoredAt(label, holder) => (Some(label), Some(holder)),
             OpenMode::Existing => (None, None),
         };
+
+        // A node that missed the DELETE still has the session's record.
+        let resumes_session = matches!(mode, OpenMode::StoredAt(..) | OpenMode::OrCreate(_));
+        if resumes_session
+            && survey.newest().is_some_and(|head| head.is_session_deleted && head.root.is_none())
+        {
+            return Err(StateError::SessionDeleted);
+        }
 
         let (found, may_have_lost) = match self.decide(survey, holder) {
             StartingPoint::From { head, may_have_lost } => (head, may_have_lost),

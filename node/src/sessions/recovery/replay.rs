@@ -17,6 +17,7 @@ use ringway_decisions::link::Observation;
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_mcp as mcp;
+use ringway_state::StateError;
 use ringway_upstream::Replica;
 use ringway_upstream::request::MergerStart;
 use serde_json::{Value, json};
@@ -131,9 +132,11 @@ impl<'a> HandshakeReplay<'a> {
 
         let outcome = read_result(response).await;
         // For a per-caller server, this error comes from Ringway's relay and not from the server.
-        let no_state = Reason::StateUnavailable(StateFailure::Other);
-        if matches!(&outcome, Some(Err(error)) if error["data"]["reason"] == no_state.word()) {
-            return Err(inconclusive_failure(Refusal::not_run(no_state)));
+        if let Some(Err(error)) = &outcome
+            && error["data"]["reason"] == Reason::StateUnavailable(StateFailure::Other).word()
+        {
+            let cause = StateError::failure_quoted_in(error["message"].as_str().unwrap_or_default());
+            return Err(inconclusive_failure(Refusal::not_run(Reason::StateUnavailable(cause))));
         }
 
         let Some(Ok(result)) = outcome else {

@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 const MOVED: Refusal = Refusal::not_run(Reason::Moved);
+const DELETED: Refusal = Refusal::Gone(GoneReason::Deleted);
 
 const NO_AFFINITY_REMEDY: &str = "if this address balances between replicas without session affinity, enable sticky \
     cookies there, or use a name with one address per replica (a headless Service)";
@@ -96,10 +97,14 @@ impl RepairRun {
             can_stay: matches!(cause, Observation::Retired | Observation::SettingsChanged)
                 && self.current_upstream().is_some(),
         };
-        let (outcome, failure) = self
-            .drive(cause, policy)
-            .await
-            .unwrap_or_else(|refusal| (RepairOutcome::Unavailable, Err(refusal)));
+        let (outcome, failure) = match self.drive(cause, policy).await {
+            Ok(finished) => finished,
+            Err(DELETED) => {
+                self.recovery.table.end(self.live.nonce, GoneReason::Deleted);
+                (RepairOutcome::Ended, Err(DELETED))
+            }
+            Err(refusal) => (RepairOutcome::Unavailable, Err(refusal)),
+        };
         let is_inconsistent = cause == Observation::SessionUnknown
             && outcome == RepairOutcome::Intact
             && failure.as_ref().is_ok_and(|pong| pong.status().is_success());
@@ -150,7 +155,10 @@ impl RepairRun {
                         self.prober.try_others(&self.record, self.current_upstream()).await
                 }
                 RepairAction::Open { at_own_address } => {
-                    (observation, last) = self.open(at_own_address).await
+                    (observation, last) = self.open(at_own_address).await;
+                    if matches!(last, Err(DELETED)) {
+                        return Err(DELETED); // the saved state records a DELETE that this node has missed
+                    }
                 }
                 RepairAction::Wait(pause) => {
                     self.spare = None;

@@ -258,7 +258,9 @@ impl StateSaver {
 
 async fn close_state(volume: &Volume, why: GoneReason) -> Result<()> {
     if why == GoneReason::Deleted {
-        return volume.draft().await.delete().await;
+        let mut draft = volume.draft().await;
+        draft.head.is_session_deleted = true;
+        return draft.delete().await;
     }
     let _turn = volume.lock_exclusive().await;
     let mut draft = volume.draft().await;
@@ -280,5 +282,5 @@ fn check_record_stored(state: &StateRef, stored: Result<()>) -> std::result::Res
 
 fn state_unavailable(error: &StateError) -> Refusal {
     tracing::warn!(%error, "the state of a session is unavailable");
-    Refusal::not_run(Reason::StateUnavailable(error.to_failure()))
+    error.to_refusal()
 }
