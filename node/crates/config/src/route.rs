@@ -144,6 +144,10 @@ impl Route {
         self.command().is_some_and(|command| command.state.is_per_caller())
     }
 
+    pub fn has_shared_state(&self) -> bool {
+        self.command().is_some_and(|command| command.state.is_shared())
+    }
+
     /// Returns the idle time after which a session's server is stopped until the next request.
     pub fn sleep_after(&self) -> Option<Duration> {
         self.command()?.sleep_after

@@ -179,15 +179,7 @@ fn read_route(
         Some(setting) => setting.auth,
         None => default_auth.filter(|_| route.speaks_mcp()).cloned(),
     };
-    if route.has_caller_state() {
-        if route.auth.is_none() {
-            errors.add(location, "state = \"caller\" needs auth, which tells callers apart");
-        }
-        if route.key.replace(AffinityKey::Principal).is_some_and(|key| !matches!(key, AffinityKey::Principal))
-        {
-            errors.add(location, "state = \"caller\" routes by the caller: remove affinity");
-        }
-    }
+    apply_state_scope(&mut route, location, errors);
 
     route.tools = match tool_rules::read(&mut table, route.auth.as_deref(), errors) {
         Some(Located { location, .. }) if !route.speaks_mcp() => {
@@ -201,6 +193,28 @@ fn read_route(
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
     path.map(|_| route)
+}
+
+/// Routes by the caller if sessions share a server, and reports the settings that conflict with such sharing.
+fn apply_state_scope(route: &mut Route, location: Option<Location>, errors: &mut ConfigErrors) {
+    let Some(command) = route.command().filter(|command| command.state.outlives_sessions()) else { return };
+    let is_shared = command.state.is_shared();
+    if is_shared {
+        for source in command.sources().iter().filter(|source| source.is_per_request()) {
+            let message = format!(
+                "state = \"shared\" runs one process for all callers, so it can't use ${{{source}}}: \
+                 remove the reference, or use state = \"caller\""
+            );
+            errors.add(location, message);
+        }
+    } else if route.auth.is_none() {
+        errors.add(location, "state = \"caller\" needs auth, which tells callers apart");
+    }
+
+    if route.key.replace(AffinityKey::Principal).is_some_and(|key| !matches!(key, AffinityKey::Principal)) {
+        let scope = if is_shared { "shared" } else { "caller" };
+        errors.add(location, format!("state = {scope:?} routes by the caller: remove affinity"));
+    }
 }
 
 /// Reads a route's timeouts, limits and switches.

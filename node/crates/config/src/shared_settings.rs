@@ -160,6 +160,8 @@ fn literal_parts(HeaderTemplate(template): &HeaderTemplate) -> Value {
 fn command_json(command: &ChildCommand) -> Value {
     let state = &command.state;
     let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
+    // Released versions compare this value, so the other scopes keep their form.
+    let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
     json!([
         command.program,
         command.arguments,
@@ -168,7 +170,7 @@ fn command_json(command: &ChildCommand) -> Value {
         command.env_file,
         command.is_sandboxed,
         command.sleep_after,
-        [state.scope.is_some(), state.is_per_caller(), state.is_serial],
+        [state.scope.is_some(), scope, state.is_serial],
         [state.len_max, state.lag, state.retention],
         tools.map(|call| json!([call.tool, call.arguments])).collect::<Value>(),
     ])

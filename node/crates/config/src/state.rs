@@ -18,11 +18,12 @@ pub const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 pub(super) const KEYS: [&str; 5] =
     ["state", "max_state_bytes", "max_state_lag", "state_retention", "serial_calls"];
 
-/// Whether each session or each caller has a state folder.
+/// Whether each session, each caller or the whole route has a state folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateScope {
     Session,
     Caller,
+    Shared,
 }
 
 /// A route's state settings. They also apply to state that a server exports by tools or by the capability.
@@ -56,6 +57,15 @@ impl StatePolicy {
         self.scope == Some(StateScope::Caller)
     }
 
+    pub fn is_shared(self) -> bool {
+        self.scope == Some(StateScope::Shared)
+    }
+
+    /// Returns whether a state and its server belong to a caller or to the route, instead of to one session.
+    pub fn outlives_sessions(self) -> bool {
+        self.is_per_caller() || self.is_shared()
+    }
+
     /// Reads the state settings, with the location of the first one present.
     pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Located<Self> {
         let state = table.take_bool_or_string("state", errors);
@@ -74,10 +84,11 @@ impl StatePolicy {
             "false" => None,
             "true" | "session" => Some(StateScope::Session),
             "caller" => Some(StateScope::Caller),
+            "shared" => Some(StateScope::Shared),
             other => {
                 errors.add(
                     setting.location,
-                    format!("state {other:?} is not true, false, \"session\" or \"caller\""),
+                    format!("state {other:?} is not true, false, \"session\", \"caller\" or \"shared\""),
                 );
                 None
             }
@@ -90,7 +101,8 @@ impl StatePolicy {
         }
 
         let retention = match retention {
-            None => Some(RETENTION_DEFAULT).filter(|_| scope != Some(StateScope::Caller)),
+            None if matches!(scope, Some(StateScope::Caller | StateScope::Shared)) => None,
+            None => Some(RETENTION_DEFAULT),
             Some(setting) if setting.value == "forever" => None,
             written => read_duration("state_retention", written, errors).map(|setting| setting.value),
         };
@@ -99,7 +111,7 @@ impl StatePolicy {
             len_max: len_max.map_or(LEN_MAX_DEFAULT, |setting| setting.value as u64),
             lag: lag.map(|setting| setting.value).unwrap_or_default(),
             retention,
-            is_serial: is_serial.is_some_and(|setting| setting.value),
+            is_serial: is_serial.map_or(scope == Some(StateScope::Shared), |setting| setting.value),
         };
         Located { value, location: locations.into_iter().flatten().next().flatten() }
     }

@@ -66,5 +66,5 @@ pub use disk::manifest::Manifest;
 pub use disk::store::Store;
 pub use error::{Result, StateError};
 pub use network::{FrameLink, Network, Seeds, StatePeer};
-pub use states::{OpenMode, StateLimits, States, caller_state_id, random_state_id};
+pub use states::{OpenMode, SHARED_CALLER, StateLimits, States, caller_state_id, random_state_id};
 pub use volume::Volume;

@@ -27,6 +27,9 @@ use tokio_util::sync::CancellationToken;
 /// waits.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Stands for all callers in the id and the label of a route's shared state. No identity hashes to this value.
+pub const SHARED_CALLER: Principal = Principal([0xff; 16]);
+
 /// Derives the id of a caller's state, independently of secrets and membership.
 pub fn caller_state_id(route: &str, caller: Principal) -> StateId {
     let hash = blake3::derive_key("ringway caller state", &[&caller.0, route.as_bytes()].concat());

@@ -36,10 +36,12 @@ fn retention_s(head: &StateHead, policy: Option<StatePolicy>) -> Option<u64> {
     let policy =
         policy.filter(|policy| policy.scope.is_some() || head.label.content == StateContent::Text)?;
     let configured_s = policy.retention?.as_secs();
-    if head.label.session.is_some() || policy.is_per_caller() {
+    let is_shared = head.label.caller == Some(crate::SHARED_CALLER);
+    let has_same_scope = if is_shared { policy.is_shared() } else { policy.is_per_caller() };
+    if head.label.session.is_some() || has_same_scope {
         return Some(configured_s);
     }
-    // The route no longer keeps state per caller, so its retention is meant for sessions.
+    // The route has changed its scope, so its retention is meant for other states.
     Some(configured_s.max(head.retention_s?))
 }
 

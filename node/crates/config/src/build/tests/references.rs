@@ -146,3 +146,19 @@ fn caller_state_is_sandboxed_by_default() {
         assert_eq!(is_sandboxed, expected, "{settings}");
     }
 }
+
+#[test]
+fn shared_state_refuses_values_of_a_caller() {
+    let shared = |settings: &str| route(&format!("state = 'shared'\n{settings}"), &Flags::default());
+    let Ok(Upstream::Stdio(command)) = shared("command = ['a', '${env:PATH}']") else { panic!("a command") };
+    assert!(command.state.is_serial && command.state.retention.is_none());
+
+    for reference in ["${header:x-token}", "${caller:name}", "${claim:team}"] {
+        for settings in
+            [format!("command = 'a'\nenv.A = '{reference}'"), format!("command = ['a', '{reference}']")]
+        {
+            let message = shared(&settings).expect_err(&settings).to_string();
+            assert!(message.contains(&format!("all callers, so it can't use {reference}")), "{message}");
+        }
+    }
+}
