@@ -193,8 +193,13 @@ impl Hubs {
         }
 
         let content = launch.command.state_content().unwrap_or_default();
-        let label =
-            StateLabel { route: launch.route.clone(), caller: Some(join.caller), session: None, content };
+        let label = StateLabel {
+            route: launch.route.clone(),
+            caller: Some(join.caller),
+            caller_name: None,
+            session: None,
+            content,
+        };
         let volume = self.launcher.states.try_open(id, OpenMode::OrCreate(&label)).await?;
         *running = None;
         let server = self.launcher.start_with(launch, volume).await?;

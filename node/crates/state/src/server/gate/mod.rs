@@ -55,6 +55,7 @@ pub(super) fn spawn_gate(
             offers_state,
             is_serial: checkout.policy().is_serial,
             is_loss_unreported: checkout.is_incomplete,
+            is_replacement_unreported: checkout.is_replaced,
             ..GateState::default()
         }));
         let text = TextState::new(&gate, command, configured, &checkout);

@@ -195,6 +195,9 @@ impl<'a> Saver<'a> {
             may_lag || state.is_loss_unreported || state.lagging_since.is_some() || self.torn_at.is_some()
         });
 
+        if !gate.read(|state| state.is_replacement_unreported) {
+            save.mark_replacement_reported();
+        }
         save.commit(text, is_incomplete).await?;
         if may_lag {
             gate.update(|state| state.may_lag_until = began.checked_add(lag));

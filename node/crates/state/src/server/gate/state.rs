@@ -85,6 +85,8 @@ pub(super) struct GateState {
     pub(super) lagging_since: Option<Instant>,
     /// Whether the next tool call must fail, to report lost changes to the model.
     pub(super) is_loss_unreported: bool,
+    /// Whether the next tool call must fail, to report an import or a restore to the model.
+    pub(super) is_replacement_unreported: bool,
 
     pub(super) offers_state: bool,
     /// The client's revision, if it is sessionless.

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 
 const LOSS_NOTICE: &str = "This call was not run. The server has restarted from its saved state, and recent changes may be \
     missing although they were confirmed. Check what is there, then call again.";
+const REPLACEMENT_NOTICE: &str = "This call was not run. An operator has replaced the server's saved state, so its data \
+    may differ from earlier results. Check what is there, then call again.";
 
 /// Queues the client's requests, and forwards its other messages.
 pub(super) async fn read_client(
@@ -107,6 +109,10 @@ pub(super) async fn start_queued_calls(gate: &Gate, text: &TextState<'_>) {
             && gate.update(|state| std::mem::take(&mut state.is_loss_unreported))
         {
             gate.fail(call, LOSS_NOTICE, None).await;
+        } else if call.kind == GatedCallKind::Tool
+            && gate.update(|state| std::mem::take(&mut state.is_replacement_unreported))
+        {
+            gate.fail(call, REPLACEMENT_NOTICE, None).await;
         } else {
             gate.update(|state| {
                 let id = Id::from_raw(&call.id);
