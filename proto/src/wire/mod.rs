@@ -60,7 +60,8 @@ pub use service::{
     StderrListed,
 };
 pub use state::{
-    ChunkHash, StateContent, StateHead, StateId, StateLabel, StateRef, StateStream, StateVersion,
+    ChunkHash, PastVersion, StateContent, StateHead, StateId, StateLabel, StateRef, StateStream,
+    StateTimeline, StateVersion, TimelineId,
 };
 pub use upstreams::{ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, UpstreamsListed};
 pub use version::WireVersion;

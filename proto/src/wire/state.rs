@@ -44,9 +44,26 @@ pub struct StateVersion {
 pub struct StateLabel {
     pub route: String,
     pub caller: Option<Principal>,
+    /// The caller's name, for operators. Nodes before 0.4.0 drop this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller_name: Option<String>,
     /// The session's nonce and home. `None` for a caller's state.
     pub session: Option<(Nonce, NodeRef)>,
     pub content: StateContent,
+}
+
+impl StateLabel {
+    /// Longer names are truncated.
+    pub const NAME_CHARS_MAX: usize = super::CallerNamesListed::NAME_CHARS_MAX;
+
+    pub fn set_caller_name(&mut self, name: &str) {
+        self.caller_name = Some(name.chars().take(Self::NAME_CHARS_MAX).collect());
+    }
+
+    /// Returns the caller's name, unless it may be truncated.
+    pub fn whole_caller_name(&self) -> Option<&str> {
+        self.caller_name.as_deref().filter(|name| name.chars().count() < Self::NAME_CHARS_MAX)
+    }
 }
 
 /// What a state consists of, besides its session's record.
@@ -85,6 +102,15 @@ pub struct StateHead {
     pub origin: StateVersion,
     /// Acknowledged changes may be missing. The next owner must notify the client.
     pub is_incomplete: bool,
+    /// An operator has replaced the content, and the client has not been notified yet. Since 0.4.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
+    /// A digest of the version that an operator has moved here, so that a repeated move changes nothing. Since 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_from: Option<u64>,
+    /// Nodes before 0.4.0 drop this field, which erases the earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<Arc<StateTimeline>>,
     /// A node other than the holders may have a copy.
     pub has_strays: bool,
     /// All nodes were told that this caller's state exists. Nodes before 0.4.0 drop this field.
@@ -96,6 +122,15 @@ pub struct StateHead {
 }
 
 impl StateHead {
+    /// Returns the Unix time of the last change, in milliseconds.
+    pub fn saved_ms(&self) -> u64 {
+        self.timeline.as_ref().map_or(self.saved_s.saturating_mul(1_000), |timeline| timeline.saved_ms)
+    }
+
+    pub fn timeline_id(&self) -> Option<TimelineId> {
+        self.timeline.as_ref().map(|timeline| timeline.id)
+    }
+
     /// Returns whether `other` has changes that this version's history has skipped.
     pub fn lacks_changes_of(&self, other: StateVersion) -> bool {
         // A session's owner may store its record anew while the former holders are down, which loses nothing.
@@ -103,6 +138,35 @@ impl StateHead {
             && other.history < self.version.history
             && (other.history != self.origin.history || other > self.origin)
     }
+}
+
+/// Identifies the versions between a state's creation and its deletion. A caller's next state has the same [`StateId`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimelineId(pub StateVersion);
+
+/// Links a version to the earlier versions of its state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateTimeline {
+    pub id: TimelineId,
+    pub saved_ms: u64,
+    /// The version before the last change, if the holders should keep it.
+    pub previous: Option<PastVersion>,
+}
+
+/// An earlier version of a state. All times are Unix times.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastVersion {
+    pub root: ChunkHash,
+    pub len: u64,
+    pub saved_ms: u64,
+    /// When the next version was saved.
+    pub ended_ms: u64,
+    /// The same moment on the cluster's fastest clock, so that a slow clock does not age the version.
+    pub ages_from_ms: u64,
+    /// The route's `state_history` at that moment.
+    pub keep_s: u64,
+    /// Whether an operator's command has ended this version.
+    pub is_replaced: bool,
 }
 
 /// A reference from a session's record to its durable state.
@@ -129,7 +193,7 @@ impl StateRef {
 impl Record {
     pub fn label(&self, route: String, content: StateContent) -> StateLabel {
         let caller = Some(self.birth.principal).filter(|principal| *principal != Principal::ANYONE);
-        StateLabel { route, caller, session: Some((self.nonce, self.birth.home)), content }
+        StateLabel { route, caller, caller_name: None, session: Some((self.nonce, self.birth.home)), content }
     }
 
     /// Encodes the record for storage with its `state`, omitting the fields that change between owners.

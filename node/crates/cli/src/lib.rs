@@ -18,6 +18,7 @@ mod generate;
 mod import;
 mod inspect;
 mod local;
+mod moment;
 mod process;
 mod query;
 mod retire;

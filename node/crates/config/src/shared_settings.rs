@@ -162,6 +162,8 @@ fn command_json(command: &ChildCommand) -> Value {
     let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
     // Released versions compare this value, so the other scopes keep their form.
     let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
+    let mut limits = vec![json!(state.len_max), json!(state.lag), json!(state.retention)];
+    limits.extend(state.history.map(|history| json!(history)));
     json!([
         command.program,
         command.arguments,
@@ -171,7 +173,7 @@ fn command_json(command: &ChildCommand) -> Value {
         command.is_sandboxed,
         command.sleep_after,
         [state.scope.is_some(), scope, state.is_serial],
-        [state.len_max, state.lag, state.retention],
+        limits,
         tools.map(|call| json!([call.tool, call.arguments])).collect::<Value>(),
     ])
 }

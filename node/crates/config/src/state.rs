@@ -15,8 +15,8 @@ const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// session.
 pub const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 
-pub(super) const KEYS: [&str; 5] =
-    ["state", "max_state_bytes", "max_state_lag", "state_retention", "serial_calls"];
+pub(super) const KEYS: [&str; 6] =
+    ["state", "max_state_bytes", "max_state_lag", "state_retention", "state_history", "serial_calls"];
 
 /// Whether each session, each caller or the whole route has a state folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub struct StatePolicy {
     pub lag: Duration,
     /// How long unused state is retained; `None` means forever.
     pub retention: Option<Duration>,
+    /// How long earlier versions are kept.
+    pub history: Option<Duration>,
     /// Whether the server gets one tool call at a time.
     pub is_serial: bool,
 }
@@ -47,6 +49,7 @@ impl Default for StatePolicy {
             len_max: LEN_MAX_DEFAULT,
             lag: Duration::ZERO,
             retention: Some(RETENTION_DEFAULT),
+            history: None,
             is_serial: false,
         }
     }
@@ -72,12 +75,14 @@ impl StatePolicy {
         let len_max = table.take_integer("max_state_bytes", errors);
         let lag = read_duration("max_state_lag", table.take_string("max_state_lag", errors), errors);
         let retention = table.take_string("state_retention", errors);
+        let history = read_duration("state_history", table.take_string("state_history", errors), errors);
         let is_serial = table.take_boolean("serial_calls", errors);
         let locations = [
             state.as_ref().map(|setting| setting.location),
             len_max.as_ref().map(|setting| setting.location),
             lag.as_ref().map(|setting| setting.location),
             retention.as_ref().map(|setting| setting.location),
+            history.as_ref().map(|setting| setting.location),
             is_serial.as_ref().map(|setting| setting.location),
         ];
         let scope = state.and_then(|setting| match setting.value.as_str() {
@@ -109,6 +114,7 @@ impl StatePolicy {
         let value = Self {
             scope,
             len_max: len_max.map_or(LEN_MAX_DEFAULT, |setting| setting.value as u64),
+            history: history.map(|setting| setting.value),
             lag: lag.map(|setting| setting.value).unwrap_or_default(),
             retention,
             is_serial: is_serial.map_or(scope == Some(StateScope::Shared), |setting| setting.value),

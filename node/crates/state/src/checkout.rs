@@ -48,6 +48,8 @@ pub struct Checkout {
     pub text: Option<Arc<str>>,
     /// Whether acknowledged changes may be missing.
     pub is_incomplete: bool,
+    /// Whether the client has yet to learn that an operator has replaced the content.
+    pub is_replaced: bool,
     snapshot: Arc<Snapshot>,
     /// Locked only on blocking threads.
     watch: Arc<Mutex<FolderWatch>>,
@@ -90,7 +92,7 @@ impl Checkout {
             restored => restored,
         }?;
 
-        let StateHead { label, len, is_incomplete, changes, .. } = draft.head.clone();
+        let StateHead { label, len, is_incomplete, is_replaced, changes, .. } = draft.head.clone();
         if changes > 0 {
             states.holder().count_outcome("carried");
         }
@@ -102,6 +104,7 @@ impl Checkout {
             volume,
             route: label.route,
             is_incomplete,
+            is_replaced,
             snapshot: Snapshot::from_files(
                 manifest.files,
                 len.saturating_sub(text_len(manifest.text.as_deref())),
@@ -291,6 +294,11 @@ impl PendingSave<'_> {
     pub fn has_changed(&self, text: Option<&Arc<str>>) -> bool {
         !self.snapshot.has_same_files(&self.checkout.snapshot)
             || text.is_some_and(|text| self.checkout.text.as_ref() != Some(text))
+    }
+
+    /// Records that the client knows of the last replacement.
+    pub fn mark_replacement_reported(&mut self) {
+        self.draft.head.is_replaced = false;
     }
 
     /// Saves the scanned files and `text` durably. `is_incomplete` tells the next owner that changes are missing.

@@ -231,7 +231,8 @@ pub async fn import(
     replace(states, id, &label, unpacked).await
 }
 
-pub(super) async fn replace(
+/// Replaces a state's content, or creates the state. The client is notified at its next tool call.
+pub async fn replace(
     states: &States,
     id: StateId,
     label: &StateLabel,
@@ -242,6 +243,7 @@ pub(super) async fn replace(
     let mut draft = volume.draft().await;
     let record = draft.manifest().await.ok().and_then(|manifest| manifest.record);
     draft.head.is_incomplete = false;
+    draft.head.is_replaced = true;
     unpacked.save_as(&mut draft, states.policy(&label.route).unwrap_or_default().len_max, record).await
 }
 

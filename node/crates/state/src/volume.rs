@@ -185,9 +185,13 @@ impl Draft {
             len: 0,
             saved_s: self.now_s(),
             is_incomplete: false,
+            is_replaced: false,
+            moved_from: None,
+            timeline: None,
             is_announced: false,
             ..self.head.clone()
         };
+        self.head.label.caller_name = None;
         self.commit(VersionContent::default()).await
     }
 

@@ -5,3 +5,4 @@ pub(crate) mod placement;
 pub(crate) mod rules;
 pub(crate) mod standing;
 pub mod survey;
+pub mod thinning;
