@@ -14,6 +14,7 @@ mod forward;
 mod hello;
 mod history;
 mod kinds;
+mod lineage;
 mod listing;
 mod members;
 mod phase;
@@ -41,6 +42,7 @@ pub use forward::{
 pub use hello::{Hello, HelloAck, Lane};
 pub use history::{GetHistory, History, HistoryLine};
 pub use kinds::{CloseCode, FrameKind, StreamCode};
+pub use lineage::{Lineage, RestoreMark};
 pub use listing::{
     CLIENT_LEN_MAX, EVENT_JSON_LEN_MAX, EndOutcome, EndSession, EndSessionResponse, EventNotice,
     ExplainSession, ForwardReport, GetLoad, LISTED_LEN_MAX, ListSessions, LoadReport, ServerReport,

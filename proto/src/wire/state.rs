@@ -1,6 +1,8 @@
 //! Durable state of stdio servers: its identifiers, and the head that describes one version (docs/state.md).
 
-use super::{Field, FrameKind, Record, RecordFetched, RecordUpdate, WireMessage, WireVersion, codec};
+use super::{
+    Field, FrameKind, Lineage, Record, RecordFetched, RecordUpdate, WireMessage, WireVersion, codec,
+};
 use crate::id::{Fingerprint, NodeName, NodeRef, Nonce, Principal, RouteId};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use serde::{Deserialize, Serialize};
@@ -100,6 +102,8 @@ pub struct StateHead {
     pub retention_s: Option<u64>,
     /// The version from which this version's history began.
     pub origin: StateVersion,
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    pub lineage: Lineage,
     /// Acknowledged changes may be missing. The next owner must notify the client.
     pub is_incomplete: bool,
     /// An operator has replaced the content, and the client has not been notified yet. Since 0.4.0.

@@ -114,10 +114,12 @@ impl LocalCopy {
 
     /// Creates a temporary copy outside the store, for an export.
     pub(super) fn new_temporary(id: StateId, store: &Arc<Store>) -> Result<Self> {
-        Ok(Self {
-            pack: Mutex::new(Some(Pack::new_temporary(store.scratch_pack()?))),
-            ..Self::new(id, store)
-        })
+        Ok(Self::detached(id, store, Pack::new_temporary(store.scratch_pack()?)))
+    }
+
+    /// Wraps a pack that the store neither writes nor closes.
+    pub(super) fn detached(id: StateId, store: &Arc<Store>, pack: Pack) -> Self {
+        Self { pack: Mutex::new(Some(pack)), is_listed: true.into(), ..Self::new(id, store) }
     }
 
     /// Takes the pack out of a temporary copy.

@@ -12,6 +12,7 @@
 //! | [`server`] | runs that server, and holds its results until the state is saved |
 //! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
 //! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
+//! | [`offsite`] | reads and restores versions for the backup in object storage |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
 //!
@@ -42,6 +43,7 @@ pub mod handover;
 mod holder;
 pub mod maintenance;
 mod network;
+pub mod offsite;
 pub mod operations;
 mod relocation;
 mod repair;

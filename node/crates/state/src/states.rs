@@ -5,6 +5,7 @@ use super::disk::store::Store;
 use super::error::{Result, StateError};
 use super::holder::{Holder, Ownership};
 use super::network::{Network, Seeds};
+use super::offsite::UploadedDeletions;
 use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
@@ -92,6 +93,7 @@ pub struct States {
     pub(super) stopping: CancellationToken,
     /// The number of folders with unsaved changes that a drain left on disk.
     pub(super) kept_folders: AtomicUsize,
+    pub(super) uploaded_deletions: UploadedDeletions,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, VolumeSlot>>,
 }
@@ -109,6 +111,7 @@ impl States {
             len_max: limits.len_max,
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
+            uploaded_deletions: UploadedDeletions::default(),
             policies: Mutex::default(),
             slots: Mutex::default(),
         }))
@@ -366,6 +369,7 @@ impl States {
         };
         if may_have_lost || found.is_none() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
+            head.lineage = found.or(deletion).map(StateHead::continued_lineage).unwrap_or_default();
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;
         }

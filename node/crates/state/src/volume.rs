@@ -192,6 +192,7 @@ impl Draft {
             ..self.head.clone()
         };
         self.head.label.caller_name = None;
+        self.head.lineage.deleted_after = Some(self.head.version);
         self.commit(VersionContent::default()).await
     }
 

@@ -1,0 +1,167 @@
+//! Reads and restores versions for the backup in object storage (docs/backup.md).
+
+use super::copy::LocalCopy;
+use super::decide::survey::StoredMetadata;
+use super::disk::chunks::{self, CompleteVersion, VersionLookup};
+use super::disk::manifest::Manifest;
+use super::disk::pack::Pack;
+use super::error::{Result, StateError};
+use super::states::{OpenMode, States};
+use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel};
+use ringway_runtime::MutexExt;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
+
+/// The tombstones that the backup knows of. `None` without a backup.
+#[derive(Debug, Default)]
+pub(super) struct UploadedDeletions(Mutex<Option<HashSet<StateId>>>);
+
+impl UploadedDeletions {
+    /// Returns whether the backup no longer needs a head that is about to be removed.
+    pub(super) fn release(&self, id: StateId, stored: &StoredMetadata) -> bool {
+        let is_needed = stored.head.as_ref().is_some_and(|head| head.root.is_none() && has_content(head));
+        !is_needed || self.0.locked().as_mut().is_none_or(|ids| ids.remove(&id))
+    }
+}
+
+/// Keeps each tombstone until [`confirm_deletion`], so that a deletion outlasts an outage of the backup and a restart.
+pub fn keep_tombstones(states: &States) {
+    states.uploaded_deletions.0.locked().get_or_insert_default();
+}
+
+pub fn confirm_deletion(states: &States, id: StateId) {
+    states.uploaded_deletions.0.locked().get_or_insert_default().insert(id);
+}
+
+/// Visits the heads that this node must upload: all tombstones, and the states of which it is the first live holder.
+/// `visit` must take no lock.
+pub fn visit_duties(states: &States, mut visit: impl FnMut(StateId, &StateHead)) {
+    let nodes = states.client.live_nodes();
+    let is_first = |head: &StateHead| {
+        let first = head.holders.iter().find(|name| nodes.iter().any(|node| node.name == **name));
+        first.is_none_or(|name| *name == nodes[0].name)
+    };
+    for copy in states.holder().copies() {
+        copy.read_status(|status| {
+            if let Some(head) = status.stored.head.as_ref().filter(|head| has_content(head))
+                && (head.root.is_none() || (status.stored.has_data && is_first(head)))
+            {
+                visit(copy.id, head);
+            }
+        });
+    }
+}
+
+/// Returns the newest head that any live node has.
+pub async fn newest_head(states: &States, id: StateId) -> Result<Option<StateHead>> {
+    Ok(states.client.survey(id).await?.newest().cloned())
+}
+
+fn has_content(head: &StateHead) -> bool {
+    head.label.content != StateContent::RecordOnly
+}
+
+fn load_complete(pack: &mut Pack, root: ChunkHash) -> Result<CompleteVersion> {
+    match chunks::load_version(pack, root)? {
+        VersionLookup::Complete(version) => Ok(version),
+        VersionLookup::Missing(_) => Err(StateError::Damaged),
+    }
+}
+
+/// The version that this node has stored. It has its own file descriptor, so it neither holds up a save nor loses
+/// chunks to a compaction.
+#[derive(Debug)]
+pub struct StoredVersion {
+    pub head: StateHead,
+    pub chunks: Arc<Vec<ChunkHash>>,
+    copy: Arc<LocalCopy>,
+}
+
+impl StoredVersion {
+    pub async fn open(states: &States, id: StateId) -> Result<Self> {
+        let (store, live) = (states.store().clone(), states.holder().copy(id));
+        let open = move || {
+            let head = live.status().stored.head.ok_or(StateError::NotFound)?;
+            let Some(root) = head.root else { return Ok(Self { head, chunks: Arc::default(), copy: live }) };
+            let copy = match store.pack_path(id)? {
+                Some(path) => Arc::new(LocalCopy::detached(id, &store, Pack::read_only(&path)?)),
+                None => live,
+            };
+            let chunks = copy.with_pack(|pack| load_complete(pack, root))?.chunks;
+            Ok(Self { head, chunks, copy })
+        };
+        states.store().run(open).await
+    }
+
+    pub async fn read(&self, chunks: Vec<ChunkHash>) -> Result<Vec<Vec<u8>>> {
+        self.copy
+            .run(move |copy| chunks.iter().map(|hash| copy.with_pack(|pack| pack.read(hash))).collect())
+            .await
+    }
+}
+
+/// Collects a snapshot's chunks in a temporary file, so that an interrupted restore changes nothing.
+#[derive(Debug)]
+pub struct Download(Arc<LocalCopy>);
+
+/// Describes the snapshot in a [`Download`].
+#[derive(Debug)]
+pub struct DownloadedVersion<'a> {
+    pub label: &'a StateLabel,
+    pub root: ChunkHash,
+    pub len: u64,
+    pub lineage_id: u64,
+}
+
+impl Download {
+    pub async fn new(states: &States, id: StateId) -> Result<Self> {
+        let store = states.store().clone();
+        Ok(Self(states.store().run(move || LocalCopy::new_temporary(id, &store)).await?.into()))
+    }
+
+    pub async fn add(&self, chunks: Vec<Vec<u8>>) -> Result<()> {
+        self.0.run(move |copy| copy.with_pack(|pack| pack.add_all(&chunks))).await
+    }
+
+    /// Replaces or creates the state, unless its present head `is_kept`. Returns whether it did.
+    pub async fn restore(
+        self,
+        states: &States,
+        version: DownloadedVersion<'_>,
+        is_kept: impl FnOnce(&StateHead) -> bool,
+    ) -> Result<bool> {
+        let (source, root) = (self.0, version.root);
+        let content = source.run(move |copy| copy.with_pack(|pack| load_complete(pack, root))).await?;
+        let volume = states.open(source.id, OpenMode::Overwrite(version.label)).await?;
+        let _exclusive = volume.evict().await;
+        let mut draft = volume.draft().await;
+        if is_kept(&draft.head) {
+            return Ok(false);
+        }
+
+        let record = draft.manifest().await.map_or(None, |present| present.record);
+        let record = if draft.head.root.is_some() { record } else { content.manifest.record.clone() };
+        let manifest = Manifest { record, ..content.manifest.clone() };
+        let add_chunks = move |copy: &LocalCopy| {
+            for hash in content.chunks.iter() {
+                let data = source.with_pack(|pack| pack.read(hash))?;
+                copy.with_pack(|pack| pack.add(&data))?;
+            }
+            Ok(())
+        };
+        draft.copy.run(add_chunks).await?;
+
+        let before = draft.head.clone();
+        draft.head.lineage.restored = Some(RestoreMark { from: version.lineage_id, after: before.version });
+        draft.head.len = version.len;
+        draft.head.is_incomplete = false;
+        draft.head.is_replaced = true;
+        draft.touch();
+        let saved = draft.save(manifest).await;
+        if saved.is_err() && draft.head.root == before.root {
+            // With the mark, the present content would count as restored.
+            draft.head.lineage = before.lineage;
+        }
+        saved.map(|()| true)
+    }
+}
