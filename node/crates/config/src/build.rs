@@ -51,6 +51,9 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
 
     let mut errors = ConfigErrors::default();
     let config = read_config(table, config_file, &flags, checks, &mut errors);
+    if let Some(Config { backup: Some(backup), secrets, .. }) = &config {
+        backup.check_own_key(secrets, &mut errors);
+    }
     let Some(mut config) = config.filter(|_| errors.0.is_empty()) else {
         errors.0.sort_by_key(|error| (error.location.is_none(), error.location));
         return Err(errors);
@@ -104,6 +107,7 @@ fn read_config(
     let drain_timeout = limits::drain_timeout(table, errors);
     let state_dir = table.take_string("state_dir", errors).map(|dir| resolve_setting_path(config_file, &dir));
     let state_folders = limits::state_folders(table, state_dir, errors);
+    let backup = crate::BackupSettings::read(table, config_file.and_then(Path::parent), errors);
     let allowed_hosts = read_hosts(string_list(table, "allowed_hosts", errors), errors);
     let allowed_origins = read_origins(string_list(table, "allowed_origins", errors), errors);
 
@@ -156,6 +160,7 @@ fn read_config(
         new_sessions,
         drain_timeout,
         state_folders,
+        backup,
         private: flags.private.clone(),
         allowed_hosts,
         allowed_origins,

@@ -23,16 +23,18 @@ const ORDINARY: [&str; 13] = [
 ];
 const ORDINARY_PREFIXES: [&str; 3] = ["LC_", "XDG_", "SSL_CERT_"];
 
-/// Adds the confidential variables and files of `routes` to `private`, together with the node's own `files`.
+/// Adds the confidential variables and files of `routes` to `private`, together with the node's own `files`
+/// and `sources`.
 pub(super) fn register(
     private: &HiddenResources,
     routes: &[Arc<Route>],
     mut files: Vec<PathBuf>,
+    sources: Vec<ValueSource>,
     state_dir: &Path,
 ) {
     let mut variables = Vec::new();
     files.extend(routes.iter().filter_map(|route| route.auth.as_deref()).flat_map(auth_files));
-    for source in routes.iter().flat_map(|route| &route.upstreams).flat_map(value_sources) {
+    for source in routes.iter().flat_map(|route| &route.upstreams).flat_map(value_sources).chain(sources) {
         match source {
             ValueSource::Env(name) if !is_ordinary_variable(&name) => variables.push(name),
             ValueSource::File(path) => files.push(path),

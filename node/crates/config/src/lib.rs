@@ -8,6 +8,7 @@ mod affinity;
 mod audit;
 mod auth;
 mod auth_settings;
+mod backup;
 mod build;
 mod caller_values;
 mod collector;
@@ -55,6 +56,7 @@ pub use affinity::{AffinityKey, Protocol, is_mirrored};
 pub use audit::AuditTarget;
 pub use auth::KeyFileChecks;
 pub use auth_settings::{Auth, Jwks, Jwt, RegisteredClient, ToolRule};
+pub use backup::{BackupSettings, BackupTarget};
 pub use build::{load, load_file};
 pub use caller_values::{CallerAttributes, CallerValues};
 pub use collector::{Collector, otel_variable};
@@ -133,6 +135,7 @@ pub struct Config {
     /// The deadline of a drain that a signal starts.
     pub drain_timeout: Duration,
     pub state_folders: StateFolders,
+    pub backup: Option<BackupSettings>,
     pub private: HiddenResources,
     /// Proxies whose headers about the caller are trusted.
     pub trusted_proxies: Vec<IpNet>,
@@ -167,7 +170,7 @@ impl Config {
         merge::open_member_warnings(&self.routes)
     }
 
-    /// Returns warnings about loose permissions on the admin token file and the TLS key.
+    /// Returns warnings about loose permissions on the admin token file, the TLS key and the backup's secrets.
     pub fn permission_warnings(&self) -> Vec<String> {
         self.credential_files().filter_map(|file| permission_warning(file)).collect()
     }
@@ -179,7 +182,8 @@ impl Config {
         if let Some(AuditTarget::File { path, .. }) = &self.audit {
             files.push(path.clone());
         }
-        confidential::register(&self.private, &self.routes, files, &self.state_folders.parent);
+        let sources = self.backup.iter().flat_map(BackupSettings::hidden_sources).collect();
+        confidential::register(&self.private, &self.routes, files, sources, &self.state_folders.parent);
     }
 
     fn credential_files(&self) -> impl Iterator<Item = &PathBuf> {
@@ -188,7 +192,7 @@ impl Config {
             Some(AdminToken::Inline(_)) | None => None,
         };
         let key = self.tls.as_ref().map(|tls| &tls.key);
-        token.into_iter().chain(key)
+        token.into_iter().chain(key).chain(self.backup.iter().flat_map(BackupSettings::secret_files))
     }
 
     /// Checks that `state_dir` is usable if a route needs it. Returns a warning if state will not last.

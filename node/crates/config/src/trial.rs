@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The settings that tie a node to its host, its cluster or its operators.
-const IGNORED_KEYS: [&str; 19] = [
+const IGNORED_KEYS: [&str; 20] = [
     "admin_token_file",
     "advertise",
     "allowed_hosts",
     "audit",
+    "backup",
     "client_address",
     "dns_listen",
     "dns_name",

@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 59] = [
+pub(super) const CATALOG: [MetricInfo; 63] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -125,6 +125,22 @@ pub(super) const CATALOG: [MetricInfo; 59] = [
         "ringway_sessions_asleep",
         "",
         "Sessions without a child process until their next request (sleep_after)",
+    ),
+    gauge(
+        "ringway_backup_lag_seconds",
+        "",
+        "Age of the oldest change that the backup may lack, or how long its store has failed; only with backup",
+    ),
+    gauge(
+        "ringway_backup_unrestored_states",
+        "",
+        "States that began empty although the backup has earlier data for them; only with backup",
+    ),
+    counter("ringway_backup_uploaded_bytes_total", "", "Bytes uploaded to the backup; only with backup"),
+    counter(
+        "ringway_backup_failures_total",
+        "",
+        "Failed attempts to reach the backup, to upload a state or to delete obsolete objects; only with backup",
     ),
     gauge("ringway_state_bytes", "", "Size of the folders in which stdio servers keep their state"),
     gauge(

@@ -54,6 +54,10 @@ pub struct Metrics {
     pub streams: Gauge,
     pub children: Gauge,
     pub asleep: Gauge,
+    pub backup_lag: Gauge,
+    pub backup_unrestored: Gauge,
+    pub backup_uploaded: Counter,
+    pub backup_failures: Counter,
     pub state_len: Gauge,
     pub state_unsaved: Gauge,
     pub state_copies_min: Gauge,
@@ -121,6 +125,10 @@ impl Metrics {
             streams: Gauge::default(),
             children: Gauge::default(),
             asleep: Gauge::default(),
+            backup_lag: Gauge::default(),
+            backup_unrestored: Gauge::default(),
+            backup_uploaded: Counter::default(),
+            backup_failures: Counter::default(),
             state_len: Gauge::default(),
             state_unsaved: Gauge::default(),
             state_copies_min: Gauge::default(),
@@ -227,6 +235,14 @@ impl Metrics {
         self.add("ringway_spans_dropped_total", dropped);
     }
 
+    /// Only a node that uploads has these metrics, so that a lag of zero always means a complete backup.
+    pub fn add_backup_metrics(&mut self) {
+        self.add("ringway_backup_lag_seconds", self.backup_lag.clone());
+        self.add("ringway_backup_unrestored_states", self.backup_unrestored.clone());
+        self.add("ringway_backup_uploaded_bytes_total", self.backup_uploaded.clone());
+        self.add("ringway_backup_failures_total", self.backup_failures.clone());
+    }
+
     /// Returns the counter of a listener's accepted connections.
     pub fn connections(&self, mouth: &'static str) -> Counter {
         self.connections.get_or_create_owned(&ListenerLabels { mouth })
@@ -281,6 +297,7 @@ mod tests {
         let dropped_spans = Family::<WhyLabels, Counter>::default();
         dropped_spans.get_or_create(&WhyLabels { why: "full" }).inc();
         metrics.add_span_counters(Counter::default(), dropped_spans);
+        metrics.add_backup_metrics();
         let metrics = Arc::new(metrics);
         let route = || "/x".to_owned();
         drop(RequestCounters::new(&metrics, [("/x", true)]));

@@ -1,0 +1,31 @@
+//! The operations that a repository needs of its store. Only this folder uses the `object_store` crate.
+
+mod crypto;
+mod http;
+mod remote;
+
+pub(crate) use remote::RemoteBucket;
+
+use crate::error::Result;
+use async_trait::async_trait;
+use bytes::Bytes;
+use std::ops::Range;
+
+/// Receives an object's name below the listed folder, and the Unix time of its creation by the store's clock.
+pub(crate) type Visitor<'a> = &'a mut (dyn FnMut(&str, u64) + Send);
+
+#[async_trait]
+pub(crate) trait Bucket: Send + Sync {
+    /// Creates an object, or fails with [`Conflict`](crate::BackupError::Conflict) if it exists.
+    async fn create(&self, name: &str, data: Bytes) -> Result<()>;
+
+    async fn put(&self, name: &str, data: Bytes) -> Result<()>;
+
+    async fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Bytes>;
+
+    /// Visits at least those objects that exist throughout the call, at any depth.
+    async fn list(&self, folder: &str, visit: Visitor<'_>) -> Result<()>;
+
+    /// Deletes those of the objects that exist.
+    async fn delete(&self, names: Vec<String>) -> Result<()>;
+}

@@ -1,0 +1,188 @@
+//! Uploads the chunks of a version that the repository lacks, and builds the version's table.
+
+use crate::catalog::{Generation, ObjectUse, Snapshot};
+use crate::download::Index;
+use crate::error::{BackupError, Result};
+use crate::format::{self, BlockRef, Keys, Location, ObjectId};
+use crate::repository::Tip;
+use crate::source::SourceVersion;
+use crate::writer::Context;
+use proto::wire::{ChunkHash, Lineage};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+const BUNDLE_LEN: usize = 4 * 1024 * 1024;
+/// Up to this much data goes into the commit itself. Every reader of the catalog downloads it.
+const INLINE_LEN_MAX: usize = 128 * 1024;
+/// At most 2 MiB.
+const CHUNKS_PER_READ: usize = 32;
+/// An upload may move this much old data, and an average chunk for each new one.
+const REPACK_LEN: u64 = 256 * 1024;
+const CHUNK_LEN_AVERAGE: u64 = 16 * 1024;
+/// Small objects are merged once a version needs more of them, since each costs a restore one request.
+const SMALL_OBJECTS_MAX: usize = 16;
+
+/// What a set of [`KnownBlocks`] is valid for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Basis {
+    pub(crate) tip: u64,
+    pub(crate) snapshot: Option<Snapshot>,
+    /// After a deletion, bundles with the deleted data must become garbage.
+    pub(crate) lineage: Lineage,
+}
+
+/// The blocks that the next commit may refer to. Outlives a failed upload, so that the next attempt continues it.
+pub(crate) struct KnownBlocks {
+    pub(crate) basis: Basis,
+    locations: HashMap<ChunkHash, Location>,
+    /// The sizes of the bundles that were written for the next commit.
+    new_bundles: BTreeMap<ObjectId, u64>,
+}
+
+/// The blocks of an object that is not written yet.
+#[derive(Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    blocks: Vec<BlockRef>,
+}
+
+impl Buffer {
+    fn add(&mut self, keys: &Keys, object: ObjectId, hash: ChunkHash, data: &[u8]) -> Location {
+        let offset = self.bytes.len() as u64;
+        keys.seal(&hash, data, &mut self.bytes);
+        let location = Location { object, offset, len: self.bytes.len() as u64 - offset };
+        self.blocks.push(BlockRef { location, hash });
+        location
+    }
+}
+
+impl KnownBlocks {
+    pub(crate) async fn load(context: &Context, tip: &Tip, basis: Basis) -> Result<Self> {
+        let index = match context.repository.read_index(&tip.folder, basis.snapshot.as_slice()).await {
+            Err(BackupError::Missing(_) | BackupError::Damaged(_)) => Index::default(), // upload everything
+            index => index?,
+        };
+        Ok(Self::new(basis, index.pages.into_iter().chain(index.chunks)))
+    }
+
+    fn new(basis: Basis, blocks: impl Iterator<Item = BlockRef>) -> Self {
+        let locations = blocks.map(|block| (block.hash, block.location)).collect();
+        Self { basis, locations, new_bundles: BTreeMap::new() }
+    }
+
+    /// Adds a snapshot of `version` to `generation`. Returns the blocks for the next commit, and the blocks that are
+    /// known once that commit is the tip.
+    pub(crate) async fn add_snapshot(
+        &mut self,
+        context: &Context,
+        tip: &Tip,
+        generation: &mut Generation,
+        version: &dyn SourceVersion,
+        root: ChunkHash,
+    ) -> Result<(Vec<u8>, Self)> {
+        // Times never decrease, and a long upload is dated by its start.
+        let time_s =
+            tip.catalog.snapshots().map(|other| other.time_s).fold(context.repository.now_s(), u64::max);
+        let mut seen = HashSet::new();
+        let chunks: Vec<_> = version.chunks().iter().copied().filter(|hash| seen.insert(*hash)).collect();
+        self.locations.retain(|_, location| !tip.missing.contains(&location.object));
+        self.forget_scattered(&chunks, generation);
+        let mut buffer = self.upload_chunks(context, tip, version, &chunks).await?;
+
+        let keys = &context.repository.keys;
+        let commit = tip.commit + 1;
+        let own = ObjectId::of_commit(commit);
+        let inline: HashMap<_, _> = buffer.blocks.iter().map(|block| (block.hash, block.location)).collect();
+        let locate =
+            |hash| BlockRef { hash, location: *inline.get(&hash).unwrap_or_else(|| &self.locations[&hash]) };
+        let entries: Vec<_> = chunks.into_iter().map(locate).collect();
+
+        // The hashes decide where a page ends, on average after 256 entries. So most pages stay the same.
+        let mut pages = Vec::new();
+        for page in entries.split_inclusive(|entry| entry.hash[0] == 0) {
+            let page = format::encode(&page);
+            let hash = blake3::hash(&page).into();
+            let location =
+                self.locations.get(&hash).copied().unwrap_or_else(|| buffer.add(keys, own, hash, &page));
+            pages.push(BlockRef { location, hash });
+        }
+        let table = buffer.add(keys, own, format::table_hash(&root), &format::encode(&pages));
+
+        generation.objects.insert(own, ObjectUse { len: buffer.bytes.len() as u64, last_commit: commit });
+        for object in entries.iter().chain(&pages).map(|block| block.location.object) {
+            let new_bundle = || ObjectUse { len: self.new_bundles[&object], last_commit: commit };
+            generation.objects.entry(object).or_insert_with(new_bundle).last_commit = commit;
+        }
+        let snapshot = Snapshot { commit, time_s, len: version.head().len, root, table, is_pinned: false };
+        generation.snapshots.push(snapshot);
+        let basis = Basis { tip: commit, snapshot: Some(snapshot), ..self.basis };
+        Ok((buffer.bytes, Self::new(basis, entries.into_iter().chain(pages))))
+    }
+
+    /// Writes the unknown chunks in bundles, and returns a remainder that fits into the commit.
+    async fn upload_chunks(
+        &mut self,
+        context: &Context,
+        tip: &Tip,
+        version: &dyn SourceVersion,
+        chunks: &[ChunkHash],
+    ) -> Result<Buffer> {
+        let unknown: Vec<_> =
+            chunks.iter().copied().filter(|hash| !self.locations.contains_key(hash)).collect();
+        let commit = ObjectId::of_commit(tip.commit + 1);
+        let mut buffer = Buffer::default();
+        let mut permit = None;
+        let mut batches = unknown.chunks(CHUNKS_PER_READ).peekable();
+        while let Some(batch) = batches.next() {
+            if permit.is_none() && unknown.len() > CHUNKS_PER_READ {
+                permit = context.bundle_permits.acquire().await.ok();
+            }
+            for (data, hash) in version.read(batch).await?.iter().zip(batch) {
+                buffer.add(&context.repository.keys, commit, *hash, data);
+            }
+
+            let len_max = if batches.peek().is_some() { BUNDLE_LEN } else { INLINE_LEN_MAX };
+            if buffer.bytes.len() > len_max {
+                let Buffer { bytes, blocks } = std::mem::take(&mut buffer);
+                let object = ObjectId { bundle: Some(u64::from_le_bytes(format::random())), ..commit };
+                let len = bytes.len() as u64;
+                context.repository.bucket.put(&object.name_in(&tip.folder), bytes.into()).await?;
+                context.metrics.backup_uploaded.inc_by(len);
+                self.new_bundles.insert(object, len);
+                self.locations
+                    .extend(blocks.iter().map(|block| (block.hash, Location { object, ..block.location })));
+                permit = None;
+            }
+        }
+        Ok(buffer)
+    }
+
+    /// Forgets some chunks of mostly unused or small objects, so that they are uploaded again and those objects expire.
+    fn forget_scattered(&mut self, chunks: &[ChunkHash], generation: &Generation) {
+        let mut budget = REPACK_LEN;
+        let mut used = BTreeMap::<ObjectId, (u64, Vec<ChunkHash>)>::new();
+        for hash in chunks {
+            if let Some(location) = self.locations.get(hash) {
+                let (len, hashes) = used.entry(location.object).or_default();
+                *len += location.len;
+                hashes.push(*hash);
+            } else {
+                budget += CHUNK_LEN_AVERAGE;
+            }
+        }
+
+        let is_small = |len: u64| len < REPACK_LEN / 2;
+        let has_many_small = used.values().filter(|(len, _)| is_small(*len)).count() > SMALL_OBJECTS_MAX;
+        used.retain(|object, (used_len, _)| {
+            generation.objects.get(object).is_some_and(|whole| {
+                (!is_small(whole.len) && *used_len < whole.len / 2) || (has_many_small && is_small(*used_len))
+            })
+        });
+        let mut scattered: Vec<_> = used.into_values().collect();
+        scattered.sort_unstable();
+        for hash in scattered.iter().flat_map(|(_, hashes)| hashes) {
+            let Some(left) = budget.checked_sub(self.locations[hash].len) else { break };
+            budget = left;
+            self.locations.remove(hash);
+        }
+    }
+}

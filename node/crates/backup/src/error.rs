@@ -1,0 +1,43 @@
+//! Errors of a repository. Operators see their messages.
+
+pub type Result<T> = std::result::Result<T, BackupError>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("invalid backup options: {0}")]
+    Options(String),
+    /// A write may have taken effect, or may still do so.
+    #[error("the backup's store fails: {0}")]
+    Store(String),
+    #[error("the backup's store rejects the credentials: {0}")]
+    Denied(String),
+    #[error("the backup's bucket, container or folder does not exist: create it, or correct the url")]
+    NoBucket,
+    #[error("there is no backup at this url")]
+    NoRepository,
+    #[error("the backup at this url was made with another key")]
+    WrongKey,
+    #[error("the backup at this url has the format of a later version of Ringway")]
+    LaterFormat,
+    #[error("the backup's store ignores If-None-Match, so nodes could overwrite each other's uploads")]
+    NoConditionalWrites,
+    #[error("the backup is read_only")]
+    ReadOnly,
+    #[error("another node is writing this state's backup")]
+    Conflict,
+    #[error("object {0} is missing")]
+    Missing(String),
+    #[error("object {0} is damaged")]
+    Damaged(String),
+    #[error("the backup has no such state or generation")]
+    NoSuchState,
+    #[error("the backup has no snapshot of this state that is so old")]
+    NoSnapshot,
+    #[error(
+        "this cluster uses that generation: `ringway state delete` deletes a state together with its backup"
+    )]
+    InUse,
+    /// This node can't read or write its own copy.
+    #[error(transparent)]
+    Local(#[from] std::io::Error),
+}

@@ -1,0 +1,52 @@
+//! Backs up saved states to object storage (docs/backup.md). In other crates, a *backup* is a node with a copy, so the
+//! types here are named after the *repository*.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`bucket`] | stores named objects in S3, Azure Blob or a folder |
+//! | [`mod@format`], [`catalog`] | the content of those objects |
+//! | [`repository`], [`download`], [`listing`] | read and verify a repository |
+//! | [`bundler`], [`writer`] | add one state's version, and remove its garbage |
+//! | [`uploader`] | decides when a node writes which state |
+//!
+//! | term | meaning |
+//! |---|---|
+//! | snapshot | one uploaded version of a state |
+//! | generation | the snapshots of one [lineage](proto::wire::StateHead::lineage_id) |
+//! | catalog | the list of one state's generations |
+//! | commit | a numbered object with a catalog, and with the chunks of a small change |
+//! | tip | the commit with the highest number; only its catalog counts |
+//! | bundle | an object with chunks, written for one commit number |
+//!
+//! # Invariants
+//!
+//! The simulator checks these after each change of the bucket. None depends on a clock, or on having only one writer.
+//!
+//! 1. **Every snapshot in the tip is whole.** Commit N + 1 is derived from commit N, and is created only if its name is
+//!    free. It refers only to objects that N refers to, and to its own bundles. So an object that a tip has dropped is
+//!    never needed again, however late its deletion arrives. The tip is never deleted, so a late commit that reuses a
+//!    freed name never becomes the tip.
+//! 2. **A generation's version never decreases.** A former owner finds its commit's name taken, reads the tip, and stops.
+//! 3. **Deleted stays deleted.** A deletion drops the snapshots and keeps the version, so 2 applies.
+//! 4. **A cluster changes only its own generation**, until an operator restores or deletes another one.
+
+mod bucket;
+mod bundler;
+mod catalog;
+mod download;
+mod error;
+mod format;
+mod listing;
+mod repository;
+#[cfg(test)]
+mod sim;
+mod source;
+mod uploader;
+mod writer;
+
+pub use download::{Selection, Verified};
+pub use error::{BackupError, Result};
+pub use listing::{ListedGeneration, ListedSnapshot, Listing};
+pub use repository::Repository;
+pub use source::{Duty, Source, SourceVersion};
+pub use uploader::Uploader;

@@ -1,0 +1,7 @@
+//! Runs real uploaders on a paused clock, over a faulty [`bucket`]. The [`checker`] asserts the crate's invariants.
+
+mod bucket;
+mod checker;
+mod seeds;
+mod tests;
+mod world;

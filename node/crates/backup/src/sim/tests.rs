@@ -1,0 +1,183 @@
+//! Costs and single scenarios.
+
+use super::world::{HISTORY, Node, Version, World, pass};
+use crate::{BackupError, Repository};
+use proto::id::ClusterSecret;
+use proto::wire::StateId;
+use ringway_runtime::MutexExt;
+
+const ID: StateId = StateId([1; 16]);
+const CHUNK_LEN: usize = 16 * 1024;
+
+/// Returns a world in which one node has uploaded a state of `chunks` chunks.
+async fn uploaded(chunks: usize) -> (World, Node, Version) {
+    let world = World::new(0);
+    let node = world.start_node(0);
+    let mut state = Version::new(1);
+    state.head.label.caller_name = Some("secret name".to_owned());
+    for index in 0..chunks {
+        state.write(index, CHUNK_LEN);
+    }
+    node.store(ID, &state);
+    pass(4).await;
+    assert_eq!(node.uploader.lag_s(), 0);
+    (world, node, state)
+}
+
+fn take_requests(world: &World) -> usize {
+    std::mem::take(&mut world.network().requests)
+}
+
+fn stored_len(world: &World) -> usize {
+    world.bucket.memory.objects.locked().values().map(|(data, _)| data.len()).sum()
+}
+
+async fn restorable_root(world: &World) -> Option<[u8; 32]> {
+    world.repository().select(ID, None, None).await.ok().map(|selection| selection.root())
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_are_bundled_and_incremental() {
+    let (world, node, mut state) = uploaded(1_000).await;
+    assert!(take_requests(&world) < 15);
+    let full_len = stored_len(&world);
+    node.store(ID, state.write(7, CHUNK_LEN));
+    pass(4).await;
+    assert_eq!(take_requests(&world), 1);
+
+    let next_owner = world.start_node(0);
+    next_owner.store(ID, state.write(700, CHUNK_LEN));
+    pass(4).await;
+    assert_eq!(restorable_root(&world).await, state.head.root);
+    assert!(stored_len(&world) - full_len < 100_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_upload_continues() {
+    let (world, node, mut state) = uploaded(1).await;
+    for index in 0..1_000 {
+        state.write(index, CHUNK_LEN);
+    }
+    node.store(ID, &state);
+    while stored_len(&world) < 8_000_000 {
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    world.network().is_down = true;
+    pass(5).await;
+    assert_ne!(restorable_root(&world).await, state.head.root);
+    world.network().is_down = false;
+    node.uploader.flush().await;
+    assert!(world.metrics.backup_uploaded.get() < 17_000_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_states_cost_no_requests() {
+    let (world, node, _) = uploaded(1).await;
+    for number in 0..200_u128 {
+        node.store(StateId(number.to_le_bytes()), Version::new(1).write(0, 1));
+    }
+    pass(40).await;
+    assert_eq!(world.repository().list().await.expect("a list").states.len(), 201);
+    take_requests(&world);
+    pass(2 * HISTORY.as_secs()).await;
+    assert_eq!((take_requests(&world), node.uploader.lag_s()), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn scattered_writes_leave_few_objects() {
+    let (world, node, mut state) = uploaded(100).await;
+    for index in 0..90 {
+        node.store(ID, state.write(index, CHUNK_LEN));
+        pass(2).await;
+    }
+    pass(2 * HISTORY.as_secs()).await;
+    assert_eq!(world.repository().verify(ID).await.expect("intact").snapshots, 1);
+    assert!(world.bucket.memory.objects.locked().len() < 35);
+    assert!(stored_len(&world) < 150 * CHUNK_LEN);
+
+    node.store(ID, state.delete());
+    pass(40).await;
+    assert!(stored_len(&world) < 300);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lag_is_zero_only_if_known() {
+    let (world, _, state) = uploaded(1).await;
+    world.network().is_down = true;
+    let [empty, holder] = [0, 0].map(|skew_s| world.start_node(skew_s));
+    holder.store(ID, &state);
+    assert_eq!(holder.uploader.lag_s(), 1);
+    pass(60).await;
+    assert_eq!([empty.uploader.lag_s(), holder.uploader.lag_s()], [61, 61]);
+    world.network().is_down = false;
+    pass(6).await;
+    assert_eq!([empty.uploader.lag_s(), holder.uploader.lag_s()], [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_clock_neither_dates_nor_expires_snapshots() {
+    for skew_s in [-1_000_000, 1_000_000] {
+        let (world, _, mut state) = uploaded(1).await;
+        let (first_root, between_s) = (state.head.root, world.bucket.memory.now_s());
+        let node = world.start_node(skew_s);
+        node.store(ID, state.write(0, 1));
+        pass(4).await;
+        let root_at =
+            async |time_s| Some(world.repository().select(ID, None, Some(time_s)).await.ok()?.root());
+        assert_eq!(root_at(between_s - 10).await, None);
+        assert_eq!(root_at(between_s).await, first_root);
+        assert_eq!(root_at(between_s + 4).await, state.head.root);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_cluster_writes_aside_until_the_old_generation_is_deleted() {
+    let (world, _, old) = uploaded(20).await;
+    let (node, mut new) = (world.start_node(0), Version::new(2));
+    node.store(ID, new.write(0, 1));
+    pass(2 * HISTORY.as_secs()).await;
+    assert_eq!((restorable_root(&world).await, world.metrics.backup_unrestored.get()), (old.head.root, 1));
+
+    let delete = |number| world.repository().delete_generation(ID, number, Some(&new.head));
+    assert!(matches!(delete(2).await, Err(BackupError::InUse)));
+    delete(1).await.expect("unused");
+    assert_eq!(restorable_root(&world).await, new.head.root);
+    assert!(stored_len(&world) < CHUNK_LEN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn verify_finds_damage_and_a_lost_object_is_uploaded_again() {
+    let (world, _node, state) = uploaded(20).await;
+    let objects = &world.bucket.memory.objects;
+    let name = objects.locked().keys().find(|name| name.ends_with(".bundle")).expect("a bundle").clone();
+    let mut data = objects.locked()[&name].0.to_vec();
+    data[100_000] ^= 1;
+    objects.locked().insert(name.clone(), (data.into(), 0));
+    assert!(matches!(world.repository().verify(ID).await, Err(BackupError::Damaged(found)) if found == name));
+    objects.locked().remove(&name);
+    assert!(matches!(world.repository().verify(ID).await, Err(BackupError::Missing(_))));
+
+    pass(2 * HISTORY.as_secs()).await;
+    world.repository().verify(ID).await.expect("intact");
+    assert_eq!(restorable_root(&world).await, state.head.root);
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_reveal_no_names_ids_or_hashes() {
+    let (world, _, state) = uploaded(2).await;
+    for (name, (data, _)) in world.bucket.memory.objects.locked().iter() {
+        assert!(!name.contains(&ID.to_string()));
+        for plain in [b"secret".as_slice(), &ID.0, &state.head.root.expect("written")] {
+            assert!(!data.windows(plain.len()).any(|window| window == plain), "{name}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refuses_another_key_and_unconditional_writes() {
+    let (world, ..) = uploaded(1).await;
+    let prepare = async |key| Repository::with_bucket(world.bucket.clone(), &key).prepare_for_writing().await;
+    assert!(matches!(prepare(ClusterSecret::from_entropy([2; 32])).await, Err(BackupError::WrongKey)));
+    world.network().ignores_conditions = true;
+    assert!(matches!(prepare(super::world::key()).await, Err(BackupError::NoConditionalWrites)));
+}

@@ -1,0 +1,36 @@
+//! The interface to the states that a node backs up.
+
+use async_trait::async_trait;
+use proto::wire::{ChunkHash, StateHead, StateId};
+use std::io;
+
+/// Receives a state that this node must back up, with its stored head.
+pub type Duty<'a> = &'a mut dyn FnMut(StateId, &StateHead);
+
+#[async_trait]
+pub trait Source: Send + Sync {
+    /// Visits the states and tombstones that this node must back up. Other nodes may back up the same ones.
+    fn visit(&self, duty: Duty<'_>);
+
+    /// Opens the stored version, which stays readable while the state changes.
+    async fn open(&self, id: StateId) -> io::Result<Box<dyn SourceVersion>>;
+
+    /// Reports that the repository knows of a deletion, so that the node may drop its tombstone.
+    fn confirm_deletion(&self, id: StateId);
+
+    /// Returns the node's wall clock, which may be wrong.
+    fn now_s(&self) -> u64;
+
+    /// Returns whether to keep each snapshot, given their ascending Unix times.
+    fn thin(&self, times_s: &[u64], now_s: u64) -> Vec<bool>;
+}
+
+#[async_trait]
+pub trait SourceVersion: Send + Sync {
+    fn head(&self) -> &StateHead;
+
+    /// Returns all chunks, in an order that changes little between versions. Empty for a tombstone.
+    fn chunks(&self) -> &[ChunkHash];
+
+    async fn read(&self, chunks: &[ChunkHash]) -> io::Result<Vec<Vec<u8>>>;
+}
