@@ -102,6 +102,7 @@ impl Node {
             runner: peers.runner,
             gossip: peers.gossip,
             backends: components.backends,
+            offsite: components.offsite,
             metrics: components.metrics,
             events: components.events,
             drain_signal: components.drain_signal,

@@ -20,6 +20,7 @@ mod known_lists;
 mod lifecycle;
 mod membership;
 mod newer_version;
+mod offsite;
 mod peer_requests;
 mod routed_request;
 mod router;

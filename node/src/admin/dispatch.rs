@@ -2,7 +2,7 @@
 
 use super::respond::{denied_response, error_response, json_response, text_response};
 use super::routes::Resource;
-use super::{Admin, drain, events, forget, health, history, lookup, membership, page};
+use super::{Admin, backup, drain, events, forget, health, history, lookup, membership, page};
 use super::{callers, retired, service, sessions, state, stderr, traffic, upstreams};
 use hyper::{Method, StatusCode};
 use ringway_http::request::Request;
@@ -54,6 +54,7 @@ impl Admin {
             Resource::Traffic => json_response(StatusCode::OK, &traffic::traffic_json(self).await),
             Resource::Events => events::stream_events(&self.events, &self.listener_permits, &request.headers),
             Resource::Forget => forget::forget(self, request.body).await,
+            Resource::Backups | Resource::Backup => backup::handle(self, method, rest, query).await,
             Resource::Routes => json_response(StatusCode::OK, &service::list_routes(self).await),
             Resource::Stderr => stderr::recent_stderr(self, query).await,
             Resource::Upstreams => match upstreams::is_cluster_scope(query) {

@@ -1,6 +1,7 @@
 //! The admin endpoint: JSON over HTTP for operators, on its own address (docs/operations.md). [`routes`] lists the
 //! resources, [`guard`] controls access, and the other modules each serve one resource.
 
+mod backup;
 mod callers;
 mod dispatch;
 mod drain;
@@ -37,6 +38,7 @@ use crate::drain_signal::DrainSignal;
 use crate::events::Events;
 use crate::front::Front;
 use crate::membership::retired_upstreams::RetiredUpstreams;
+use crate::offsite::Offsite;
 use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
 use ringway_gossip::Gossip;
@@ -51,6 +53,7 @@ pub(crate) struct Admin {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) backends: Arc<Backends>,
+    pub(crate) offsite: Offsite,
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,

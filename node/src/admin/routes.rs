@@ -21,6 +21,9 @@ pub(super) enum Resource {
     Drain,
     /// Declares a node permanently gone.
     Forget,
+    Backups,
+    /// The backup of one state; its name follows the path.
+    Backup,
     Routes,
     Stderr,
     Upstreams,
@@ -33,7 +36,7 @@ pub(super) enum Resource {
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 20] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -45,6 +48,8 @@ impl Resource {
         Self::Events,
         Self::Drain,
         Self::Forget,
+        Self::Backups,
+        Self::Backup,
         Self::Routes,
         Self::Stderr,
         Self::Upstreams,
@@ -68,6 +73,8 @@ impl Resource {
             Self::Events => "/v1/events",
             Self::Drain => "/v1/drain",
             Self::Forget => "/v1/forget",
+            Self::Backups => "/v1/backup",
+            Self::Backup => "/v1/backup/",
             Self::Routes => "/v1/routes",
             Self::Stderr => "/v1/stderr",
             Self::Upstreams => "/v1/upstreams",
@@ -88,6 +95,7 @@ impl Resource {
             | Self::Sessions
             | Self::Traffic
             | Self::Events
+            | Self::Backups
             | Self::Routes
             | Self::Stderr
             | Self::Upstreams
@@ -97,6 +105,7 @@ impl Resource {
             Self::State => &[Method::GET, Method::PUT, Method::DELETE],
             Self::Drain => &[Method::GET, Method::POST],
             Self::Forget => &[Method::POST],
+            Self::Backup => &[Method::GET, Method::POST, Method::DELETE],
             Self::Retired => &[Method::POST, Method::DELETE],
         }
     }

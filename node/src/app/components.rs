@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::drain_signal::DrainSignal;
 use crate::events::{Events, OutgoingEvent, upstream_watch};
+use crate::offsite::Offsite;
 use crate::router::Router;
 use crate::sessions::Sessions;
 use crate::state_network::StateNetwork;
@@ -49,6 +50,9 @@ impl Telemetry {
             sockets.endpoint.relayed_peers(),
             ringway_log::dropped_lines(),
         );
+        if config.backup.as_ref().is_some_and(|backup| !backup.is_read_only) {
+            metrics.add_backup_metrics();
+        }
 
         let traces = match queue {
             Some(queue) => {
@@ -83,6 +87,7 @@ pub(super) struct Components {
     pub(super) router: Arc<Router>,
     pub(super) queries: Arc<ClusterQueries>,
     pub(super) catalog: Arc<Catalog>,
+    pub(super) offsite: Offsite,
     pub(super) drain_signal: Arc<DrainSignal>,
 }
 
@@ -107,6 +112,7 @@ impl Components {
         let states = States::new(store, limits, Arc::new(network), metrics).context("state_dir")?;
         let backends = Backends::new(metrics, traces.clone(), states);
         backends.configure(&routes);
+        let offsite = Offsite::start(config.backup.as_ref(), backends.states(), metrics)?;
 
         let sessions =
             Arc::new(Sessions::new(&cluster, &peers, metrics, backends.clone(), &config.new_sessions));
@@ -145,6 +151,7 @@ impl Components {
             router: Arc::new(router),
             queries: Arc::new(queries),
             catalog: Arc::default(),
+            offsite,
             drain_signal,
         })
     }

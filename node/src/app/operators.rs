@@ -64,6 +64,7 @@ impl AdminService {
             metrics: metrics.clone(),
             events: components.events.clone(),
             queries: components.queries.clone(),
+            offsite: components.offsite.clone(),
             drain_tx,
             guard,
             retired,

@@ -13,6 +13,7 @@ use crate::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use crate::events::{Event, Events};
 use crate::front::ConnectionTable;
 use crate::membership::effects::EffectRunner;
+use crate::offsite::Offsite;
 use crate::sessions::LeftoverSessionCounts;
 use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
@@ -44,6 +45,7 @@ pub(crate) struct Drain {
     pub(crate) runner: Arc<EffectRunner>,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) backends: Arc<Backends>,
+    pub(crate) offsite: Offsite,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) drain_signal: Arc<DrainSignal>,
@@ -141,6 +143,9 @@ impl Drain {
             // Requests still on their way to this node are redirected meanwhile.
             tokio::time::sleep(schedule.step).await;
         }
+        // No call waits for this node any more.
+        let time_left = (deadline - Instant::now()).min(self.drain_signal.timeout());
+        self.offsite.flush(time_left.max(schedule.step), has_heir).await;
         self.events.emit(Event::DrainEnded { took: began.elapsed(), inherited, lost, kept });
 
         let is_standalone = !self.has_secret && cluster.topology().view.nodes().len() <= 1;

@@ -28,6 +28,9 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
                 Store::check(state_dir)
                     .map_err(|error| CliError::Usage(format!("{shown}: state_dir: {error}")))?;
             }
+            if let Some(Err(error)) = config.backup.as_ref().map(ringway_backup::Repository::new) {
+                return Err(CliError::Usage(format!("{shown}: {error}")));
+            }
             let noun = if config.routes.len() == 1 { "route" } else { "routes" };
             println!("{shown}: valid, {} {noun}", config.routes.len());
             // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
@@ -39,6 +42,10 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             let secret = config.secret_file.as_deref().and_then(config::permission_warning);
             for exposure in secret.iter().chain(&config.permission_warnings()) {
                 print_line(exposure);
+            }
+            if let Some(backup) = &config.backup {
+                let verb = if backup.is_read_only { "only reads the backup in" } else { "backs up to" };
+                print_line(&format!("{verb} {} with key {}", backup.target, backup.key.fingerprint()));
             }
             if let Some(dns) = &config.dns {
                 print_line(&format!("answers DNS for {dns}"));

@@ -5,6 +5,7 @@
 
 mod admin;
 mod args;
+mod backup;
 mod chaos;
 mod check;
 mod client_settings;
@@ -165,6 +166,8 @@ enum Command {
     Retire(RetireArgs),
     /// List, export, import or delete the saved state of stdio servers
     State(state::StateArgs),
+    /// List, verify or restore the backup of saved states in object storage
+    Backup(backup::BackupArgs),
     /// Supervise the child processes of the parent node, and stop them when it exits
     #[command(hide = true)]
     Guardian,
@@ -242,6 +245,7 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Upstreams(args) => upstreams::run(&args),
         Command::Retire(args) => retire::run(&args),
         Command::State(args) => state::run(args),
+        Command::Backup(args) => backup::run(args),
         Command::Guardian => (servers.guardian)().map_err(|error| CliError::Running(error.into())),
         Command::Drain { deadline, admin } => drain::run(&admin, deadline),
         Command::Completions { shell } => generate::completions(Cli::command(), shell),

@@ -1,0 +1,146 @@
+//! `ringway backup list` and `verify`, through a node or without one.
+
+use super::progress::ProgressBar;
+use super::{STATES_MAX, count, describe, fetch_listing, owner_cell, report_problems, state_path};
+use crate::admin::AdminClient;
+use crate::args::AdminArgs;
+use crate::moment::Moment;
+use crate::query::print_json;
+use crate::runtime::CliError;
+use crate::sessions::format_size;
+use crate::table;
+use anyhow::Context;
+use clap::Args;
+use futures_util::{StreamExt, stream};
+use hyper::Method;
+use ringway_backup::{ListedGeneration, ListedSnapshot, Listing, Repository, Verified};
+use ringway_config::{Flags, Variables};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub(super) struct InspectArgs {
+    /// Only this state: an id from the list, or ROUTE:CALLER such as /memory:ann
+    pub(super) state: Option<String>,
+    /// Read the backup that this configuration file names, without a running node
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["state", "admin"])]
+    pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) admin: AdminArgs,
+}
+
+enum Access {
+    Node(AdminClient),
+    Direct(Repository),
+}
+
+impl Access {
+    fn new(args: &InspectArgs) -> Result<Self, CliError> {
+        let Some(file) = &args.config else { return AdminClient::new(&args.admin).map(Self::Node) };
+        let open = || {
+            let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
+            let config = ringway_config::load(Some((file, &std::fs::read_to_string(file)?)), flags)?;
+            ringway_http::proxy::install(config.outgoing_proxy);
+            anyhow::Ok(Self::Direct(Repository::new(&config.backup.context("it has no [backup]")?)?))
+        };
+        open().map_err(|error| CliError::Usage(format!("ringway: {}: {error}", file.display())))
+    }
+
+    async fn list(&self, state: Option<&str>) -> anyhow::Result<Listing> {
+        match self {
+            Self::Node(admin) => fetch_listing(admin, state).await,
+            Self::Direct(repository) => Ok(repository.list().await?),
+        }
+    }
+
+    async fn verify(&self, id: &str) -> anyhow::Result<Verified> {
+        match self {
+            Self::Node(admin) => {
+                let path = state_path(id) + "?verify=1";
+                Ok(serde_json::from_value(
+                    admin.fetch_without_timeout(Method::GET, &path, String::new()).await?,
+                )?)
+            }
+            Self::Direct(repository) => Ok(repository.verify(id.parse().expect("a listed id")).await?),
+        }
+    }
+}
+
+pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
+    let listing = Access::new(args)?.list(args.state.as_deref()).await?;
+    if args.admin.json {
+        print_json(&json!(listing))?;
+        return report_problems(&listing.problems);
+    }
+
+    let time = |snapshot: &ListedSnapshot| Moment(snapshot.time_s * 1_000).to_string();
+    let heading: &[_] = match args.state {
+        Some(_) => &["GENERATION", "UPLOADED", "SIZE"],
+        None => &["ID", "ROUTE", "OF", "GENERATION", "SIZE", "SNAPSHOTS", "LATEST"],
+    };
+    let mut rows = vec![heading.iter().map(ToString::to_string).collect()];
+    for row in &listing.states {
+        let generation = format!("{}{}", row.generation, if row.main { "" } else { " (aside)" });
+        for snapshot in &row.snapshots {
+            rows.push(vec![generation.clone(), time(snapshot), format_size(snapshot.bytes)]);
+        }
+        if args.state.is_none() {
+            let (size, snapshots) = (format_size(row.latest.bytes), row.snapshot_count.to_string());
+            rows.push(vec![
+                row.id.clone(),
+                row.route.clone(),
+                owner_cell(row),
+                generation,
+                size,
+                snapshots,
+                time(&row.latest),
+            ]);
+        }
+    }
+    table::print(&rows);
+    if listing.states.iter().any(|row| !row.main) {
+        table::print_line(
+            "aside: began independently, as in a new cluster; a restore uses it only with --generation",
+        );
+    }
+    report_problems(&listing.problems)
+}
+
+pub(super) async fn verify(args: &InspectArgs) -> Result<(), CliError> {
+    let access = Access::new(args)?;
+    let Listing { states, mut problems } = access.list(args.state.as_deref()).await?;
+    let states: BTreeMap<_, _> = states.iter().map(|row| (&row.id, row)).collect();
+
+    let bar = ProgressBar::new(states.values().map(|row| row.latest.bytes));
+    let verify_one = async |row: &ListedGeneration| {
+        let verified = access.verify(&row.id).await;
+        bar.advance(1, row.latest.bytes);
+        verified.map_err(|error| format!("{}: {error:#}", describe(row)))
+    };
+    let results: Vec<_> =
+        stream::iter(states.into_values()).map(verify_one).buffer_unordered(STATES_MAX).collect().await;
+    drop(bar);
+
+    let (mut intact, mut snapshots, mut bytes) = (0, 0, 0);
+    for result in results {
+        match result {
+            Ok(verified) => {
+                intact += 1;
+                snapshots += verified.snapshots;
+                bytes += verified.bytes;
+            }
+            Err(problem) => problems.push(problem),
+        }
+    }
+    if args.admin.json {
+        print_json(
+            &json!({ "states": intact, "snapshots": snapshots, "bytes": bytes, "problems": problems }),
+        )?;
+    } else {
+        let (snapshots, intact) = (count(snapshots, "snapshot"), count(intact, "state"));
+        let problems = count(problems.len(), "problem");
+        table::print_line(&format!("verified {snapshots} of {intact}, {}; {problems}", format_size(bytes)));
+    }
+    report_problems(&problems)
+}
