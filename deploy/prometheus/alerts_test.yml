@@ -301,3 +301,28 @@ tests:
             exp_annotations:
               summary: "Nodes differ in their keys"
               description: "Clients get different answers from different nodes, and a revoked key may still work. ringway members names the nodes."
+
+  - name: the backup is behind, or is not restored
+    interval: 1m
+    input_series:
+      - { series: 'ringway_backup_lag_seconds{job="ringway",instance="a",cluster="c"}', values: "0+60x60" }
+      - { series: 'ringway_backup_lag_seconds{job="ringway",instance="b",cluster="c"}', values: "3x60" }
+      - { series: 'ringway_backup_unrestored_states{job="ringway",instance="a",cluster="c"}', values: "2x60" }
+      - { series: 'ringway_backup_unrestored_states{job="ringway",instance="b",cluster="c"}', values: "0x60" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: RingwayBackupBehind, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: RingwayBackupBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "The backup is more than a minute behind a"
+              description: "Calls are not affected, but a loss of all disks would lose these changes. The log of this node has the cause, and ringway backup tests the access."
+      - { eval_time: 5m, alertname: RingwayBackupNotRestored, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: RingwayBackupNotRestored
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "a serves states that began empty, although the backup has earlier data for them"
+              description: "Run ringway backup restore --all, or discard the earlier data with ringway backup delete."

@@ -43,6 +43,17 @@ persistence:
   size: 10Gi
   storageClass: ""        # the cluster's default
 
+# Continuous backup of that state to object storage.
+backup:
+  url: ""                 # s3://BUCKET/PREFIX or az://CONTAINER/PREFIX; empty for no backup
+  # A Secret that you create, with `backup.key` from `ringway secret`. Keep a copy of the key outside this cluster.
+  existingSecret: ""
+  # Such as region or endpoint. "${file:/run/ringway-backup/NAME}" is another entry of the Secret.
+  options: {}
+  history: 30d
+  interval: 2s
+  readOnly: false         # restore from the backup, but never change it
+
 # How long a node may take to finish its calls and hand over its sessions: the nodes' drain_timeout. The pods' grace
 # period is 15 s longer. A drain_timeout in `config` can set both instead.
 drainSeconds: 60

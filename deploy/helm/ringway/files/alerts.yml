@@ -102,6 +102,22 @@ groups:
           summary: "{{ $labels.instance }} has had unsaved changes of state for more than a minute"
           description: "Tool calls fail, or with max_state_lag their changes are at risk. Check ringway state list, and the free space in state_dir on all nodes."
 
+      - alert: RingwayBackupBehind
+        expr: ringway_backup_lag_seconds > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup is more than a minute behind {{ $labels.instance }}"
+          description: "Calls are not affected, but a loss of all disks would lose these changes. The log of this node has the cause, and ringway backup tests the access."
+
+      - alert: RingwayBackupNotRestored
+        expr: ringway_backup_unrestored_states > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} serves states that began empty, although the backup has earlier data for them"
+          description: "Run ringway backup restore --all, or discard the earlier data with ringway backup delete."
+
       - alert: RingwayStateSingleCopy
         # The gauge is 0 without states, and a cluster of one node has no backups.
         expr: >

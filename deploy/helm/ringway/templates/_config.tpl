@@ -5,6 +5,16 @@ http://{{ include "ringway.name" $ }}-servers:{{ .port | default 3001 }}{{ .path
 {{- end }}{{ end }}
 {{- end }}
 
+{{/* Takes the value `backup`, and gives the setting as an inline table. */}}
+{{- define "ringway.backup" -}}
+{{- $options := list }}
+{{- range $name, $value := .options }}{{ $options = append $options (printf "%q = %q" $name (toString $value)) }}{{ end -}}
+{ url = {{ quote .url }}, key = "${file:/run/ringway-backup/backup.key}", options = { {{ join ", " $options }} }
+{{- with .history }}, history = {{ quote . }}{{ end }}
+{{- with .interval }}, interval = {{ quote . }}{{ end }}
+{{- if .readOnly }}, read_only = true{{ end }} }
+{{- end }}
+
 {{/* The text of node.toml. */}}
 {{- define "ringway.config" -}}
 {{- if .Values.config }}

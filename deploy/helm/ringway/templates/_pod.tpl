@@ -84,6 +84,9 @@ imagePullPolicy: {{ .pullPolicy }}
 {{- include "ringway.zoneVariable" . }}
 - { name: RINGWAY_CONFIG, value: /etc/ringway/node.toml }
 - { name: STATE_DIRECTORY, value: /var/lib/ringway }
+{{- if (.Values.backup).url }}
+- { name: RINGWAY_BACKUP, value: {{ include "ringway.backup" .Values.backup | quote }} }
+{{- end }}
 {{- end }}
 
 {{- define "ringway.defaultMounts" -}}
@@ -91,6 +94,9 @@ imagePullPolicy: {{ .pullPolicy }}
 - { name: config, mountPath: /etc/ringway, readOnly: true }
 - { name: state, mountPath: /var/lib/ringway }
 - { name: tmp, mountPath: /tmp }
+{{- if (.Values.backup).url }}
+- { name: ringway-backup, mountPath: /run/ringway-backup, readOnly: true }
+{{- end }}
 {{- if eq (include "ringway.zoneSource" .) "lookup" }}
 - { name: ringway-zone, mountPath: /run/ringway-zone, readOnly: true }
 {{- end }}
@@ -125,6 +131,12 @@ volumeMounts: {{- include "ringway.extend" (list "mountPath" (include "ringway.d
     defaultMode: 288 {{- /* 0440 */}}
     items: [{ key: cluster.key, path: cluster.key }]
 - { name: tmp, emptyDir: {} }
+{{- if (.Values.backup).url }}
+- name: ringway-backup
+  secret:
+    secretName: {{ required "backup.url needs backup.existingSecret, a Secret with backup.key" .Values.backup.existingSecret | quote }}
+    defaultMode: 288
+{{- end }}
 {{- if eq (include "ringway.zoneSource" .) "lookup" }}
 {{ include "ringway.zoneVolumes" . }}
 {{- end }}
