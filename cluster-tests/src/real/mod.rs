@@ -30,6 +30,7 @@ pub mod process;
 pub mod prometheus;
 pub mod recorder;
 pub mod route;
+pub mod seaweedfs;
 pub mod server;
 mod steps;
 pub mod system;

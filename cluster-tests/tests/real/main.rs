@@ -8,6 +8,7 @@ mod admin;
 mod admin_token;
 mod api_keys;
 mod audit;
+mod backup;
 mod bad_input;
 mod balancers;
 mod buffers;

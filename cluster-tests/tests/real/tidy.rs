@@ -6,8 +6,16 @@ use std::path::{Path, PathBuf};
 use cluster_tests::real::places;
 
 /// Libraries that only some modules of their crate may use.
-const WRAPPED: [(&str, &[&str]); 5] = [
-    ("bincode", &["proto/src/encoding/", "node/crates/state/src/disk/manifest.rs"]),
+const WRAPPED: [(&str, &[&str]); 6] = [
+    (
+        "bincode",
+        &[
+            "proto/src/encoding/",
+            "node/crates/state/src/disk/manifest.rs",
+            "node/crates/backup/src/format.rs",
+        ],
+    ),
+    ("object_store", &["node/crates/backup/src/bucket/"]),
     ("hashring", &["node/crates/decisions/src/ring.rs"]),
     ("h2", &["node/crates/upstream/src/http/http_2/"]),
     ("cookie", &["node/crates/http/src/cookies.rs"]),

@@ -1,5 +1,6 @@
 //! The cost of durable state on three nodes: added latency, and traffic for a small change in a large folder.
 
+mod backup;
 pub(super) mod idle;
 mod import;
 pub(super) mod many_files;
@@ -43,6 +44,7 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
         let added = report.difference(&figure, WITH, WITHOUT);
         report.goal(format!("{CASE}: added p50 of a {tool}"), Goal::AtMost(goal_ms), "ms", added.as_ref());
     }
+    backup::measure(bench, report, routes[0].clone(), &mut Caller::open(&cluster, "/mcp").await?).await?;
     measure_one_byte_change(bench, report, &cluster, &mut with).await?;
     report.note("state: the three nodes sync to the same disk, that of the target directory.");
     with.session.delete(&with.url).await?;

@@ -1,0 +1,139 @@
+//! Tests `[backup]` and `ringway backup` with a folder. The backup crate's simulator covers races.
+
+mod s3;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::ensure;
+use cluster_tests::chaos::state::{Client, Scope, Server};
+use cluster_tests::real::binaries::{CommandOutput, run_ringway};
+use cluster_tests::real::issuer::api_key;
+use cluster_tests::real::{Cluster, Plan, places, wait_for};
+use proto::id::ClusterSecret;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const LAG: &str = "ringway_backup_lag_seconds";
+
+/// Returns routes with state per caller, and the API keys of ann and bob.
+async fn caller_routes(servers: &[Server]) -> (String, [String; 2]) {
+    let (ann, bob) = (api_key("ann").await.unwrap(), api_key("bob").await.unwrap());
+    let keys = places::scratch_file("keys", format!("{}\n{}\n", ann.1, bob.1)).unwrap();
+    let mut routes = String::new();
+    for server in servers {
+        let route = server.route(Scope::Caller, &[]).await.unwrap().toml("sandbox", "false");
+        routes += &route.toml("auth", &format!("{{ api_keys = {keys:?} }}")).to_string();
+    }
+    (routes, [ann.0, bob.0])
+}
+
+fn backup_table(url: &str, key: u8) -> String {
+    format!("[backup]\nurl = {url:?}\nkey = {:?}\n", ClusterSecret::from_entropy([key; 32]).to_text())
+}
+
+/// Starts a cluster with a new secret and empty disks.
+async fn start_named(config: &str, names: &[&str]) -> Cluster {
+    let mut cluster = Plan::nodes(0).config(config).start().await.unwrap();
+    for name in names {
+        cluster.add(name, &[]).await.unwrap();
+    }
+    cluster.settled().await.unwrap();
+    cluster
+}
+
+async fn command(cluster: &Cluster, line: &str) -> CommandOutput {
+    let admin = cluster.node(&cluster.names()[0]).admin_url("");
+    run_ringway(&line.split(' ').chain(["--admin", &admin]).collect::<Vec<_>>()).await.unwrap()
+}
+
+async fn verify_without_node(config: &str) -> CommandOutput {
+    let file = places::scratch_file("backup.toml", config).unwrap();
+    run_ringway(&["backup", "verify", "--config", file.to_str().unwrap()]).await.unwrap()
+}
+
+/// Waits until the backup lists exactly these callers and generations.
+async fn wait_for_listing(cluster: &Cluster, expected: &[&str]) {
+    wait_for("the backup's list", TIMEOUT, async || {
+        let listing = cluster.admin_json(&cluster.names()[0], "/v1/backup").await?;
+        let rows = listing["states"].as_array().unwrap().iter();
+        let rows: Vec<_> = rows
+            .map(|row| format!("{} {}", row["caller_name"].as_str().unwrap_or("?"), row["generation"]))
+            .collect();
+        ensure!(rows == expected, "{rows:?}");
+        Ok(())
+    })
+    .await;
+}
+
+/// Reads a restored state, after the one notice that its model gets.
+async fn read_restored(client: &Client, node: SocketAddr) -> Vec<u64> {
+    let notice = client.read(node).await.unwrap_err().to_string();
+    assert!(notice.contains("operator"), "{notice}");
+    client.read(node).await.unwrap()
+}
+
+#[tokio::test]
+async fn new_cluster_restores_and_continues_a_backup() {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, keys) = caller_routes(&[Server::File]).await;
+    let table = backup_table(folder.to_str().unwrap(), 1);
+    let [ann, bob] = keys.map(|key| Client::new(Server::File, Some(&key)));
+
+    // Both states are older than the backup, and only the drain uploads the last write.
+    let mut old = start_named(&routes, &["a"]).await;
+    ann.write(old.listen("a"), 1).await.unwrap();
+    bob.write(old.listen("a"), 1).await.unwrap();
+    old.kill("a").await.unwrap();
+    old.write_config(&format!("{routes}{table}interval = '1h'")).unwrap();
+    old.join("a").await.unwrap();
+    wait_for_listing(&old, &["ann 1", "bob 1"]).await;
+    ann.write(old.listen("a"), 2).await.unwrap();
+    old.terminate("a", TIMEOUT).await.unwrap();
+    assert!(verify_without_node(&table).await.assert_code(0).stdout.contains("of 2 states"));
+
+    // Neither a write nor a deletion before the restore affects the old data.
+    let new = start_named(&format!("{routes}{table}interval = '100ms'"), &["x"]).await;
+    let node = new.listen("x");
+    ann.write(node, 7).await.unwrap();
+    bob.write(node, 7).await.unwrap();
+    wait_for_listing(&new, &["ann 1", "ann 2", "bob 1", "bob 2"]).await;
+    command(&new, "state delete /file-caller:bob --yes").await.assert_code(0);
+    wait_for_listing(&new, &["ann 1", "ann 2", "bob 1"]).await;
+    command(&new, "backup restore --all --yes --at 1h").await.assert_code(1);
+    command(&new, "backup restore --all --yes").await.assert_code(0);
+    assert_eq!((read_restored(&ann, node).await, read_restored(&bob, node).await), (vec![1, 2], vec![1]));
+
+    // A repeated restore keeps later writes and deletions.
+    ann.write(node, 3).await.unwrap();
+    command(&new, "state delete /file-caller:bob --yes").await.assert_code(0);
+    wait_for_listing(&new, &["ann 2"]).await;
+    let repeated = command(&new, "backup restore --all --yes").await.assert_code(0);
+    assert!(repeated.stdout.contains("1 state already in this cluster"), "{repeated:?}");
+    assert_eq!(ann.read(node).await.unwrap(), [1, 2, 3]);
+    command(&new, "backup verify").await.assert_code(0);
+
+    let wrong_key = verify_without_node(&backup_table(folder.to_str().unwrap(), 2)).await;
+    assert!(wrong_key.assert_code(1).stderr.contains("another key"));
+    for state in fs::read_dir(folder.join("states")).unwrap() {
+        fs::write(state.unwrap().path().join("000000000001.commit"), [0; 10_000]).unwrap();
+    }
+    assert!(command(&new, "backup verify").await.assert_code(1).stderr.contains("is damaged"));
+}
+
+#[tokio::test]
+async fn another_holder_uploads_what_a_dead_owner_could_not() {
+    let folder = places::scratch("backup").unwrap().join("not yet mounted");
+    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
+    let table = backup_table(folder.to_str().unwrap(), 1);
+    let mut cluster = start_named(&format!("{routes}{table}interval = '100ms'"), &["a", "b", "c"]).await;
+    let client = Client::new(Server::File, Some(&key));
+    client.write(cluster.listen("a"), 1).await.unwrap();
+    assert!(cluster.metric("a", LAG, &[]).await.unwrap() > 0.0);
+    assert!(command(&cluster, "backup").await.assert_code(1).stderr.contains("does not exist"));
+
+    let states = cluster.admin_json("a", "/v1/state").await.unwrap();
+    cluster.kill(states["states"][0]["owner"].as_str().unwrap()).await.unwrap();
+    fs::create_dir(&folder).unwrap();
+    wait_for_listing(&cluster, &["ann 1"]).await;
+}

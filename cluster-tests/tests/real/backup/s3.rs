@@ -1,0 +1,224 @@
+//! Destroys a cluster whose real servers are being written to, and restores it from a real S3 server.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use cluster_tests::chaos::state::{Client, Server};
+use cluster_tests::real::seaweedfs::{ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, SeaweedFs};
+use cluster_tests::real::{Cluster, Cost, wait_for};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    LAG, TIMEOUT, backup_table, caller_routes, command, read_restored, start_named, verify_without_node,
+};
+
+const LOSS_MAX: Duration = Duration::from_secs(10);
+const SERVERS: [Server; 2] = [Server::Memory, Server::Sqlite];
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS and server-memory"]
+async fn restores_a_destroyed_cluster() {
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let store = SeaweedFs::start().await.unwrap();
+    let table = s3_table(store.s3);
+    Scenario::start(&table).await.destroy_and_restore().await;
+
+    for (right, wrong, part) in [
+        (SECRET_ACCESS_KEY, "wrong", "rejects the credentials"),
+        (BUCKET, "absent", "does not exist"),
+        ("/ringway", "/other", "no backup at this url"),
+    ] {
+        let output = verify_without_node(&table.replace(right, wrong)).await.assert_code(1);
+        assert!(output.stderr.contains(part), "{output:?}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS and server-memory"]
+async fn restores_after_a_minute_without_the_store() {
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let store = SeaweedFs::start().await.unwrap();
+    let scenario = Scenario::start(&s3_table(store.s3)).await;
+    store.process.freeze().unwrap();
+    sleep(Duration::from_secs(60)).await;
+    scenario.wait_for_writes().await;
+    assert!(scenario.lag_s().await >= 55.0);
+    store.process.thaw().unwrap();
+    scenario.destroy_and_restore().await;
+}
+
+#[tokio::test]
+#[ignore = "needs SeaweedFS and server-memory"]
+async fn restores_after_a_takeover_during_an_upload() {
+    let _cpu = Cost::QuarterCore.reserve().await;
+    let store = SeaweedFs::start().await.unwrap();
+    let (holding, proxy) = start_proxy(store.s3).await;
+    let mut scenario = Scenario::start(&s3_table(proxy)).await;
+
+    // A state has one upload at a time, so this holds a commit of each.
+    let (sender, mut commits) = mpsc::channel(8);
+    holding.send_replace(Some(sender));
+    let mut held = Vec::new();
+    for _ in SERVERS {
+        held.push(timeout(TIMEOUT, commits.recv()).await.unwrap());
+    }
+    drop(commits);
+
+    let states = scenario.cluster.admin_json("a", "/v1/state").await.unwrap();
+    scenario.cluster.kill(states["states"][0]["owner"].as_str().unwrap()).await.unwrap();
+    scenario.wait_for_writes().await;
+    scenario.wait_for_uploads().await;
+    drop(held); // the dead owner's commit arrives after those of its successor
+    scenario.destroy_and_restore().await;
+}
+
+fn s3_table(endpoint: SocketAddr) -> String {
+    let credentials = format!("access_key_id = '{ACCESS_KEY_ID}', secret_access_key = '{SECRET_ACCESS_KEY}'");
+    let table = backup_table(&format!("s3://{BUCKET}/ringway"), 1);
+    format!("{table}options = {{ endpoint = 'http://{endpoint}', {credentials} }}\n")
+}
+
+/// Receives a handle for each commit, which is delayed until the handle is dropped.
+type HeldCommits = mpsc::Sender<oneshot::Sender<()>>;
+
+async fn start_proxy(store: SocketAddr) -> (watch::Sender<Option<HeldCommits>>, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (holding, setting) = watch::channel(None);
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client, store, setting.borrow().clone()));
+        }
+    });
+    (holding, address)
+}
+
+async fn forward(mut client: TcpStream, store: SocketAddr, held: Option<HeldCommits>) -> std::io::Result<()> {
+    let mut head = [0; 200];
+    client.peek(&mut head).await?;
+    let is_commit = head.starts_with(b"PUT") && String::from_utf8_lossy(&head).contains(".commit");
+    if let Some(held) = held.filter(|_| is_commit) {
+        let (handle, released) = oneshot::channel();
+        drop(held.send(handle).await);
+        let _ = released.await;
+    }
+
+    // The store must not learn that the client is gone, or it would cancel the request.
+    let mut store = TcpStream::connect(store).await?;
+    let ((mut requests, mut to_client), (mut responses, mut to_store)) = (client.split(), store.split());
+    tokio::try_join!(
+        tokio::io::copy(&mut requests, &mut to_store),
+        tokio::io::copy(&mut responses, &mut to_client)
+    )
+    .map(drop)
+}
+
+struct Scenario {
+    config: String,
+    cluster: Cluster,
+    writers: Vec<Writer>,
+}
+
+/// Writes ascending numbers through all nodes in turn.
+struct Writer {
+    client: Client,
+    acknowledged: watch::Receiver<Vec<(u64, Instant)>>,
+    task: JoinHandle<()>,
+}
+
+impl Writer {
+    async fn start(client: Client, nodes: Arc<[SocketAddr]>) -> Writer {
+        let session = client.open(nodes[0]).await.unwrap();
+        let (log, acknowledged) = watch::channel(Vec::new());
+        let task = tokio::spawn(async move {
+            for (number, node) in (0..).zip(nodes.iter().cycle()) {
+                if session.write(*node, number).await.is_ok() {
+                    log.send_modify(|log| log.push((number, Instant::now())));
+                }
+                sleep(Duration::from_millis(250)).await;
+            }
+        });
+        Writer { client, acknowledged, task }
+    }
+}
+
+impl Scenario {
+    async fn start(table: &str) -> Scenario {
+        let (routes, keys) = caller_routes(&SERVERS).await;
+        let config = routes + table;
+        let cluster = start_named(&config, &["a", "b", "c"]).await;
+        let mut writers = Vec::new();
+        for (server, key) in SERVERS.into_iter().zip(keys) {
+            writers.push(Writer::start(Client::new(server, Some(&key)), cluster.listen_addrs().into()).await);
+        }
+        let scenario = Scenario { config, cluster, writers };
+        scenario.wait_for_writes().await;
+        scenario.wait_for_uploads().await;
+        scenario
+    }
+
+    async fn lag_s(&self) -> f64 {
+        self.cluster.metric_total(LAG, &[]).await.unwrap()
+    }
+
+    async fn wait_for_writes(&self) {
+        for mut log in self.writers.iter().map(|writer| writer.acknowledged.clone()) {
+            let count = log.borrow().len();
+            timeout(TIMEOUT, log.wait_for(|log| log.len() > count + 1)).await.unwrap().unwrap();
+        }
+    }
+
+    /// Waits until each state has a snapshot from after this call.
+    async fn wait_for_uploads(&self) {
+        let now_s = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        wait_for("new snapshots", TIMEOUT, async || {
+            sleep(Duration::from_millis(500)).await;
+            let listing = self.cluster.admin_json(&self.cluster.names()[0], "/v1/backup").await?;
+            let is_new =
+                |index: usize| listing["states"][index]["latest"]["time_s"].as_u64() > Some(now_s + 1);
+            ensure!((0..SERVERS.len()).all(is_new), "{listing}");
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn destroy_and_restore(mut self) {
+        // So every write up to now must survive.
+        sleep(LOSS_MAX).await;
+        let destroyed_at = Instant::now();
+        for name in self.cluster.names() {
+            self.cluster.kill(&name).await.unwrap();
+        }
+        for writer in &self.writers {
+            writer.task.abort();
+        }
+
+        let new = start_named(&self.config, &["x", "y", "z"]).await;
+        command(&new, "backup verify").await.assert_code(0);
+        command(&new, "backup restore --all --yes").await.assert_code(0);
+        for Writer { client, acknowledged, .. } in &self.writers {
+            // A read runs SQLite's integrity check, or parses the whole graph.
+            let restored = read_restored(client, new.listen("y")).await;
+            let first_lost =
+                acknowledged.borrow().iter().copied().find(|(number, _)| !restored.contains(number));
+            let loss = first_lost.map_or(Duration::ZERO, |(_, time)| destroyed_at - time);
+            println!("{}: {} writes restored, the last {loss:.1?} lost", client.path(), restored.len());
+            assert!(loss <= LOSS_MAX);
+        }
+
+        // An earlier time has the beginning of the same writes.
+        let client = &self.writers[1].client;
+        let latest = client.read(new.listen("z")).await.unwrap();
+        let ago_s = destroyed_at.elapsed().as_secs() + LOSS_MAX.as_secs();
+        command(&new, &format!("backup restore {}:bob --at {ago_s}s --yes", client.path()))
+            .await
+            .assert_code(0);
+        let earlier = read_restored(client, new.listen("z")).await;
+        assert!(earlier.len() < latest.len() && latest.starts_with(&earlier), "{earlier:?}");
+    }
+}
