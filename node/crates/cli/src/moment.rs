@@ -1,7 +1,7 @@
 //! Parses and prints points in time as people write them, in the local time zone.
 
 use jiff::civil::{DateTime, Time};
-use jiff::{Span, Timestamp, Zoned};
+use jiff::{Span, Timestamp, ZonedDateTime};
 use std::fmt;
 use std::str::FromStr;
 
@@ -25,7 +25,7 @@ impl FromStr for Moment {
     type Err = MomentError;
 
     fn from_str(text: &str) -> Result<Self, MomentError> {
-        let time = parse(text.trim(), &Zoned::now())?;
+        let time = parse(text.trim(), &ZonedDateTime::now())?;
         Ok(Self(time.as_millisecond().try_into().unwrap_or(0)))
     }
 }
@@ -33,11 +33,11 @@ impl FromStr for Moment {
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = Timestamp::from_millisecond(self.0.cast_signed()).unwrap_or(Timestamp::MAX);
-        time.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").fmt(f)
+        time.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").fmt(f)
     }
 }
 
-fn parse(text: &str, now: &Zoned) -> Result<Timestamp, MomentError> {
+fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, MomentError> {
     // A printed time may be in the future, if the cluster's clocks are ahead of the local clock.
     if let Ok(exact) = text.replace(" UTC", "Z").parse() {
         return Ok(exact);
@@ -84,7 +84,7 @@ mod tests {
 
     fn parse_in_berlin(text: &str) -> Result<String, MomentError> {
         let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2026-12-29T15:00Z".parse::<Timestamp>().unwrap().to_zoned(zone);
+        let now = "2026-12-29T15:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
         parse(text, &now).map(|time| time.strftime("%d %T").to_string())
     }
 
