@@ -6,6 +6,7 @@ use super::folder::restore::restore;
 use super::folder::scan::Snapshot;
 use super::folder::watch::FolderWatch;
 use super::folder::working::{WorkingFolder, remove_previous};
+use super::names::NameLookup;
 use super::states::States;
 use super::volume::{Draft, Volume};
 use crate::disk::manifest::Manifest;
@@ -54,6 +55,7 @@ pub struct Checkout {
     /// Locked only on blocking threads.
     watch: Arc<Mutex<FolderWatch>>,
     initial_len: u64,
+    name_lookup: NameLookup,
     evictions: watch::Receiver<()>,
     _exclusive: OwnedMutexGuard<()>,
 }
@@ -113,6 +115,7 @@ impl Checkout {
             watch: Arc::default(),
             text: manifest.text,
             initial_len: len,
+            name_lookup: NameLookup::default(),
             _exclusive: exclusive,
         })
     }
@@ -319,6 +322,9 @@ impl PendingSave<'_> {
         }
 
         self.draft.head.is_incomplete = is_incomplete;
+        self.draft.recorder.is_replacing = false;
+        self.draft.recorder.window = self.checkout.policy().history;
+        self.checkout.name_lookup.complete(&self.checkout.states, &mut self.draft.head.label).await;
         let manifest = Manifest {
             files: self.snapshot.files.clone(),
             text: text.clone(),

@@ -49,7 +49,7 @@ impl HolderClient {
         [self.network().me()].into_iter().chain(self.network().others()).collect()
     }
 
-    async fn start_request(&self, peer: &StatePeer, request: &StoreRequest) -> Result<FrameLink> {
+    pub(super) async fn start_request(&self, peer: &StatePeer, request: &StoreRequest) -> Result<FrameLink> {
         let link = if peer.name == self.network().me().name {
             let (ours, theirs) = FrameLink::pair();
             ringway_runtime::spawn(self.holder.clone().serve(theirs));

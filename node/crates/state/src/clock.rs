@@ -1,5 +1,6 @@
 //! A node's wall clock, and what it knows of the other nodes' clocks. Timeouts use tokio's monotonic clock instead.
 
+use crate::decide::aging::AgingTime;
 use crate::network::StatePeer;
 use proto::id::NodeName;
 use ringway_runtime::MutexExt;
@@ -11,6 +12,10 @@ use tokio::time::Instant;
 
 /// The difference between two nodes' clocks above which a warning is logged.
 const SKEW_MAX_S: u64 = 600;
+/// Readings have whole seconds and arrive late, so a smaller difference is no evidence of a wrong clock.
+const READING_ERROR_S: u64 = 5;
+/// A node without peers trusts its clock once it has run this long without a jump.
+const STEADY_MIN: Duration = Duration::from_secs(24 * 3_600);
 
 pub(crate) trait Clock: Debug + Send + Sync {
     /// Returns the time since the Unix epoch. It may be wrong, and may jump.
@@ -31,6 +36,8 @@ impl Clock for SystemClock {
 pub(crate) struct PeerClocks {
     own: Arc<dyn Clock>,
     readings: Mutex<HashMap<NodeName, ClockReading>>,
+    /// This node's own clock, as read at the start or after its last jump.
+    steady_since: Mutex<ClockReading>,
 }
 
 #[derive(Debug)]
@@ -48,7 +55,8 @@ impl ClockReading {
 
 impl PeerClocks {
     pub(crate) fn new(own: Arc<dyn Clock>) -> Self {
-        Self { own, readings: Mutex::default() }
+        let steady_since = Mutex::new(ClockReading { time_s: own.now().as_secs(), read_at: Instant::now() });
+        Self { own, readings: Mutex::default(), steady_since }
     }
 
     pub(crate) fn record(&self, node: &NodeName, now_s: u64) {
@@ -64,6 +72,39 @@ impl PeerClocks {
 
     pub(crate) fn has_reading_of(&self, node: &NodeName) -> bool {
         self.readings.locked().contains_key(node)
+    }
+
+    fn times_s(&self, peers: &[StatePeer]) -> Vec<u64> {
+        let readings = self.readings.locked();
+        peers.iter().filter_map(|peer| Some(readings.get(&peer.name)?.now_s())).collect()
+    }
+
+    /// Returns the time on this node's clock, or the median of all clocks if the `peers` outvote it.
+    pub(crate) fn likely_time_ms(&self, peers: &[StatePeer]) -> u64 {
+        let own = self.own.now();
+        let mut times_s = self.times_s(peers);
+        times_s.push(own.as_secs());
+        times_s.sort_unstable();
+        let median_s = times_s[times_s.len() / 2];
+        let is_outvoted = times_s.len() > 2 && median_s.abs_diff(own.as_secs()) > READING_ERROR_S;
+        if is_outvoted { median_s.saturating_mul(1_000) } else { own.as_millis() as u64 }
+    }
+
+    /// Returns the time by which earlier versions age. One fast clock does not advance it.
+    pub(crate) fn aging_time(&self, peers: &[StatePeer]) -> AgingTime {
+        let own_s = self.own.now().as_secs();
+        let times_s = self.times_s(peers);
+        let mut steady_since = self.steady_since.locked();
+        if steady_since.now_s().abs_diff(own_s) > SKEW_MAX_S {
+            *steady_since = ClockReading { time_s: own_s, read_at: Instant::now() };
+        }
+
+        let steady_for = steady_since.read_at.elapsed();
+        let is_trusted = !times_s.is_empty() || steady_for >= STEADY_MIN;
+        AgingTime {
+            now_ms: times_s.into_iter().fold(own_s, u64::min) * 1_000,
+            age_max_ms: if is_trusted { u64::MAX } else { steady_for.as_millis() as u64 },
+        }
     }
 
     /// Returns the latest time on this node's clock and those of `peers`, so that a slow clock shortens no retention.

@@ -5,6 +5,7 @@ use super::disk::chunks::CompleteVersion;
 use super::disk::pack::{Pack, PackPath};
 use super::disk::store::Store;
 use super::error::{Result, StateError};
+use super::history;
 use super::network::StatePeer;
 use crate::decide::survey::{OwnershipClaim, StoredMetadata};
 use proto::id::{NodeName, NodeRef, Nonce};
@@ -104,7 +105,7 @@ impl LocalCopy {
     }
 
     pub(super) fn load(id: StateId, store: &Arc<Store>, path: &Path) -> Self {
-        let pack = Pack::load(&PackPath { disk: store.disk.clone(), path: path.to_owned() })
+        let pack = Pack::load(&PackPath { disk: Arc::new(store.reclaiming_disk()), path: path.to_owned() })
             .inspect_err(|error| tracing::error!(file = %path.display(), %error, "can't read a saved state"))
             .ok();
         let stored = pack.as_ref().map(|pack| pack.stored().clone()).unwrap_or_default();
@@ -334,7 +335,7 @@ impl LocalCopy {
             if before.is_writer_fenced(version) {
                 return Err(StateError::Fenced);
             }
-            if before.head.is_some_and(|own| own.version > version) {
+            if before.head.as_ref().is_some_and(|own| own.version > version) {
                 return Ok(()); // a retry already stored a newer version
             }
             if let Some(content) = content
@@ -350,6 +351,11 @@ impl LocalCopy {
                 Some(_) => pack.commit(stored.clone())?,
                 None => pack.clear(stored.clone())?,
             }
+            let pinned =
+                history::archiver::record_commit(&self.store, self.id, pack, &before, &stored, &holder_nodes);
+            // This node may have missed a deletion, whose data must not stay in the file.
+            let is_recreated =
+                before.timeline_id().is_some_and(|former| Some(former) != stored.timeline_id());
 
             let mut status = self.status.locked();
             *status = CopyStatus {
@@ -363,7 +369,14 @@ impl LocalCopy {
             };
             drop(status);
 
-            if let Some(Err(error)) = content.map(|content| pack.compact(&content.chunks)) {
+            let compact = |content: &CompleteVersion| {
+                if is_recreated {
+                    pack.retain(content.chunks.iter().copied().collect())
+                } else {
+                    pack.compact(&content.chunks, &pinned)
+                }
+            };
+            if let Some(Err(error)) = content.map(compact) {
                 tracing::debug!(state = %self.id, %error, "can't compact a saved state");
             }
             Ok(())
@@ -386,6 +399,7 @@ impl LocalCopy {
             if stored.head == expected.head && stored.claim == expected.claim {
                 let stored = StoredMetadata { head: Some(head), has_data: false, ..stored };
                 pack.clear(stored.clone())?;
+                self.store.histories.erase(self.id);
                 let mut status = self.status.locked();
                 *status = CopyStatus {
                     stored,

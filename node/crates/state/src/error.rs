@@ -34,6 +34,12 @@ pub enum StateError {
     DiskDown,
     /// An export may lack acknowledged changes, for this reason.
     MayBeOld(String),
+    /// No version of the requested time or earlier is kept.
+    NoVersion,
+    /// The target of a move has data of its own.
+    TargetHasData,
+    /// A version does not fit in the history's share of the disk.
+    NoRoomForHistory,
     Io(io::Error),
 }
 
@@ -89,6 +95,9 @@ impl StateError {
             | Self::TooLarge(_)
             | Self::NodeFull
             | Self::MayBeOld(_)
+            | Self::NoVersion
+            | Self::TargetHasData
+            | Self::NoRoomForHistory
             | Self::Io(_) => StateFailure::Other,
         }
     }
@@ -121,6 +130,9 @@ impl fmt::Display for StateError {
             Self::Unconfirmed(reason) => write!(f, "no second node has stored it ({reason})"),
             Self::DiskDown => f.write_str("this node's disk hangs or fails"),
             Self::MayBeOld(reason) => write!(f, "the reachable copy may be old ({reason}); --force exports it anyway"),
+            Self::NoVersion => f.write_str("no version of that time is kept; see `ringway state history`, and the route's state_history"),
+            Self::TargetHasData => f.write_str("the target has data of its own; --replace overwrites it, and keeps it in the history"),
+            Self::NoRoomForHistory => f.write_str("this node's state_dir has no room for the state's history"),
             Self::Io(error) => error.fmt(f),
         }
     }

@@ -5,6 +5,7 @@
 
 use super::copy::{Confirmation, LocalCopy};
 use super::error::{Result, StateError};
+use super::history;
 use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
 use super::relocation::{BATCH_LEN, Relocation};
@@ -36,6 +37,7 @@ pub async fn finish(states: &States) {
     let began = Instant::now();
     while !states.holder().ownerships().is_empty()
         || (has_heir(states) && unconfirmed_copies(states).next().is_some())
+        || !history::sharing::is_handed_over(states.holder())
     {
         sleep((began.elapsed() / 10).clamp(POLL_INTERVAL / 2, RETRY_DELAY)).await;
     }

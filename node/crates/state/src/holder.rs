@@ -7,6 +7,7 @@ use super::decide::standing::{Observation, Standing, Tenure};
 use super::disk::store::Store;
 use super::error::Result;
 use super::folder::working;
+use super::history::{archiver, file::HISTORY_SUFFIX, sharing};
 use super::network::{Network, Seeds, StatePeer};
 use super::transfer::StoreRequest;
 use crate::decide::survey::HolderReport;
@@ -72,14 +73,18 @@ impl Holder {
     ) -> io::Result<Self> {
         let store = Arc::new(store);
         let mut copies = BTreeMap::new();
+        let mut histories = Vec::new();
         for path in store.files()? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if let Some(Ok(id)) = name.strip_suffix(".state").map(str::parse) {
                 copies.insert(id, Arc::new(LocalCopy::load(id, &store, &path)));
+            } else if let Some(Ok(id)) = name.strip_suffix(HISTORY_SUFFIX).map(str::parse) {
+                histories.push(id);
             } else if name.ends_with(".tmp") || name.ends_with(".new") {
                 store.disk.remove(&path).unwrap_or_else(|_| working::remove(&path));
             }
         }
+        archiver::load(&store, histories, &copies);
 
         if !copies.is_empty() {
             tracing::info!(states = copies.len(), dir = %store.dir()?.display(), "found saved state");
@@ -314,6 +319,7 @@ impl Holder {
                 later: status.later_head().map(Box::new),
                 is_unstored: status.has_unstored_pointer(),
                 drained: if status.is_behind() { Vec::new() } else { drained.clone() },
+                is_sharing_history: sharing::is_due(self, id, &status.holder_nodes),
                 holder_nodes: status.holder_nodes,
                 now_s: Some(self.store.now_s()),
                 store_id: Some(self.store.id),

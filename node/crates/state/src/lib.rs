@@ -11,6 +11,7 @@
 //! | [`checkout`] | lends a state to one server |
 //! | [`server`] | runs that server, and holds its results until the state is saved |
 //! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
+//! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; tell whose a state is; give a state another route or caller |
 //! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
@@ -20,6 +21,7 @@
 //! | head | a version's metadata: its number, its holders and the hash of its content |
 //! | pointer | a head without the content; it tells a node that the state exists, and where |
 //! | tombstone | the head of a deleted state |
+//! | timeline | the versions between a state's creation and its deletion |
 //! | stray | an old copy on a node that is no longer a holder |
 //! | claim, term | a node's bid to own a state, and its number; a higher term fences the former owner |
 //! | survey | the reports of all live nodes about one state |
@@ -39,10 +41,14 @@ mod disk;
 mod error;
 mod folder;
 pub mod handover;
+pub mod history;
 mod holder;
 pub mod maintenance;
+pub mod moving;
+pub mod names;
 mod network;
 pub mod operations;
+pub mod orphans;
 mod relocation;
 mod repair;
 mod replication;

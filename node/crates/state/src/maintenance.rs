@@ -11,7 +11,7 @@ use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
 use super::repair::{DueCopy, maintain_due};
 use super::states::States;
-use super::{comparison, roster, scrub};
+use super::{comparison, history, roster, scrub};
 use proto::id::NodeName;
 use proto::wire::{StateHead, StateId, StateVersion};
 use ringway_decisions::records::BACKUPS;
@@ -109,6 +109,7 @@ impl Maintenance {
                 comparison::run(&states.client),
                 roster::run(&states),
                 scrub::run(&states),
+                history::run(&states),
                 watch_disk(&states)
             );
         })

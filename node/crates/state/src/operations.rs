@@ -9,6 +9,7 @@ use super::error::{Result, StateError, run_blocking};
 use super::folder::archive::{self, ExportMetadata};
 use super::folder::scan::Snapshot;
 use super::folder::working::WorkingFolder;
+use super::history::archiver;
 use super::network::StatePeer;
 use super::states::{OpenMode, States};
 use super::volume::Draft;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// Attempts per export, since a busy state may be compacted while it is exported.
-const EXPORT_ATTEMPTS: usize = 10;
+pub(super) const EXPORT_ATTEMPTS: usize = 10;
 
 /// Returns all states in the cluster, and the live nodes that did not respond.
 pub async fn list(states: &States) -> (BTreeMap<StateId, StateSurvey>, Vec<NodeName>) {
@@ -70,7 +71,7 @@ pub fn incomplete_list_reason(states: &States) -> Option<StateError> {
 }
 
 /// Returns the version to export. Unless `is_forced`, fails if a newer one may exist.
-fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Result<StateHead> {
+pub(super) fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Result<StateHead> {
     let doubt = match states.decide(survey, None) {
         _ if survey.is_existence_unknown() => StateError::MissingSeeds.to_string(),
         StartingPoint::From { head, may_have_lost: false } => {
@@ -93,6 +94,7 @@ fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Res
 pub struct Export {
     pack: Pack,
     files: Arc<[Arc<FileEntry>]>,
+    len: u64,
     /// `None` omits the metadata file, which nodes of 0.2.0 don't know.
     pub metadata: Option<ExportMetadata>,
 }
@@ -142,7 +144,7 @@ impl Export {
     }
 
     /// Verifies all chunks first, because an error during the download could no longer name its cause.
-    fn from_pack(mut pack: Pack, head: StateHead) -> Result<Self> {
+    pub(super) fn from_pack(mut pack: Pack, head: StateHead) -> Result<Self> {
         let root = head.root.ok_or(StateError::NotFound)?;
         let VersionLookup::Complete(CompleteVersion { manifest, .. }) =
             chunks::load_version(&mut pack, root)?
@@ -153,8 +155,40 @@ impl Export {
             pack.read(&hash)?;
         }
 
-        let metadata = Some(ExportMetadata { label: Some(head.label), text: manifest.text.clone() });
-        Ok(Self { pack, files: manifest.files.clone(), metadata })
+        let metadata = Some(ExportMetadata {
+            saved_ms: head.saved_ms(),
+            label: Some(head.label),
+            text: manifest.text.clone(),
+        });
+        Ok(Self { pack, files: manifest.files.clone(), len: head.len, metadata })
+    }
+
+    /// Returns the Unix time at which the version was saved.
+    pub fn saved_ms(&self) -> u64 {
+        self.metadata.as_ref().map_or(0, |metadata| metadata.saved_ms)
+    }
+
+    pub(super) fn saved_at(self, saved_ms: u64) -> Self {
+        Self { metadata: self.metadata.map(|metadata| ExportMetadata { saved_ms, ..metadata }), ..self }
+    }
+
+    /// Replaces the files and the text of a state. A version that was saved once is exempt from the size limit.
+    async fn save_as(self, draft: &mut Draft, record: Option<Arc<[u8]>>) -> Result<()> {
+        let Self { pack: mut source, files, len, metadata } = self;
+        let add_chunks = move |copy: &LocalCopy| {
+            for hash in files.iter().flat_map(|entry| entry.chunks()) {
+                // The pack may still have the chunk, but nothing verifies unused chunks.
+                if copy.with_pack(|pack| pack.read(&hash)).is_err() {
+                    let data = source.read(&hash)?;
+                    copy.with_pack(|pack| pack.add(&data))?;
+                }
+            }
+            Ok(files)
+        };
+        let files = draft.copy.run(add_chunks).await?;
+        draft.head.len = len;
+        draft.touch();
+        draft.save(Manifest { files, text: metadata.and_then(|metadata| metadata.text), record }).await
     }
 
     /// Writes the archive. Blocks on the disk and on `writer`.
@@ -209,8 +243,12 @@ pub async fn import(
     id: StateId,
     label: Option<StateLabel>,
     archive: impl Read + Send + 'static,
-) -> Result<()> {
-    let known_label = states.client.survey(id).await?.newest().map(|head| head.label.clone()).or(label);
+) -> Result<Replaced> {
+    let stored_label = states.client.survey(id).await?.newest().map(|head| head.label.clone());
+    let known_label = match (stored_label, label) {
+        (Some(stored), Some(named)) => Some(StateLabel { caller_name: named.caller_name, ..stored }),
+        (stored, named) => stored.or(named),
+    };
     let route_limit = |label: &StateLabel| states.policy(&label.route).unwrap_or_default().len_max;
     // The archive's metadata comes last, so the route of a new state is not known yet.
     let len_max = known_label.as_ref().map_or_else(|| states.largest_route_limit(), route_limit);
@@ -231,20 +269,77 @@ pub async fn import(
     replace(states, id, &label, unpacked).await
 }
 
-/// Replaces a state's content, or creates the state. The client is notified at its next tool call.
+/// The result of an import.
+#[derive(Debug)]
+pub struct Replaced {
+    /// When the replaced version was saved, if the history keeps it.
+    pub kept_ms: Option<u64>,
+    /// The archive's label, if it names another route or caller.
+    pub foreign_label: Option<StateLabel>,
+}
+
+pub(super) enum NewContent {
+    Archive(Box<UnpackedArchive>),
+    Version(Box<Export>),
+}
+
+/// Replaces a state's content, or creates the state. The history keeps the replaced version, and the client is
+/// notified at its next tool call.
 pub async fn replace(
     states: &States,
     id: StateId,
     label: &StateLabel,
     unpacked: UnpackedArchive,
-) -> Result<()> {
+) -> Result<Replaced> {
+    let mut archived = unpacked.metadata.label.clone();
+    let foreign_label =
+        archived.take_if(|other| (&other.route, other.caller) != (&label.route, label.caller));
+    let name = label.caller_name.clone().or(archived.and_then(|own| own.caller_name));
+    let set_name = |head: &mut StateHead| {
+        if let Some(name) = name {
+            head.label.set_caller_name(&name);
+        }
+    };
+
     let volume = states.open(id, OpenMode::Overwrite(label)).await?;
     let _exclusive = volume.evict().await;
-    let mut draft = volume.draft().await;
+    let content = NewContent::Archive(Box::new(unpacked));
+    let kept_ms = replace_content(states, &mut *volume.draft().await, content, set_name).await?;
+    Ok(Replaced { kept_ms, foreign_label })
+}
+
+/// Saves `content`, with a head that `adjust` has changed. Returns [`Replaced::kept_ms`].
+pub(super) async fn replace_content(
+    states: &States,
+    draft: &mut Draft,
+    content: NewContent,
+    adjust: impl FnOnce(&mut StateHead),
+) -> Result<Option<u64>> {
+    let policy = states.policy(&draft.head.label.route).unwrap_or_default();
     let record = draft.manifest().await.ok().and_then(|manifest| manifest.record);
+    let before = draft.head.clone();
     draft.head.is_incomplete = false;
     draft.head.is_replaced = true;
-    unpacked.save_as(&mut draft, states.policy(&label.route).unwrap_or_default().len_max, record).await
+    draft.head.moved_from = None;
+    adjust(&mut draft.head);
+
+    draft.recorder.window = policy.history;
+    draft.recorder.is_replacing = true;
+    let saved = match content {
+        NewContent::Archive(archive) => archive.save_as(draft, policy.len_max, record).await,
+        NewContent::Version(version) => version.save_as(draft, record).await,
+    };
+    if saved.is_err() && draft.head.root == before.root {
+        // A waiting server may continue with this draft.
+        let StateHead { len, is_incomplete, is_replaced, moved_from, .. } = before;
+        draft.head = StateHead { len, is_incomplete, is_replaced, moved_from, ..draft.head.clone() };
+        draft.unload();
+    }
+    saved?;
+
+    let timeline = draft.head.timeline.as_ref().filter(|_| draft.head.timeline != before.timeline);
+    let Some(replaced) = timeline.and_then(|timeline| timeline.previous) else { return Ok(None) };
+    Ok(archiver::is_kept(states.holder(), draft.copy.id, &replaced).await.then_some(replaced.saved_ms))
 }
 
 pub async fn delete(states: &States, id: StateId) -> Result<()> {

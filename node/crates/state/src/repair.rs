@@ -5,6 +5,7 @@ use super::decide::expiry::is_expired;
 use super::decide::rules::Rule;
 use super::decide::survey::{StateSurvey, StoredMetadata};
 use super::error::{Result, StateError};
+use super::history;
 use super::relocation::{BATCH_LEN, Relocation};
 use super::states::{OpenMode, States};
 use super::transfer::{self, StoreRequest};
@@ -95,6 +96,7 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
     let needs_owner =
         newest.root.is_some() && own.head.as_ref().is_some_and(|own| newest.lacks_changes_of(own.version));
     if is_surplus(states, &own, &newest, &survey) && (!needs_owner || survey.owner().is_some()) {
+        history::sharing::share_with_holders(states, copy.id, &survey).await?;
         states.holder().prepare_for_version(&copy, &newest).await?;
         return copy.run(move |copy| copy.replace_with_pointer(newest, &own)).await;
     }

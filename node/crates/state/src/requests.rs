@@ -6,7 +6,7 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::FrameLink;
 use super::transfer::{self, Reply, StoreRequest};
-use super::{batch, comparison};
+use super::{batch, comparison, history};
 use proto::id::NodeRef;
 use proto::wire::{StateContent, StateHead, StateId};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
@@ -80,6 +80,9 @@ impl Holder {
                 copy.record_pointer(head);
                 // If this fails, maintenance tries again. A restart begins a new tenure, which learns the head again.
                 let _ = tokio::time::timeout(POINTER_WAIT, copy.run(LocalCopy::store_pointer)).await;
+            }
+            StoreRequest::History { id, timeline, request } => {
+                boxed(history::sharing::serve(self, link, id, timeline, request)).await?
             }
             StoreRequest::Lost(id) => self.record_loss(id),
             StoreRequest::HandedOver(node) => self.standing().record_handover(node),

@@ -4,6 +4,7 @@ use super::client::HolderClient;
 use super::disk::store::Store;
 use super::error::{Result, StateError};
 use super::holder::{Holder, Ownership};
+use super::names::NameSource;
 use super::network::{Network, Seeds};
 use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
@@ -18,7 +19,7 @@ use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -67,19 +68,25 @@ pub(super) struct Reservation {
 pub struct StateLimits {
     /// Limit on the total size of all working folders.
     pub len_max: u64,
+    /// Limit on the total size of all earlier versions, besides their share of the disk.
+    pub history_len_max: u64,
     /// Whether a change is acknowledged with one copy after all other nodes have died.
     pub allows_one_copy: bool,
 }
 
 impl From<&StateFolders> for StateLimits {
     fn from(config: &StateFolders) -> Self {
-        Self { len_max: config.len_max, allows_one_copy: config.copies_min == 1 }
+        Self {
+            len_max: config.len_max,
+            history_len_max: config.len_max,
+            allows_one_copy: config.copies_min == 1,
+        }
     }
 }
 
 impl Default for StateLimits {
     fn default() -> Self {
-        Self { len_max: u64::MAX, allows_one_copy: false }
+        Self { len_max: u64::MAX, history_len_max: u64::MAX, allows_one_copy: false }
     }
 }
 
@@ -92,6 +99,7 @@ pub struct States {
     pub(super) stopping: CancellationToken,
     /// The number of folders with unsaved changes that a drain left on disk.
     pub(super) kept_folders: AtomicUsize,
+    pub(super) names: OnceLock<Box<dyn NameSource>>,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, VolumeSlot>>,
 }
@@ -103,12 +111,14 @@ impl States {
         network: Arc<dyn Network>,
         metrics: &Arc<Metrics>,
     ) -> io::Result<Arc<Self>> {
+        store.histories.set_len_max(if store.is_volatile { 0 } else { limits.history_len_max });
         let holder = Arc::new(Holder::load(store, limits.allows_one_copy, network, metrics)?);
         Ok(Arc::new(Self {
             client: HolderClient { holder },
             len_max: limits.len_max,
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
+            names: OnceLock::new(),
             policies: Mutex::default(),
             slots: Mutex::default(),
         }))
@@ -126,8 +136,13 @@ impl States {
         self.client.network()
     }
 
+    pub fn set_name_source(&self, source: Box<dyn NameSource>) {
+        self.names.get_or_init(|| source);
+    }
+
     pub fn set_policy(&self, route: &str, policy: StatePolicy) {
         self.policies.locked().insert(route.to_owned(), policy);
+        self.store().histories.configure(route, policy.history, self.largest_route_limit());
     }
 
     pub(super) fn policy(&self, route: &str) -> Option<StatePolicy> {
@@ -366,6 +381,7 @@ impl States {
         };
         if may_have_lost || found.is_none() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
+            head.is_replaced |= deletion.is_some_and(|deletion| deletion.is_replaced);
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;
         }

@@ -2,12 +2,14 @@
 
 use super::copy::LocalCopy;
 use super::disk::chunks::{self, CompleteVersion, VersionLookup};
+use super::disk::pack::Pack;
 use super::error::{Result, StateError};
+use super::history::sharing::HistoryRequest;
 use super::network::FrameLink;
 use crate::decide::survey::{HolderReport, OwnershipClaim};
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Nonce};
-use proto::wire::{ChunkHash, StateHead, StateId, StateVersion};
+use proto::wire::{ChunkHash, StateHead, StateId, StateVersion, TimelineId};
 use serde::{Deserialize, Serialize, Serializer};
 use std::io;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 pub(super) const CHUNKS_PER_BATCH: usize = 64;
 const SMALL_LEN_MAX: u64 = 64 * 1024;
 /// Limit on fetch rounds. Root, manifest and files take one each, and a concurrent compaction can force more.
-const ROUNDS_MAX: usize = 8;
+pub(super) const ROUNDS_MAX: usize = 8;
 
 /// The first frame on a link.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,6 +68,8 @@ pub(super) enum StoreRequest {
     Lost(StateId),
     /// Remaining nodes have confirmed all states of this draining node. Since 0.4.0.
     HandedOver(NodeRef),
+    /// Concerns the earlier versions of a state. Since 0.4.0.
+    History { id: StateId, timeline: TimelineId, request: HistoryRequest },
     /// Incarnations that ended before the sender started.
     Ended(Vec<NodeRef>),
 }
@@ -169,15 +173,33 @@ impl Reply {
     }
 }
 
+/// A file that chunks are sent from or received into.
+pub(super) trait ChunkFile: Send + Sync {
+    /// Runs blocking `work` on the file's pack.
+    fn run_on_pack<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Pack) -> Result<T> + Send + 'static,
+    ) -> impl Future<Output = Result<T>> + Send;
+}
+
+impl ChunkFile for LocalCopy {
+    async fn run_on_pack<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Pack) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.run(|copy| copy.with_pack(work)).await
+    }
+}
+
 /// Sends the chunks that the peer requests, until it is done.
-pub(super) async fn serve_chunks(link: &mut FrameLink, copy: &Arc<LocalCopy>) -> Result<()> {
+pub(super) async fn serve_chunks(link: &mut FrameLink, copy: &Arc<impl ChunkFile>) -> Result<()> {
     loop {
         let reply = link.receive_json().await?;
         let Reply::Need = reply else { return reply.into_reports().map(drop) };
         let wanted = link.receive().await?;
         for batch in chunks::parse_hashes(&wanted).chunks(CHUNKS_PER_BATCH) {
             let batch = batch.to_vec();
-            if !send_all(link, copy.run(move |copy| read_chunks(copy, &batch)).await?).await {
+            if !send_all(link, copy.run_on_pack(move |pack| Ok(read_or_empty(pack, &batch))).await?).await {
                 break; // the next reply carries the reason
             }
         }
@@ -185,7 +207,11 @@ pub(super) async fn serve_chunks(link: &mut FrameLink, copy: &Arc<LocalCopy>) ->
 }
 
 pub(super) fn read_chunks(copy: &LocalCopy, hashes: &[ChunkHash]) -> Result<Vec<Bytes>> {
-    copy.with_pack(|pack| Ok(hashes.iter().map(|hash| pack.read(hash).unwrap_or_default().into()).collect()))
+    copy.with_pack(|pack| Ok(read_or_empty(pack, hashes)))
+}
+
+fn read_or_empty(pack: &mut Pack, hashes: &[ChunkHash]) -> Vec<Bytes> {
+    hashes.iter().map(|hash| pack.read(hash).unwrap_or_default().into()).collect()
 }
 
 /// Returns whether a state is so small that round trips and syncs cost more than its bytes.
@@ -213,7 +239,11 @@ pub(super) async fn send_all(link: &FrameLink, chunks: Vec<Bytes>) -> bool {
 }
 
 /// Stores the next `count` frames as chunks, then fails if the sender lacked any.
-pub(super) async fn receive(link: &mut FrameLink, copy: &Arc<LocalCopy>, mut count: usize) -> Result<()> {
+pub(super) async fn receive(
+    link: &mut FrameLink,
+    copy: &Arc<impl ChunkFile>,
+    mut count: usize,
+) -> Result<()> {
     let mut is_complete = true;
     while count > 0 {
         let mut batch = Vec::new();
@@ -223,19 +253,19 @@ pub(super) async fn receive(link: &mut FrameLink, copy: &Arc<LocalCopy>, mut cou
         count -= batch.len();
         is_complete &= !batch.iter().any(Bytes::is_empty);
         batch.retain(|chunk| !chunk.is_empty());
-        copy.run(move |copy| copy.with_pack(|pack| pack.add_all(&batch))).await?;
+        copy.run_on_pack(move |pack| pack.add_all(&batch)).await?;
     }
     if is_complete { Ok(()) } else { Err(StateError::Damaged) }
 }
 
-pub(super) async fn look_up(copy: &Arc<LocalCopy>, root: ChunkHash) -> Result<VersionLookup> {
-    copy.run(move |copy| copy.with_pack(|pack| chunks::load_version(pack, root))).await
+pub(super) async fn look_up(copy: &Arc<impl ChunkFile>, root: ChunkHash) -> Result<VersionLookup> {
+    copy.run_on_pack(move |pack| chunks::load_version(pack, root)).await
 }
 
 /// Requests chunks until the copy has the whole version.
 pub(super) async fn pull(
     link: &mut FrameLink,
-    copy: &Arc<LocalCopy>,
+    copy: &Arc<impl ChunkFile>,
     root: ChunkHash,
 ) -> Result<CompleteVersion> {
     for _ in 0..ROUNDS_MAX {

@@ -7,6 +7,7 @@ use super::decide::rules::Rule;
 use super::disk::chunks::{self, CompleteVersion};
 use super::disk::presence;
 use super::error::{Result, StateError};
+use super::history::recorder::Recorder;
 use super::holder::Ownership;
 use super::replication::{Replication, VersionContent};
 use super::transfer::{self, StoreRequest};
@@ -90,6 +91,7 @@ pub struct Draft {
     pub(super) client: HolderClient,
     pub(super) copy: Arc<LocalCopy>,
     replication: Replication,
+    pub(super) recorder: Recorder,
     /// The content of `head`, once it is loaded.
     content: Option<Arc<CompleteVersion>>,
     /// `head` as of the last save.
@@ -103,7 +105,15 @@ impl Draft {
         head: StateHead,
         replication: Replication,
     ) -> Self {
-        Self { head, client: client.clone(), copy, replication, content: None, saved: None }
+        Self {
+            recorder: Recorder::new(&head),
+            head,
+            client: client.clone(),
+            copy,
+            replication,
+            content: None,
+            saved: None,
+        }
     }
 
     /// Returns whether the state belongs to a session or caller. A spare server's state does not, and is not saved.
@@ -165,11 +175,18 @@ impl Draft {
             };
             let content = self.copy.run(write).await?;
 
+            let former_timeline = self.head.timeline.clone();
+            let former_root = self.head.root;
             if has_changed {
+                self.head.timeline = self.recorder.next_timeline(&self.client.holder, &self.head);
                 self.head.changes += 1;
                 self.head.saved_s = self.now_s();
             }
-            self.commit(content).await?;
+            let committed = self.commit(content).await;
+            if committed.is_err() && self.head.root == former_root {
+                self.head.timeline = former_timeline;
+            }
+            committed?;
             if has_changed {
                 self.client.holder.count_outcome("saved");
             }
@@ -177,7 +194,18 @@ impl Draft {
         })
     }
 
+    /// Saves the head with unchanged content.
+    pub(super) async fn save_head(&mut self) -> Result<()> {
+        let manifest = self.manifest().await?;
+        self.save(manifest).await
+    }
+
     pub async fn delete(&mut self) -> Result<()> {
+        self.delete_with_notice(false).await
+    }
+
+    /// If `is_replaced`, a client that starts the state anew is notified.
+    pub(super) async fn delete_with_notice(&mut self, is_replaced: bool) -> Result<()> {
         if self.is_deleted() && self.is_saved() {
             return Ok(());
         }
@@ -185,13 +213,14 @@ impl Draft {
             len: 0,
             saved_s: self.now_s(),
             is_incomplete: false,
-            is_replaced: false,
+            is_replaced,
             moved_from: None,
             timeline: None,
             is_announced: false,
             ..self.head.clone()
         };
         self.head.label.caller_name = None;
+        self.recorder = Recorder::default();
         self.commit(VersionContent::default()).await
     }
 
@@ -246,6 +275,7 @@ impl Draft {
             self.content = None;
         }
         saved?;
+        self.recorder.confirm(&self.head);
 
         let should_announce = should_announce || self.head.holders != former_holders;
         if needs_pointers(&self.head) && (should_announce || !self.head.is_announced) {

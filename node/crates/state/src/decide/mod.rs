@@ -1,5 +1,6 @@
 //! The store's decisions, as pure functions of what a node has stored and heard.
 
+pub(crate) mod aging;
 pub(crate) mod expiry;
 pub(crate) mod placement;
 pub(crate) mod rules;

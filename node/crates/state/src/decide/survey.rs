@@ -10,7 +10,7 @@
 
 use super::rules::Rule;
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{StateHead, StateVersion};
+use proto::wire::{StateHead, StateVersion, TimelineId};
 use ringway_decisions::records::BACKUPS;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,11 @@ impl StoredMetadata {
     pub fn is_writer_fenced(&self, version: StateVersion) -> bool {
         version.term < self.term()
             || self.head.as_ref().is_some_and(|own| version.history < own.version.history)
+    }
+
+    /// Returns the timeline whose earlier versions the node may keep.
+    pub(crate) fn timeline_id(&self) -> Option<TimelineId> {
+        self.head.as_ref().filter(|_| self.has_data)?.timeline_id()
     }
 
     pub(crate) fn version_with_data(&self) -> Option<StateVersion> {
@@ -111,6 +116,9 @@ pub struct HolderReport {
     /// The node's disk hangs or fails, so that a restart would lose the claim in `stored`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_down: bool,
+    /// The node has yet to send its earlier versions to a new holder.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_sharing_history: bool,
     /// The other nodes that this node considers alive. Empty in lists of states.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<(NodeName, NodeRef)>,
@@ -265,7 +273,8 @@ impl StateSurvey {
         // A draining owner is one of the holders for as long as its server has work.
         let is_owner_leaving = self.owner().is_some_and(|owner| !active.contains(&owner.node));
         let wanted = if is_owner_leaving { BACKUPS } else { BACKUPS + 1 };
-        can_copy && self.reports.iter().filter(is_copy).count() < active.len().min(wanted)
+        let lacks_history = self.reports.iter().any(|report| report.is_sharing_history);
+        can_copy && (lacks_history || self.reports.iter().filter(is_copy).count() < active.len().min(wanted))
     }
 
     /// Chooses the version to continue from. `expected` is a node known to have stored the state, and `is_forgotten`

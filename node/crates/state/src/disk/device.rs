@@ -30,6 +30,25 @@ pub(crate) trait Disk: Debug + Send + Sync {
 
     /// Gives a file a second name that ends in `.kept`. Returns the name, unless the file already had it.
     fn link_as_kept(&self, path: &Path) -> io::Result<Option<PathBuf>>;
+
+    /// Returns the space of the file system with `dir`, if it reports any.
+    fn space(&self, dir: &Path) -> Option<DiskSpace>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DiskSpace {
+    pub(crate) total: u64,
+    pub(crate) free: u64,
+}
+
+impl DiskSpace {
+    pub(crate) fn of(dir: &Path) -> Option<Self> {
+        let disk = nix::sys::statvfs::statvfs(dir).ok()?;
+        let [total, free] = [disk.blocks(), disk.blocks_available()].map(|blocks| {
+            (u128::from(blocks) * u128::from(disk.fragment_size())).try_into().unwrap_or(u64::MAX)
+        });
+        (total > 0).then_some(Self { total, free })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +153,10 @@ impl Disk for FileSystem {
         }
         fs::hard_link(path, &kept).or_else(|_| fs::copy(path, &kept).map(drop))?;
         Ok(Some(kept))
+    }
+
+    fn space(&self, dir: &Path) -> Option<DiskSpace> {
+        DiskSpace::of(dir)
     }
 }
 

@@ -8,11 +8,13 @@
 //! A commit syncs the chunks, overwrites and syncs the first header, then overwrites the second. After a crash one
 //! header is intact, and everything that it refers to is on disk.
 
+use super::chunks::{self, VersionLookup};
 use super::device::{Access, Disk, DiskFile};
 use super::pages::Page;
 use super::presence::{ChunkList, PresenceCache};
 use crate::decide::survey::StoredMetadata;
 use crate::error::{Result, StateError};
+use crate::history::file::Summary;
 use foldhash::{HashMap, HashSet};
 use proto::wire::ChunkHash;
 use serde::{Deserialize, Serialize};
@@ -22,8 +24,8 @@ use std::sync::Arc;
 
 const MAGIC: &[u8] = b"ringway state 1\n";
 const HEADER_LEN: usize = 4_096;
-const CHUNKS_START: u64 = 2 * HEADER_LEN as u64;
-const PREFIX_LEN: usize = 4 + size_of::<ChunkHash>();
+pub(crate) const CHUNKS_START: u64 = 2 * HEADER_LEN as u64;
+pub(crate) const PREFIX_LEN: usize = 4 + size_of::<ChunkHash>();
 /// The file is rewritten when its unused chunks exceed both this and the used ones.
 const GARBAGE_MIN: u64 = 1024 * 1024;
 /// A new pack gets its file once it exceeds this size, even before its first commit.
@@ -38,12 +40,28 @@ struct Header {
     stored: StoredMetadata,
     /// The offset at which the committed chunks end.
     end: u64,
+    /// Present only in a history file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<Arc<Summary>>,
 }
 
 impl Header {
+    fn new(stored: StoredMetadata) -> Self {
+        Self { stored, end: CHUNKS_START, history: None }
+    }
+
     fn encode(&self) -> io::Result<Vec<u8>> {
         const JSON_LEN: usize = HEADER_LEN - MAGIC.len() - size_of::<ChunkHash>();
         let mut json = serde_json::to_vec(self)?;
+        if json.len() > JSON_LEN {
+            // A route with a very long path leaves no room for the optional fields.
+            let mut short = self.clone();
+            if let Some(head) = &mut short.stored.head {
+                head.label.caller_name = None;
+                head.timeline = None;
+            }
+            json = serde_json::to_vec(&short)?;
+        }
         if json.len() > JSON_LEN {
             return Err(io::Error::other("the route's path is too long for a state file"));
         }
@@ -141,6 +159,10 @@ impl OpenPack {
         Ok(())
     }
 
+    fn len_of<'a>(&self, chunks: impl Iterator<Item = &'a ChunkHash>) -> u64 {
+        chunks.filter_map(|hash| self.index.get(hash)).map(ChunkLocation::len_with_prefix).sum()
+    }
+
     fn append(&mut self, hash: ChunkHash, data: &[u8]) -> io::Result<()> {
         let len = u32::try_from(data.len()).map_err(io::Error::other)?;
         self.is_synced = false;
@@ -170,8 +192,7 @@ impl OpenPack {
 impl Pack {
     /// Creates an empty file, or replaces the one at `path`.
     pub(crate) fn create(path: Option<PackPath>, stored: StoredMetadata) -> Result<Self> {
-        let mut pack =
-            Self { path, header: Header { stored, end: CHUNKS_START }, open: None, is_staged: false };
+        let mut pack = Self { path, header: Header::new(stored), open: None, is_staged: false };
         pack.rewrite(&[])?;
         Ok(pack)
     }
@@ -179,11 +200,11 @@ impl Pack {
     /// Begins a pack that has no file yet. A small state is then written with one sync instead of three.
     pub(crate) fn new_staged(path: Option<PackPath>, stored: StoredMetadata) -> Self {
         let open = Some(OpenPack::new(Box::new(Vec::new())));
-        Self { path, header: Header { stored, end: CHUNKS_START }, open, is_staged: true }
+        Self { path, header: Header::new(stored), open, is_staged: true }
     }
 
     pub(crate) fn new_temporary(file: Box<dyn DiskFile>) -> Self {
-        let header = Header { stored: StoredMetadata::default(), end: CHUNKS_START };
+        let header = Header::new(StoredMetadata::default());
         Self { path: None, header, open: Some(OpenPack::new(file)), is_staged: false }
     }
 
@@ -205,6 +226,25 @@ impl Pack {
 
     pub(crate) fn stored(&self) -> &StoredMetadata {
         &self.header.stored
+    }
+
+    /// Returns the size of the file.
+    pub(crate) fn len(&self) -> u64 {
+        self.open.as_ref().map_or(self.header.end, |open| open.end)
+    }
+
+    pub(crate) fn history(&self) -> Option<Arc<Summary>> {
+        self.header.history.clone()
+    }
+
+    /// Commits a history file. With `only`, all other chunks are dropped.
+    pub(crate) fn commit_history(&mut self, summary: Summary, only: Option<&[ChunkHash]>) -> Result<()> {
+        let former = self.header.history.replace(Arc::new(summary));
+        let committed = match only {
+            Some(chunks) => self.rewrite(chunks),
+            None => self.commit(StoredMetadata::default()),
+        };
+        committed.inspect_err(|_| self.header.history = former)
     }
 
     pub(crate) fn contains(&mut self, hash: &ChunkHash) -> Result<bool> {
@@ -270,7 +310,7 @@ impl Pack {
             return self.commit_to_new_file(stored);
         }
 
-        let header = Header { stored, end: self.open()?.end };
+        let header = Header { stored, end: self.open()?.end, history: self.header.history.clone() };
         let bytes = header.encode()?;
         if !std::mem::take(&mut self.open()?.is_synced) {
             // After a failed sync the kernel may have dropped the pages, so the chunks have to be written again.
@@ -311,28 +351,43 @@ impl Pack {
         committed
     }
 
-    /// Drops all chunks except `used`, if that frees enough space.
-    pub(crate) fn compact(&mut self, used: &ChunkList) -> Result<()> {
+    /// Drops all chunks except `used` and those of the versions `pinned`, if that frees enough space.
+    pub(crate) fn compact(&mut self, used: &ChunkList, pinned: &[ChunkHash]) -> Result<()> {
         if !self.missing_chunks(used)?.is_empty() {
             return Err(StateError::Damaged);
         }
 
-        let open = self.open()?;
-        let is_dense = |used_len: u64| open.end.saturating_sub(used_len) <= used_len.max(GARBAGE_MIN);
-        if is_dense(open.presence.len_min) {
+        let end = self.open()?.end;
+        let is_dense = |used_len: u64| end.saturating_sub(used_len) <= used_len.max(GARBAGE_MIN);
+        if is_dense(self.open()?.presence.len_min) {
             return Ok(());
         }
 
-        let used: HashSet<_> = used.iter().copied().collect();
-        let locations = used.iter().filter_map(|hash| open.index.get(hash));
-        let used_len: u64 = locations.map(ChunkLocation::len_with_prefix).sum();
-        if is_dense(used_len) {
-            open.presence.len_min = used_len;
-            return Ok(());
+        let mut used: HashSet<_> = used.iter().copied().collect();
+        let mut pinned = pinned.iter();
+        let mut used_len = self.open()?.len_of(used.iter());
+        while !is_dense(used_len) {
+            let Some(root) = pinned.next() else { return self.retain(used) };
+            if let Ok(VersionLookup::Complete(version)) = chunks::load_version(self, *root) {
+                used_len += self.open()?.len_of(version.chunks.iter().filter(|hash| used.insert(**hash)));
+            }
         }
+        self.open()?.presence.len_min = used_len;
+        Ok(())
+    }
 
-        let mut used: Vec<_> = used.iter().copied().collect();
-        used.sort_by_cached_key(|hash| open.index.get(hash).copied());
+    /// Makes the next compaction measure the used chunks again, after versions have ceased to be pinned.
+    pub(crate) fn unpin(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.presence.len_min = 0;
+        }
+    }
+
+    /// Drops all chunks except `used`.
+    pub(crate) fn retain(&mut self, used: HashSet<ChunkHash>) -> Result<()> {
+        let index = &self.open()?.index;
+        let mut used = Vec::from_iter(used);
+        used.sort_by_cached_key(|hash| index.get(hash).copied());
         self.rewrite(&used)
     }
 
@@ -362,7 +417,10 @@ impl Pack {
     fn index(&mut self, mut open: OpenPack) -> Result<()> {
         open.index_up_to(self.header.end)?;
         if let Some(path) = self.path.as_ref().filter(|_| open.end != self.header.end) {
-            path.set_aside("it is damaged")?;
+            // A history must not outlast the deletion of its state.
+            if self.header.history.is_none() {
+                path.set_aside("it is damaged")?;
+            }
             let mut intact: Vec<_> = open.index.keys().copied().collect();
             intact.sort_unstable();
             intact.retain(|hash| open.read(hash).is_ok());

@@ -7,6 +7,8 @@ use super::pack::PackPath;
 use crate::clock::{Clock, SystemClock};
 use crate::decide::standing::Roster;
 use crate::error::Result;
+use crate::history::files::HistoryFiles;
+use crate::history::reclaim::Reclaiming;
 use nix::fcntl::{Flock, FlockArg};
 use proto::id::{ClusterSecret, NodeName, Tag};
 use proto::wire::StateId;
@@ -59,6 +61,7 @@ pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) open_packs: OpenPacks,
+    pub(crate) histories: Arc<HistoryFiles>,
     health: DiskHealth,
     /// Whether `state_dir` is not writable, so that text states live in memory and folder states are rejected.
     pub is_volatile: bool,
@@ -155,6 +158,7 @@ impl Store {
             disk: Arc::new(FileSystem::default()),
             clock,
             open_packs: OpenPacks::default(),
+            histories: Arc::default(),
             health: DiskHealth::default(),
             is_volatile: true,
             former_names: Vec::new(),
@@ -196,6 +200,12 @@ impl Store {
     /// Checks that this version can read the stores in `root`.
     pub fn check(root: &Path) -> io::Result<()> {
         list_stores(root).map(drop)
+    }
+
+    /// Returns the directories of a cluster's stores in `root`, if they are readable.
+    pub(crate) fn dirs_of(root: &Path, cluster: &str) -> Vec<PathBuf> {
+        let stores = list_stores(root).into_iter().flatten();
+        stores.filter(|(_, identity)| identity.cluster == cluster).map(|(path, _)| path).collect()
     }
 
     /// Returns the persisted secret for a node that has none configured, generating it if needed.
@@ -242,7 +252,7 @@ impl Store {
         let mut changed = identity.clone();
         change(&mut changed);
         if let Some(dir) = self.dir.get().filter(|_| changed != *identity) {
-            write_identity(&*self.disk, &dir.path, &changed)?;
+            write_identity(&self.reclaiming_disk(), &dir.path, &changed)?;
         }
         self.saved_drained.locked().clone_from(&changed.roster.drained);
         *identity = changed;
@@ -298,10 +308,17 @@ impl Store {
         self.disk.list(&dir.path)
     }
 
+    /// Returns the disk for writes that take precedence over the history.
+    pub(crate) fn reclaiming_disk(&self) -> Reclaiming<Arc<dyn Disk>> {
+        Reclaiming { inner: self.disk.clone(), histories: self.histories.clone() }
+    }
+
     /// Returns the path of a state's pack, or `None` if the store is in memory.
     pub(crate) fn pack_path(&self, id: StateId) -> io::Result<Option<PackPath>> {
-        let path_in =
-            |dir: &Path| PackPath { disk: self.disk.clone(), path: dir.join(format!("{id}.state")) };
+        let path_in = |dir: &Path| PackPath {
+            disk: Arc::new(self.reclaiming_disk()),
+            path: dir.join(format!("{id}.state")),
+        };
         (!self.is_volatile).then(|| self.dir().map(path_in)).transpose()
     }
 

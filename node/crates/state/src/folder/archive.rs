@@ -23,6 +23,9 @@ const WRITE_LEN: usize = 64 * 1024;
 pub struct ExportMetadata {
     pub label: Option<StateLabel>,
     pub text: Option<Arc<str>>,
+    /// The Unix time at which the version was saved. Since 0.4.0.
+    #[serde(default)]
+    pub saved_ms: u64,
 }
 
 pub(crate) fn write(

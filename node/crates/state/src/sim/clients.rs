@@ -1,10 +1,10 @@
 //! Callers and an operator. A state's text lists the numbers of its writes.
 
 use super::callers::{STATES, label, state_id};
-use super::faults;
 use super::ledger::Read;
 use super::network::Host;
 use super::world::World;
+use super::{faults, history};
 use crate::operations::{self, Export, UnpackedArchive};
 use crate::{Checkout, OpenMode, Result, StateError, States};
 use ringway_runtime::MutexExt;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// The other states are created during the faults.
 const INITIAL_STATES: usize = 3;
 
-fn parse(text: Option<&str>) -> Vec<u64> {
+pub(super) fn parse(text: Option<&str>) -> Vec<u64> {
     text.unwrap_or_default().split_whitespace().map(|number| number.parse().expect("a number")).collect()
 }
 
@@ -47,10 +47,12 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
     for _ in 0..writes {
         let number = world.ledger.locked().begin_write(state, began);
         let text = format!("{} {number}", checkout.text.as_deref().unwrap_or_default());
+        let attempt = world.versions.locked().begin(state, parse(Some(&text)));
         let saved = checkout.begin_save().await.commit(Some(text.into()), false).await;
         let draft = checkout.volume.draft().await;
         let (head, is_deleted) = (draft.head.clone(), draft.is_deleted());
         drop(draft);
+        world.versions.locked().end(attempt, &head, saved.is_ok() && !is_deleted);
         world.trace(format_args!(
             "n{machine} writes {number} to s{state}: {saved:?} {:?} {:?}",
             head.version, head.holders
@@ -97,7 +99,9 @@ pub(super) async fn operate(world: Arc<World>) {
         sleep(world.rng.millis(0..15_000)).await;
         let Some((host, states)) = world.any_node() else { continue };
         let state = world.rng.below(STATES);
-        if world.rng.percent(60) {
+        if world.machines().history.is_some() && world.rng.percent(70) {
+            history::operate(&host, &states).await
+        } else if world.rng.percent(60) {
             export(&host, &states, state).await
         } else {
             reset(&host, &states, state).await
@@ -123,13 +127,15 @@ pub(super) async fn export(host: &Host, states: &States, state: usize) {
 
 pub(super) async fn reset(host: &Host, states: &States, state: usize) {
     let (world, id) = (&host.world, state_id(state));
+    let began = Instant::now();
     let imported = world.rng.percent(50).then(|| world.ledger.locked().begin_write(state, Instant::now()));
     world.ledger.locked().begin_reset(state);
     let result = match imported {
         Some(number) => {
             let mut archive = UnpackedArchive::default();
             archive.metadata.text = Some(number.to_string().into());
-            operations::replace(states, id, &label(state), archive).await
+            world.versions.locked().begin(state, vec![number]);
+            operations::replace(states, id, &label(state), archive).await.map(drop)
         }
         None => operations::delete(states, id).await,
     };
@@ -140,6 +146,9 @@ pub(super) async fn reset(host: &Host, states: &States, state: usize) {
         host.machine,
         head.as_ref().map(|head| (head.version, &head.holders))
     ));
+    if head.is_some() && imported.is_none() {
+        world.versions.locked().record_deletion(state, began);
+    }
     let mut ledger = world.ledger.locked();
     ledger.end_reset(state, head.as_ref().map(|head| head.version));
     if let Some((number, head)) = imported.zip(head) {

@@ -2,7 +2,7 @@
 
 use super::STORE_DIR;
 use super::rng::Rng;
-use crate::disk::device::{Access, Disk, DiskFile};
+use crate::disk::device::{Access, Disk, DiskFile, DiskSpace};
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::io;
@@ -32,6 +32,10 @@ pub(super) struct Drive {
     pub(super) hangs_since: Option<Instant>,
     pub(super) is_full: bool,
     pub(super) is_read_only: bool,
+    /// The reported size of the disk.
+    pub(super) size: Option<u64>,
+    /// A limit on the total size of the files, which the disk does not report.
+    pub(super) quota: Option<u64>,
     /// The power fails after this many more changes.
     pub(super) changes_until_power_loss: Option<usize>,
 }
@@ -58,6 +62,10 @@ impl Drive {
             data
         };
         self.restore(files.into_iter().map(|(path, inode)| (path, torn(&inode.locked()))).collect());
+    }
+
+    pub(super) fn used_len(&self) -> u64 {
+        self.files.values().map(|inode| inode.locked().data.len() as u64).sum()
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
@@ -174,6 +182,11 @@ impl Disk for Mount {
     fn link_as_kept(&self, _: &Path) -> io::Result<Option<PathBuf>> {
         self.lock().map(|_| None)
     }
+
+    fn space(&self, _: &Path) -> Option<DiskSpace> {
+        let drive = self.drive.locked();
+        drive.size.map(|total| DiskSpace { total, free: total.saturating_sub(drive.used_len()) })
+    }
 }
 
 #[derive(Debug)]
@@ -189,7 +202,10 @@ impl DiskFile for OpenFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let is_full = self.mount.lock_for_change()?.is_full;
+        let drive = self.mount.lock_for_change()?;
+        let is_full =
+            drive.is_full || drive.quota.is_some_and(|quota| drive.used_len() + bytes.len() as u64 > quota);
+        drop(drive);
         let data = &mut self.inode.locked().data;
         if is_full && offset as usize + bytes.len() > data.len() {
             return Err(io::ErrorKind::StorageFull.into());

@@ -90,7 +90,7 @@ pub(super) struct Ledger {
 }
 
 /// Reads a state's header from a machine's disk.
-fn stored(machines: &Machines, machine: usize, state: usize) -> Option<StoredMetadata> {
+pub(super) fn stored(machines: &Machines, machine: usize, state: usize) -> Option<StoredMetadata> {
     let disk = Arc::new(Mount::new(&machines.all[machine].drive, &machines.rng));
     let path = format!("{STORE_DIR}/{}.state", state_id(state)).into();
     Some(Pack::load(&PackPath { disk, path }).ok()?.stored().clone())
@@ -148,6 +148,31 @@ impl Ledger {
 
     pub(super) fn begin_reset(&mut self, state: usize) {
         self.histories[state].resets.push(Reset { began: Instant::now(), ended: None, ack: None });
+    }
+
+    /// Begins a reset that brings back the writes `numbers`, which then count as new writes.
+    pub(super) fn begin_restore(&mut self, state: usize, numbers: &[u64]) {
+        self.begin_reset(state);
+        for number in numbers {
+            self.histories[state].writes.get_mut(number).expect("a write").began = Instant::now();
+        }
+    }
+
+    pub(super) fn end_restore(&mut self, state: usize, numbers: &[u64], acknowledged: Option<StateVersion>) {
+        self.end_reset(state, acknowledged);
+        let Some(version) = acknowledged else { return };
+        for number in numbers {
+            let write = self.histories[state].writes.get_mut(number).expect("a write");
+            // Only a later reset excuses the loss of a restored write.
+            write.opened = Instant::now() + std::time::Duration::from_nanos(1);
+            write.ack = Some(Ack { time: Instant::now(), version });
+        }
+    }
+
+    /// Returns whether all copies of a state have been safe from destruction.
+    pub(super) fn is_unharmed(&self, state: usize) -> bool {
+        let history = &self.histories[state];
+        !history.is_forked && history.destroyed.iter().all(|copy| copy.kind == Destruction::Discard)
     }
 
     pub(super) fn end_reset(&mut self, state: usize, acknowledged: Option<StateVersion>) {

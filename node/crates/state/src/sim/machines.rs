@@ -44,6 +44,8 @@ pub(super) struct Machines {
     /// How long a peer may be silent.
     pub(super) silence_timeout: Duration,
     pub(super) has_zones: bool,
+    /// The route's `state_history`. Without it, the nodes keep no earlier versions at all.
+    pub(super) history: Option<Duration>,
     pub(super) has_drained: bool,
     /// Whether the holders of the next acknowledged write crash.
     pub(super) is_ambushed: bool,

@@ -8,6 +8,7 @@ mod callers;
 mod clients;
 mod disk;
 mod faults;
+mod history;
 mod ledger;
 mod machines;
 mod membership;

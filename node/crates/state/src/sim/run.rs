@@ -2,8 +2,8 @@
 
 use super::membership::STEP;
 use super::rng::Rng;
-use super::world::World;
-use super::{clients, faults};
+use super::world::{RETENTION, World};
+use super::{clients, faults, history};
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,7 @@ impl World {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(async {
             let world = Self::new(Rng::new(seed), is_traced);
+            world.machines().history = (seed >= history::FIRST_SEED).then_some(RETENTION);
             world.run_phases().await;
             let processes: Vec<_> =
                 world.machines().all.iter_mut().map(|machine| machine.process.take()).collect();
@@ -64,5 +65,6 @@ impl World {
 
         faults::repair(self).await;
         clients::read_all(self).await;
+        history::check_erasure(self);
     }
 }

@@ -1,4 +1,5 @@
 use super::clients::{reset, visit};
+use super::history::FIRST_SEED;
 use super::rng::Rng;
 use super::world::World;
 use crate::decide::rules::{DISABLED, Rule};
@@ -22,7 +23,16 @@ fn seeds(default: Range<u64>) -> Range<u64> {
 
 #[test]
 fn worlds_keep_the_invariant() {
-    let seeds = seeds(0..200);
+    run_worlds(seeds(0..200));
+}
+
+#[test]
+fn worlds_with_history_keep_the_invariant() {
+    let seeds = seeds(0..40);
+    run_worlds(FIRST_SEED + seeds.start % FIRST_SEED..FIRST_SEED + seeds.end % FIRST_SEED);
+}
+
+fn run_worlds(seeds: Range<u64>) {
     let is_traced = seeds.end - seeds.start == 1;
     let next = AtomicU64::new(seeds.start);
     let work = || {
@@ -96,7 +106,7 @@ fn every_rule_is_needed() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    for seed in 0..10 {
+    for seed in (0..10).chain([FIRST_SEED]) {
         assert_eq!(World::run(seed, false), World::run(seed, false), "seed {seed}");
     }
 }

@@ -1,6 +1,7 @@
 //! One simulated world, and the start and end of its processes.
 
 use super::disk::Mount;
+use super::history::VersionLedger;
 use super::ledger::Ledger;
 use super::machines::{Machines, Process};
 use super::membership::View;
@@ -28,6 +29,7 @@ static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new(
 pub(super) struct World {
     machines: Mutex<Machines>,
     pub(super) ledger: Mutex<Ledger>,
+    pub(super) versions: Mutex<VersionLedger>,
     pub(super) rng: Rng,
     pub(super) began: Instant,
     is_traced: bool,
@@ -41,6 +43,7 @@ impl World {
             epoch: DAY * 20_000,
             silence_timeout: Duration::from_millis(if rng.percent(50) { 1_500 } else { 10_000 }),
             has_zones: rng.percent(30),
+            history: None,
             has_drained: false,
             is_ambushed: false,
             cuts_after_claim: false,
@@ -53,6 +56,7 @@ impl World {
         Arc::new(Self {
             machines: Mutex::new(machines),
             ledger: Mutex::default(),
+            versions: Mutex::default(),
             rng,
             began: Instant::now(),
             is_traced,
@@ -107,9 +111,10 @@ impl World {
             &name,
             identity.as_deref(),
         );
+        let history = self.machines().history;
         let states = States::new(
             store.expect("a store"),
-            crate::StateLimits::default(),
+            crate::StateLimits { history_len_max: history.map_or(0, |_| u64::MAX), ..Default::default() },
             Arc::new(host.clone()),
             &METRICS,
         );
@@ -118,6 +123,7 @@ impl World {
         let policy = StatePolicy {
             scope: Some(StateScope::Caller),
             retention: Some(RETENTION),
+            history,
             ..StatePolicy::default()
         };
         states.set_policy(ROUTE, policy);

@@ -34,7 +34,7 @@ fn archive_of(entries: impl IntoIterator<Item = (String, Vec<u8>)>) -> Vec<u8> {
 }
 
 async fn import(cluster: &Cluster, archive: impl Read + Send + 'static) -> Result<()> {
-    operations::import(cluster.node('a'), id(), None, archive).await
+    operations::import(cluster.node('a'), id(), None, archive).await.map(drop)
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,6 +27,7 @@ fn empty(node: &str) -> HolderReport {
         now_s: None,
         store_id: None,
         is_disk_down: false,
+        is_sharing_history: false,
         peers: Vec::new(),
     }
 }

@@ -1,9 +1,9 @@
 //! Unpacks a tar archive while it arrives, within a size limit.
 
 use super::{ExportMetadata, METADATA_FILE};
+use crate::disk::device::DiskSpace;
 use crate::error::{Result, StateError};
 use crate::folder::walk::ENTRY_OVERHEAD;
-use nix::sys::statvfs::statvfs;
 use std::cell::Cell;
 use std::error::Error;
 use std::fs::{self, File, Permissions};
@@ -102,12 +102,8 @@ impl Destination<'_> {
 
     /// Returns whether saving the content so far, which writes it once more, would use up the disk's reserve.
     fn lacks_disk_space(&self) -> bool {
-        statvfs(self.dir).is_ok_and(|disk| {
-            let [total, free] = [disk.blocks(), disk.blocks_available()]
-                .map(|blocks| u128::from(blocks) * u128::from(disk.fragment_size()));
-            // Some file systems report no size.
-            total > 0 && free < u128::from(self.len) + (total / 20).min(DISK_RESERVE_MAX.into())
-        })
+        DiskSpace::of(self.dir)
+            .is_some_and(|disk| disk.free < self.len.saturating_add((disk.total / 20).min(DISK_RESERVE_MAX)))
     }
 
     fn read_metadata(&mut self, entry: Entry<'_, impl Read>) -> Result<ExportMetadata> {

@@ -1,0 +1,286 @@
+//! Copies ended versions into history files, and drops versions for their age or for lack of space.
+
+use super::file::{HistoryFile, history_path};
+use crate::copy::LocalCopy;
+use crate::decide::aging::{self, Aging, AgingTime, version_key};
+use crate::decide::survey::StoredMetadata;
+use crate::disk::chunks::{self, VersionLookup};
+use crate::disk::pack::Pack;
+use crate::holder::Holder;
+use crate::transfer::ROUNDS_MAX;
+use crate::{Result, StateError, Store};
+use proto::id::NodeRef;
+use proto::wire::{ChunkHash, PastVersion, StateId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The versions of one tick share their syncs.
+const TICK: Duration = Duration::from_secs(1);
+/// How often the summaries of idle files are checked. That needs neither the disk nor the network.
+pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Limit on the versions that a state's own file keeps for the archiver.
+const PENDING_MAX: usize = 32;
+/// Limit on the files that stay open from one tick to the next.
+const OPEN_FILES_MAX: usize = 32;
+
+fn previous_version(stored: &StoredMetadata) -> Option<PastVersion> {
+    stored.head.as_ref().filter(|_| stored.has_data)?.timeline.as_ref()?.previous
+}
+
+/// Reads the headers of the history files `ids`, and finishes what the previous process has left undone.
+pub(crate) fn load(store: &Arc<Store>, ids: Vec<StateId>, copies: &BTreeMap<StateId, Arc<LocalCopy>>) {
+    for id in ids {
+        let Ok(path) = history_path(store, id) else { continue };
+        let adopt = || {
+            let stored = copies.get(&id)?.status().stored;
+            let pack = Pack::load(&path).ok()?;
+            let is_same_timeline = pack.history()?.timeline == stored.timeline_id()?;
+            store
+                .histories
+                .get_or_create(store, id, &stored.head.filter(|_| is_same_timeline)?)?
+                .adopt(store, pack);
+            Some(())
+        };
+        if adopt().is_none() {
+            let _ = store.disk.remove(&path.path);
+        }
+    }
+
+    let aging =
+        Aging { time: AgingTime { now_ms: store.now_s() * 1_000, age_max_ms: u64::MAX }, window: None };
+    for (id, copy) in copies {
+        let Some(previous) = copy.read_status(|status| previous_version(&status.stored)) else { continue };
+        let summary = store.histories.get(*id).and_then(|file| file.status().summary.clone());
+        if !aging.is_expired(&previous)
+            && summary.is_none_or(|summary| summary.last_saved_ms < previous.saved_ms)
+        {
+            enqueue(store, *id, &copy.status().stored, previous);
+        }
+    }
+}
+
+/// Follows a commit to a state's `pack`. Returns the roots that a compaction must keep for the archiver.
+pub(crate) fn record_commit(
+    store: &Arc<Store>,
+    id: StateId,
+    pack: &mut Pack,
+    before: &StoredMetadata,
+    after: &StoredMetadata,
+    holder_nodes: &[NodeRef],
+) -> Vec<ChunkHash> {
+    let histories = &store.histories;
+    if histories.get(id).is_some_and(|file| Some(file.timeline) != after.timeline_id()) {
+        histories.erase(id);
+    }
+    if let Some(previous) = previous_version(after)
+        && previous_version(before) != Some(previous)
+        && pack.contains(&previous.root).unwrap_or(false)
+    {
+        enqueue(store, id, after, previous);
+    }
+
+    let Some(file) = histories.get(id) else { return Vec::new() };
+    histories.mark_unshared(id);
+    let mut status = file.status();
+    status.shares.retain(|node, _| holder_nodes.contains(node));
+    status.pending.iter().map(|version| version.root).collect()
+}
+
+fn enqueue(store: &Arc<Store>, id: StateId, stored: &StoredMetadata, version: PastVersion) {
+    if let Some(file) = stored.head.as_ref().and_then(|head| store.histories.get_or_create(store, id, head)) {
+        let pending = &mut file.status().pending;
+        pending.push(version);
+        aging::thin(pending, PENDING_MAX, |_| 0);
+        store.histories.mark_active(id);
+    }
+}
+
+fn aging_time(holder: &Holder) -> AgingTime {
+    holder.clocks.aging_time(&holder.network.others())
+}
+
+pub(super) fn aging_of(holder: &Holder, file: &HistoryFile) -> Aging {
+    holder.store.histories.aging(&file.route, aging_time(holder))
+}
+
+pub(crate) async fn budget(holder: &Holder) -> Result<u64> {
+    let store = holder.store.clone();
+    holder.store.run(move || Ok(store.histories.budget(&store))).await
+}
+
+/// Never returns.
+pub(super) async fn run(holder: &Holder) {
+    let histories = &holder.store.histories;
+    let mut were_active = BTreeSet::new();
+    let mut reviewed_at = Instant::now();
+    let mut next_warning = Instant::now();
+    loop {
+        histories.wait_for_any().await;
+        sleep(TICK).await;
+        let mut active = histories.take_active();
+        if reviewed_at.elapsed() >= REVIEW_INTERVAL {
+            reviewed_at = Instant::now();
+            histories.forget_empty();
+            let time = aging_time(holder);
+            let due = histories
+                .all()
+                .into_iter()
+                .filter(|file| file.needs_pruning(&histories.aging(&file.route, time)));
+            active.extend(due.map(|file| file.id));
+        }
+
+        let mut lacks_space = false;
+        for file in active.union(&were_active).filter_map(|id| histories.get(*id)) {
+            lacks_space |= maintain(holder, &file, active.contains(&file.id)).await.is_err_and(|error| {
+                tracing::debug!(state = %file.id, %error, "can't update the history of a state");
+                matches!(error, StateError::NoRoomForHistory) || error.is_disk_full()
+            });
+        }
+        were_active = active;
+
+        lacks_space |= shrink_to_budget(holder).await.unwrap_or(false);
+        if lacks_space && next_warning <= Instant::now() {
+            next_warning = Instant::now() + WARNING_INTERVAL;
+            tracing::warn!(
+                bytes = histories.len(),
+                "the history of states has used its share of state_dir; versions are dropped early"
+            );
+        }
+    }
+}
+
+async fn maintain(holder: &Holder, file: &Arc<HistoryFile>, is_active: bool) -> Result<()> {
+    if file.is_erased() {
+        let (histories, erased) = (holder.store.histories.clone(), file.clone());
+        return file.run(move |_| Ok(histories.erase_file(&erased))).await.map(drop);
+    }
+    let Ok(_writer) = file.writer.try_lock() else {
+        holder.store.histories.mark_active(file.id);
+        return Ok(());
+    };
+    if !is_active {
+        let copy = holder.copy(file.id);
+        return file.run(move |file| file.close().and_then(|()| compact_state(&copy, file))).await;
+    }
+
+    let archived = archive_pending(holder, file).await;
+    let aging = aging_of(holder, file);
+    if file.needs_pruning(&aging) {
+        file.run(move |file| file.prune(&aging, u64::MAX)).await?;
+    }
+    close_if_many_are_open(holder, file).await.and(archived)
+}
+
+/// The caller holds [`HistoryFile::writer`].
+pub(super) async fn close_if_many_are_open(holder: &Holder, file: &Arc<HistoryFile>) -> Result<()> {
+    if holder.store.histories.count_active() > OPEN_FILES_MAX {
+        file.run(HistoryFile::close).await?;
+    }
+    Ok(())
+}
+
+/// Catches up on a compaction that pending versions have prevented.
+fn compact_state(copy: &Arc<LocalCopy>, file: &HistoryFile) -> Result<()> {
+    if !copy.read_status(|status| status.stored.has_data) {
+        return Ok(());
+    }
+    copy.add_to_open_packs();
+    copy.with_pack(|pack| {
+        pack.unpin();
+        // Any other user of the copy may have added chunks for its next commit.
+        let is_unused = Arc::strong_count(copy) <= 2 && file.status().pending.is_empty();
+        if let Some(root) = pack.stored().head.as_ref().and_then(|head| head.root).filter(|_| is_unused)
+            && let VersionLookup::Complete(version) = chunks::load_version(pack, root)?
+        {
+            pack.compact(&version.chunks, &[])?;
+        }
+        Ok(())
+    })
+}
+
+/// Moves the pending versions to the history file, or drops them. The caller holds [`HistoryFile::writer`].
+pub(super) async fn archive_pending(holder: &Holder, file: &Arc<HistoryFile>) -> Result<()> {
+    let pending = file.status().pending.clone();
+    if pending.is_empty() {
+        return Ok(());
+    }
+
+    let (store, history) = (holder.store.clone(), file.clone());
+    let archive = move |copy: &LocalCopy| {
+        let budget = store.histories.budget(&store);
+        let mut copied = Vec::new();
+        let mut outcome = Ok(());
+        let mut remaining = &pending[..];
+        // Over the budget, the other versions wait until older ones have made room.
+        while (copied.is_empty() || store.histories.len() <= budget)
+            && let Some(version) = remaining.split_off_first()
+        {
+            if version.len >= budget {
+                outcome = Err(StateError::NoRoomForHistory);
+                continue;
+            }
+            match copy_version(copy, &history, version.root) {
+                Err(StateError::Damaged) => {}
+                result => result.map(|()| copied.push(*version))?,
+            }
+        }
+        history.append(copied)?;
+        let handled = &pending[..pending.len() - remaining.len()];
+        history.status().pending.retain(|version| !handled.contains(version));
+        outcome
+    };
+    holder.copy(file.id).run(archive).await.inspect_err(|_| file.status().pending.clear())
+}
+
+/// Locks the state's file for one chunk at a time, so that commits hardly wait.
+fn copy_version(copy: &LocalCopy, file: &HistoryFile, root: ChunkHash) -> Result<()> {
+    for _ in 0..ROUNDS_MAX {
+        let VersionLookup::Missing(missing) = file.with_pack(|pack| chunks::load_version(pack, root))? else {
+            return Ok(());
+        };
+        for hash in missing {
+            let data = copy.with_pack(|pack| pack.read(&hash))?;
+            file.with_pack(|pack| pack.add(&data))?;
+        }
+    }
+    Err(StateError::Damaged)
+}
+
+/// Archives the pending versions, and lists all versions of a file.
+pub(super) async fn flush(holder: &Holder, file: &Arc<HistoryFile>) -> Result<Vec<PastVersion>> {
+    let _writer = file.writer.lock().await;
+    let _ = archive_pending(holder, file).await; // the list shows what is missing
+    file.versions(aging_of(holder, file)).await
+}
+
+/// Returns whether `version` is safe in this node's history of a state.
+pub(crate) async fn is_kept(holder: &Holder, id: StateId, version: &PastVersion) -> bool {
+    let Some(file) = holder.store.histories.get(id) else { return false };
+    flush(holder, &file).await.iter().flatten().any(|kept| version_key(kept) == version_key(version))
+}
+
+/// Shrinks the largest files until all fit the budget. Returns whether that was necessary.
+async fn shrink_to_budget(holder: &Holder) -> Result<bool> {
+    let histories = &holder.store.histories;
+    let budget = budget(holder).await?;
+    if histories.len() <= budget {
+        return Ok(false);
+    }
+
+    // A fifth of the budget is freed, so that the next version does not cause another rewrite.
+    let files = histories.largest_first();
+    let lens: Vec<_> = files.iter().map(|file| file.status().len).collect();
+    let len_max = aging::fair_share(&lens, budget - budget / 5);
+    for file in files.iter().take_while(|_| histories.len() > budget - budget / 5) {
+        if let Ok(_writer) = file.writer.try_lock()
+            && file.status().len > len_max
+        {
+            let aging = aging_of(holder, file);
+            file.run(move |file| file.prune(&aging, len_max).and_then(|()| file.close())).await?;
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,149 @@
+//! The history files of one store, and their total size.
+
+use super::file::HistoryFile;
+use crate::Store;
+use crate::decide::aging::{Aging, AgingTime, space_budget};
+use proto::wire::{StateHead, StateId};
+use ringway_runtime::MutexExt;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+#[derive(Debug, Default)]
+pub(crate) struct HistoryFiles {
+    files: Mutex<BTreeMap<StateId, Arc<HistoryFile>>>,
+    created: Notify,
+    /// The files that were used since the archiver's last pass.
+    active: Mutex<BTreeSet<StateId>>,
+    /// The files whose state may have a new holder.
+    unshared: Mutex<BTreeSet<StateId>>,
+    /// Each route's `state_history`.
+    windows: Mutex<HashMap<String, Option<Duration>>>,
+    len: AtomicU64,
+    len_max: AtomicU64,
+    state_len_max: AtomicU64,
+}
+
+impl HistoryFiles {
+    pub(crate) fn set_len_max(&self, len_max: u64) {
+        self.len_max.store(len_max, Relaxed);
+    }
+
+    pub(crate) fn configure(&self, route: &str, window: Option<Duration>, state_len_max: u64) {
+        self.windows.locked().insert(route.to_owned(), window);
+        self.state_len_max.store(state_len_max, Relaxed);
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.len_max.load(Relaxed) > 0
+    }
+
+    pub(super) fn aging(&self, route: &str, time: AgingTime) -> Aging {
+        Aging { time, window: self.windows.locked().get(route).copied().flatten() }
+    }
+
+    /// Returns the total size of the files.
+    pub(crate) fn len(&self) -> u64 {
+        self.len.load(Relaxed)
+    }
+
+    pub(super) fn record_resize(&self, before: u64, after: u64) {
+        self.len.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+
+    /// Returns the present limit on the total size. Blocks on the disk.
+    pub(super) fn budget(&self, store: &Store) -> u64 {
+        let space = store.dir().ok().and_then(|dir| store.disk.space(dir));
+        let share = space.map_or(u64::MAX, |space| {
+            space_budget(space.total, space.free.saturating_add(self.len()), self.state_len_max.load(Relaxed))
+        });
+        share.min(self.len_max.load(Relaxed))
+    }
+
+    pub(super) fn get(&self, id: StateId) -> Option<Arc<HistoryFile>> {
+        self.files.locked().get(&id).cloned()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<HistoryFile>> {
+        self.files.locked().values().cloned().collect()
+    }
+
+    /// Returns the file for the stored `head`. The caller locks the state's pack, which excludes a deletion.
+    pub(super) fn get_or_create(
+        &self,
+        store: &Arc<Store>,
+        id: StateId,
+        head: &StateHead,
+    ) -> Option<Arc<HistoryFile>> {
+        let timeline = head.timeline_id().filter(|_| self.is_enabled())?;
+        let create = || Arc::new(HistoryFile::new(store, id, timeline, &head.label.route));
+        let file = self.files.locked().entry(id).or_insert_with(create).clone();
+        self.created.notify_waiters();
+        Some(file).filter(|file| file.timeline == timeline && !file.is_erased())
+    }
+
+    pub(super) async fn wait_for_any(&self) {
+        let created = self.created.notified();
+        if self.files.locked().is_empty() {
+            created.await;
+        }
+    }
+
+    /// Erases a state's history. Blocks on the disk. After a failure, the archiver tries again.
+    pub(crate) fn erase(&self, id: StateId) {
+        if let Some(file) = self.get(id) {
+            self.erase_file(&file);
+        }
+    }
+
+    /// Returns whether the file is gone.
+    pub(super) fn erase_file(&self, file: &Arc<HistoryFile>) -> bool {
+        if file.erase().is_err() {
+            self.mark_active(file.id);
+            return false;
+        }
+        let mut files = self.files.locked();
+        if files.get(&file.id).is_some_and(|listed| Arc::ptr_eq(listed, file)) {
+            files.remove(&file.id);
+        }
+        true
+    }
+
+    /// Forgets the files that have no versions and no users.
+    pub(super) fn forget_empty(&self) {
+        self.files.locked().retain(|_, file| {
+            let status = file.status();
+            Arc::strong_count(file) > 1 || status.len > 0 || !status.is_empty()
+        });
+    }
+
+    pub(super) fn largest_first(&self) -> Vec<Arc<HistoryFile>> {
+        let mut files = self.all();
+        files.retain(|file| file.status().len > 0);
+        files.sort_by_cached_key(|file| std::cmp::Reverse(file.status().len));
+        files
+    }
+
+    pub(super) fn mark_active(&self, id: StateId) {
+        self.active.locked().insert(id);
+    }
+
+    pub(super) fn count_active(&self) -> usize {
+        self.active.locked().len()
+    }
+
+    pub(super) fn take_active(&self) -> BTreeSet<StateId> {
+        std::mem::take(&mut self.active.locked())
+    }
+
+    pub(super) fn mark_unshared(&self, id: StateId) {
+        self.unshared.locked().insert(id);
+    }
+
+    pub(super) fn take_unshared(&self) -> BTreeSet<StateId> {
+        std::mem::take(&mut self.unshared.locked())
+    }
+}

@@ -1,0 +1,259 @@
+//! Sends a state's history to its new holders, and serves other nodes' requests for it.
+//!
+//! Each holder offers its versions once to every other holder's incarnation, and again before it gives up its copy.
+
+use super::archiver::{self, REVIEW_INTERVAL};
+use super::file::{HistoryFile, Share};
+use crate::client::HolderClient;
+use crate::decide::aging::version_key;
+use crate::decide::survey::StateSurvey;
+use crate::holder::Holder;
+use crate::transfer::{self, Reply, StoreRequest};
+use crate::{FrameLink, Result, StateError, StatePeer, States};
+use proto::id::NodeRef;
+use proto::wire::{PastVersion, StateId, TimelineId};
+use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+const TICK: Duration = Duration::from_millis(500);
+/// After this many failures, nothing waits for a holder, which may run 0.3.0 or have a full disk.
+const ATTEMPTS_AWAITED: u32 = 3;
+/// Further attempts follow once per [`REVIEW_INTERVAL`].
+const ATTEMPTS_MAX: u32 = 10;
+const CONCURRENT_MAX: usize = 16;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum HistoryRequest {
+    /// The receiver lists its versions.
+    List,
+    /// Like [`StoreRequest::Fetch`].
+    Fetch,
+    /// Unless it has the same digest, the receiver requests the list with [`Reply::Need`], and then the chunks.
+    Offer { digest: u64 },
+}
+
+pub(crate) async fn serve(
+    holder: &Holder,
+    link: &mut FrameLink,
+    id: StateId,
+    timeline: TimelineId,
+    request: HistoryRequest,
+) -> Result<()> {
+    let file = holder.store.histories.get(id).filter(|file| file.timeline == timeline && !file.is_erased());
+    match request {
+        HistoryRequest::List => {
+            let versions = match file {
+                Some(file) => archiver::flush(holder, &file).await?,
+                None => Vec::new(),
+            };
+            Ok(link.send_json(&versions).await?)
+        }
+        HistoryRequest::Fetch => transfer::serve_chunks(link, &file.ok_or(StateError::NoVersion)?).await,
+        HistoryRequest::Offer { digest } => {
+            if file.is_none_or(|file| file.digest() != Some(digest)) {
+                let _fill = holder.fills.clone();
+                link.send_json(&Reply::Need).await?;
+                let offered = link.receive_json().await?;
+                match receive(holder, link, id, timeline, offered).await {
+                    Err(StateError::NoRoomForHistory | StateError::Damaged) => {} // a retry would not help
+                    received => received?,
+                }
+            }
+            // A draining node may have sent its own history on already.
+            if holder.network.is_draining() { Err(StateError::NoLease) } else { Ok(()) }
+        }
+    }
+}
+
+/// Pulls the `offered` versions that this node lacks into its history of a state.
+pub(crate) async fn receive(
+    holder: &Holder,
+    link: &mut FrameLink,
+    id: StateId,
+    timeline: TimelineId,
+    offered: Vec<PastVersion>,
+) -> Result<()> {
+    let file = open_file(holder, id, timeline).await?;
+    let _writer = file.writer.lock().await;
+    let _ = archiver::archive_pending(holder, &file).await;
+    let aging = archiver::aging_of(holder, &file);
+    let own = file.versions(aging).await?;
+    let known: HashSet<_> = own.iter().map(version_key).collect();
+    let mut wanted = aging.retain([own, offered].concat());
+    wanted.retain(|version| !known.contains(&version_key(version)));
+
+    let budget = archiver::budget(holder).await?;
+    let mut received = Vec::new();
+    let mut outcome = Ok(());
+    for version in wanted {
+        if version.len >= budget || (holder.store.histories.len() > budget && !received.is_empty()) {
+            outcome = Err(StateError::NoRoomForHistory);
+            continue;
+        }
+        match transfer::pull(link, &file, version.root).await {
+            Err(StateError::Damaged) => outcome = outcome.and(Err(StateError::Damaged)),
+            pulled => pulled.map(|_| received.push(version))?,
+        }
+    }
+    file.run(|file| file.append(received)).await?;
+    archiver::close_if_many_are_open(holder, &file).await.and(outcome)
+}
+
+/// Returns the history file, provided that this node has a copy of the state in `timeline`.
+async fn open_file(holder: &Holder, id: StateId, timeline: TimelineId) -> Result<Arc<HistoryFile>> {
+    let store = holder.store.clone();
+    let open = move |copy: &crate::copy::LocalCopy| {
+        let stored_head = || {
+            let stored = Some(copy.status().stored).filter(|stored| stored.timeline_id() == Some(timeline));
+            stored.and_then(|stored| stored.head).ok_or(StateError::NotFound)
+        };
+        stored_head()?; // locking the pack of an unknown state would create it
+        copy.with_pack(|_| {
+            store.histories.get_or_create(&store, id, &stored_head()?).ok_or(StateError::NoRoomForHistory)
+        })
+    };
+    holder.copy(id).run(open).await
+}
+
+/// Offers histories to new holders. Never returns.
+pub(super) async fn run(client: &HolderClient) {
+    let holder = &client.holder;
+    let histories = &holder.store.histories;
+    let mut reviewed_at = Instant::now();
+    loop {
+        histories.wait_for_any().await;
+        let is_draining = holder.network.is_draining();
+        sleep(if is_draining { TICK / 5 } else { TICK }).await;
+        let mut files: Vec<_> =
+            histories.take_unshared().into_iter().filter_map(|id| histories.get(id)).collect();
+        let mut attempts_max = ATTEMPTS_AWAITED;
+        if is_draining {
+            files = histories.all();
+        } else if reviewed_at.elapsed() >= REVIEW_INTERVAL {
+            reviewed_at = Instant::now();
+            files = histories.all();
+            attempts_max = ATTEMPTS_MAX;
+        }
+
+        let mut offers = JoinSet::new();
+        for file in files {
+            tokio::task::coop::consume_budget().await;
+            for peer in due_peers(holder, &file, &recipients(holder, file.id), attempts_max) {
+                while offers.len() >= CONCURRENT_MAX {
+                    offers.join_next().await;
+                }
+                let (client, file) = (client.clone(), file.clone());
+                offers.spawn(async move { share(&client, &file, &peer).await });
+            }
+        }
+        while offers.join_next().await.is_some() {}
+    }
+}
+
+/// Returns a state's holders, and the nodes that have taken it over from this draining node.
+fn recipients(holder: &Holder, id: StateId) -> Vec<NodeRef> {
+    holder.copy(id).read_status(|status| [&status.holder_nodes[..], &status.confirmation.by].concat())
+}
+
+/// Returns those of `nodes` that may lack versions of the file.
+fn due_peers(holder: &Holder, file: &HistoryFile, nodes: &[NodeRef], attempts_max: u32) -> Vec<StatePeer> {
+    let is_draining = holder.network.is_draining();
+    let mut peers = holder.network.others();
+    let digest = file.digest();
+    let status = file.status();
+    peers.retain(|peer| {
+        let share = status.shares.get(&peer.node).copied().unwrap_or_default();
+        let is_due = share.digest.is_none() || (is_draining && share.digest != digest);
+        peer.is_active
+            && nodes.contains(&peer.node)
+            && is_due
+            && share.failures < attempts_max
+            && !status.is_empty()
+    });
+    peers
+}
+
+/// Returns whether one of a state's holders has yet to get this node's history, and schedules the transfer.
+pub(crate) fn is_due(holder: &Holder, id: StateId, holder_nodes: &[NodeRef]) -> bool {
+    let file = holder.store.histories.get(id);
+    let is_due =
+        file.is_some_and(|file| !due_peers(holder, &file, holder_nodes, ATTEMPTS_AWAITED).is_empty());
+    if is_due {
+        holder.store.histories.mark_unshared(id);
+    }
+    is_due
+}
+
+/// Returns whether a draining node can exit without losing history.
+pub(crate) fn is_handed_over(holder: &Holder) -> bool {
+    let is_safe = |file: &Arc<HistoryFile>| {
+        let nodes = recipients(holder, file.id);
+        // Other holders get new versions from the owner, which may keep writing.
+        let is_alone = holder.network.others().iter().all(|peer| !peer.is_active);
+        let is_unarchived = is_alone && !file.status().pending.is_empty();
+        !is_unarchived && due_peers(holder, file, &nodes, ATTEMPTS_AWAITED).is_empty()
+    };
+    holder.store.histories.all().iter().all(is_safe)
+}
+
+/// Offers a state's history to the current holders in `survey`. Fails if the offer should be repeated.
+pub(crate) async fn share_with_holders(states: &States, id: StateId, survey: &StateSurvey) -> Result<()> {
+    let Some(file) = states.store().histories.get(id) else { return Ok(()) };
+    for peer in states.network().others() {
+        let mut reports =
+            survey.reports.iter().filter(|report| report.node == peer.name && !report.is_leaving);
+        let failures = file.status().shares.get(&peer.node).map_or(0, |share| share.failures);
+        if failures < ATTEMPTS_AWAITED
+            && reports.any(|report| report.is_current && report.stored.timeline_id() == Some(file.timeline))
+        {
+            share(&states.client, &file, &peer).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn share(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer) -> Result<()> {
+    let offered = ringway_runtime::boxed(offer(client, file, peer)).await;
+    if let Ok(_writer) = file.writer.try_lock() {
+        let _ = archiver::close_if_many_are_open(&client.holder, file).await;
+    }
+
+    let mut status = file.status();
+    let share = status.shares.entry(peer.node).or_default();
+    match &offered {
+        Ok(digest) => *share = Share { digest: *digest, failures: 0 },
+        Err(error) => {
+            tracing::debug!(state = %file.id, peer = %peer.name, %error, "can't send the history of a state");
+            share.failures += 1;
+            client.holder.store.histories.mark_unshared(file.id);
+        }
+    }
+    offered.map(drop)
+}
+
+/// Returns the digest of the history that the peer has accepted.
+async fn offer(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer) -> Result<Option<u64>> {
+    let writer = file.writer.lock().await;
+    let _ = archiver::archive_pending(&client.holder, file).await;
+    drop(writer);
+    let Some(digest) = file.digest() else { return Ok(None) };
+
+    let request = StoreRequest::History {
+        id: file.id,
+        timeline: file.timeline,
+        request: HistoryRequest::Offer { digest },
+    };
+    let mut link = client.start_request(peer, &request).await?;
+    let reply: Reply = link.receive_json().await?;
+    if let Reply::Need = reply {
+        link.send_json(&file.versions(archiver::aging_of(&client.holder, file)).await?).await?;
+        transfer::serve_chunks(&mut link, file).await?;
+    } else {
+        reply.into_reports()?;
+    }
+    Ok(Some(digest))
+}

@@ -1,0 +1,88 @@
+//! Tells whose the states are.
+
+use crate::disk::device::{Disk, FileSystem};
+use crate::disk::pack::{Pack, PackPath};
+use crate::{Result, SHARED_CALLER, StateError, States, Store};
+use proto::id::Principal;
+use proto::wire::{StateContent, StateHead, StateId, StateLabel};
+use ringway_runtime::BoxFuture;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// A save waits for the name, so a slow node must not delay the answer for long.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Finds a caller's name, which only the entry nodes of its requests have seen.
+pub trait NameSource: Debug + Send + Sync {
+    fn name_of(&self, caller: Principal) -> BoxFuture<'_, Option<String>>;
+}
+
+/// Adds the caller's name to the label of a state that is in use.
+#[derive(Debug, Default)]
+pub(crate) struct NameLookup {
+    last_attempt: Option<Instant>,
+}
+
+impl NameLookup {
+    pub(crate) async fn complete(&mut self, states: &States, label: &mut StateLabel) {
+        if label.caller_name.is_none()
+            && let Some(caller) = label.caller.filter(|caller| *caller != SHARED_CALLER)
+            && let Some(source) = states.names.get()
+            && self.last_attempt.is_none_or(|time| time.elapsed() > RETRY_INTERVAL)
+        {
+            self.last_attempt = Some(Instant::now());
+            if let Ok(Some(name)) = timeout(LOOKUP_TIMEOUT, source.name_of(caller)).await {
+                label.set_caller_name(&name);
+            }
+        }
+    }
+}
+
+/// Names a state as operators do: `ROUTE:CALLER`, or only the route if the state is shared or has no caller.
+pub fn display_name(label: &StateLabel) -> String {
+    match (label.caller, &label.caller_name) {
+        (None | Some(SHARED_CALLER), _) => label.route.clone(),
+        (Some(_), Some(name)) => format!("{}:{name}", label.route),
+        (Some(caller), None) => format!("{}:{:.8}", label.route, caller.to_string()),
+    }
+}
+
+/// Returns the label of a state that exists and has content.
+pub fn live_label(head: &StateHead) -> Option<&StateLabel> {
+    Some(&head.label).filter(|label| head.root.is_some() && label.content != StateContent::RecordOnly)
+}
+
+/// Asks the cluster for a state's label.
+pub async fn find_label(states: &States, id: StateId) -> Result<StateLabel> {
+    states.client.survey(id).await?.newest().and_then(live_label).cloned().ok_or(StateError::NotFound)
+}
+
+/// Returns the labels of the states that this node knows.
+pub fn known_labels(states: &States) -> Vec<StateLabel> {
+    let heads =
+        states.holder().copies().filter_map(|copy| copy.read_status(|status| status.known_metadata().head));
+    heads.filter_map(|head| live_label(&head).cloned()).collect()
+}
+
+/// Reads the labels of a cluster's states from a `state_dir`, without locking it. Skips unreadable files.
+pub fn stored_labels(state_dir: &Path, cluster: &str) -> Vec<StateLabel> {
+    let disk = Arc::new(FileSystem::default());
+    let mut newest = BTreeMap::<_, StateHead>::new();
+    for path in Store::dirs_of(state_dir, cluster).iter().flat_map(|dir| disk.list(dir)).flatten() {
+        if path.extension().is_some_and(|extension| extension == "state")
+            && let Ok(pack) = Pack::load(&PackPath { disk: disk.clone(), path: path.clone() })
+            && let Some(head) = &pack.stored().head
+        {
+            let known = newest.entry(path.file_name().map(ToOwned::to_owned)).or_default();
+            if known.version < head.version {
+                known.clone_from(head);
+            }
+        }
+    }
+    newest.values().filter_map(live_label).cloned().collect()
+}
