@@ -24,6 +24,7 @@ mod peer_requests;
 mod routed_request;
 mod router;
 mod sessions;
+mod state_names;
 mod state_network;
 
 #[cfg(feature = "test-util")]

@@ -5,13 +5,14 @@ use data_encoding::HEXLOWER;
 use proto::id::Principal;
 use serde_json::{Value, json};
 
-/// Adds `caller_name` to each row: the name of the row's `caller`, or null if no node knows it.
+/// Adds `caller_name` where it is missing: the name of the row's `caller`, or null if no node knows it.
 pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
     let Some(rows) = rows.as_array_mut() else { return };
-    let callers: Vec<_> = rows.iter().filter_map(caller_of).collect();
+    let callers: Vec<_> =
+        rows.iter().filter(|row| row["caller_name"].is_null()).filter_map(caller_of).collect();
     admin.front.load().auth().remember_key_names();
     let names = admin.queries.query_names(&callers).await;
-    for row in rows {
+    for row in rows.iter_mut().filter(|row| row["caller_name"].is_null()) {
         row["caller_name"] = json!(caller_of(row).and_then(|caller| names.get(&caller)));
     }
 }

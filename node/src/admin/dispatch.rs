@@ -68,11 +68,13 @@ impl Admin {
             Resource::Retired => retired::retire(self, request.body).await,
             Resource::States => {
                 let short_id = |nonce| self.cluster.seal_keys().short_id(nonce);
-                let mut list = state::list_states(self.backends.states(), short_id).await;
+                let mut list = state::list_states(&self.backends, short_id).await;
                 callers::add_names(self, &mut list["states"]).await;
                 json_response(StatusCode::OK, &list)
             }
-            Resource::State => state::handle(&self.backends, method, rest, query, request.body).await,
+            Resource::State => state::handle(self, method, rest, query, request.body).await,
+            Resource::StateHistory => state::respond(state::history::handle(self, method, rest, query)).await,
+            Resource::StateMove => state::respond(state::moves::handle(self, method, query)).await,
             Resource::Drain if *method == Method::POST => drain::drain(self, query, request.body).await,
             Resource::Drain => drain::status(self),
         }

@@ -29,11 +29,14 @@ pub(super) enum Resource {
     States,
     /// One saved state; its name follows the path.
     State,
+    /// The earlier versions of a state; its name follows the path.
+    StateHistory,
+    StateMove,
     Metrics,
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 20] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -51,6 +54,8 @@ impl Resource {
         Self::Retired,
         Self::States,
         Self::State,
+        Self::StateHistory,
+        Self::StateMove,
         Self::Metrics,
     ];
 
@@ -74,6 +79,8 @@ impl Resource {
             Self::Retired => "/v1/retired",
             Self::States => "/v1/state",
             Self::State => "/v1/state/",
+            Self::StateHistory => "/v1/state-history/",
+            Self::StateMove => "/v1/state-move",
             Self::Metrics => "/metrics",
         }
     }
@@ -95,7 +102,7 @@ impl Resource {
             | Self::Metrics => &[Method::GET],
             Self::Session => &[Method::GET, Method::DELETE],
             Self::State => &[Method::GET, Method::PUT, Method::DELETE],
-            Self::Drain => &[Method::GET, Method::POST],
+            Self::Drain | Self::StateHistory | Self::StateMove => &[Method::GET, Method::POST],
             Self::Forget => &[Method::POST],
             Self::Retired => &[Method::POST, Method::DELETE],
         }

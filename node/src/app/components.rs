@@ -10,6 +10,7 @@ use crate::drain_signal::DrainSignal;
 use crate::events::{Events, OutgoingEvent, upstream_watch};
 use crate::router::Router;
 use crate::sessions::Sessions;
+use crate::state_names::{ClusterNames, warn_of_orphans};
 use crate::state_network::StateNetwork;
 use anyhow::Context;
 use proto::id::SealKeys;
@@ -129,6 +130,9 @@ impl Components {
             auth.names.clone(),
         );
 
+        let queries = Arc::new(queries);
+        backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
+
         let drain_signal = Arc::new(DrainSignal::default());
         drain_signal.set_timeout(config.drain_timeout);
         Ok(Self {
@@ -143,7 +147,7 @@ impl Components {
             backends,
             sessions,
             router: Arc::new(router),
-            queries: Arc::new(queries),
+            queries,
             catalog: Arc::default(),
             drain_signal,
         })
@@ -159,6 +163,7 @@ impl Components {
             "the state maintenance task stopped",
             Maintenance::run(backends.states().clone()),
         );
+        tasks.spawn(warn_of_orphans(backends.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }

@@ -1,4 +1,4 @@
-//! Remembers callers' names for operators. Session ids, records and saved states hold only a hash of the name.
+//! Remembers callers' names for operators. Session ids and records hold only a hash of the name.
 
 use lru::LruCache;
 use proto::id::Principal;

@@ -84,7 +84,7 @@ impl StateSaver {
             record.label(self.backends.route_path(record.birth.route).unwrap_or_default(), state.content);
         let volume = self.states.open(state.id, open_mode(&label)).await?;
         let mut draft = volume.draft().await;
-        draft.head.label = label;
+        draft.head.label = StateLabel { caller_name: draft.head.label.caller_name.take(), ..label };
         draft.touch();
 
         let mut manifest = draft.manifest().await?;
