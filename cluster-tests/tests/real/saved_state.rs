@@ -1,5 +1,6 @@
 //! Tests that saved state follows its session across nodes and versions. `chaos` covers faults under load.
 
+mod history;
 mod outages;
 mod rollouts;
 

@@ -121,6 +121,7 @@ async fn state_is_exported_deleted_and_imported() {
         alice.write(node, 2).await.unwrap();
         assert_eq!(alice.read(node).await.unwrap(), [2]);
         run_state_command(&cluster, admin, &["import", &name, &file, "--yes"]).await.unwrap();
+        assert!(alice.read(node).await.unwrap_err().to_string().contains("An operator has replaced"));
         assert_eq!(alice.read(node).await.unwrap(), [1]);
 
         fs::write(&file, "not an export").unwrap();

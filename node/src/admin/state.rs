@@ -1,20 +1,26 @@
 //! `/v1/state`: lists, exports, imports and deletes the saved state of stdio servers.
 
+pub(super) mod history;
+pub(super) mod moves;
+mod names;
+
+use super::Admin;
 use super::query::has_flag;
 use super::respond::{error_response, json_response, text_response};
 use crate::backends::Backends;
 use crate::cluster::seconds_since_epoch;
+use crate::state_names::orphan_check;
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
 use proto::id::Nonce;
 use proto::wire::{StateContent, StateHead, StateId, StateLabel};
-use ringway_auth::named::principal_for_name;
 use ringway_http::file_body::{ChunkReader, written_body};
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
 use ringway_state::decide::survey::{StartingPoint, StateSurvey};
-use ringway_state::operations::Export;
-use ringway_state::{Result, StateError, States, caller_state_id, operations};
+use ringway_state::names::{display_name, live_label};
+use ringway_state::operations::{Export, Replaced};
+use ringway_state::{Result, SHARED_CALLER, StateError, States, operations};
 use serde_json::{Value, json};
 use std::io;
 use std::time::Duration;
@@ -23,23 +29,26 @@ use std::time::Duration;
 /// sent their request, and would see a reset instead of the error.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn list_states(states: &States, short_id: impl Fn(Nonce) -> String) -> Value {
+pub(super) async fn list_states(backends: &Backends, short_id: impl Fn(Nonce) -> String) -> Value {
+    let states = backends.states();
     let (all, silent) = operations::list(states).await;
     let unreachable = operations::missing_nodes(states, all.values(), silent);
     let rows: Vec<_> =
-        all.iter().filter_map(|(id, survey)| state_json(states, *id, survey, &short_id)).collect();
+        all.iter().filter_map(|(id, survey)| state_json(backends, *id, survey, &short_id)).collect();
     let problem = operations::incomplete_list_reason(states).map(|problem| problem.to_string());
-    json!({ "states": rows, "unreachable": unreachable, "problem": problem })
+    let labels = all.values().filter_map(|survey| live_label(survey.newest()?));
+    let warnings = orphan_check(&backends.served_routes()).warnings(labels);
+    json!({ "states": rows, "warnings": warnings, "unreachable": unreachable, "problem": problem })
 }
 
 fn state_json(
-    states: &States,
+    backends: &Backends,
     id: StateId,
     survey: &StateSurvey,
     short_id: impl Fn(Nonce) -> String,
 ) -> Option<Value> {
     let owner = survey.owner();
-    let problem = match states.decide(survey, None) {
+    let problem = match backends.states().decide(survey, None) {
         StartingPoint::WaitFor(nodes) if owner.is_none() => {
             Some(StateError::AwaitingNodes(nodes).to_string())
         }
@@ -60,10 +69,15 @@ fn state_json(
     });
     let mut copies: Vec<_> = confirmed.map(|report| &report.node).collect();
     copies.sort();
+    let is_shared = head.label.caller == Some(SHARED_CALLER);
+    let orphaned = orphan_check(&backends.served_routes()).cause(&head.label);
     Some(json!({
         "id": id.to_string(),
         "route": head.label.route,
         "caller": head.label.caller.map(|caller| caller.to_string()),
+        "caller_name": if is_shared { Some("shared") } else { head.label.caller_name.as_deref() },
+        "shared": is_shared,
+        "orphaned": orphaned.map(|cause| cause.explain(&head.label.route)),
         "session": head.label.session.map(|(nonce, _)| short_id(nonce)),
         "bytes": head.len,
         "saved_s_ago": u64::from(seconds_since_epoch()).saturating_sub(head.saved_s),
@@ -76,67 +90,97 @@ fn state_json(
 
 /// Exports, imports or deletes the state `name`, which is percent-encoded.
 pub(super) async fn handle(
-    backends: &Backends,
+    admin: &Admin,
     method: &Method,
     name: &str,
     query: &str,
     mut body: IncomingBody,
 ) -> Response {
-    let is_forced = has_flag(query, "force");
-    let query = format!("name={}", name.replace('+', "%2B").replace('&', "%26"));
-    let name: String = form_urlencoded::parse(query.as_bytes()).map(|(_, name)| name).collect();
-    let result = Box::pin(execute(backends, method, name.trim(), is_forced, &mut body)).await;
+    let response = respond(execute(admin, method, name, query, &mut body)).await;
     let discarding = async { while let Some(Ok(_)) = body.frame().await {} };
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discarding).await;
-    result.unwrap_or_else(|failure| {
-        let status = match &failure {
-            StateError::NotFound | StateError::SessionDeleted => StatusCode::NOT_FOUND,
-            StateError::TooLarge(_) | StateError::NodeFull => StatusCode::PAYLOAD_TOO_LARGE,
-            StateError::Io(error) if error.kind() == io::ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
-            StateError::OwnedBy(_)
-            | StateError::AwaitingNodes(_)
-            | StateError::MissingSeeds
-            | StateError::UnknownTo(_)
-            | StateError::NoLease
-            | StateError::Fenced
-            | StateError::DiskDown
-            | StateError::MayBeOld(_)
-            | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
-            StateError::Io(_) if failure.is_disk_full() => StatusCode::INSUFFICIENT_STORAGE,
-            StateError::Damaged | StateError::FolderGone | StateError::Io(_) => {
-                StatusCode::INTERNAL_SERVER_ERROR
-            }
-        };
-        if let StateError::Unconfirmed(_) = failure {
-            return error_response(
-                status,
-                &format!("the change is made on this node, but {failure}; the node keeps trying"),
-            );
-        }
-        error_response(status, &failure.to_string())
-    })
+    response
+}
+
+pub(super) fn failure_response(failure: &StateError) -> Response {
+    let status = match failure {
+        StateError::NotFound | StateError::SessionDeleted | StateError::NoVersion => StatusCode::NOT_FOUND,
+        StateError::TargetHasData => StatusCode::CONFLICT,
+        StateError::NoRoomForHistory => StatusCode::INSUFFICIENT_STORAGE,
+        StateError::TooLarge(_) | StateError::NodeFull => StatusCode::PAYLOAD_TOO_LARGE,
+        StateError::Io(error) if error.kind() == io::ErrorKind::InvalidData => StatusCode::BAD_REQUEST,
+        StateError::OwnedBy(_)
+        | StateError::AwaitingNodes(_)
+        | StateError::MissingSeeds
+        | StateError::UnknownTo(_)
+        | StateError::NoLease
+        | StateError::Fenced
+        | StateError::DiskDown
+        | StateError::MayBeOld(_)
+        | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
+        StateError::Io(_) if failure.is_disk_full() => StatusCode::INSUFFICIENT_STORAGE,
+        StateError::Damaged | StateError::FolderGone | StateError::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    if let StateError::Unconfirmed(_) = failure {
+        return error_response(
+            status,
+            &format!("the change is made on this node, but {failure}; the node keeps trying"),
+        );
+    }
+    error_response(status, &failure.to_string())
+}
+
+/// Boxes a handler, and turns its failure into a response.
+pub(super) fn respond(handling: impl Future<Output = Result<Response>>) -> impl Future<Output = Response> {
+    let handling = Box::pin(handling);
+    async { handling.await.unwrap_or_else(|failure| failure_response(&failure)) }
+}
+
+fn invalid(why: &str) -> StateError {
+    io::Error::new(io::ErrorKind::InvalidData, why).into()
+}
+
+fn parameter(query: &str, name: &str) -> Option<String> {
+    form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
 async fn execute(
-    backends: &Backends,
+    admin: &Admin,
     method: &Method,
     name: &str,
-    is_forced: bool,
+    query: &str,
     body: &mut IncomingBody,
 ) -> Result<Response> {
-    let states = backends.states();
-    let (id, label) = resolve(backends, name).await?;
-    let done = match *method {
-        Method::DELETE => operations::delete(states, id).await.map(|()| "deleted")?,
-        Method::PUT => import(states, id, label, body).await.map(|()| "imported")?,
+    let states = admin.backends.states();
+    let (id, label) = names::resolve(admin, &names::decode(name)).await?;
+    let (done, mut result) = match *method {
+        Method::DELETE => operations::delete(states, id).await.map(|()| ("deleted", json!({})))?,
+        Method::PUT => {
+            let Replaced { kept_ms, foreign_label } = import(states, id, label, body).await?;
+            (
+                "imported",
+                json!({ "kept_ms": kept_ms, "archive_of": foreign_label.as_ref().map(display_name) }),
+            )
+        }
         _ => {
-            let export = Export::from_cluster(states, id, is_forced).await?;
-            let archive = written_body(|body| export.write_to(body));
-            return Ok(text_response(StatusCode::OK, "application/x-tar", "").map(|_| archive));
+            return Ok(archive_response(
+                admin,
+                Export::from_cluster(states, id, has_flag(query, "force")).await?,
+            )
+            .await);
         }
     };
     tracing::info!(state = %id, "an operator has {done} a state");
-    Ok(json_response(StatusCode::OK, &json!({ "id": id.to_string(), done: true })))
+    result["id"] = id.to_string().into();
+    result[done] = true.into();
+    Ok(json_response(StatusCode::OK, &result))
+}
+
+async fn archive_response(admin: &Admin, mut export: Export) -> Response {
+    names::complete(admin, export.metadata.iter_mut().flat_map(|metadata| &mut metadata.label).collect())
+        .await;
+    let archive = written_body(|body| export.write_to(body));
+    text_response(StatusCode::OK, "application/x-tar", "").map(|_| archive)
 }
 
 /// Imports an archive while it is uploaded.
@@ -145,7 +189,7 @@ async fn import(
     id: StateId,
     label: Option<StateLabel>,
     body: &mut IncomingBody,
-) -> Result<()> {
+) -> Result<Replaced> {
     let (chunks, archive) = ChunkReader::new();
     let uploading = async move {
         while let Some(frame) = body.frame().await {
@@ -157,38 +201,4 @@ async fn import(
         }
     };
     tokio::join!(operations::import(states, id, label, archive), uploading).0
-}
-
-/// Resolves a state id, a session id, or `ROUTE:CALLER`.
-async fn resolve(backends: &Backends, name: &str) -> Result<(StateId, Option<StateLabel>)> {
-    let invalid = |why: &str| StateError::from(io::Error::new(io::ErrorKind::InvalidData, why));
-    if let Ok(id) = name.parse() {
-        return Ok((id, None));
-    }
-    if let Some(nonce) = Nonce::from_session_id(name) {
-        let (own, label) = backends.states().find(nonce).await?.ok_or(StateError::NotFound)?;
-        let caller = label.caller.filter(|_| label.content == StateContent::RecordOnly);
-        return Ok((caller.map_or(own, |caller| caller_state_id(&label.route, caller)), None));
-    }
-
-    let served = backends.served_routes();
-    let mut routes = served.iter().filter(|route| route.keeps_state());
-    let found = routes.find_map(|route| {
-        Some((
-            route,
-            route.auth.as_ref()?,
-            name.strip_prefix(&route.path)?.strip_prefix(':').filter(|caller| !caller.is_empty())?,
-        ))
-    });
-    let (route, auth, caller) = found.ok_or_else(|| {
-        invalid("expected a state's id, a session's id, or ROUTE:CALLER of a route with state and auth")
-    })?;
-
-    let Some(caller) = principal_for_name(auth, caller) else {
-        return Err(invalid(
-            "the route takes API keys and tokens: write ROUTE:key:NAME or ROUTE:token:SUBJECT",
-        ));
-    };
-    let label = StateLabel { route: route.path.clone(), caller: Some(caller), ..StateLabel::default() };
-    Ok((caller_state_id(&route.path, caller), Some(label)))
 }

@@ -3,8 +3,11 @@
 use super::runtime::CliError;
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
+use ringway_auth::named::is_principal_of;
 use ringway_config::{self as config, Auth, Flags, Route, Variables};
 use ringway_state::Store;
+use ringway_state::names::stored_labels;
+use ringway_state::orphans::OrphanCheck;
 use ringway_text::{escape_unprintable, join_list};
 use std::path::Path;
 use std::sync::Arc;
@@ -49,8 +52,15 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             if !config.file_has_settings {
                 print_line("warning: the file is empty; a running node does not apply such a file");
             }
-            for warning in
-                config.warnings.iter().cloned().chain(config.member_warnings()).chain(state_warning)
+            let orphans = OrphanCheck { routes: &config.routes, is_principal_of }
+                .warnings(&stored_labels(state_dir, config.cluster.as_str()));
+            for warning in config
+                .warnings
+                .iter()
+                .cloned()
+                .chain(config.member_warnings())
+                .chain(state_warning)
+                .chain(orphans)
             {
                 print_line(&format!("warning: {warning}"));
             }

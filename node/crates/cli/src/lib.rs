@@ -163,7 +163,7 @@ enum Command {
     Upstreams(UpstreamsArgs),
     /// Take a server out of service on all nodes: it gets no new sessions, and its existing ones move to other servers
     Retire(RetireArgs),
-    /// List, export, import or delete the saved state of stdio servers
+    /// List, export, import, restore, move or delete the saved state of stdio servers
     State(state::StateArgs),
     /// Supervise the child processes of the parent node, and stop them when it exits
     #[command(hide = true)]

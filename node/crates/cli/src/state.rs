@@ -1,8 +1,12 @@
 //! `ringway state`: lists, exports, imports and deletes the saved state of stdio servers.
 
+mod history;
+mod moves;
+
 use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::confirm::confirm;
+use super::moment::Moment;
 use super::query::print_json;
 use super::runtime::{CliError, build_runtime};
 use super::sessions::format_size;
@@ -42,7 +46,25 @@ enum StateAction {
         /// Export the newest reachable copy, even if an absent node may have a newer one
         #[arg(long)]
         force: bool,
+        /// Export the version of this time, such as "10m", "14:05" or "yesterday 14:00"
+        #[arg(long, value_name = "TIME")]
+        at: Option<Moment>,
     },
+    /// List the earlier versions of a state
+    History(Target),
+    /// Bring back an earlier version of a state
+    Restore {
+        #[command(flatten)]
+        target: Target,
+        /// The time to go back to, such as "10m", "14:05" or "yesterday 14:00"
+        #[arg(long, value_name = "TIME")]
+        at: Moment,
+        /// Don't ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Move states to a renamed route, a new issuer or another caller
+    Move(moves::MoveArgs),
     /// Replace or create a state from a tar archive
     Import {
         #[command(flatten)]
@@ -53,7 +75,7 @@ enum StateAction {
         #[arg(long)]
         yes: bool,
     },
-    /// Delete a state on all nodes
+    /// Delete a state and its history on all nodes
     Delete {
         #[command(flatten)]
         target: Target,
@@ -65,23 +87,26 @@ enum StateAction {
 
 #[derive(Debug, Args)]
 struct Target {
-    /// An id from the list, a session id, or ROUTE:CALLER such as /memory:ann
+    /// An id from the list, a session id, ROUTE:CALLER such as /memory:ann, or the ROUTE of a shared state
     state: String,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 impl Target {
-    fn path(&self) -> String {
+    fn path(&self, resource: &str) -> String {
         let encoded: String = form_urlencoded::byte_serialize(self.state.as_bytes()).collect();
-        format!("/v1/state/{}", encoded.replace('+', "%20"))
+        format!("/v1/{resource}/{}", encoded.replace('+', "%20"))
     }
 }
 
 pub(super) fn run(args: StateArgs) -> Result<(), CliError> {
     match args.action.unwrap_or(StateAction::List(args.admin)) {
         StateAction::List(admin) => list(&admin),
-        StateAction::Export { target, file, force } => export(&target, &file, force),
+        StateAction::Export { target, file, force, at } => export(&target, &file, force, at),
+        StateAction::History(target) => history::list(&target),
+        StateAction::Restore { target, at, yes } => history::restore(&target, at, yes),
+        StateAction::Move(args) => moves::run(&args),
         StateAction::Import { target, file, yes } => {
             let archive = File::open(&file).ok().filter(|_| file.is_file());
             let archive = archive.ok_or_else(|| {
@@ -100,6 +125,11 @@ fn list(args: &AdminArgs) -> Result<(), CliError> {
     } else {
         print_table(&response);
     }
+    check_complete(args, &response)
+}
+
+/// Fails if a list may be incomplete.
+fn check_complete(args: &AdminArgs, response: &Value) -> Result<(), CliError> {
     match (join_names(&response["unreachable"]).as_str(), response["problem"].as_str()) {
         ("", None) => Ok(()),
         _ if args.json => Err(CliError::Reported),
@@ -123,8 +153,12 @@ fn print_table(response: &Value) {
         vec![
             format_cell(&state["id"]),
             format_cell(&state["route"]),
-            if state["session"].is_null() {
+            if state["shared"] == true {
+                "shared".to_owned()
+            } else if state["session"].is_null() {
                 format!("caller {}", table::caller_cell(state))
+            } else if !state["caller"].is_null() {
+                format!("{} ({})", format_cell(&state["session"]), table::caller_cell(state))
             } else {
                 format_cell(&state["session"])
             },
@@ -136,28 +170,42 @@ fn print_table(response: &Value) {
         ]
     }));
     table::print(&rows);
+    for warning in response["warnings"].as_array().into_iter().flatten() {
+        table::print_line(&format!("warning: {}", format_cell(warning)));
+    }
     for state in states.filter(|state| !state["problem"].is_null()) {
         table::print_line(&format!("{}: {}", format_cell(&state["id"]), format_cell(&state["problem"])));
     }
 }
 
 /// Exports a state to `path`. A failed export leaves an existing file untouched.
-fn export(target: &Target, path: &Path, is_forced: bool) -> Result<(), CliError> {
+fn export(target: &Target, path: &Path, is_forced: bool, at: Option<Moment>) -> Result<(), CliError> {
     if path.as_os_str() == "-" || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         return Err(CliError::Usage(format!("ringway: {} is not a regular file", path.display())));
     }
     let admin = AdminClient::new(&target.admin)?;
+    let is_offline = Path::new(&target.state).is_file();
+    if is_offline && at.is_some() {
+        return Err(CliError::Usage(
+            "ringway: --at needs a state in a running cluster, not a file".to_owned(),
+        ));
+    }
+    let version = at.map(|at| history::Version::find(&admin, target, at)).transpose()?;
     let partial = path.with_extension(format!("{}.partial", std::process::id()));
     let writing = async {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&partial);
         let mut file = file.with_context(|| format!("can't write {}", path.display()))?;
-        if Path::new(&target.state).is_file() {
+        if is_offline {
             Export::from_file(target.state.as_ref())
                 .and_then(|export| export.write_to(&file))
                 .context(target.state.clone())?;
         } else {
-            let query = if is_forced { "?force=1" } else { "" };
-            let mut body = admin.transfer(Method::GET, &(target.path() + query), full("")).await?;
+            let force = u8::from(is_forced);
+            let url = match &version {
+                Some(version) => format!("{}&export=1&force={force}", version.path(target)),
+                None => format!("{}?force={force}", target.path("state")),
+            };
+            let mut body = admin.transfer(Method::GET, &url, full("")).await?;
             while let Some(frame) = body.frame().await {
                 file.write_all(&frame?.into_data().unwrap_or_default())?;
             }
@@ -168,34 +216,41 @@ fn export(target: &Target, path: &Path, is_forced: bool) -> Result<(), CliError>
     };
     let len = build_runtime()?.block_on(writing).inspect_err(|_| drop(fs::remove_file(&partial)))?;
     if target.admin.json {
-        return print_json(&json!({ "exported": true, "bytes": len }));
+        return print_json(
+            &json!({ "exported": true, "bytes": len, "saved_ms": version.map(|version| version.saved.0) }),
+        );
     }
-    table::print_line(&format!("wrote {} to {}", format_size(len), path.display()));
+    let which = version.map(|version| format!(": {version}")).unwrap_or_default();
+    table::print_line(&format!("wrote {} to {}{which}", format_size(len), path.display()));
     Ok(())
 }
 
 /// Replaces a state with `archive`, or deletes it if there is none.
 fn replace(target: &Target, archive: Option<File>, yes: bool) -> Result<(), CliError> {
     let admin = AdminClient::new(&target.admin)?;
-    let (method, command, done) = match archive {
-        Some(_) => (Method::PUT, "state import", "imported"),
-        None => (Method::DELETE, "state delete", "deleted"),
+    let (method, command, effect, done) = match archive {
+        Some(_) => (Method::PUT, "state import", "replaces its state", "imported"),
+        None => (Method::DELETE, "state delete", "erases its state and its history", "deleted"),
     };
     if !yes {
-        confirm(
-            command,
-            &format!("This stops the server of {} and discards its present state. Continue?", target.state),
-        )?;
+        confirm(command, &format!("This stops the server of {} and {effect}. Continue?", target.state))?;
     }
 
     let response: Value = build_runtime()?.block_on(async {
         let body = archive.map_or_else(|| full(""), |file| file_body(file.into()));
-        let response = admin.transfer(method, &target.path(), body).await?.collect().await?;
+        let response = admin.transfer(method, &target.path("state"), body).await?.collect().await?;
         anyhow::Ok(serde_json::from_slice(&response.to_bytes())?)
     })?;
     if target.admin.json {
         return print_json(&response);
     }
     table::print_line(&format!("{done} {}", format_cell(&response["id"])));
+    if !response["archive_of"].is_null() {
+        table::print_line(&format!(
+            "note: the archive was exported from {}",
+            format_cell(&response["archive_of"])
+        ));
+    }
+    history::print_undo(&response);
     Ok(())
 }

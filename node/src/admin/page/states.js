@@ -12,7 +12,7 @@ const COLUMNS = [
 
 export function showStates(into, { states }) {
   head(into.head, COLUMNS);
-  const safety = (state) => (state.problem ? -1 : state.copies.length);
+  const safety = (state) => (state.problem || state.orphaned ? -1 : state.copies.length);
   const shown = [...states].sort((one, other) => safety(one) - safety(other)).slice(0, ROWS_MAX);
   keyed(into.body, shown, (state) => state.id, () => emptyRow(COLUMNS), fill);
   into.note.hidden = states.length > 0 && states.length <= ROWS_MAX;
@@ -33,6 +33,6 @@ function fill(row, state) {
   figure(owner, 'owner', state.owner);
   figure(copies, 'copies', state.copies.length, state.copies.join(', ') || 'none');
   copies.classList.toggle('warn', state.copies.length < 2);
-  figure(problem, 'problem', state.problem ?? (state.unsaved_s > 0 ? `unsaved changes for ${duration(state.unsaved_s)}` : null));
+  figure(problem, 'problem', state.problem ?? (state.unsaved_s > 0 ? `unsaved changes for ${duration(state.unsaved_s)}` : state.orphaned));
   problem.classList.toggle('bad', Boolean(state.problem));
 }

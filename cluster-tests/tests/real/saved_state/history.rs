@@ -1,0 +1,144 @@
+//! Tests the commands that undo a change or move a state, and their effect on a rollback.
+
+use std::time::Duration;
+
+use cluster_tests::chaos::state::{Client, Scope, Server};
+use cluster_tests::real::mcp::{self, result_text};
+use cluster_tests::real::{Cluster, Cost, Plan, Route, binaries, places, prepared, run_ringway, wait_for};
+use serde_json::json;
+
+use crate::prepare::api_keys;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const NOTICE: &str = "An operator has replaced";
+
+/// Returns a route with state per caller, and the client of its caller `ann`.
+async fn route_for_ann(server: Server) -> (Route, Client) {
+    let ([key], file) = api_keys(["ann"]).await;
+    let route = server.route(Scope::Caller, &[]).await.unwrap().toml("sandbox", "false");
+    (route.table("auth", &[("api_keys", &file)]), Client::new(server, Some(&key)))
+}
+
+async fn run_state(cluster: &Cluster, arguments: &[&str]) -> String {
+    cluster.run_cli("b", &[&["state"], arguments].concat()).await.assert_code(0).stdout
+}
+
+/// Returns the times that `ringway state history` prints, the oldest first.
+async fn version_times(cluster: &Cluster, name: &str) -> Vec<String> {
+    let table = run_state(cluster, &["history", name]).await;
+    table.lines().skip(1).map(|line| line.split(' ').next().unwrap().to_owned()).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs server-memory"]
+async fn one_command_brings_back_a_deleted_graph() {
+    let (route, ann) = route_for_ann(Server::Memory).await;
+    let mut cluster = Plan::nodes(3).routes(&[route.text("state_history", "1d")]).start().await.unwrap();
+    let node = cluster.listen("b");
+    let ann = ann.open(cluster.listen("a")).await.unwrap();
+    ann.write(node, 1).await.unwrap();
+    ann.write(node, 2).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await; // the graph must be a minute old
+    ann.call(node, "delete_entities", json!({"entityNames": ["notes"]})).await.unwrap();
+    assert_eq!(ann.read(node).await.unwrap(), [0; 0]);
+
+    run_state(&cluster, &["restore", &format!("{}:ann", ann.path()), "--at", "1 minute ago", "--yes"]).await;
+    assert!(ann.read(node).await.unwrap_err().to_string().contains(NOTICE));
+    assert_eq!(ann.read(node).await.unwrap(), [1, 2]);
+    assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
+    assert_eq!(ann.read(node).await.unwrap(), [1, 2]);
+}
+
+/// Calls a tool in a new session of a caller that a header names.
+async fn call_as(cluster: &Cluster, path: &str, caller: (&str, &str), tool: &str, number: u64) -> String {
+    let url = cluster.node("a").url(path);
+    let opened = mcp::post(&url, &[caller], mcp::initialize(1)).await;
+    let headers = [caller, ("mcp-session-id", opened.header("mcp-session-id").unwrap())];
+    let response = mcp::post(&url, &headers, mcp::call(2, tool, json!({"n": number}))).await;
+    result_text(&response.reply().unwrap()).unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn states_follow_a_renamed_route_and_a_new_login() {
+    let config = async |path: &str, header: &str| {
+        let route = Server::File.route(Scope::Caller, &[]).await.unwrap().at(path).toml("sandbox", "false");
+        route.text("state_history", "1d").table("auth", &[("header", header)]).to_string()
+    };
+    let cluster = Plan::nodes(2).config(config("/old", "X-User").await).start().await.unwrap();
+    for (caller, number) in [("ann", 1), ("ann", 2), ("bob", 3)] {
+        call_as(&cluster, "/old", ("x-user", caller), "write", number).await;
+    }
+    let reload = async |config: String, warning: &str| {
+        let state_dir = cluster.state_home("a").join("ringway");
+        let settings = format!("state_dir = {state_dir:?}\ntrusted_proxies = [\"127.0.0.1\"]\n{config}");
+        let file = places::scratch_file("next.toml", settings).unwrap();
+        let checked = run_ringway(&["check", file.to_str().unwrap()]).await.unwrap().assert_code(0).stdout;
+        assert!(checked.contains(warning), "{checked}");
+        cluster.write_config(&config).unwrap();
+        for name in ["a", "b"] {
+            cluster.wait_for_log(name, warning).await;
+        }
+    };
+
+    reload(config("/new", "X-User").await, "2 saved states are orphaned: the route /old is gone").await;
+    call_as(&cluster, "/new", ("x-user", "bob"), "write", 4).await;
+    let moved = cluster.run_cli("b", &["state", "move", "/old", "/new", "--yes"]).await.assert_code(1).stdout;
+    assert!(moved.contains("moved /old:ann to /new:ann") && moved.contains("can't move /old:bob"), "{moved}");
+    assert_eq!(call_as(&cluster, "/new", ("x-user", "bob"), "read", 0).await, "[4]");
+    run_state(&cluster, &["move", "/old:bob", "/new", "--replace", "--yes"]).await;
+
+    reload(config("/new", "X-Login").await, "the route /new has another issuer").await;
+    cluster.run_cli("b", &["state", "move", "/new", "/new", "--yes"]).await.assert_code(1);
+    for _ in 0..2 {
+        run_state(&cluster, &["move", "/new", "/new", "--by-name", "--yes"]).await;
+    }
+    let read = async || call_as(&cluster, "/new", ("x-login", "ann"), "read", 0).await;
+    assert_eq!(read().await, "[1,2]");
+    assert_eq!(cluster.admin_json("a", "/v1/state").await.unwrap()["warnings"], json!([]));
+
+    // The last three versions are the second write and its two moves.
+    let times = version_times(&cluster, "/new:ann").await;
+    let file = cluster.dir().join("ann.tar").display().to_string();
+    run_state(&cluster, &["export", "/new:ann", &file, "--at", &times[times.len() - 4]]).await;
+    assert!(String::from_utf8_lossy(&std::fs::read(&file).unwrap()).contains(r#""caller_name":"ann""#));
+    let imported = run_state(&cluster, &["import", "/new:ann", &file, "--yes"]).await;
+    assert!(read().await.contains(NOTICE));
+    assert_eq!(read().await, "[1]");
+    let (_, undo) = imported.split_once("to undo: ringway state ").unwrap();
+    run_state(&cluster, &undo.split_whitespace().chain(["--yes"]).collect::<Vec<_>>()).await;
+    assert!(read().await.contains(NOTICE));
+    assert_eq!(read().await, "[1,2]");
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn rollback_to_0_3_0_loses_only_the_history() {
+    let _cpu = Cost::HalfCore.reserve().await;
+    let (route, ann) = route_for_ann(Server::File).await;
+    let config = route.to_string();
+    let mut cluster = Plan::nodes(2).routes(&[route.text("state_history", "1d")]).start().await.unwrap();
+    let name = format!("{}:ann", ann.path());
+    for number in [1, 2] {
+        ann.write(cluster.listen("a"), number).await.unwrap();
+    }
+    assert!(version_times(&cluster, &name).await.len() > 1);
+    let archive = cluster.dir().join("ann.tar").display().to_string();
+    run_state(&cluster, &["export", &name, &archive]).await;
+
+    cluster.write_config(&config).unwrap();
+    let mut notes = vec![1, 2];
+    for program in [prepared::ringway("0.3.0").unwrap(), binaries::ringway().await.unwrap()] {
+        cluster.set_program(program);
+        for node in ["a", "b"] {
+            assert!(cluster.terminate(node, TIMEOUT).await.unwrap().success());
+            cluster.join(node).await.unwrap();
+            let address = cluster.listen(node);
+            assert_eq!(wait_for("the state", TIMEOUT, async || ann.read(address).await).await, notes);
+            notes.push(notes.len() as u64 + 1);
+            ann.write(address, notes.len() as u64).await.unwrap();
+        }
+        let files = std::fs::read_dir(cluster.state_home("a").join("ringway/store-1")).unwrap();
+        assert!(files.flatten().all(|file| !file.file_name().to_string_lossy().contains("history")));
+        run_state(&cluster, &["import", &format!("{name}{}", notes.len()), &archive, "--yes"]).await;
+    }
+}

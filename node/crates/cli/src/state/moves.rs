@@ -1,0 +1,97 @@
+//! `ringway state move`: moves states one by one, and continues after a failure.
+
+use crate::admin::AdminClient;
+use crate::args::AdminArgs;
+use crate::confirm::confirm;
+use crate::moment::Moment;
+use crate::query::print_json;
+use crate::runtime::{CliError, build_runtime};
+use crate::table::{format_cell, print_line};
+use clap::Args;
+use hyper::Method;
+use serde_json::{Value, json};
+
+#[derive(Debug, Args)]
+pub(super) struct MoveArgs {
+    /// A ROUTE for all its states, ROUTE:CALLER, or an id from the list
+    from: String,
+    /// A configured ROUTE, or ROUTE:CALLER
+    to: String,
+    /// Give each state to the caller of the same name under the target's issuer or auth method
+    #[arg(long)]
+    by_name: bool,
+    /// Overwrite targets that have data; their history keeps that data for 7 days
+    #[arg(long)]
+    replace: bool,
+    /// Don't ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+impl MoveArgs {
+    fn path(&self, from: &str) -> String {
+        let names = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([("from", from), ("to", &self.to)])
+            .finish();
+        format!(
+            "/v1/state-move?{names}&by_name={}&replace={}",
+            u8::from(self.by_name),
+            u8::from(self.replace)
+        )
+    }
+}
+
+pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
+    let admin = AdminClient::new(&args.admin)?;
+    let runtime = build_runtime()?;
+    let request = |method, from: &str| {
+        runtime.block_on(admin.fetch_without_timeout(method, &args.path(from), String::new()))
+    };
+    let mut moves = request(Method::GET, &args.from)?["moves"].as_array().cloned().unwrap_or_default();
+    let count = moves.iter().filter(|row| row["problem"].is_null()).count();
+    if count > 0 && !args.yes {
+        let noun = if count == 1 { "state" } else { "states" };
+        let question = format!(
+            "This moves {count} {noun} from {} to {}, and stops the servers of both. Continue?",
+            args.from, args.to
+        );
+        confirm("state move", &question)?;
+    }
+
+    for row in &mut moves {
+        if row["problem"].is_null() {
+            match request(Method::POST, &format_cell(&row["id"])) {
+                Ok(response) => row["kept_ms"] = response["kept_ms"].clone(),
+                Err(error) => row["problem"] = format!("{error:#}").into(),
+            }
+        }
+        if !args.admin.json {
+            print_line(&describe(row));
+        }
+    }
+
+    if args.admin.json {
+        print_json(&json!({ "moves": moves }))?;
+    } else if moves.is_empty() {
+        print_line(&format!("no state to move from {}", args.from));
+    }
+    match moves.iter().filter(|row| !row["problem"].is_null()).count() {
+        0 => Ok(()),
+        _ if args.admin.json => Err(CliError::Reported),
+        failed => {
+            Err(anyhow::anyhow!("{failed} of {} moves failed; the command is safe to repeat", moves.len())
+                .into())
+        }
+    }
+}
+
+fn describe(row: &Value) -> String {
+    let [id, from, to, problem] = ["id", "from", "to", "problem"].map(|key| format_cell(&row[key]));
+    match row["kept_ms"].as_u64().map(Moment) {
+        _ if !row["problem"].is_null() => format!("can't move {from} ({id}): {problem}"),
+        Some(kept) => format!("moved {from} to {to}; its history has the replaced version of {kept}"),
+        None => format!("moved {from} to {to}"),
+    }
+}

@@ -1,0 +1,148 @@
+//! `/v1/state-move`: `GET` lists the states that a move concerns, and `POST` moves one of them.
+
+use super::{Admin, invalid, names, parameter};
+use crate::admin::query::has_flag;
+use crate::admin::respond::json_response;
+use crate::state_names::orphan_check;
+use hyper::{Method, StatusCode};
+use proto::wire::{StateId, StateLabel};
+use ringway_auth::named::{has_two_methods, is_principal_of};
+use ringway_config::ServedRoutes;
+use ringway_http::response::Response;
+use ringway_state::moving::move_state;
+use ringway_state::names::{display_name, find_label};
+use ringway_state::{Result, SHARED_CALLER};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+struct Destination {
+    served: Arc<ServedRoutes>,
+    /// `ROUTE` or `ROUTE:CALLER`.
+    name: String,
+    /// Whether callers of the same name are the same, whatever authenticated them.
+    is_by_name: bool,
+}
+
+pub(in crate::admin) async fn handle(admin: &Admin, method: &Method, query: &str) -> Result<Response> {
+    let (Some(from), Some(name)) = (parameter(query, "from"), parameter(query, "to")) else {
+        return Err(invalid("expected from=STATE&to=ROUTE or to=ROUTE:CALLER"));
+    };
+    let to =
+        Destination { served: admin.backends.served_routes(), name, is_by_name: has_flag(query, "by_name") };
+    let result = if method == Method::POST {
+        move_one(admin, &from, &to, has_flag(query, "replace")).await?
+    } else {
+        plan(admin, &from, &to).await?
+    };
+    Ok(json_response(StatusCode::OK, &result))
+}
+
+async fn plan(admin: &Admin, from: &str, to: &Destination) -> Result<Value> {
+    let labels = names::list_labels(admin).await?;
+    let is_on_route = |label: &StateLabel| label.route == from && label.session.is_none();
+    let mut sources: Vec<_> = labels.iter().filter(|(_, label)| is_on_route(label)).collect();
+    if sources.is_empty() {
+        let id = find_source(admin, &labels, from).await?;
+        sources.extend(labels.iter().find(|(listed, _)| Some(*listed) == id));
+    }
+    let is_to_callers =
+        to.served.configured().iter().any(|route| route.path == to.name && route.has_caller_state());
+    if !is_to_callers {
+        to.single_label()?;
+        if sources.len() > 1 {
+            return Err(invalid("several states can't move to one: name one as ROUTE:CALLER or by its id"));
+        }
+    }
+
+    let mut moves = Vec::new();
+    for (id, label) in sources {
+        let mut row =
+            json!({ "id": id.to_string(), "from": display_name(label), "to": null, "problem": null });
+        match to.label_for(label) {
+            Ok(target) if names::id_of(&target)? == *id => continue,
+            Ok(target) => row["to"] = display_name(&target).into(),
+            Err(problem) => row["problem"] = problem.to_string().into(),
+        }
+        moves.push(row);
+    }
+    Ok(json!({ "moves": moves }))
+}
+
+/// Prefers an orphaned state, because a caller's former and present state have the same name after a change of issuer.
+async fn find_source(admin: &Admin, labels: &[(StateId, StateLabel)], name: &str) -> Result<Option<StateId>> {
+    if !name.starts_with('/') {
+        return Ok(Some(names::resolve(admin, name).await?.0));
+    }
+    let served = admin.backends.served_routes();
+    let orphans = labels.iter().filter(|(_, label)| orphan_check(&served).cause(label).is_some());
+    match (names::find_named(orphans, name)?, names::label_for_name(&served, name)) {
+        (Some(orphan), _) => Ok(Some(orphan)),
+        (None, Ok(label)) => names::id_of(&label).map(Some),
+        (None, Err(_)) => names::find_named(labels, name),
+    }
+}
+
+async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool) -> Result<Value> {
+    let states = admin.backends.states().clone();
+    let from = from.parse().map_err(|()| invalid("from must be a state's id"))?;
+    let mut source = find_label(&states, from).await?;
+    names::complete(admin, vec![&mut source]).await;
+    let target = to.label_for(&source)?;
+    let id = names::id_of(&target)?;
+
+    // The move continues if the operator disconnects.
+    let moving = ringway_runtime::spawn(async move {
+        let moved = move_state(&states, from, &target, may_replace).await;
+        moved.inspect(|_| tracing::info!(%from, state = %id, "an operator has moved a state"))
+    });
+    let kept_ms = moving.await.map_err(std::io::Error::other)??;
+    Ok(json!({ "id": id.to_string(), "moved": true, "kept_ms": kept_ms }))
+}
+
+impl Destination {
+    /// Returns the label of a destination that is one state.
+    fn single_label(&self) -> Result<StateLabel> {
+        let is_named = |path: &str| {
+            self.name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
+        };
+        let mut routes = self.served.configured().to_vec();
+        routes
+            .retain(|route| is_named(&route.path) && (route.has_caller_state() || route.has_shared_state()));
+        if routes.is_empty() {
+            return Err(invalid(
+                r#"the target must be a configured route with state = "caller" or "shared""#,
+            ));
+        }
+        names::label_for_name(&routes, &self.name)
+    }
+
+    /// Returns the label that the state `source` gets.
+    fn label_for(&self, source: &StateLabel) -> Result<StateLabel> {
+        let Some(caller) = source.caller.filter(|_| source.session.is_none()) else {
+            return Err(invalid("a session's state can't be moved: export and import it"));
+        };
+        let routes = self.served.configured();
+        let route = routes.iter().find(|route| route.path == self.name && route.has_caller_state());
+        let Some(auth) = route.and_then(|route| route.auth.as_ref()) else { return self.single_label() };
+
+        let same_caller = StateLabel { route: self.name.clone(), ..source.clone() };
+        match source.whole_caller_name() {
+            _ if caller == SHARED_CALLER => {
+                Err(invalid("a shared state has no caller: move it to ROUTE:CALLER"))
+            }
+            Some(name) if is_principal_of(auth, name, caller) => Ok(same_caller),
+            Some(name) if self.is_by_name => {
+                // An API key's principal depends only on its name, and would have matched above.
+                let prefix = if has_two_methods(auth) { "token:" } else { "" };
+                names::label_for_name(routes, &format!("{}:{prefix}{name}", self.name))
+            }
+            Some(_) => Err(invalid(
+                "the target has another issuer or auth method: add --by-name if equal names mean the same caller",
+            )),
+            None if self.is_by_name => {
+                Err(invalid("the caller's name is not known: move the state by its id to ROUTE:CALLER"))
+            }
+            None => Ok(same_caller),
+        }
+    }
+}

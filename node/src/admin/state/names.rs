@@ -1,0 +1,120 @@
+//! Resolves the names by which operators refer to states.
+
+use super::{Admin, invalid};
+use proto::id::Nonce;
+use proto::wire::{StateContent, StateId, StateLabel};
+use ringway_auth::named::{has_two_methods, principal_for_name};
+use ringway_config::Route;
+use ringway_state::names::{display_name, live_label};
+use ringway_state::{Result, SHARED_CALLER, StateError, caller_state_id, operations};
+use std::sync::Arc;
+
+pub(super) fn decode(encoded: &str) -> String {
+    let query = format!("name={}", encoded.replace('+', "%2B").replace('&', "%26"));
+    form_urlencoded::parse(query.as_bytes()).map(|(_, name)| name.trim().to_owned()).collect()
+}
+
+pub(super) fn id_of(label: &StateLabel) -> Result<StateId> {
+    Ok(caller_state_id(&label.route, label.caller.ok_or(StateError::NotFound)?))
+}
+
+/// Resolves a state id, a session id, `ROUTE:CALLER`, or the route of a shared state. Also returns the label with which
+/// the state would be created.
+pub(super) async fn resolve(admin: &Admin, name: &str) -> Result<(StateId, Option<StateLabel>)> {
+    let served = admin.backends.served_routes();
+    if let Ok(id) = name.parse() {
+        return Ok((id, None));
+    }
+    if let Some(nonce) = Nonce::from_session_id(name) {
+        let (own, label) = admin.backends.states().find(nonce).await?.ok_or(StateError::NotFound)?;
+        let is_shared = served.iter().any(|route| route.path == label.route && route.has_shared_state());
+        let caller = if is_shared { Some(SHARED_CALLER) } else { label.caller };
+        let caller = caller.filter(|_| label.content == StateContent::RecordOnly);
+        return Ok((caller.map_or(own, |caller| caller_state_id(&label.route, caller)), None));
+    }
+
+    match label_for_name(&served, name) {
+        Ok(label) => Ok((id_of(&label)?, Some(label))),
+        // The state's route may be gone.
+        Err(error) if name.starts_with('/') => {
+            Ok((find_named(&list_labels(admin).await?, name)?.ok_or(error)?, None))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the label that `routes` give to `ROUTE:CALLER`, or to the route of a shared state.
+pub(super) fn label_for_name(routes: &[Arc<Route>], name: &str) -> Result<StateLabel> {
+    if routes.iter().any(|route| route.path == name && route.has_shared_state()) {
+        return Ok(StateLabel {
+            route: name.to_owned(),
+            caller: Some(SHARED_CALLER),
+            ..StateLabel::default()
+        });
+    }
+
+    let found =
+        routes.iter().filter(|route| route.keeps_state() && !route.has_shared_state()).find_map(|route| {
+            let caller =
+                name.strip_prefix(&route.path)?.strip_prefix(':').filter(|caller| !caller.is_empty())?;
+            Some((route, route.auth.as_ref()?, caller))
+        });
+    let (route, auth, caller) = found.ok_or_else(|| {
+        invalid("expected a state's id, a session's id, ROUTE:CALLER of a route with state and auth, or the ROUTE of a shared state")
+    })?;
+    let principal = principal_for_name(auth, caller).ok_or_else(|| {
+        invalid("the route takes API keys and tokens: write ROUTE:key:NAME or ROUTE:token:SUBJECT")
+    })?;
+
+    let mut label =
+        StateLabel { route: route.path.clone(), caller: Some(principal), ..StateLabel::default() };
+    label.set_caller_name(
+        caller.split_once(':').filter(|_| has_two_methods(auth)).map_or(caller, |(_, name)| name),
+    );
+    Ok(label)
+}
+
+/// Returns the only state with this name, not counting sessions' states.
+pub(super) fn find_named<'a>(
+    labels: impl IntoIterator<Item = &'a (StateId, StateLabel)>,
+    name: &str,
+) -> Result<Option<StateId>> {
+    let mut named =
+        labels.into_iter().filter(|(_, label)| label.session.is_none() && display_name(label) == name);
+    match (named.next(), named.next()) {
+        (found, None) => Ok(found.map(|(id, _)| *id)),
+        (_, Some(_)) => Err(invalid("several states have this name: use an id from `ringway state`")),
+    }
+}
+
+/// Returns the labels of all states. Fails if the list may be incomplete.
+pub(super) async fn list_labels(admin: &Admin) -> Result<Vec<(StateId, StateLabel)>> {
+    let states = admin.backends.states();
+    let (all, silent) = operations::list(states).await;
+    let missing = operations::missing_nodes(states, std::iter::empty(), silent);
+    if !missing.is_empty() {
+        return Err(StateError::AwaitingNodes(missing.into_iter().collect()));
+    }
+    if let Some(reason) = operations::incomplete_list_reason(states) {
+        return Err(reason);
+    }
+
+    let mut labels: Vec<_> =
+        all.iter().filter_map(|(id, survey)| Some((*id, live_label(survey.newest()?)?.clone()))).collect();
+    complete(admin, labels.iter_mut().map(|(_, label)| label).collect()).await;
+    Ok(labels)
+}
+
+/// Adds the names that running nodes know to labels that were saved without one.
+pub(super) async fn complete(admin: &Admin, mut labels: Vec<&mut StateLabel>) {
+    labels.retain(|label| label.caller_name.is_none() && label.caller != Some(SHARED_CALLER));
+    let callers: Vec<_> = labels.iter().filter_map(|label| label.caller).collect();
+    if callers.is_empty() {
+        return;
+    }
+    admin.front.load().auth().remember_key_names();
+    let names = admin.queries.query_names(&callers).await;
+    for label in labels {
+        label.caller_name = label.caller.and_then(|caller| names.get(&caller).cloned());
+    }
+}

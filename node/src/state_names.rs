@@ -1,0 +1,48 @@
+//! Supplies callers' names to saved states, and warns of states that no caller can reach.
+
+use crate::backends::Backends;
+use crate::cluster_queries::ClusterQueries;
+use proto::id::Principal;
+use ringway_auth::named::is_principal_of;
+use ringway_config::ServedRoutes;
+use ringway_runtime::{BoxFuture, boxed};
+use ringway_state::names::{NameSource, known_labels};
+use ringway_state::orphans::OrphanCheck;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const RELOAD_POLL: Duration = Duration::from_secs(2);
+/// A node with an empty disk learns of states only after its start.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(crate) struct ClusterNames(pub(crate) Weak<ClusterQueries>);
+
+impl NameSource for ClusterNames {
+    fn name_of(&self, caller: Principal) -> BoxFuture<'_, Option<String>> {
+        boxed(async move { self.0.upgrade()?.query_names(&[caller]).await.remove(&caller) })
+    }
+}
+
+pub(crate) fn orphan_check(served: &ServedRoutes) -> OrphanCheck<'_> {
+    OrphanCheck { routes: served.configured(), is_principal_of }
+}
+
+/// Logs each new warning about orphaned states. Never returns.
+pub(crate) async fn warn_of_orphans(backends: Arc<Backends>) -> anyhow::Result<()> {
+    let mut logged = Vec::new();
+    loop {
+        let served = backends.served_routes();
+        let warnings = orphan_check(&served).warnings(&known_labels(backends.states()));
+        for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
+            tracing::warn!("{warning}");
+        }
+        logged = warnings;
+
+        let checked_at = Instant::now();
+        while Arc::ptr_eq(&served, &backends.served_routes()) && checked_at.elapsed() < CHECK_INTERVAL {
+            sleep(RELOAD_POLL).await;
+        }
+    }
+}
