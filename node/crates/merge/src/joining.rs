@@ -55,6 +55,10 @@ fn join_names(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
         }
     }
 
+    if kind == ListKind::Tools {
+        report_app_conflicts(lists, &owners);
+    }
+
     let mut app_owners = HashMap::new();
     let mut joined = Vec::new();
     for (mount, key, mut json) in lists.iter().flat_map(items) {
@@ -63,7 +67,11 @@ fn join_names(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
         let reserved = resolve::member_reserving_name(lists.iter().map(|(mount, _)| *mount), kind, &name);
         let owner = &reserved.unwrap_or(owners[&name]).member.path;
         if *owner != member.path {
-            let detail = || format!("{name:.200} is left out: it conflicts with {owner}");
+            let detail = || {
+                format!(
+                    "{name:.200} is left out: it conflicts with {owner}; give the members distinct prefixes"
+                )
+            };
             member.report_once(MemberEvent::NameConflict, detail);
             continue;
         }
@@ -86,6 +94,25 @@ fn join_names(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
         joined.push(if prefix.is_empty() { json } else { json::prepend(json, &["name"], prefix) });
     }
     joined
+}
+
+/// Reports the tools that a member's apps can't call. An app omits the prefix, so its call looks like a call of another
+/// member's tool.
+fn report_app_conflicts(lists: &[MountList<'_>], owners: &HashMap<String, &Mount>) {
+    for (Mount { member, prefix }, tools) in lists {
+        let tools = tools.as_deref().unwrap_or_default();
+        let conflict = tools.iter().find_map(|tool| {
+            let owner = &owners.get(&*tool.key)?.member.path;
+            (*owner != member.path).then_some((&tool.key, owner))
+        });
+        if let Some((name, owner)) = conflict
+            && !prefix.is_empty()
+            && tools.iter().any(resolve::has_app)
+        {
+            let detail = || format!("its apps' calls of {name:.200} go to {owner}; give {owner} a prefix");
+            member.report_once(MemberEvent::NameConflict, detail);
+        }
+    }
 }
 
 /// Returns a member whose list is unknown, and that would take `name` from `mount` by listing it.

@@ -102,11 +102,15 @@ pub(crate) fn start_fetch(
         return None;
     }
 
+    let has_fallback = freshness == Freshness::Fetched
+        && member.session().is_some()
+        && member.has_shared_list(kind, headers);
     let mut deadline = None;
     member.list(kind).send_modify(|cache| {
         let wait = match cache.items {
             _ if cache.was_slow => Duration::ZERO,
             Some(_) => LATER_WAIT,
+            None if has_fallback => first_wait(member, kind).min(LATER_WAIT),
             None => first_wait(member, kind),
         };
         deadline = Some(*cache.deadline.get_or_insert_with(|| {

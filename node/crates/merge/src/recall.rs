@@ -87,6 +87,10 @@ impl Member {
             && self.check_audience(headers).is_some_and(|entry| self.copy_list(&entry, kind))
     }
 
+    pub(crate) fn has_shared_list(&self, kind: ListKind, headers: &Arc<Headers>) -> bool {
+        self.check_audience(headers).is_some_and(|entry| entry.offer.borrow().lists[kind as usize].is_some())
+    }
+
     /// Returns the catalog's list, for a session that has lost its own copy in a takeover.
     pub(crate) fn shared_list(&self, kind: ListKind, headers: &Arc<Headers>) -> Option<ListItems> {
         let items = self.check_audience(headers)?.offer.borrow().lists[kind as usize].clone()?;

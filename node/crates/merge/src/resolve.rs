@@ -232,7 +232,7 @@ pub(crate) fn lists_name(mount: &Mount, kind: ListKind, name: &str) -> Option<bo
 }
 
 /// Returns whether a tool refers to a `ui://` resource.
-fn has_app(tool: &ListItem) -> bool {
+pub(crate) fn has_app(tool: &ListItem) -> bool {
     let tool = tool.json.as_deref().unwrap_or_default();
     ["\"ui://", r#""ui:\/\/"#].iter().any(|start| json::as_text_if_contains(tool, start).is_some())
 }

@@ -89,6 +89,17 @@ async fn app_is_announced_and_calls_its_tools_by_their_own_names() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tool_that_shadows_an_apps_tool_is_reported() {
+    for (prefix, reports) in [("", 1), ("a_", 0)] {
+        let mut app = Server::with_tools("map_", &["zoom"]);
+        app.lists.get_mut("tools").unwrap().push(app_tool("show", "ui://map"));
+        let world = World::new([Server::with_tools(prefix, &["zoom"]), app]);
+        world.connect().await.tools().await;
+        assert_eq!(world.count("/b", ringway_merge::MemberEvent::NameConflict), reports);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn name_of_an_absent_member_never_leads_to_an_app() {
     let mut app = Server::with_tools("map_", &["delete"]);
     app.lists.get_mut("tools").unwrap().push(app_tool("show", "ui://map"));

@@ -323,6 +323,8 @@ async fn restarting_member_keeps_its_tools_after_a_takeover() {
     world.connect().await.call("slow").await;
     world.server("/a", |server| server.delays.insert("tools/list", 40 * SECOND));
     let mut session = world.connect().await;
+    let began = tokio::time::Instant::now();
     assert_eq!(session.tools().await, ["slow", "quick"]);
+    assert_eq!(began.elapsed().as_secs(), 2);
     assert_eq!(session.call("slow").await["result"]["member"], "/a");
 }
