@@ -2,6 +2,7 @@
 
 mod outages;
 mod rollouts;
+mod shared;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -13,7 +13,7 @@ use proto::id::{NodeRef, Nonce, Principal, short_id};
 use proto::wire::{EndOutcome, Phase, SessionReport};
 use ringway_decisions::ring::Position;
 use ringway_http::response::Response;
-use ringway_state::caller_state_id;
+use ringway_state::{SHARED_CALLER, caller_state_id};
 use serde_json::{Value, json};
 
 const LIMIT_DEFAULT: usize = 100;
@@ -126,7 +126,10 @@ fn session_json(admin: &Admin, owner: NodeRef, report: &SessionReport, full: boo
     // The id that the client holds, or an equivalent one if the secret has been rotated since.
     let sealed = admin.cluster.seal_keys().seal(report.nonce, &report.birth).unwrap_or_default();
     let caller = Some(report.birth.principal).filter(|caller| *caller != Principal::ANYONE);
-    let route = admin.backends.route(report.birth.route).filter(|route| route.has_caller_state());
+    let route = admin.backends.route(report.birth.route);
+    let shared_route = route.as_ref().filter(|route| route.has_shared_state());
+    let shared_state = shared_route.map(|route| caller_state_id(&route.path, SHARED_CALLER));
+    let route = route.filter(|route| route.has_caller_state());
     let caller_state = route.zip(caller).map(|(route, caller)| caller_state_id(&route.path, caller));
     json!({
         "id": if full { &sealed } else { short_id(&sealed) },
@@ -140,6 +143,7 @@ fn session_json(admin: &Admin, owner: NodeRef, report: &SessionReport, full: boo
         "client": report.client,
         "caller": caller.map(|caller| caller.to_string()),
         "caller_state": caller_state.map(|id| id.to_string()),
+        "shared_state": shared_state.map(|id| id.to_string()),
         "protocol": report.protocol,
         "asleep": report.server.is_asleep,
         "saved": report.server.saved.map(|(len, at_s)| {

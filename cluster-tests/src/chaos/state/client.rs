@@ -32,6 +32,11 @@ impl Client {
         Client { server, path, authorization: api_key.map(|key| format!("Bearer {key}")), session: None }
     }
 
+    /// Uses the route at `path` instead.
+    pub fn at(self, path: &str) -> Client {
+        Client { path: path.to_owned(), ..self }
+    }
+
     /// Opens a new session for the same caller.
     pub async fn open(&self, node: SocketAddr) -> anyhow::Result<Client> {
         let mut client = Client { session: None, ..self.clone() };

@@ -71,8 +71,13 @@ impl Workload {
             Some(_) => [first.clone(), first, sessionless.open(self.node()?).await?],
             None => [first.clone(), first.clone(), first],
         };
+        self.add_writers(clients, api_key.map(|_| sessionless));
+        Ok(())
+    }
+
+    /// Starts writing through clients that share one state.
+    pub fn add_writers(&mut self, clients: [Client; WRITERS], sessionless: Option<Client>) {
         let start = Instant::now() + self.rng.duration(PERIOD);
-        let sessionless = api_key.map(|_| sessionless);
         let state = Arc::new(State {
             clients,
             sessionless,
@@ -85,7 +90,6 @@ impl Workload {
             self.writers.spawn(state.clone().run_writer(writer, self.traffic.subscribe(), rng));
         }
         self.states.push(state);
-        Ok(())
     }
 
     /// Sends further calls to these nodes.

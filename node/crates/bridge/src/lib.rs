@@ -237,14 +237,20 @@ impl Upstreams {
         is_modern: bool,
     ) -> ServerSource {
         let command = &launch.command;
-        let is_shared = match request.state {
+        let uses_hub = match request.state {
             Some(state) => state.content == StateContent::RecordOnly,
-            None => command.state.is_per_caller() || (command.state_content().is_some() && is_modern),
+            None => command.state.outlives_sessions() || (command.state_content().is_some() && is_modern),
         };
 
         match (request.caller, request.state) {
-            (Some(caller), _) if is_shared => {
-                ServerSource::Caller(self.hubs.clone(), caller, request.state.map(|state| state.id))
+            (Some(caller), _) if uses_hub => {
+                let record = request.state.map(|state| state.id);
+                if caller == Principal::ANYONE && !is_modern {
+                    // Each anonymous session is a caller of its own. The record's id stays when the session moves.
+                    let record = record.unwrap_or_else(random_state_id);
+                    return ServerSource::Caller(self.hubs.clone(), Principal(record.0), Some(record));
+                }
+                ServerSource::Caller(self.hubs.clone(), caller, record)
             }
             (_, Some(state)) => ServerSource::Session(state.clone()),
             (_, None) if launch.env.is_empty() => ServerSource::Spare(self.spares.clone()),

@@ -40,7 +40,7 @@ impl Spares {
         let mut pools = self.0.locked();
         let mut old_pools = std::mem::take(&mut *pools);
         for (route, command) in
-            wanted.filter(|(_, command)| command.spare > 0 && !command.state.is_per_caller())
+            wanted.filter(|(_, command)| command.spare > 0 && !command.state.outlives_sessions())
         {
             let known = old_pools.iter().position(|pool| pool.route == route && pool.command == command);
             let pool = known.map(|index| old_pools.swap_remove(index)).unwrap_or_else(|| {

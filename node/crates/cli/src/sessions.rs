@@ -109,7 +109,13 @@ fn print_table(sessions: &[Value]) {
             format_cell(&row["epoch"]),
             format_cell(&row["client"]),
             format_cell(&row["protocol"]),
-            if row["caller_state"].is_null() { saved_cell(&row["saved"]) } else { "per caller".to_owned() },
+            if !row["shared_state"].is_null() {
+                "shared".to_owned()
+            } else if row["caller_state"].is_null() {
+                saved_cell(&row["saved"])
+            } else {
+                "per caller".to_owned()
+            },
         ]
     }));
     if sessions.iter().any(|session| !session["caller"].is_null()) {

@@ -248,8 +248,12 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
         route.call_timeout = Some(setting.value);
     }
     if let Some(setting) = table.take_boolean("sessionless", errors) {
-        if !route.is_merged() {
-            errors.add(setting.location, "sessionless is for merged routes");
+        if route.has_shared_state() {
+            for command in route.upstreams.iter_mut().filter_map(Upstream::program_mut) {
+                Arc::make_mut(command).is_sessionless = setting.value;
+            }
+        } else if !route.is_merged() {
+            errors.add(setting.location, "sessionless is for merged routes and for state = \"shared\"");
         }
         route.sessionless = Some(setting.value);
     }

@@ -71,6 +71,8 @@ pub struct ChildCommand {
     /// Timeout for the response to the child's first message.
     pub start_timeout: Duration,
     pub state: StatePolicy,
+    /// Whether a shared server runs without a session, even if it supports sessions.
+    pub is_sessionless: bool,
     /// The server's tools for saving and loading its state.
     pub state_tools: Option<StateTools>,
     /// Idle time after which a session's child is stopped until the next request.

@@ -15,6 +15,7 @@ pub mod multiplexer;
 mod object;
 mod params;
 mod peek;
+mod raw_object;
 mod rpc;
 mod scan;
 mod sse;
@@ -34,8 +35,9 @@ pub use event_stage::{EventAdapter, EventOverflow, EventStage};
 pub use id_hash::IdHash;
 pub use limits::{EVENT_LEN_MAX, is_deeper_than};
 pub use malformed::error_for_malformed;
-pub use object::value_at;
+pub use object::{possible_values_at, value_at};
 pub use peek::{Calls, MessageInfo, Method, RpcParseError, is_streaming_method, peek};
+pub use raw_object::RawObject;
 pub use ringway_http::headers::PROTOCOL_VERSION;
 pub use rpc::{
     Id, NotificationTarget, Rpc, SESSION_STATE, creates_task, negotiated_revision, result_body, split_batch,

@@ -139,6 +139,11 @@ impl<C, R> Multiplexer<C, R> {
         self.server_requests.retain(|(request, _)| request.id() != *id);
     }
 
+    /// Returns the server's requests that await a response, oldest first.
+    pub fn unanswered(&self) -> impl Iterator<Item = &(ServerRequest, R)> {
+        self.server_requests.iter()
+    }
+
     pub fn oldest_unanswered(&self) -> Option<&R> {
         self.server_requests.first().map(|(_, context)| context)
     }

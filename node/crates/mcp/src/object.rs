@@ -123,6 +123,22 @@ pub fn value_at<'a>(json: &'a [u8], path: &[impl AsRef<str>]) -> Option<&'a str>
     })
 }
 
+/// Returns every value that some parser might read at a path of keys, given duplicate and lookalike keys.
+pub fn possible_values_at<'a>(json: &'a [u8], path: &[&str]) -> Vec<&'a str> {
+    let mut values = Vec::from_iter(std::str::from_utf8(json).ok());
+    for wanted in path {
+        let wanted = wanted.to_ascii_lowercase();
+        for object in std::mem::take(&mut values) {
+            let _ = for_each_entry(object, |key, value| {
+                if is_lookalike(key, &wanted) {
+                    values.push(value.get());
+                }
+            });
+        }
+    }
+    values
+}
+
 /// Returns the byte range of `value` in the `text` that it borrows from.
 pub(super) fn range_of(value: &RawValue, text: &[u8]) -> Range<usize> {
     let start = value.get().as_ptr().addr() - text.as_ptr().addr();

@@ -24,7 +24,7 @@ pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table) -> O
     Some(format!(
         "# This server's data stays on one host. To give each caller durable data at every node, starting empty,\n\
          # set `auth` at the top, uncomment these lines{removal}:\n\
-         # state = \"caller\"  # without `auth`, write true: the data then lasts for one session\n{settings}"
+         # state = \"caller\"  # or \"shared\", with or without `auth`: the same data for all callers\n{settings}"
     ))
 }
 

@@ -79,7 +79,8 @@ pub(super) fn session_requirement(
         return Some("its server speaks HTTP+SSE");
     }
 
-    if route.keeps_state() && !route.has_caller_state() && client.route.sessionless != Some(true) {
+    let outlives_sessions = route.has_caller_state() || route.has_shared_state();
+    if route.keeps_state() && !outlives_sessions && client.route.sessionless != Some(true) {
         return Some("it keeps state for each session");
     }
     // Without its key, the route would give different callers one process, or one caller different replicas.

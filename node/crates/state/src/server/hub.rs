@@ -3,15 +3,21 @@
 //! Each session's requests are renumbered. A closing hub holds new requests, waits for the running ones, and then
 //! sends an empty frame, which means that the session's pending requests have not run. A hub in use closes only while
 //! its server has no open work, and reopens if a running call creates some.
+//!
+//! If the sessions belong to different callers, [`shared`] decides which messages pass, and to which session.
+
+mod shared;
 
 use super::profile::Profile;
 use crate::FrameLink;
 use bytes::Bytes;
+use proto::id::Principal;
 use ringway_mcp::channel::Channel;
 use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, Routed, ServerRequest};
 use ringway_mcp::work_ledger::{WorkLedger, numeric_id};
 use ringway_mcp::{self as mcp, Id, NOT_SERVED, NotificationTarget, Rpc};
 use serde_json::json;
+use shared::{ClientSettings, Isolation};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::task::Poll;
@@ -36,8 +42,16 @@ const WORK_POLL: Duration = Duration::from_millis(250);
 
 type SessionNumber = u64;
 
+pub(super) struct NewSession {
+    pub(super) link: FrameLink,
+    pub(super) caller: Principal,
+}
+
 struct HubSession {
     link: FrameLink,
+    caller: Principal,
+    /// Recorded only by a shared hub.
+    settings: ClientSettings,
     subscriptions: BTreeSet<String>,
 }
 
@@ -51,6 +65,8 @@ struct HubCall {
 struct PendingServerRequest {
     session: SessionNumber,
     since: Instant,
+    /// Recorded only by a shared hub.
+    progress_token: Option<Id>,
 }
 
 #[derive(Default)]
@@ -66,6 +82,9 @@ enum HandshakeState {
 pub(super) struct Hub {
     profile: Profile,
     is_serial: bool,
+    /// Whether the hub serves all callers of a route. Otherwise `isolation` stays empty.
+    is_shared: bool,
+    isolation: Isolation,
     sessions: BTreeMap<SessionNumber, HubSession>,
     last_session: SessionNumber,
     calls: Multiplexer<HubCall, PendingServerRequest>,
@@ -75,7 +94,7 @@ pub(super) struct Hub {
     /// The requests that arrived while closing.
     held: Vec<(SessionNumber, Id, Bytes)>,
     work: WorkLedger,
-    /// Cancelled when another node should take the server over.
+    /// Cancelled when another node should take the server over, or a reload needs a new process.
     pub(super) draining: CancellationToken,
     /// Messages queued for the server.
     outbox: VecDeque<Bytes>,
@@ -90,7 +109,7 @@ impl Hub {
     pub(super) async fn run(
         mut self,
         server: Channel,
-        mut joins: mpsc::UnboundedReceiver<FrameLink>,
+        mut joins: mpsc::UnboundedReceiver<NewSession>,
         start_timeout: Duration,
     ) {
         let Channel { to, mut from } = server;
@@ -111,6 +130,8 @@ impl Hub {
                 self.reopen().await;
             }
 
+            let isolation_deadline = if self.is_shared { self.advance_shared().await } else { None };
+
             let is_running = |call: &HubCall| !call.is_streaming && self.sessions.contains_key(&call.session);
             if self.is_closing && !self.running_calls().any(is_running) {
                 break;
@@ -121,15 +142,16 @@ impl Hub {
             tokio::select! {
                 biased;
                 join = joins.recv(), if !is_asked_to_close => match join {
-                    Some(link) => self.add(link),
+                    Some(session) => self.add(session),
                     None => is_asked_to_close = true,
                 },
                 () = sleep_until(may_close_at), if should_close && !self.is_closing => self.is_closing = true,
                 () = draining.cancelled(), if !is_draining => {}
                 () = sleep(WORK_POLL), if is_leaving && !should_close => {}
                 () = sleep_until(answer_deadline.unwrap_or(may_close_at)), if answer_deadline.is_some() => {
-                    self.fail_server_requests(|request| request.since.elapsed() >= SERVER_REQUEST_TIMEOUT);
+                    self.fail_blocking_server_requests();
                 }
+                () = sleep_until(isolation_deadline.unwrap_or(may_close_at)), if isolation_deadline.is_some() => {}
                 Ok(permit) = to.reserve(), if !self.outbox.is_empty() => {
                     has_request = true;
                     permit.send(self.outbox.pop_front().unwrap_or_default().into());
@@ -152,15 +174,17 @@ impl Hub {
 
         drop((to, from));
         joins.close();
-        let late = std::iter::from_fn(|| joins.try_recv().ok());
+        let late = std::iter::from_fn(|| joins.try_recv().ok()).map(|session| session.link);
         for link in self.sessions.into_values().map(|session| session.link).chain(late) {
             ringway_runtime::spawn(async move { link.send(Bytes::new()).await });
         }
     }
 
-    fn add(&mut self, link: FrameLink) {
+    fn add(&mut self, NewSession { link, caller }: NewSession) {
         self.last_session += 1;
-        self.sessions.insert(self.last_session, HubSession { link, subscriptions: BTreeSet::new() });
+        let session =
+            HubSession { link, caller, settings: ClientSettings::default(), subscriptions: BTreeSet::new() };
+        self.sessions.insert(self.last_session, session);
     }
 
     fn running_calls(&self) -> impl DoubleEndedIterator<Item = &HubCall> {
@@ -184,8 +208,19 @@ impl Hub {
     /// Returns the server's oldest request, if it blocks another session's call or the hub's shutdown.
     fn blocking_server_request(&self) -> Option<&PendingServerRequest> {
         let request = self.calls.oldest_unanswered()?;
+        if self.is_shared && !self.is_closing {
+            let mut requests = self.calls.unanswered().map(|(_, request)| request);
+            return requests.find(|request| self.isolation.is_blocking_others(request.session));
+        }
         let is_queued = |call: &HubCall| self.is_serial && call.is_tool && call.session != request.session;
         (self.is_closing || self.running_calls().any(is_queued)).then_some(request)
+    }
+
+    fn fail_blocking_server_requests(&mut self) {
+        let session = self.blocking_server_request().map(|request| request.session);
+        self.fail_server_requests(|request| {
+            Some(request.session) == session && request.since.elapsed() >= SERVER_REQUEST_TIMEOUT
+        });
     }
 
     fn fail_server_requests(&mut self, is_selected: impl Fn(&PendingServerRequest) -> bool) {
@@ -196,6 +231,10 @@ impl Hub {
     }
 
     async fn handle_session_message(&mut self, session: SessionNumber, message: Bytes) {
+        if self.is_shared && !self.screen_client_message(session, &message).await {
+            return;
+        }
+
         match Rpc::read(&message) {
             Ok(Rpc::Request { id, .. }) if self.is_closing => {
                 self.held.push((session, Id::from_raw(id), message.clone()))
@@ -256,6 +295,9 @@ impl Hub {
             _ => {}
         }
 
+        if self.is_shared {
+            self.track_call(call.number, session, method, message);
+        }
         self.work.on_request(|| numeric_id(call.number), message);
         self.calls.start(call);
         self.outbox.push_back(request);
@@ -264,6 +306,10 @@ impl Hub {
     async fn handle_server_message(&mut self, message: &Bytes) {
         if let Ok(rpc) = Rpc::read(message) {
             self.work.on_server_message(&rpc, message);
+        }
+
+        if self.is_shared {
+            return self.route_shared(message).await;
         }
 
         let receivers: BTreeSet<_> = match self.calls.route(message) {
@@ -276,9 +322,7 @@ impl Hub {
                 return self.send_to_session(session, notification).await;
             }
             Routed::Cancellation(number) if !self.is_initialized => {
-                let Some(call) = self.calls.remove(number) else { return };
-                self.work.on_cancel(&numeric_id(number));
-                return self.send_to_session(call.context.session, call.cancellation_for_client()).await;
+                return self.end_call_for_server(number).await;
             }
             Routed::Request(request) => return self.forward_server_request(request, message).await,
             Routed::Log => self.log_receivers(),
@@ -291,6 +335,13 @@ impl Hub {
         }
     }
 
+    /// Handles the cancellation with which a server without a session ends a call.
+    async fn end_call_for_server(&mut self, number: u64) {
+        let Some(call) = self.calls.remove(number) else { return };
+        self.work.on_cancel(&numeric_id(number));
+        self.send_to_session(call.context.session, call.cancellation_for_client()).await;
+    }
+
     /// Passes a server's request to the session that most likely caused it, since the request names no call.
     async fn forward_server_request(&mut self, request: ServerRequest, message: &Bytes) {
         let serial_caller =
@@ -299,7 +350,10 @@ impl Hub {
         let newest_session = self.sessions.keys().next_back().copied();
         let Some(session) = serial_caller.or(latest_caller).or(newest_session) else { return };
 
-        self.calls.await_answer(request, PendingServerRequest { session, since: Instant::now() });
+        self.calls.await_answer(
+            request,
+            PendingServerRequest { session, since: Instant::now(), progress_token: None },
+        );
         self.send_to_session(session, message.clone()).await;
     }
 
@@ -361,15 +415,15 @@ impl Hub {
     fn remove(&mut self, session: SessionNumber) {
         self.sessions.remove(&session);
         self.fail_server_requests(|request| request.session == session);
-        // Other sessions may be waiting for the response to this session's `initialize`.
-        if !matches!(self.handshake, HandshakeState::Sent(..)) {
-            self.cancel(|call| call.context.session == session);
-        }
+        self.cancel(|call| call.context.session == session);
     }
 
     fn cancel(&mut self, is_selected: impl Fn(&NumberedCall<HubCall>) -> bool) {
-        let numbers: Vec<_> =
+        let mut numbers: Vec<_> =
             self.calls.running().filter(|call| is_selected(call)).map(|call| call.number).collect();
+        // Other sessions may be waiting for the response to this session's `initialize`.
+        numbers.retain(|number| !matches!(self.handshake, HandshakeState::Sent(sent, _) if sent == *number));
+        numbers.retain(|number| !self.defer_cancellation(*number));
         for &number in &numbers {
             self.work.on_cancel(&numeric_id(number));
             self.outbox.extend(self.calls.cancel(number));

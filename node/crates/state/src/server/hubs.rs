@@ -1,12 +1,13 @@
 //! Connects a session to its caller's server, and starts that server if no node runs it.
 
-use super::hub::Hub;
+use super::hub::{Hub, NewSession};
 use super::launcher::Launcher;
 use super::process::{LaunchSpec, Spawner};
 use super::profile::Profile;
-use crate::{FrameLink, Network, OpenMode, StateError, caller_state_id};
+use crate::{FrameLink, Network, OpenMode, SHARED_CALLER, StateError, caller_state_id};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel, StateStream};
+use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -28,6 +29,14 @@ pub(super) struct JoinRequest {
     pub(super) profile: Profile,
     /// Whether the session only listens, and so must not displace a server with another profile.
     pub(super) is_passive: bool,
+}
+
+/// The wire form of a [`JoinRequest`]. Nodes before 0.4.0 would not keep callers apart, and can't parse `Shared`.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum JoinFrame<J> {
+    Shared { shared: J },
+    PerCaller(J),
 }
 
 /// A node's refusal of a [`JoinRequest`]. The variants' names are part of the wire format.
@@ -79,7 +88,7 @@ impl fmt::Display for ConnectError {
 /// A handle to a running hub, which closes when this is dropped.
 struct HubHandle {
     profile: Profile,
-    joins: mpsc::UnboundedSender<FrameLink>,
+    joins: mpsc::UnboundedSender<NewSession>,
 }
 
 type HubSlot = tokio::sync::Mutex<Option<HubHandle>>;
@@ -125,7 +134,11 @@ impl Hubs {
                 }
             };
 
-            let _ = link.send_json(join).await;
+            let is_shared =
+                self.launcher.command(&launch.route).is_some_and(|command| command.state.is_shared());
+            let frame =
+                if is_shared { JoinFrame::Shared { shared: join } } else { JoinFrame::PerCaller(join) };
+            let _ = link.send_json(&frame).await;
             let reply = timeout(launch.command.start_timeout, link.from.recv()).await;
             let reply = reply.map_err(|_| ConnectError::Busy)?;
             owner = None;
@@ -146,8 +159,22 @@ impl Hubs {
     /// Handles a [`JoinRequest`], starting a hub if needed.
     pub fn serve(self: Arc<Self>, route: String, mut link: FrameLink) -> BoxFuture<'static, ()> {
         boxed(async move {
-            let Ok(mut join) = link.receive_json::<JoinRequest>().await else { return };
+            let Ok(frame) = link.receive_json::<JoinFrame<JoinRequest>>().await else { return };
             let Some(command) = self.launcher.command(&route) else { return };
+            let (caller, mut join) = match (frame, command.state.is_shared()) {
+                (JoinFrame::PerCaller(join), false) => (join.caller, join),
+                // All clients get the same profile, so that none of them restarts the server.
+                (JoinFrame::Shared { shared }, true) => (
+                    shared.caller,
+                    JoinRequest { caller: SHARED_CALLER, profile: Profile::default(), ..shared },
+                ),
+                (JoinFrame::PerCaller(_), true) | (JoinFrame::Shared { .. }, false) => {
+                    let error = JoinError::Retry("the route's `state` differs between nodes".to_owned());
+                    let _ = link.send_json(&Err::<(), _>(error)).await;
+                    return;
+                }
+            };
+
             let slot = self.slot(caller_state_id(&route, join.caller));
             let mut running = slot.lock().await;
             running.take_if(|running| running.joins.is_closed());
@@ -165,9 +192,9 @@ impl Hubs {
             };
             let _ = link.send_json(&started).await;
             if let (Ok(()), Some(running)) = (started, &*running)
-                && let Err(mpsc::error::SendError(link)) = running.joins.send(link)
+                && let Err(mpsc::error::SendError(session)) = running.joins.send(NewSession { link, caller })
             {
-                let _ = link.send("").await; // the hub has just closed
+                let _ = session.link.send("").await; // the hub has just closed
             }
         })
     }
@@ -200,8 +227,13 @@ impl Hubs {
         let server = self.launcher.start_with(launch, volume).await?;
         let (joins, joining) = mpsc::unbounded_channel();
         *running = Some(HubHandle { profile: join.profile.clone(), joins });
-        let hub = Hub::new(join.profile, launch.command.state.is_serial);
-        let closing = self.clone().close_on_drain(id, hub.draining.clone());
+        let policy = launch.command.state;
+        let hub = if policy.is_shared() {
+            Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
+        } else {
+            Hub::new(join.profile, policy.is_serial)
+        };
+        let closing = self.clone().close_on_drain_or_reload(id, launch.clone(), hub.draining.clone());
         let hub = hub.run(server.channel, joining, launch.command.start_timeout);
         let slot = slot.clone();
         ringway_runtime::spawn(async move {
@@ -211,10 +243,18 @@ impl Hubs {
         Ok(())
     }
 
-    async fn close_on_drain(self: Arc<Self>, id: StateId, draining: CancellationToken) {
+    async fn close_on_drain_or_reload(
+        self: Arc<Self>,
+        id: StateId,
+        launch: LaunchSpec,
+        draining: CancellationToken,
+    ) {
         loop {
             sleep(DRAIN_POLL).await;
-            if self.heir(id).is_some() {
+            let configured = self.launcher.command(&launch.route);
+            let is_outdated =
+                configured.is_some_and(|configured| needs_restart(&launch.command, &configured));
+            if is_outdated || self.heir(id).is_some() {
                 draining.cancel();
             }
         }
@@ -240,4 +280,17 @@ impl Hubs {
             .max_by_key(|peer| (holders.contains(&peer.name), rank(peer.node.tag.0)))
             .map(|peer| peer.name)
     }
+}
+
+/// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise
+/// keep its settings forever.
+fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
+    fn start_settings(command: &ChildCommand) -> impl PartialEq {
+        let ChildCommand { program, arguments, env, env_file, cwd, state, .. } = command;
+        let modes =
+            [command.is_sandboxed, command.is_sessionless, command.state_tools.is_some(), state.is_serial];
+        (program, arguments, env, env_file, cwd, state.scope, modes)
+    }
+    (running.state.is_shared() || configured.state.is_shared())
+        && start_settings(running) != start_settings(configured)
 }

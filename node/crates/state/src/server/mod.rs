@@ -8,7 +8,8 @@
 //!
 //! The [`gate`] holds each result until the changes before it are saved. A caller's server runs at the owner of the
 //! caller's state, where a [`hub`] shares it; each of the caller's sessions reaches it through a
-//! [`relay`](mod@relay).
+//! [`relay`](mod@relay). A shared state works like the state of one caller, but its hub also keeps the real callers
+//! apart.
 
 mod gate;
 mod hub;

@@ -93,6 +93,10 @@ impl Relay {
                     }
                 }
                 Err(_) if self.join.is_passive => {}
+                Err(error @ ConnectError::InitializeRefused) if self.launch.command.state.is_shared() => {
+                    // The server no longer has sessions. Ending the relay reopens the session with a translator.
+                    return self.fail_all(&error.to_string(), began).await;
+                }
                 Err(error) => self.fail_all(&error.to_string(), began).await?,
             }
         }

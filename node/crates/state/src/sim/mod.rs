@@ -12,7 +12,7 @@ mod ledger;
 mod machines;
 mod membership;
 mod network;
-mod rng;
+pub(crate) mod rng;
 mod run;
 mod tests;
 mod world;

@@ -4,24 +4,13 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 /// Starts a hub, and returns the links of its server and of two initialized sessions.
-async fn start_hub() -> ([FrameLink; 3], mpsc::UnboundedSender<FrameLink>) {
+async fn start_hub() -> ([FrameLink; 3], mpsc::UnboundedSender<NewSession>) {
     start_hub_with(CancellationToken::new()).await
 }
 
-async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::UnboundedSender<FrameLink>) {
-    let (mut server, FrameLink { to: stdin, from }) = FrameLink::pair();
-    let (to, mut input) = mpsc::channel::<ServerBoundMessage>(8);
-    tokio::spawn(async move {
-        while let Some(input) = input.recv().await {
-            let _ = stdin.send(input.json).await;
-        }
-    });
-
-    let (joins, joining) = mpsc::unbounded_channel();
-    let [mut one, mut two] = [FrameLink::pair(), FrameLink::pair()]
-        .map(|(ours, theirs)| joins.send(theirs).map(|()| ours).expect("open"));
-    let hub = Hub { draining, ..Hub::new(Profile::default(), true) };
-    tokio::spawn(hub.run(Channel { to, from }, joining, Duration::from_secs(60)));
+async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::UnboundedSender<NewSession>) {
+    let (mut server, joins) = spawn_hub(Hub { draining, ..Hub::new(Profile::default(), true) });
+    let [mut one, mut two] = [join(&joins, 1), join(&joins, 1)];
     send(&one, json!({ "id": "one", "method": "initialize" })).await;
     send(&two, json!({ "id": "two", "method": "initialize" })).await;
     respond_to_next(&mut server).await;
@@ -35,18 +24,39 @@ async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::U
     ([server, one, two], joins)
 }
 
-async fn send(link: &FrameLink, mut message: Value) {
+/// Runs a hub, and returns its server's link.
+pub(super) fn spawn_hub(hub: Hub) -> (FrameLink, mpsc::UnboundedSender<NewSession>) {
+    let (server, FrameLink { to: stdin, from }) = FrameLink::pair();
+    let (to, mut input) = mpsc::channel::<ServerBoundMessage>(8);
+    tokio::spawn(async move {
+        while let Some(input) = input.recv().await {
+            let _ = stdin.send(input.json).await;
+        }
+    });
+
+    let (joins, joining) = mpsc::unbounded_channel();
+    tokio::spawn(hub.run(Channel { to, from }, joining, Duration::from_secs(60)));
+    (server, joins)
+}
+
+pub(super) fn join(joins: &mpsc::UnboundedSender<NewSession>, caller: u8) -> FrameLink {
+    let (ours, link) = FrameLink::pair();
+    joins.send(NewSession { link, caller: Principal([caller; 16]) }).expect("open");
+    ours
+}
+
+pub(super) async fn send(link: &FrameLink, mut message: Value) {
     message["jsonrpc"] = "2.0".into();
     link.send_json(&message).await.expect("open");
 }
 
-async fn next(link: &mut FrameLink) -> Value {
+pub(super) async fn next(link: &mut FrameLink) -> Value {
     timeout(Duration::from_secs(1), link.receive_json())
         .await
         .map_or(Value::Null, |message| message.expect("JSON"))
 }
 
-async fn respond_to_next(server: &mut FrameLink) {
+pub(super) async fn respond_to_next(server: &mut FrameLink) {
     let id = next(server).await["id"].take();
     send(server, json!({ "id": id, "result": {} })).await;
 }
