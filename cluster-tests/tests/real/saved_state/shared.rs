@@ -79,9 +79,7 @@ async fn one_process_serves_all_clients_through_reload_and_drain() {
     cluster.write_config(&config(2)).unwrap();
     for name in ["a", "b"] {
         cluster
-            .wait_for_metric(name, "ringway_events_total", &[("kind", "config_reloaded")], |count| {
-                count > 0.0
-            })
+            .wait_for_metric(name, "ringway_events_total", &[("kind", "reloaded")], |count| count > 0.0)
             .await;
     }
     wait_until("the old process has ended", TIMEOUT, async || history().contains("end")).await;
