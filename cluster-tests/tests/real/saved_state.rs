@@ -3,6 +3,7 @@
 mod history;
 mod outages;
 mod rollouts;
+mod shared;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
