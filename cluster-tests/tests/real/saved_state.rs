@@ -1,7 +1,9 @@
 //! Tests that saved state follows its session across nodes and versions. `chaos` covers faults under load.
 
+mod history;
 mod outages;
 mod rollouts;
+mod shared;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

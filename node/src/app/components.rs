@@ -11,6 +11,7 @@ use crate::events::{Events, OutgoingEvent, upstream_watch};
 use crate::offsite::Offsite;
 use crate::router::Router;
 use crate::sessions::Sessions;
+use crate::state_names::{ClusterNames, warn_of_orphans};
 use crate::state_network::StateNetwork;
 use anyhow::Context;
 use proto::id::SealKeys;
@@ -135,6 +136,9 @@ impl Components {
             auth.names.clone(),
         );
 
+        let queries = Arc::new(queries);
+        backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
+
         let drain_signal = Arc::new(DrainSignal::default());
         drain_signal.set_timeout(config.drain_timeout);
         Ok(Self {
@@ -149,7 +153,7 @@ impl Components {
             backends,
             sessions,
             router: Arc::new(router),
-            queries: Arc::new(queries),
+            queries,
             catalog: Arc::default(),
             offsite,
             drain_signal,
@@ -166,6 +170,7 @@ impl Components {
             "the state maintenance task stopped",
             Maintenance::run(backends.states().clone()),
         );
+        tasks.spawn(warn_of_orphans(backends.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }

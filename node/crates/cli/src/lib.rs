@@ -164,7 +164,7 @@ enum Command {
     Upstreams(UpstreamsArgs),
     /// Take a server out of service on all nodes: it gets no new sessions, and its existing ones move to other servers
     Retire(RetireArgs),
-    /// List, export, import or delete the saved state of stdio servers
+    /// List, export, import, restore, move or delete the saved state of stdio servers
     State(state::StateArgs),
     /// List, verify or restore the backup of saved states in object storage
     Backup(backup::BackupArgs),
