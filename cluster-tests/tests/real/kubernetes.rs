@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use cluster_tests::real::{places, prepared};
+use cluster_tests::real::{places, prepared, run_ringway};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -24,7 +24,8 @@ const EVERYTHING: &str = "autoscaling.enabled=true,config=log=\"debug\",sidecars
     ingress.enabled=true,ingress.hosts[0].host=mcp.example.com,imagePullSecrets[0].name=c,\
     podAnnotations.a=true,podLabels.a=1,nodeSelector.a=true,service.annotations.a=1,ingress.annotations.a=1,\
     serviceAccount.annotations.a=1,env[0].name=A,env[0].value=1,sidecars[0].env[0].name=A,\
-    sidecars[0].env[0].value=false,tolerations[0].key=a,tolerations[0].value=true,zoneLookup=true";
+    sidecars[0].env[0].value=false,tolerations[0].key=a,tolerations[0].value=true,zoneLookup=true,\
+    backup.url=s3://a/b,backup.existingSecret=a";
 
 /// A chart can't read files outside its directory.
 #[test]
@@ -208,4 +209,20 @@ async fn zone_lookup_writes_the_label_or_fails() {
         assert_eq!(command.output().await.unwrap().status.code(), Some(status));
         assert_eq!(std::fs::read_to_string(dir.join("zone")).ok().as_deref(), zone, "{response}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs Helm"]
+async fn chart_gives_a_valid_backup_setting() {
+    assert_refused(json!({ "backup": { "url": "s3://a/b" } }), "needs backup.existingSecret").await;
+    let options = json!({ "region": "eu-west-1", "disable_bulk_delete": true });
+    let backup = json!({ "url": "s3://a/b", "existingSecret": "a", "options": options, "readOnly": true });
+    let yaml = stateful_set(&json!({ "backup": backup })).await;
+    let setting = yaml.split_once("RINGWAY_BACKUP value: '").expect(&yaml).1.split('\'').next().unwrap();
+
+    let key = places::scratch_file("backup.key", run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
+    let config = key.with_file_name("node.toml");
+    std::fs::write(&config, format!("backup = {}", setting.replace("/run/ringway-backup/", ""))).unwrap();
+    let checked = run_ringway(&["check", config.to_str().unwrap()]).await.unwrap().assert_code(0);
+    assert!(checked.stdout.contains("only reads the backup in s3://a/b"), "{checked:?}");
 }

@@ -107,6 +107,7 @@ async fn documented_configs_are_valid() {
     authority.renew();
     let secret = run_ringway(&["secret"]).await.unwrap().stdout;
     authority.write_pem("cluster.key", &secret);
+    authority.write_pem("backup.key", &run_ringway(&["secret"]).await.unwrap().stdout);
     authority.write_pem("admin.token", "0123456789abcdef");
     authority.write_pem("server.token", "0123456789abcdef\n");
     authority.write_pem("client.secret", "0123456789abcdef\n");

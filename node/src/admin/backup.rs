@@ -1,8 +1,9 @@
 //! `/v1/backup`: lists, verifies, restores and deletes the states in the backup (docs/backup.md).
 
+use super::Admin;
 use super::query::QueryError;
 use super::respond::{error_response, json_response, text_response};
-use super::{Admin, state};
+use super::state::names;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use hyper::{Method, StatusCode};
@@ -76,7 +77,7 @@ async fn execute(
     if name.is_empty() {
         return Ok(json_response(StatusCode::OK, &json!(repository.list().await?)));
     }
-    let (id, _) = state::resolve(&admin.backends, &state::decode_name(name)).await?;
+    let (id, _) = names::resolve(admin, &names::decode(name)).await?;
     repository.check().await?;
 
     let states = admin.backends.states();

@@ -2,7 +2,7 @@
 
 pub(super) mod history;
 pub(super) mod moves;
-mod names;
+pub(super) mod names;
 
 use super::Admin;
 use super::query::has_flag;

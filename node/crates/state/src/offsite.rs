@@ -2,10 +2,10 @@
 
 use super::copy::LocalCopy;
 use super::decide::survey::StoredMetadata;
-use super::disk::chunks::{self, CompleteVersion, VersionLookup};
-use super::disk::manifest::Manifest;
+use super::disk::chunks::{self, VersionLookup};
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
+use super::operations::{Export, NewContent, replace_content};
 use super::states::{OpenMode, States};
 use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel};
 use ringway_runtime::MutexExt;
@@ -61,13 +61,6 @@ fn has_content(head: &StateHead) -> bool {
     head.label.content != StateContent::RecordOnly
 }
 
-fn load_complete(pack: &mut Pack, root: ChunkHash) -> Result<CompleteVersion> {
-    match chunks::load_version(pack, root)? {
-        VersionLookup::Complete(version) => Ok(version),
-        VersionLookup::Missing(_) => Err(StateError::Damaged),
-    }
-}
-
 /// The version that this node has stored. It has its own file descriptor, so it neither holds up a save nor loses
 /// chunks to a compaction.
 #[derive(Debug)]
@@ -87,8 +80,10 @@ impl StoredVersion {
                 Some(path) => Arc::new(LocalCopy::detached(id, &store, Pack::read_only(&path)?)),
                 None => live,
             };
-            let chunks = copy.with_pack(|pack| load_complete(pack, root))?.chunks;
-            Ok(Self { head, chunks, copy })
+            match copy.with_pack(|pack| chunks::load_version(pack, root))? {
+                VersionLookup::Complete(version) => Ok(Self { head, chunks: version.chunks, copy }),
+                VersionLookup::Missing(_) => Err(StateError::Damaged),
+            }
         };
         states.store().run(open).await
     }
@@ -130,38 +125,64 @@ impl Download {
         version: DownloadedVersion<'_>,
         is_kept: impl FnOnce(&StateHead) -> bool,
     ) -> Result<bool> {
-        let (source, root) = (self.0, version.root);
-        let content = source.run(move |copy| copy.with_pack(|pack| load_complete(pack, root))).await?;
-        let volume = states.open(source.id, OpenMode::Overwrite(version.label)).await?;
+        let head = StateHead { root: Some(version.root), len: version.len, ..StateHead::default() };
+        let content = self.0.run(move |copy| Export::from_pack(copy.take_pack()?, head)).await?;
+        let volume = states.open(self.0.id, OpenMode::Overwrite(version.label)).await?;
         let _exclusive = volume.evict().await;
         let mut draft = volume.draft().await;
         if is_kept(&draft.head) {
             return Ok(false);
         }
 
-        let record = draft.manifest().await.map_or(None, |present| present.record);
-        let record = if draft.head.root.is_some() { record } else { content.manifest.record.clone() };
-        let manifest = Manifest { record, ..content.manifest.clone() };
-        let add_chunks = move |copy: &LocalCopy| {
-            for hash in content.chunks.iter() {
-                let data = source.with_pack(|pack| pack.read(hash))?;
-                copy.with_pack(|pack| pack.add(&data))?;
-            }
-            Ok(())
+        let StateHead { root, lineage, .. } = draft.head;
+        let mark = |head: &mut StateHead| {
+            head.lineage.restored = Some(RestoreMark { from: version.lineage_id, after: head.version });
         };
-        draft.copy.run(add_chunks).await?;
-
-        let before = draft.head.clone();
-        draft.head.lineage.restored = Some(RestoreMark { from: version.lineage_id, after: before.version });
-        draft.head.len = version.len;
-        draft.head.is_incomplete = false;
-        draft.head.is_replaced = true;
-        draft.touch();
-        let saved = draft.save(manifest).await;
-        if saved.is_err() && draft.head.root == before.root {
+        let saved = replace_content(states, &mut draft, NewContent::Version(content.into()), mark).await;
+        if saved.is_err() && draft.head.root == root {
             // With the mark, the present content would count as restored.
-            draft.head.lineage = before.lineage;
+            draft.head.lineage = lineage;
         }
-        saved.map(|()| true)
+        saved.map(|_| true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_util::{CALLER, Cluster, ROUTE, id};
+    use crate::{Manifest, operations, repair};
+    use std::time::Duration;
+
+    async fn save(states: &States, text: &str) -> StateHead {
+        let label = StateLabel { route: ROUTE.to_owned(), caller: Some(CALLER), ..StateLabel::default() };
+        let volume = states.open(id(), OpenMode::OrCreate(&label)).await.unwrap();
+        let mut draft = volume.draft().await;
+        draft.save(Manifest { text: Some(text.into()), ..Manifest::default() }).await.unwrap();
+        draft.head.clone()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn recreated_state_tells_of_its_deletion() {
+        let cluster = Cluster::new("ab");
+        let first = save(cluster.node('a'), "first").await;
+        operations::delete(cluster.node('a'), id()).await.unwrap();
+        let second = save(cluster.node('b'), "second").await;
+        assert_eq!(second.lineage_id(), first.lineage_id());
+        assert!((first.version..second.version).contains(&second.lineage.deleted_after.unwrap()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tombstone_stays_until_it_is_uploaded() {
+        let cluster = Cluster::new("a");
+        let states = cluster.node('a');
+        keep_tombstones(states);
+        save(states, "text").await;
+        operations::delete(states, id()).await.unwrap();
+        for stays in [true, false] {
+            repair::maintain_copy(states, states.holder().copy(id()), Duration::ZERO).await.unwrap();
+            assert_eq!(states.holder().head(id()).is_some(), stays);
+            confirm_deletion(states, id());
+        }
     }
 }

@@ -9,7 +9,7 @@ use ringway_state::names::{display_name, live_label};
 use ringway_state::{Result, SHARED_CALLER, StateError, caller_state_id, operations};
 use std::sync::Arc;
 
-pub(super) fn decode(encoded: &str) -> String {
+pub(in crate::admin) fn decode(encoded: &str) -> String {
     let query = format!("name={}", encoded.replace('+', "%2B").replace('&', "%26"));
     form_urlencoded::parse(query.as_bytes()).map(|(_, name)| name.trim().to_owned()).collect()
 }
@@ -20,7 +20,7 @@ pub(super) fn id_of(label: &StateLabel) -> Result<StateId> {
 
 /// Resolves a state id, a session id, `ROUTE:CALLER`, or the route of a shared state. Also returns the label with which
 /// the state would be created.
-pub(super) async fn resolve(admin: &Admin, name: &str) -> Result<(StateId, Option<StateLabel>)> {
+pub(in crate::admin) async fn resolve(admin: &Admin, name: &str) -> Result<(StateId, Option<StateLabel>)> {
     let served = admin.backends.served_routes();
     if let Ok(id) = name.parse() {
         return Ok((id, None));
