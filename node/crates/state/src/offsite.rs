@@ -156,9 +156,9 @@ mod tests {
 
     async fn save(states: &States, text: &str) -> StateHead {
         let label = StateLabel { route: ROUTE.to_owned(), caller: Some(CALLER), ..StateLabel::default() };
-        let volume = states.open(id(), OpenMode::OrCreate(&label)).await.unwrap();
+        let volume = states.open(id(), OpenMode::OrCreate(&label)).await.expect("no fault");
         let mut draft = volume.draft().await;
-        draft.save(Manifest { text: Some(text.into()), ..Manifest::default() }).await.unwrap();
+        draft.save(Manifest { text: Some(text.into()), ..Manifest::default() }).await.expect("no fault");
         draft.head.clone()
     }
 
@@ -166,10 +166,10 @@ mod tests {
     async fn recreated_state_tells_of_its_deletion() {
         let cluster = Cluster::new("ab");
         let first = save(cluster.node('a'), "first").await;
-        operations::delete(cluster.node('a'), id()).await.unwrap();
+        operations::delete(cluster.node('a'), id()).await.expect("no fault");
         let second = save(cluster.node('b'), "second").await;
         assert_eq!(second.lineage_id(), first.lineage_id());
-        assert!((first.version..second.version).contains(&second.lineage.deleted_after.unwrap()));
+        assert!((first.version..second.version).contains(&second.lineage.deleted_after.expect("a deletion")));
     }
 
     #[tokio::test(start_paused = true)]
@@ -178,9 +178,11 @@ mod tests {
         let states = cluster.node('a');
         keep_tombstones(states);
         save(states, "text").await;
-        operations::delete(states, id()).await.unwrap();
+        operations::delete(states, id()).await.expect("no fault");
         for stays in [true, false] {
-            repair::maintain_copy(states, states.holder().copy(id()), Duration::ZERO).await.unwrap();
+            repair::maintain_copy(states, states.holder().copy(id()), Duration::ZERO)
+                .await
+                .expect("no fault");
             assert_eq!(states.holder().head(id()).is_some(), stays);
             confirm_deletion(states, id());
         }
