@@ -104,14 +104,16 @@ impl Maintenance {
                 schedules: HashMap::new(),
                 paused_at: Instant::now(),
             };
-            tokio::join!(
-                maintenance.maintain(),
-                comparison::run(&states.client),
-                roster::run(&states),
-                scrub::run(&states),
-                history::run(&states),
-                watch_disk(&states)
-            );
+            let copies = async {
+                tokio::join!(
+                    maintenance.maintain(),
+                    comparison::run(&states.client),
+                    roster::run(&states),
+                    scrub::run(&states),
+                    watch_disk(&states)
+                )
+            };
+            tokio::join!(copies, history::run(&states));
         })
     }
 
