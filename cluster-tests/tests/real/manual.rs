@@ -192,16 +192,22 @@ fn readme_links_to_every_page() {
 
 #[tokio::test]
 async fn documented_commands_and_flags_exist() {
-    let mut helps = BTreeMap::new();
+    let mut helps = BTreeMap::<Vec<String>, String>::new();
     let mut unknown = Vec::new();
     for page in doc_pages() {
         let shown = page.blocks("sh").flat_map(|block| commands(&block.code));
         let named = page.prose.split('`').skip(1).step_by(2).flat_map(commands);
         for words in shown.chain(named) {
-            let command = words[0].clone();
-            if !helps.contains_key(&command) {
-                let said = run_ringway(&[&command, "--help"]).await.unwrap();
-                helps.insert(command.clone(), said.stdout);
+            let mut command = Vec::new();
+            for word in words.iter().take(2) {
+                let lists_word = |help: &String| help.contains(&format!("\n  {word}  "));
+                if command.is_empty() || (!word.starts_with('-') && lists_word(&helps[&command])) {
+                    command.push(word.clone());
+                }
+                if !helps.contains_key(&command) {
+                    let arguments: Vec<_> = command.iter().map(String::as_str).chain(["--help"]).collect();
+                    helps.insert(command.clone(), run_ringway(&arguments).await.unwrap().stdout);
+                }
             }
             let help: Vec<_> = helps[&command].split(|c: char| c != '-' && !c.is_alphanumeric()).collect();
             let flags = words.iter().skip(1).filter(|word| word.starts_with("--"));
