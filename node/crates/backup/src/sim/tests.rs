@@ -196,3 +196,19 @@ async fn reads_format_1() {
     let verified = world.repository().verify(state.id.parse().expect("an id")).await;
     assert_eq!(verified.expect("intact").snapshots, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_commit_under_a_freed_name_is_a_conflict() {
+    let (world, node, mut state) = uploaded(1).await;
+    let mut stale = world.repository().read_tip(ID).await.expect("a tip");
+    node.store(ID, state.write(0, 1));
+    pass(4).await;
+    node.store(ID, state.delete());
+    pass(70).await;
+    assert!(stored_len(&world) < 300);
+
+    let catalog = stale.catalog.clone();
+    let committed = world.repository().commit(&mut stale, catalog, Vec::new()).await;
+    assert!(matches!(committed, Err(BackupError::Conflict)));
+    assert_eq!(restorable_root(&world).await, None);
+}
