@@ -47,8 +47,8 @@ fn missing_programs(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns a warning for each variable of the node that a command does not inherit because another route refers
-/// to the variable.
+/// Returns a warning for each variable of the node that a command does not inherit because another route or the
+/// backup uses the variable.
 fn withheld_variables(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     let mut paths_by_name: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for route in routes {
@@ -61,7 +61,7 @@ fn withheld_variables(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     }
     paths_by_name.into_iter().map(|(name, paths)| {
         format!(
-            "the variable {name} is withheld from the command of {}, because another route refers to it; \
+            "the variable {name} is withheld from the command of {}, because another route or the backup uses it; \
              if a command needs it, add env = {{ {name} = \"${{env:{name}}}\" }}",
             paths.join(", ")
         )
