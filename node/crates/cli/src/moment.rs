@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     fn parse_in_berlin(text: &str) -> Result<String, MomentError> {
-        let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2026-12-29T15:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
+        let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("valid");
+        let now = "2026-12-29T15:00Z".parse::<Timestamp>().expect("valid").to_zoned_datetime(zone);
         parse(text, &now).map(|time| time.strftime("%d %T").to_string())
     }
 

@@ -46,7 +46,7 @@ impl Script {
 
     fn node(&self) -> Arc<States> {
         let first = self.world.machines().running()[0];
-        self.world.node(first).unwrap().1
+        self.world.node(first).expect("a node").1
     }
 
     fn drive(&self, machine: usize) -> Arc<Mutex<Drive>> {
@@ -62,35 +62,38 @@ impl Script {
 
     async fn check_out(&self, state: usize) -> Checkout {
         let node = self.node();
-        Checkout::new(&node, node.open(state_id(state), OpenMode::OrCreate(&label(state))).await.unwrap())
-            .await
-            .unwrap()
+        Checkout::new(
+            &node,
+            node.open(state_id(state), OpenMode::OrCreate(&label(state))).await.expect("no fault"),
+        )
+        .await
+        .expect("no fault")
     }
 
     async fn write(&self, state: usize, texts: &[&str]) {
         let mut checkout = self.check_out(state).await;
         for text in texts {
-            checkout.begin_save().await.commit(Some((*text).into()), false).await.unwrap();
+            checkout.begin_save().await.commit(Some((*text).into()), false).await.expect("saved");
         }
     }
 
     /// Returns the texts of all versions, the current one first.
     async fn texts(&self, state: usize) -> Vec<String> {
         let (node, id) = (self.node(), state_id(state));
-        let versions = Versions::list(&node, id, false).await.unwrap();
+        let versions = Versions::list(&node, id, false).await.expect("readable");
         let mut texts = Vec::new();
         for time_ms in
             [versions.current.saved_ms()].into_iter().chain(versions.past.iter().map(|past| past.saved_ms))
         {
-            let export = history::export_at(&node, id, time_ms, false).await.unwrap();
-            texts.push(export.metadata.unwrap().text.unwrap_or_default().to_string());
+            let export = history::export_at(&node, id, time_ms, false).await.expect("readable");
+            texts.push(export.metadata.expect("present").text.unwrap_or_default().to_string());
         }
         texts
     }
 
     async fn drain_and_wipe(&self, machine: usize) {
         self.world.machines().view_mut(machine).phase = Phase::Draining;
-        handover::finish(&self.world.node(machine).unwrap().1).await;
+        handover::finish(&self.world.node(machine).expect("a node").1).await;
         self.world.stop(machine, false);
         self.drive(machine).locked().restore(Snapshot::new());
     }
@@ -122,8 +125,8 @@ async fn history_survives_the_loss_of_each_disk_in_turn() {
         script.world.stop(machine, false);
         script.drive(machine).locked().restore(Snapshot::new());
         script.world.start(machine);
-        let mut restoration = Restoration::watch(&script.world.node(machine).unwrap().1);
-        restoration.wait_for(|stage| *stage == Restoration::Ended).await.unwrap();
+        let mut restoration = Restoration::watch(&script.world.node(machine).expect("a node").1);
+        restoration.wait_for(|stage| *stage == Restoration::Ended).await.expect("no fault");
         assert!(script.history_len(machine, ANN) > 0, "n{machine} is ready without the history");
     }
     assert_eq!(script.texts(ANN).await, ["three", "two", "one"]);
@@ -149,7 +152,7 @@ async fn deletion_erases_the_history_on_a_node_that_returns() {
         pause(5).await;
         assert!(script.history_len(2, ANN) > 0);
         script.world.stop(2, false);
-        operations::delete(&script.node(), state_id(ANN)).await.unwrap();
+        operations::delete(&script.node(), state_id(ANN)).await.expect("no fault");
         if is_recreated {
             script.write(ANN, &["new", "newer"]).await;
         }
@@ -180,7 +183,9 @@ async fn idle_history_ages_out_but_not_by_one_clock() {
         assert!((0..nodes).all(|machine| script.history_len(machine, ANN) > 0));
 
         for machine in 0..nodes {
-            Versions::list(&script.world.node(machine).unwrap().1, state_id(ANN), false).await.unwrap(); // reads the clocks
+            Versions::list(&script.world.node(machine).expect("a node").1, state_id(ANN), false)
+                .await
+                .expect("readable"); // reads the clocks
         }
         advance(DAY * 2).await;
         pause(70).await;
@@ -221,13 +226,17 @@ async fn replaced_version_stays_for_a_week_without_state_history() {
     script.write(ANN, &["one", "two"]).await;
     let mut archive = UnpackedArchive::default();
     archive.metadata.text = Some("wrong".into());
-    let kept_ms = operations::replace(&node, id, &label(ANN), archive).await.unwrap().kept_ms.unwrap();
+    let kept_ms = operations::replace(&node, id, &label(ANN), archive)
+        .await
+        .expect("no fault")
+        .kept_ms
+        .expect("present");
     assert!(script.check_out(ANN).await.is_replaced);
 
     advance(DAY * 6).await;
     pause(3).await;
     assert!(matches!(history::restore(&node, id, kept_ms - 1, false).await, Err(StateError::NoVersion)));
-    assert_eq!(history::restore(&node, id, kept_ms, false).await.unwrap().saved_ms, kept_ms);
+    assert_eq!(history::restore(&node, id, kept_ms, false).await.expect("no fault").saved_ms, kept_ms);
     assert_eq!(script.texts(ANN).await, ["two", "wrong", "two"]);
     advance(DAY * 2).await;
     pause(3).await;
@@ -241,7 +250,7 @@ async fn move_carries_the_history_and_keeps_the_targets_data() {
     script.write(BOB, &["own"]).await;
     assert!(matches!(script.move_ann_to_bob(false).await, Err(StateError::TargetHasData)));
     assert_eq!(script.texts(BOB).await, ["own"]);
-    assert!(script.move_ann_to_bob(true).await.unwrap().is_some());
+    assert!(script.move_ann_to_bob(true).await.expect("no fault").is_some());
     assert!(matches!(script.move_ann_to_bob(true).await, Err(StateError::NotFound)));
     script.world.stop(0, false);
     pause(3).await;
@@ -253,7 +262,7 @@ async fn move_can_be_repeated_after_a_power_loss_at_any_write() {
     for changes in 0.. {
         let script = Script::new(1, DAY).await;
         script.write(ANN, &["one", "two"]).await;
-        script.check_out(BOB).await.begin_save().await.commit(None, false).await.unwrap();
+        script.check_out(BOB).await.begin_save().await.commit(None, false).await.expect("saved");
         script.drive(0).locked().changes_until_power_loss = Some(changes);
         if script.move_ann_to_bob(false).await.is_ok() {
             return assert!(changes > 10);
@@ -273,6 +282,6 @@ async fn move_can_be_repeated_after_a_power_loss_at_any_write() {
             ["three", "two", "two", "one"][usize::from(!has_arrived)..],
             "{changes}"
         );
-        assert_eq!(script.node().holder().head(state_id(ANN)).unwrap().root, None);
+        assert_eq!(script.node().holder().head(state_id(ANN)).expect("a head").root, None);
     }
 }
