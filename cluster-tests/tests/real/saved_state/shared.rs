@@ -53,7 +53,7 @@ async fn one_process_serves_all_clients_through_reload_and_drain() {
         );
         let shared =
             Route::command(&["sh".into(), "-c".into(), script]).text("state", "shared").number("spare", 1);
-        format!("{shared}{}", Route::merge(&[("notes", "/mcp")]).at("/all"))
+        format!("{shared}{}", Route::merge(&[("/mcp", "notes_")]).at("/all"))
     };
     let history = || fs::read_to_string(&log).unwrap().trim().replace('\n', " ");
     let mut cluster = Plan::nodes(2).config(config(1)).start().await.unwrap();
