@@ -153,6 +153,17 @@ pub(super) fn stdio_upstream(
     literals: &mut LiteralReferences,
     errors: &mut ConfigErrors,
 ) -> Upstream {
+    // Before the escaping, which turns such references in the arguments into plain text.
+    if command.state.is_shared() {
+        for source in command.sources().iter().filter(|source| source.is_per_request()) {
+            let message = format!(
+                "state = \"shared\" runs one process for all callers, so it can't use ${{{source}}}: \
+                 remove the reference, or use state = \"caller\""
+            );
+            errors.add(location, message);
+        }
+    }
+
     literals.escape_command(&mut command, location);
     if let Err(error) = command.launch(None, &Default::default()) {
         errors.add(location, error);

@@ -199,15 +199,7 @@ fn read_route(
 fn apply_state_scope(route: &mut Route, location: Option<Location>, errors: &mut ConfigErrors) {
     let Some(command) = route.command().filter(|command| command.state.outlives_sessions()) else { return };
     let is_shared = command.state.is_shared();
-    if is_shared {
-        for source in command.sources().iter().filter(|source| source.is_per_request()) {
-            let message = format!(
-                "state = \"shared\" runs one process for all callers, so it can't use ${{{source}}}: \
-                 remove the reference, or use state = \"caller\""
-            );
-            errors.add(location, message);
-        }
-    } else if route.auth.is_none() {
+    if !is_shared && route.auth.is_none() {
         errors.add(location, "state = \"caller\" needs auth, which tells callers apart");
     }
 
