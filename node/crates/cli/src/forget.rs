@@ -39,5 +39,10 @@ pub(super) fn run(args: &AdminArgs, name: &str, yes: bool) -> Result<(), CliErro
         "{} is forgotten: the other nodes take over its sessions",
         format_cell(&response["forgotten"])
     ));
+    if response["was_known"] == false {
+        eprintln!(
+            "warning: this node knows no node named {name}; check the spelling, because the name counts for a missing seed"
+        );
+    }
     Ok(())
 }

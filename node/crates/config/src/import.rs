@@ -32,7 +32,7 @@ const PREAMBLE: &str = r#"# Written by `ringway import`. Any copied value may be
 #
 # For a cluster:
 # peer = "0.0.0.0:7400"
-# seeds = ["10.0.0.1:7400"]
+# seeds = ["10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"]
 # secret_file = "secret"  # from `ringway secret`, the same on all hosts
 "#;
 

@@ -150,6 +150,7 @@ impl Replication {
     /// Stores a version on this node only, without dropping any holder.
     async fn store_locally(&self, head: &mut StateHead, content: &VersionContent) -> Result<()> {
         head.version.seq += 1;
+        head.has_strays |= head.root.is_none(); // the other holders still have the deleted data
         let nodes = self.current.iter().copied().chain([self.client.network().me().node]).collect();
         self.store(head, content, None, nodes).await
     }

@@ -37,6 +37,13 @@ pub fn random_state_id() -> StateId {
     StateId(random().expect("the system's random source works after start-up"))
 }
 
+/// Numbers the history of a caller's new state. The number is below any term, and falls with time, so that an earlier
+/// state wins if one turns up. Seeds that have all lost their disks can't know of the other nodes' states.
+fn first_history(term: u64) -> u64 {
+    const YEAR_2001_MS: u64 = 1_000_000_000_000;
+    YEAR_2001_MS.saturating_sub(term / 10).max(1)
+}
+
 /// What the caller knows about a state that it opens.
 #[derive(Clone, Copy, Debug)]
 pub enum OpenMode<'a> {
@@ -365,6 +372,11 @@ impl States {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;
+        }
+        let is_first_use =
+            matches!(mode, OpenMode::OrCreate(_)) && survey.newest().is_none() && !may_have_lost;
+        if is_first_use && head.label.session.is_none() {
+            head.version.history = first_history(term);
         }
         head.is_incomplete |= may_have_lost;
         Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, ..head })

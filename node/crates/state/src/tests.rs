@@ -1,12 +1,11 @@
 mod archives;
+mod returns;
 mod rollouts;
 
 use super::maintenance::Maintenance;
 use super::operations::Export;
 use super::test_util::{Cluster, ROUTE, file, id};
 use super::*;
-use proto::id::{Incarnation, NodeRef, Nonce, Tag};
-use proto::wire::{GoneReason, Refusal, StateContent, StateHead, StateLabel, StateVersion};
 use ringway_config::StatePolicy;
 use std::fs;
 use std::io::{Cursor, Read};
@@ -192,50 +191,6 @@ async fn stale_nodes_wait_for_node_with_newer_copy() {
     assert_eq!(cluster.read('a').await, "new");
 }
 
-fn session_label(content: StateContent) -> StateLabel {
-    let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
-    StateLabel { session: Some((Nonce([1; 12]), home)), content, ..StateLabel::default() }
-}
-
-#[tokio::test(start_paused = true)]
-async fn session_resumes_after_an_operators_delete_but_not_after_its_clients() {
-    for is_session_deleted in [false, true] {
-        let mut cluster = Cluster::new("abc");
-        let label = session_label(StateContent::Folder);
-        let volume = cluster.node('b').open(id(), OpenMode::New(&label)).await.unwrap();
-        volume.draft().await.save(Manifest::default()).await.unwrap();
-        cluster.kill("a").await;
-        volume.draft().await.head.is_session_deleted = is_session_deleted;
-        volume.draft().await.delete().await.unwrap();
-        drop(volume);
-        cluster.kill("bc").await;
-        cluster.start("abc");
-
-        let holder = cluster.node('b').network().me().name;
-        for mode in [OpenMode::StoredAt(&label, &holder), OpenMode::OrCreate(&label)] {
-            let refusal = cluster.node('a').open(id(), mode).await.err().map(|error| error.to_refusal());
-            assert_eq!(refusal, is_session_deleted.then_some(Refusal::Gone(GoneReason::Deleted)));
-        }
-    }
-}
-
-#[test]
-fn record_stored_anew_is_no_loss() {
-    let version = |history| StateVersion { history, term: history, seq: 1 };
-    let head =
-        |content| StateHead { version: version(2), label: session_label(content), ..StateHead::default() };
-    assert!(head(StateContent::Folder).lacks_changes_of(version(1)));
-    assert!(!head(StateContent::RecordOnly).lacks_changes_of(version(1)));
-}
-
-#[test]
-fn cause_is_recovered_from_an_errors_text() {
-    use StateError::{AwaitingNodes, Damaged, DiskDown, Fenced, MissingSeeds};
-    for error in [AwaitingNodes(vec!["a".parse().unwrap()]), MissingSeeds, Damaged, DiskDown, Fenced] {
-        assert_eq!(StateError::failure_quoted_in(&format!("Unavailable: {error}.")), error.to_failure());
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn returning_forgotten_node_sets_its_copy_aside() {
     let mut cluster = with_stale_disks().await;
@@ -333,7 +288,7 @@ async fn state_never_starts_empty_while_holders_are_down() {
     cluster.write('f', "other").await;
     cluster.start("a");
     cluster.maintain("afg").await;
-    assert_eq!(cluster.read('f').await, "other, incomplete");
+    assert_eq!(cluster.read('f').await, "one, incomplete");
 }
 
 #[tokio::test(start_paused = true)]

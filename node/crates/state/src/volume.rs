@@ -114,7 +114,11 @@ impl Draft {
     /// Returns the manifest, first fetching any chunks that this node lacks.
     pub async fn manifest(&mut self) -> Result<Manifest> {
         if let (None, Some(root)) = (&self.content, self.head.root) {
-            self.content = Some(self.client.fetch(&self.copy, root).await?.into());
+            let fetched = self.client.fetch(&self.copy, root).await;
+            if fetched.is_err() && self.copy.status().stored.is_writer_fenced(self.head.version) {
+                return Err(StateError::Fenced); // the next owner's version has replaced the chunks
+            }
+            self.content = Some(fetched?.into());
         }
         Ok(self.content.as_ref().map(|content| content.manifest.clone()).unwrap_or_default())
     }

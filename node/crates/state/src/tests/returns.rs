@@ -1,0 +1,90 @@
+//! Nodes that return after the others have deleted a state, or created it again.
+
+use super::*;
+use crate::decide::expiry::is_outdated;
+use proto::id::{Incarnation, NodeRef, Nonce, Tag};
+use proto::wire::{GoneReason, Refusal, StateContent, StateHead, StateLabel, StateVersion};
+
+fn session_label(content: StateContent) -> StateLabel {
+    let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+    StateLabel { session: Some((Nonce([1; 12]), home)), content, ..StateLabel::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_resumes_after_an_operators_delete_but_not_after_its_clients() {
+    for is_session_deleted in [false, true] {
+        let mut cluster = Cluster::new("abc");
+        let label = session_label(StateContent::Folder);
+        let volume = cluster.node('b').open(id(), OpenMode::New(&label)).await.expect("open");
+        volume.draft().await.save(Manifest::default()).await.expect("saved");
+        cluster.kill("a").await;
+        volume.draft().await.head.is_session_deleted = is_session_deleted;
+        volume.draft().await.delete().await.expect("deleted");
+        drop(volume);
+        cluster.kill("bc").await;
+        cluster.start("abc");
+
+        let holder = cluster.node('b').network().me().name;
+        for mode in [OpenMode::StoredAt(&label, &holder), OpenMode::OrCreate(&label)] {
+            let refusal = cluster.node('a').open(id(), mode).await.err().map(|error| error.to_refusal());
+            assert_eq!(refusal, is_session_deleted.then_some(Refusal::Gone(GoneReason::Deleted)));
+        }
+    }
+}
+
+#[test]
+fn record_stored_anew_is_no_loss() {
+    let version = |history| StateVersion { history, term: history, seq: 1 };
+    let head =
+        |content| StateHead { version: version(2), label: session_label(content), ..StateHead::default() };
+    assert!(head(StateContent::Folder).lacks_changes_of(version(1)));
+    assert!(!head(StateContent::RecordOnly).lacks_changes_of(version(1)));
+}
+
+#[test]
+fn cause_is_recovered_from_an_errors_text() {
+    use StateError::{AwaitingNodes, Damaged, DiskDown, Fenced, MissingSeeds};
+    for error in [AwaitingNodes(vec!["a".parse().expect("a name")]), MissingSeeds, Damaged, DiskDown, Fenced]
+    {
+        assert_eq!(StateError::failure_quoted_in(&format!("Unavailable: {error}.")), error.to_failure());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unconfirmed_tombstone_outlasts_an_outage() {
+    let mut cluster = Cluster::new("ab");
+    let label = session_label(StateContent::Folder);
+    let volume = cluster.node('a').open(id(), OpenMode::New(&label)).await.expect("open");
+    volume.draft().await.save(Manifest::default()).await.expect("saved");
+    cluster.kill("b").await;
+    assert!(matches!(volume.draft().await.delete().await, Err(StateError::Unconfirmed(_))));
+
+    let tombstone = cluster.node('a').holder().head(id()).expect("a tombstone");
+    assert_eq!(tombstone.root, None);
+    assert!(!is_outdated(&tombstone, tombstone.saved_s + 3_600));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_seed_with_an_empty_disk_replaces_no_state() {
+    let mut cluster = Cluster::new("abc");
+    cluster.write('a', "real").await;
+    cluster.kill("abc").await;
+    cluster.restart_empty('a');
+    cluster.write('a', "meanwhile").await;
+    cluster.start("bc");
+    cluster.maintain("abc").await;
+    assert_eq!(cluster.read('a').await, "real, incomplete");
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_owner_without_its_chunks_is_fenced() {
+    let cluster = Cluster::new("a");
+    let mut checkout = cluster.check_out('a').await.expect("open");
+    write(&mut checkout, "old").await.expect("saved");
+    let mut draft = checkout.volume.draft().await;
+    let mut deletion = StateHead { root: None, ..draft.head.clone() };
+    deletion.version.term += 1;
+    draft.copy.commit(deletion, None, None, Vec::new()).expect("saved");
+    draft.unload();
+    assert!(matches!(draft.manifest().await, Err(StateError::Fenced)));
+}
