@@ -179,15 +179,7 @@ fn read_route(
         Some(setting) => setting.auth,
         None => default_auth.filter(|_| route.speaks_mcp()).cloned(),
     };
-    if route.has_caller_state() {
-        if route.auth.is_none() {
-            errors.add(location, "state = \"caller\" needs auth, which tells callers apart");
-        }
-        if route.key.replace(AffinityKey::Principal).is_some_and(|key| !matches!(key, AffinityKey::Principal))
-        {
-            errors.add(location, "state = \"caller\" routes by the caller: remove affinity");
-        }
-    }
+    apply_state_scope(&mut route, location, errors);
 
     route.tools = match tool_rules::read(&mut table, route.auth.as_deref(), errors) {
         Some(Located { location, .. }) if !route.speaks_mcp() => {
@@ -201,6 +193,20 @@ fn read_route(
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
     path.map(|_| route)
+}
+
+/// Routes by the caller if sessions share a server, and reports the settings that conflict with such sharing.
+fn apply_state_scope(route: &mut Route, location: Option<Location>, errors: &mut ConfigErrors) {
+    let Some(command) = route.command().filter(|command| command.state.outlives_sessions()) else { return };
+    let is_shared = command.state.is_shared();
+    if !is_shared && route.auth.is_none() {
+        errors.add(location, "state = \"caller\" needs auth, which tells callers apart");
+    }
+
+    if route.key.replace(AffinityKey::Principal).is_some_and(|key| !matches!(key, AffinityKey::Principal)) {
+        let scope = if is_shared { "shared" } else { "caller" };
+        errors.add(location, format!("state = {scope:?} routes by the caller: remove affinity"));
+    }
 }
 
 /// Reads a route's timeouts, limits and switches.
@@ -234,8 +240,12 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
         route.call_timeout = Some(setting.value);
     }
     if let Some(setting) = table.take_boolean("sessionless", errors) {
-        if !route.is_merged() {
-            errors.add(setting.location, "sessionless is for merged routes");
+        if route.has_shared_state() {
+            for command in route.upstreams.iter_mut().filter_map(Upstream::program_mut) {
+                Arc::make_mut(command).is_sessionless = setting.value;
+            }
+        } else if !route.is_merged() {
+            errors.add(setting.location, "sessionless is for merged routes and for state = \"shared\"");
         }
         route.sessionless = Some(setting.value);
     }
