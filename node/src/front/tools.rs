@@ -60,7 +60,8 @@ impl Front {
                 let seconds = wait.as_secs_f64().ceil();
                 let text =
                     format!("{TOO_MANY_CALLS} {tool:.SHOWN_LEN_MAX$}. Try again in {seconds} seconds.");
-                return Err(ToolRejection::Reply(mcp::tool_errors(&parsed.calls, &text), None));
+                let errors = mcp::tool_errors(&parsed.calls, &text, mcp::is_modern(&parsed.request.headers));
+                return Err(ToolRejection::Reply(errors, None));
             }
         }
         Ok(())

@@ -57,8 +57,11 @@ pub fn error_body(calls: &Calls, code: i64, message: &str, data: Option<&serde_j
 
 /// Builds an `isError` result for each tool call. Models see such results and can correct the call (2025-11-25, tools,
 /// "Error Handling").
-pub fn tool_errors(calls: &Calls, text: &str) -> Bytes {
-    let result = json!({ "content": [{ "type": "text", "text": text }], "isError": true });
+pub fn tool_errors(calls: &Calls, text: &str, is_modern: bool) -> Bytes {
+    let mut result = json!({ "content": [{ "type": "text", "text": text }], "isError": true });
+    if is_modern {
+        result["resultType"] = "complete".into();
+    }
     let response = |id: &RawValue| format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
     match calls {
         Calls::None => Bytes::new(),
@@ -120,5 +123,12 @@ mod tests {
         let batch = r#"[{"jsonrpc":"2.0","id":1,"method":"a"},{"jsonrpc":"2.0","id":"b","method":"c"}]"#;
         let expected = format!(r#"[{{"jsonrpc":"2.0","id":1,{error},{{"jsonrpc":"2.0","id":"b",{error}]"#);
         assert_eq!(body(batch), expected);
+    }
+
+    #[test]
+    fn modern_tool_error_has_a_result_type() {
+        let calls = Calls::One(RawValue::from_string("1".to_owned()).expect("JSON"));
+        let error = tool_errors(&calls, "Too many calls", true);
+        assert_eq!(crate::value_at(&error, &["result", "resultType"]), Some(r#""complete""#));
     }
 }
