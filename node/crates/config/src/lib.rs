@@ -203,6 +203,9 @@ impl Config {
             _ if !self.routes.iter().any(|route| route.keeps_state()) => Ok(None),
             Err(problem) if has_folders => Err(problem),
             Err(problem) => Ok(Some(format!("{problem}; saved state is kept in memory only"))),
+            Ok(()) if dir.iter().any(|part| part == "~") => {
+                Ok(Some(format!("state_dir does not expand ~, so state is kept in {}", dir.display())))
+            }
             Ok(()) => Ok((*dir == temporary_dir()).then(|| {
                 format!("state is kept in {}, which may not survive a reboot: set state_dir", dir.display())
             })),

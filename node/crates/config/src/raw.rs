@@ -302,6 +302,14 @@ impl<'a> ConfigTable<'a> {
             strings.collect()
         });
         let expected = "a table of strings";
+        let mut entries = value.get_ref().as_table().into_iter().flat_map(|table| table.iter());
+        if let Some((name, _)) = entries.find(|(_, entry)| entry.get_ref().as_str().is_none()) {
+            errors.add(
+                location,
+                format!("{key}: expected {expected}; put the value of {} in quotes", name.get_ref()),
+            );
+            return None;
+        }
         parsed
             .map(|value| Located { value, location })
             .or_else(|| report_wrong_type(key, expected, &value, location, errors))

@@ -2,6 +2,7 @@
 
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
+use super::template::STATE_PLACEHOLDER;
 use super::{Route, Upstream};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ const NO_ROUTES: &str =
 pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     let no_routes = routes.is_empty().then(|| NO_ROUTES.to_owned());
     ineffective_rules(routes)
+        .chain(routes.iter().filter_map(|route| only_deny_rules(route)))
+        .chain(routes.iter().filter_map(|route| placeholder_without_state(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))
@@ -37,6 +40,22 @@ fn ineffective_rules(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     routes.iter().flat_map(|route| {
         let conflicts = find_conflicts(route.tools.as_deref().unwrap_or_default());
         conflicts.into_iter().map(|conflict| format!("tools of {}: {conflict}", route.path))
+    })
+}
+
+fn only_deny_rules(route: &Route) -> Option<String> {
+    let rules = route.tools.as_deref()?;
+    let is_intended = rules.iter().flat_map(|rule| &rule.names).any(|name| name.to_string() == "*");
+    (!rules.is_empty() && rules.iter().all(|rule| rule.denies) && !is_intended).then(|| {
+        format!("tools of {}: no rule allows a tool; to allow the others, add {{ name = \"*\" }}", route.path)
+    })
+}
+
+fn placeholder_without_state(route: &Route) -> Option<String> {
+    let command = route.command().filter(|command| command.state.scope.is_none())?;
+    let mut values = command.arguments.iter().chain(command.env.values());
+    values.any(|value| value.contains(STATE_PLACEHOLDER)).then(|| {
+        format!("command of {}: {STATE_PLACEHOLDER} is replaced only if the route sets state", route.path)
     })
 }
 
@@ -66,4 +85,25 @@ fn withheld_variables(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
             paths.join(", ")
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Flags, load};
+    use std::path::Path;
+
+    #[test]
+    fn warns_of_settings_that_cannot_work() {
+        for (settings, warning) in [
+            ("env = { FILE = '{state}/a' }", Some("only if the route sets state")),
+            ("env = { FILE = '{state}/a' }\nstate = true", None),
+            ("tools = [{ name = 'drop', deny = true }]", Some("no rule allows")),
+            ("tools = [{ name = 'drop', deny = true }, { name = '*' }]", None),
+        ] {
+            let text = format!("[[route]]\npath = '/a'\ncommand = ['sh']\n{settings}");
+            let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid");
+            let found: String = super::find(&config.routes).collect();
+            assert!(warning.map_or(found.is_empty(), |part| found.contains(part)), "{settings}: {found}");
+        }
+    }
 }
