@@ -6,6 +6,7 @@ use super::folder::restore::restore;
 use super::folder::scan::Snapshot;
 use super::folder::watch::FolderWatch;
 use super::folder::working::{WorkingFolder, remove_previous};
+use super::names::NameLookup;
 use super::states::States;
 use super::volume::{Draft, Volume};
 use crate::disk::manifest::Manifest;
@@ -48,10 +49,13 @@ pub struct Checkout {
     pub text: Option<Arc<str>>,
     /// Whether acknowledged changes may be missing.
     pub is_incomplete: bool,
+    /// Whether the client has yet to learn that an operator has replaced the content.
+    pub is_replaced: bool,
     snapshot: Arc<Snapshot>,
     /// Locked only on blocking threads.
     watch: Arc<Mutex<FolderWatch>>,
     initial_len: u64,
+    name_lookup: NameLookup,
     evictions: watch::Receiver<()>,
     _exclusive: OwnedMutexGuard<()>,
 }
@@ -90,7 +94,7 @@ impl Checkout {
             restored => restored,
         }?;
 
-        let StateHead { label, len, is_incomplete, changes, .. } = draft.head.clone();
+        let StateHead { label, len, is_incomplete, is_replaced, changes, .. } = draft.head.clone();
         if changes > 0 {
             states.holder().count_outcome("carried");
         }
@@ -102,6 +106,7 @@ impl Checkout {
             volume,
             route: label.route,
             is_incomplete,
+            is_replaced,
             snapshot: Snapshot::from_files(
                 manifest.files,
                 len.saturating_sub(text_len(manifest.text.as_deref())),
@@ -110,6 +115,7 @@ impl Checkout {
             watch: Arc::default(),
             text: manifest.text,
             initial_len: len,
+            name_lookup: NameLookup::default(),
             _exclusive: exclusive,
         })
     }
@@ -293,6 +299,11 @@ impl PendingSave<'_> {
             || text.is_some_and(|text| self.checkout.text.as_ref() != Some(text))
     }
 
+    /// Records that the client knows of the last replacement.
+    pub fn mark_replacement_reported(&mut self) {
+        self.draft.head.is_replaced = false;
+    }
+
     /// Saves the scanned files and `text` durably. `is_incomplete` tells the next owner that changes are missing.
     pub async fn commit(mut self, text: Option<Arc<str>>, is_incomplete: bool) -> Result<()> {
         if !self.is_needed() {
@@ -311,6 +322,9 @@ impl PendingSave<'_> {
         }
 
         self.draft.head.is_incomplete = is_incomplete;
+        self.draft.recorder.is_replacing = false;
+        self.draft.recorder.window = self.checkout.policy().history;
+        self.checkout.name_lookup.complete(&self.checkout.states, &mut self.draft.head.label).await;
         let manifest = Manifest {
             files: self.snapshot.files.clone(),
             text: text.clone(),

@@ -11,7 +11,7 @@ use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
 use super::repair::{DueCopy, maintain_due};
 use super::states::States;
-use super::{comparison, roster, scrub};
+use super::{comparison, history, roster, scrub};
 use proto::id::NodeName;
 use proto::wire::{StateHead, StateId, StateVersion};
 use ringway_decisions::records::BACKUPS;
@@ -104,13 +104,16 @@ impl Maintenance {
                 schedules: HashMap::new(),
                 paused_at: Instant::now(),
             };
-            tokio::join!(
-                maintenance.maintain(),
-                comparison::run(&states.client),
-                roster::run(&states),
-                scrub::run(&states),
-                watch_disk(&states)
-            );
+            let copies = async {
+                tokio::join!(
+                    maintenance.maintain(),
+                    comparison::run(&states.client),
+                    roster::run(&states),
+                    scrub::run(&states),
+                    watch_disk(&states)
+                )
+            };
+            tokio::join!(copies, history::run(&states));
         })
     }
 
