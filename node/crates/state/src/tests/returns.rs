@@ -67,6 +67,7 @@ async fn unconfirmed_tombstone_outlasts_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn only_seed_with_an_empty_disk_replaces_no_state() {
     let mut cluster = Cluster::new("abc");
+    cluster.network_state().has_no_seeds = true;
     cluster.write('a', "real").await;
     cluster.kill("abc").await;
     cluster.restart_empty('a');
