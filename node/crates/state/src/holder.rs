@@ -41,6 +41,8 @@ pub(super) struct Ownership {
     pub(super) folder_len: AtomicU64,
     /// Set when a node returns with a diverged copy, whose changes are lost.
     pub(super) has_lost_changes: AtomicBool,
+    /// Set by [`StoreRequest::Refresh`].
+    pub(super) needs_refresh: AtomicBool,
 }
 
 #[derive(Debug)]

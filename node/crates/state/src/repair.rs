@@ -3,7 +3,7 @@
 use super::copy::{CopyStatus, LocalCopy};
 use super::decide::expiry::is_expired;
 use super::decide::rules::Rule;
-use super::decide::survey::{StateSurvey, StoredMetadata};
+use super::decide::survey::{HolderReport, StateSurvey, StoredMetadata};
 use super::error::{Result, StateError};
 use super::history;
 use super::relocation::{BATCH_LEN, Relocation};
@@ -18,6 +18,8 @@ use tokio::task::JoinSet;
 
 /// How long a repair waits for a second new backup.
 const FILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a holder waits for the next write to make its copy current.
+const REFRESH_DELAY: Duration = Duration::from_secs(5);
 
 /// A copy that needs maintenance.
 pub(super) struct DueCopy {
@@ -104,6 +106,8 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
     if let Some(owner) = survey.owner() {
         if owner.stored.head.as_ref().is_some_and(|head| newest.lacks_changes_of(head.version)) {
             states.client.call_all(states.client.live_nodes(), &StoreRequest::Evict(copy.id)).await; // a forgotten node has returned
+        } else if unused_for >= REFRESH_DELAY {
+            request_refresh(states, &copy, owner).await;
         }
         return Ok(());
     }
@@ -126,6 +130,16 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
     draft.replenish_backups(FILL_TIMEOUT).await?;
     draft.head.is_incomplete |= volume.take_lost_changes_flag();
     draft.replenish_backups(Duration::ZERO).await
+}
+
+/// Has the owner of an idle server make this holder's copy current again. The owner can't see that a tenure has ended.
+async fn request_refresh(states: &States, copy: &LocalCopy, owner: &HolderReport) {
+    let is_holder = owner.holder_nodes.contains(&states.network().me().node);
+    if is_holder && owner.is_current && !copy.is_current_in(states.holder().tenure()) {
+        let mut peers = states.network().others();
+        peers.retain(|peer| peer.name == owner.node);
+        states.client.call_all(peers, &StoreRequest::Refresh(copy.id)).await;
+    }
 }
 
 /// Returns whether the state is deleted, or three other nodes have a newer version.

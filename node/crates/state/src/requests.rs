@@ -12,6 +12,7 @@ use proto::wire::{StateContent, StateHead, StateId};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long the response to an announcement waits for the disk.
@@ -87,6 +88,11 @@ impl Holder {
             StoreRequest::Lost(id) => self.record_loss(id),
             StoreRequest::HandedOver(node) => self.standing().record_handover(node),
             StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),
+            StoreRequest::Refresh(id) => {
+                if let Some(ownership) = self.ownership(id) {
+                    ownership.needs_refresh.store(true, Relaxed);
+                }
+            }
             StoreRequest::Evict(id) => {
                 if let Some(ownership) = self.ownership(id) {
                     ownership.evictions.send_replace(());

@@ -30,6 +30,8 @@ pub struct NetworkState {
     pub(crate) slow: String,
     /// Nodes that were reborn and consider all others dead.
     pub(crate) thawed: String,
+    /// Nodes whose lease has lapsed once.
+    pub(crate) lapsed: String,
     pub(crate) draining: String,
     /// Draining nodes that the others still consider active.
     pub(crate) unannounced: String,
@@ -85,7 +87,7 @@ impl Network for FakeNetwork {
     }
 
     fn lease_lapses(&self) -> u64 {
-        0
+        self.state.locked().lapsed.contains(self.me.name.as_str()).into()
     }
 
     fn takeover_time_max(&self) -> Duration {

@@ -66,6 +66,8 @@ pub(super) enum StoreRequest {
     Evict(StateId),
     /// Notifies the owner that changes from an earlier history are lost.
     Lost(StateId),
+    /// Asks the owner to save again, because the sender's copy is no longer current. Since 0.4.0.
+    Refresh(StateId),
     /// Remaining nodes have confirmed all states of this draining node. Since 0.4.0.
     HandedOver(NodeRef),
     /// Concerns the earlier versions of a state. Since 0.4.0.

@@ -253,6 +253,9 @@ impl Draft {
             self.replication.wait_for_new_backups(wait_max).await;
             is_due |= self.replication.choose_backups(&mut self.head);
         }
+        if let Some(ownership) = self.client.holder.ownership(self.copy.id) {
+            is_due |= ownership.needs_refresh.swap(false, Relaxed);
+        }
         if is_due {
             self.saved = None;
         }

@@ -1,4 +1,4 @@
-//! Nodes that return after the others have deleted a state, or created it again.
+//! Nodes that return after an outage, or after a lapse of their lease.
 
 use super::*;
 use crate::decide::expiry::is_outdated;
@@ -88,4 +88,20 @@ async fn former_owner_without_its_chunks_is_fenced() {
     draft.copy.commit(deletion, None, None, Vec::new()).expect("saved");
     draft.unload();
     assert!(matches!(draft.manifest().await, Err(StateError::Fenced)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn holders_of_an_idle_server_become_current_again() {
+    let mut cluster = Cluster::new("abc");
+    let mut checkout = cluster.check_out('a').await.expect("open");
+    write(&mut checkout, "one").await.expect("saved");
+    checkout.maintain(false).await.expect("saved");
+
+    cluster.network_state().lapsed.push_str("bc");
+    cluster.start("d");
+    cluster.maintain("abcd").await;
+    let is_current = |node| cluster.node(node).holder().reports(vec![id()])[0].1.is_current;
+    assert_eq!(['b', 'c'].map(is_current), [false; 2]);
+    checkout.maintain(false).await.expect("saved");
+    assert_eq!(['b', 'c'].map(is_current), [true; 2]);
 }
