@@ -124,7 +124,11 @@ impl Draft {
     /// Returns the manifest, first fetching any chunks that this node lacks.
     pub async fn manifest(&mut self) -> Result<Manifest> {
         if let (None, Some(root)) = (&self.content, self.head.root) {
-            self.content = Some(self.client.fetch(&self.copy, root).await?.into());
+            let fetched = self.client.fetch(&self.copy, root).await;
+            if fetched.is_err() && self.copy.status().stored.is_writer_fenced(self.head.version) {
+                return Err(StateError::Fenced); // the next owner's version has replaced the chunks
+            }
+            self.content = Some(fetched?.into());
         }
         Ok(self.content.as_ref().map(|content| content.manifest.clone()).unwrap_or_default())
     }
@@ -249,6 +253,9 @@ impl Draft {
         if !wait_max.is_zero() {
             self.replication.wait_for_new_backups(wait_max).await;
             is_due |= self.replication.choose_backups(&mut self.head);
+        }
+        if let Some(ownership) = self.client.holder.ownership(self.copy.id) {
+            is_due |= ownership.needs_refresh.swap(false, Relaxed);
         }
         if is_due {
             self.saved = None;
