@@ -36,6 +36,7 @@ pub fn responses(input: &[u8]) {
     assert_eq!(summaries(BodyFormat::Json, &chunks), summaries(BodyFormat::Json, &[text]));
     let streamed = summaries(BodyFormat::Events, &chunks);
     assert_eq!(streamed, summaries(BodyFormat::Events, &[text]));
+    check_long_values(text, &chunks);
     let events = reference::events(text);
     if events.iter().all(|event| matches!(parse_fully(&event.data), FullParse::Json(Value::Object(_)))) {
         let each = events.iter().flat_map(|event| summaries(BodyFormat::Json, &[&event.data]));
@@ -67,6 +68,15 @@ pub fn responses(input: &[u8]) {
         tools.retain(is_visible);
         assert_eq!(filtered(canonical.as_bytes()).map(read), Some(message));
     }
+}
+
+/// Compares the scanner's two methods: it skips through long chunks with vector instructions, and walks short ones.
+fn check_long_values(text: &[u8], cuts: &[&[u8]]) {
+    let value = text.repeat(1 + 600 / (1 + text.len()));
+    let json = [br#"{"id":1,"result":{"content":[["#, &value[..], br#"]],"isError":true}}"#].concat();
+    let walked = summaries(BodyFormat::Json, &json.chunks(100).collect::<Vec<_>>());
+    let (first, rest) = json.split_at(cuts.iter().step_by(2).map(|cut| cut.len()).sum());
+    assert_eq!(summaries(BodyFormat::Json, &[first, rest]), walked);
 }
 
 fn summaries(format: BodyFormat, chunks: &[&[u8]]) -> Vec<String> {

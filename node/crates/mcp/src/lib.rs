@@ -12,6 +12,7 @@ mod limits;
 mod malformed;
 pub mod modern;
 pub mod multiplexer;
+mod nesting;
 mod object;
 mod params;
 mod peek;

@@ -1,6 +1,6 @@
 //! Limits on the shape of messages (docs/configuration.md#limits).
 
-use super::scan::Nesting;
+use super::nesting::Nesting;
 use std::fmt;
 
 /// JSON nesting limit. Real arguments nest a few dozen levels; Python's and Jackson's parsers stop near this depth.
@@ -34,11 +34,5 @@ impl fmt::Display for ExceededLimit {
 
 /// Whether the first array or object in `json` has more than `max` levels.
 pub fn is_deeper_than(json: &[u8], max: usize) -> bool {
-    // Counting brackets is much faster than tracking strings, and decides nearly all messages.
-    if json.len() <= max || memchr::memchr2_iter(b'[', b'{', json).nth(max).is_none() {
-        return false;
-    }
-    let mut nesting = Nesting::default();
-    nesting.find_end(json);
-    nesting.deepest > max
+    json.len() > max && Nesting::exceeds(json, max)
 }

@@ -5,6 +5,7 @@
 //! brackets.
 
 use super::limits::NAME_LEN_MAX;
+use super::nesting::{Nesting, find_quote_in_prefix};
 use super::object::unquote;
 use ringway_text::BYTE_ORDER_MARK;
 use std::ops::Range;
@@ -13,9 +14,6 @@ use std::ops::Range;
 const TEXT_LEN_MAX: usize = 6 * NAME_LEN_MAX + 2;
 /// The deepest tracked path: batch, message, result, tools, tool.
 const PATH_LEN_MAX: usize = 5;
-
-/// Up to this length, a plain loop finds the end of a string faster than `memchr`.
-const SHORT_LEN: usize = 10;
 
 /// The role of a value within a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -295,73 +293,6 @@ impl Scanner {
     }
 }
 
-/// Returns the offset of a quote or backslash among the first bytes of `text`.
-#[inline]
-fn find_quote_in_prefix(text: &[u8]) -> Option<usize> {
-    text.first_chunk::<SHORT_LEN>()?.iter().position(|byte| matches!(byte, b'"' | b'\\'))
-}
-
 fn is_literal(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.')
-}
-
-/// Tracks brackets and quotes to find the end of a string, array or object.
-#[derive(Debug, Default)]
-pub(super) struct Nesting {
-    depth: usize,
-    pub(super) deepest: usize,
-    in_string: bool,
-    after_backslash: bool,
-}
-
-impl Nesting {
-    /// Returns the offset after the value, if the value ends in this chunk.
-    #[inline]
-    pub(super) fn find_end(&mut self, chunk: &[u8]) -> Option<usize> {
-        let mut position = 0;
-        loop {
-            if self.in_string {
-                position += self.find_string_end(&chunk[position..])?;
-            } else {
-                position += chunk[position..]
-                    .iter()
-                    .position(|byte| matches!(byte, b'"' | b'{' | b'[' | b'}' | b']'))?
-                    + 1;
-                match chunk[position - 1] {
-                    b'"' => {
-                        self.in_string = true;
-                        continue;
-                    }
-                    b'{' | b'[' => {
-                        self.depth += 1;
-                        self.deepest = self.deepest.max(self.depth);
-                    }
-                    _ => self.depth = self.depth.saturating_sub(1),
-                }
-            }
-
-            if self.depth == 0 {
-                return Some(position);
-            }
-        }
-    }
-
-    /// Returns the offset after the closing quote, if the current string ends in this chunk.
-    fn find_string_end(&mut self, chunk: &[u8]) -> Option<usize> {
-        let mut position = 0;
-        loop {
-            if self.after_backslash {
-                chunk.get(position)?;
-                self.after_backslash = false;
-                position += 1;
-            }
-            let rest = &chunk[position..];
-            position += find_quote_in_prefix(rest).or_else(|| memchr::memchr2(b'"', b'\\', rest))? + 1;
-            if chunk[position - 1] == b'"' {
-                self.in_string = false;
-                return Some(position);
-            }
-            self.after_backslash = true;
-        }
-    }
 }
