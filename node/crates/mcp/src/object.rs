@@ -1,5 +1,6 @@
 //! Reads parts of a JSON document without building a tree, which can take a hundred times the document's size.
 
+use memchr::memmem;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -81,6 +82,14 @@ pub(super) fn is_lookalike(text: &[u8], word: &str) -> bool {
         };
     }
     matches!(rest, [] | [0, ..])
+}
+
+/// Returns `false` if no key in `json`, at any depth, starts with one of `starts`: a quote followed by letters. Much
+/// faster than parsing.
+pub(super) fn may_have_key(json: &[u8], starts: &[&str]) -> bool {
+    let escapes_letter = |offset| matches!(json.get(offset + 4), Some(b'4'..=b'7'));
+    starts.iter().any(|start| memmem::find(json, start.as_bytes()).is_some())
+        || memmem::find_iter(json, br"\u00").any(escapes_letter)
 }
 
 /// Calls `on_entry` with the key and value of every entry of an object, including repeated keys.
@@ -167,6 +176,18 @@ mod tests {
         name: Option<BorrowedText<'a>>,
         #[serde(borrow)]
         rest: Option<&'a RawValue>,
+    }
+
+    #[test]
+    fn search_finds_escaped_keys() {
+        for (json, expected) in [
+            (r#"{"a":{"taskIds":[]}}"#, true),
+            (r#"{"task\u0049d":1}"#, true),
+            (r#"{"\u0074askId":1}"#, true),
+            (r#"{"text":"a taskId \u003c \u00e9"}"#, false),
+        ] {
+            assert_eq!(may_have_key(json.as_bytes(), &["\"taskId"]), expected, "{json}");
+        }
     }
 
     #[test]

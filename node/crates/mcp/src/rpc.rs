@@ -1,7 +1,7 @@
 //! Parses a single JSON-RPC message: its kind, and the request that it belongs to.
 
 use super::limits::LIST_LEN_MAX;
-use super::object::{BorrowedText, BoundedVec, Object, parse_object, value_at};
+use super::object::{BorrowedText, BoundedVec, Object, may_have_key, parse_object, value_at};
 use super::peek::{Envelope, RpcParseError, parse};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -141,10 +141,8 @@ pub fn to_single_line(json: Bytes) -> Bytes {
 
 /// Replaces invalid UTF-8 with U+FFFD, as clients do.
 pub fn to_utf8_lossy(text: Bytes) -> Bytes {
-    match String::from_utf8_lossy(&text) {
-        Cow::Borrowed(_) => text,
-        Cow::Owned(replaced) => replaced.into(),
-    }
+    // Validation reads ASCII by words, and the lossy conversion by bytes.
+    if str::from_utf8(&text).is_ok() { text } else { String::from_utf8_lossy(&text).into_owned().into() }
 }
 
 /// Returns whether the response says that the call continues as a task (2025-11-25, tasks).
@@ -152,14 +150,14 @@ pub fn creates_task(response: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Response {
         #[serde(rename = "result")]
-        _result: CreatedTask,
+        _result: Object<CreatedTask>,
     }
     #[derive(Deserialize)]
     struct CreatedTask {
         #[serde(rename = "task")]
         _task: IgnoredAny,
     }
-    parse_object::<Response>(response).is_ok()
+    may_have_key(response, &["\"task\""]) && parse_object::<Response>(response).is_ok()
 }
 
 pub fn result_body(id: &RawValue, result: &serde_json::Value) -> Bytes {

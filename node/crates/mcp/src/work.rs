@@ -3,7 +3,7 @@
 
 use crate::errors::{INVALID_PARAMS, NOT_SERVED, error_body, error_code};
 use crate::modern::RequestIds;
-use crate::object::{Object, parse_object, value_at};
+use crate::object::{Object, may_have_key, parse_object, value_at};
 use crate::peek::Calls;
 use memchr::memmem;
 use proto::id::WrapKind;
@@ -140,8 +140,8 @@ pub fn may_concern_task(request: &[u8]) -> bool {
 }
 
 /// A quick search that avoids parsing most messages a second time.
-fn may_have_task_id_or_request_state(message: &[u8]) -> bool {
-    [&b"\"taskId"[..], b"\"requestState\""].iter().any(|key| memmem::find(message, key).is_some())
+pub(crate) fn may_have_task_id_or_request_state(message: &[u8]) -> bool {
+    may_have_key(message, &["\"taskId", "\"requestState\""])
 }
 
 /// Converts the error with which a server rejects an unknown task or state into Ringway's error for lost work. Returns

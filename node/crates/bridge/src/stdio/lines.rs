@@ -67,11 +67,7 @@ pub fn parse_message(line: Bytes) -> Option<Bytes> {
     let line = mcp::to_utf8_lossy(line);
     let text = std::str::from_utf8(&line).ok()?;
     serde_json::from_str::<IgnoredAny>(text).ok()?;
-    let line = line.slice_ref(text.trim_ascii().as_bytes());
-    if !line.contains(&b'\r') {
-        return Some(line);
-    }
-    Some(line.iter().map(|byte| if *byte == b'\r' { b' ' } else { *byte }).collect())
+    Some(mcp::to_single_line(line.slice_ref(text.trim_ascii().as_bytes())))
 }
 
 /// Splits bytes into text lines, truncated to a length that suits a log.

@@ -2,6 +2,7 @@
 
 use crate::limits::LIST_LEN_MAX;
 use crate::object::{BoundedVec, Object, parse_object, range_of};
+use crate::work::may_have_task_id_or_request_state;
 use proto::id::WrapKind;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -120,6 +121,9 @@ pub fn with_rewritten_ids(
     expected_ids: ExpectedIds,
     new_id: impl Fn(WrapKind, &str) -> Option<String>,
 ) -> Option<Vec<u8>> {
+    if !may_have_task_id_or_request_state(json) {
+        return None;
+    }
     let message: TaskMessage<'_> = parse_object(json).ok()?;
     let Object(params) = message.params.unwrap_or_default();
     let found = match (message.method.as_deref(), message.result) {
