@@ -15,6 +15,7 @@ use ringway_decisions::routing::Hop;
 use ringway_http::body::BodyStream;
 use ringway_http::budget::yield_if_large;
 use ringway_http::headers::{Headers, name};
+use ringway_http::join::split_small_body;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
@@ -247,8 +248,8 @@ impl PeerRequests {
     ) {
         let is_resumable = mcp::is_event_stream(response.headers());
         let (mut head, mut body) = response.into_parts();
-        if body.as_full().is_some() {
-            head.headers.remove(name::CONTENT_LENGTH); // the entry node writes its own
+        if body.as_full().is_some_and(|body| split_small_body(body).1.is_empty()) {
+            head.headers.remove(name::CONTENT_LENGTH); // the entry node needs it only to size a buffer
         }
 
         let Ok(frame) = self.head_frame(head, &mut body, &writer) else {

@@ -4,6 +4,7 @@
 //!
 //! A request costs one read and usually one write.
 
+mod output;
 mod writer;
 
 use super::long_lived::LongLived;
@@ -31,6 +32,8 @@ use writer::write_response;
 
 /// Size limit of a request including its body, and of the read-ahead while a request is in flight.
 const LEN_MAX: usize = 64 * 1024;
+/// Bytes per read, by which the read-ahead can exceed [`LEN_MAX`].
+const READ_LEN: usize = 16 * 1024;
 /// Requests with more headers go to hyper.
 const HEADERS_MAX: usize = 64;
 /// Longest wait from a request's first byte to its last. Slower requests go to hyper, where the regular timeouts apply.
@@ -230,7 +233,7 @@ fn body_len(headers: &Headers) -> Option<usize> {
 }
 
 async fn read_more(socket: &mut Socket, buffer: &mut BytesMut) -> io::Result<usize> {
-    poll_fn(|cx| poll_read_more(socket, buffer, cx)).await
+    poll_fn(|cx| poll_read_more(socket, buffer, READ_LEN, cx)).await
 }
 
 /// Completes when the client disconnects. Data that arrives meanwhile belongs to the next request and is buffered, up

@@ -19,7 +19,7 @@ use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_decisions::routing::Hop;
 use ringway_http::body::{BodyError, BodyStream, full, with_prefix};
-use ringway_http::headers::name;
+use ringway_http::headers::{name, parse_length};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -211,14 +211,20 @@ async fn buffer_response(
 ) -> Result<Option<UsableResponse>, RouteError> {
     let (head, mut body) = response.into_parts();
     let mut buffer = BytesMut::new();
+    let declared_len = head.headers.get(name::CONTENT_LENGTH).and_then(|len| parse_length(len.as_bytes()));
+    let expected_len = declared_len.map_or(0, |len| len.min(BUFFERED_LEN_MAX as u64) as usize);
     let body = loop {
         match poll_fn(|cx| body.poll_chunk(cx)).await {
             // The usual case: a single chunk, not copied.
             Some(Ok(chunk)) if buffer.is_empty() && body.is_end_stream() => break full(chunk),
-            Some(Ok(chunk)) if buffer.is_empty() && chunk.len() > BUFFERED_LEN_MAX => {
-                break with_prefix(chunk, body);
+            Some(Ok(chunk)) if buffer.len() + chunk.len() > BUFFERED_LEN_MAX => {
+                let rest = with_prefix(chunk, body);
+                break if buffer.is_empty() { rest } else { with_prefix(buffer.freeze(), rest) };
             }
-            Some(Ok(chunk)) => buffer.extend_from_slice(&chunk),
+            Some(Ok(chunk)) => {
+                buffer.reserve(expected_len.saturating_sub(buffer.len()));
+                buffer.extend_from_slice(&chunk);
+            }
             Some(Err(BodyError::Hop | BodyError::Moved))
                 if matches!(request.affinity, Affinity::Session(_)) =>
             {
@@ -226,9 +232,6 @@ async fn buffer_response(
             }
             Some(Err(error)) => return Err(RouteError::Refused(Refusal::maybe_run(error_reason(error)))),
             None => break full(buffer.freeze()),
-        }
-        if buffer.len() > BUFFERED_LEN_MAX {
-            break with_prefix(buffer.freeze(), body);
         }
     };
     Ok(Some(UsableResponse::Response(Response::from_parts(head, body))))

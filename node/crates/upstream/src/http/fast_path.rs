@@ -15,7 +15,7 @@ use ringway_http::body::{BodyError, IntoBodyStream, full};
 use ringway_http::headers;
 use ringway_http::headers::{FieldValue, Headers, name};
 use ringway_http::join::{FIXED_LINES_LEN, split_small_body};
-use ringway_http::read_more::poll_read_more;
+use ringway_http::read_more::{FIRST_READ_LEN, READ_LEN, poll_read_more};
 use ringway_http::response::{Response, ResponseHead};
 use ringway_runtime::out_of_line;
 use std::io::{self, IoSlice};
@@ -170,7 +170,7 @@ async fn exchange(
 async fn read_head(stream: &mut UpstreamSocket) -> io::Result<(BytesMut, ResponseHead)> {
     let mut buffer = BytesMut::new();
     loop {
-        if std::future::poll_fn(|cx| poll_read_more(stream, &mut buffer, cx)).await? == 0 {
+        if std::future::poll_fn(|cx| poll_read_more(stream, &mut buffer, FIRST_READ_LEN, cx)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         while let Some(head) = parse_head(&mut buffer)? {
@@ -244,7 +244,7 @@ impl Body for Http1Body {
             }
 
             let Some(stream) = &mut this.stream else { return Poll::Ready(None) };
-            match ready!(poll_read_more(stream, &mut this.buffer, cx)) {
+            match ready!(poll_read_more(stream, &mut this.buffer, READ_LEN, cx)) {
                 Ok(1..) => {}
                 Ok(0) if this.framing == Framing::UntilClosed => {
                     this.stream = None;

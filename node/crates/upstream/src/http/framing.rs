@@ -21,6 +21,9 @@ pub fn parse_head(buffer: &mut BytesMut) -> io::Result<Option<ResponseHead>> {
     let config = httparse::ParserConfig::default();
     let parsing = config.parse_response_with_uninit_headers(&mut parsed, buffer, &mut header_slots);
     let httparse::Status::Complete(len) = parsing.map_err(malformed_error)? else { return Ok(None) };
+    if len > HEAD_LEN_MAX {
+        return Err(malformed_error("response head too large"));
+    }
     let status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(malformed_error)?;
     let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
     let headers = Headers::from_parsed(&buffer[..len], parsed.headers)

@@ -1,5 +1,6 @@
 //! Writes the responses of the fast path.
 
+use super::output::Output;
 use super::wait_for_disconnect;
 use crate::front::connection::socket::Socket;
 use bytes::{Buf, Bytes, BytesMut};
@@ -22,7 +23,7 @@ use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 
 /// Data that is ready is gathered up to this size before a write.
-const OUTPUT_LEN_MAX: usize = 16 * 1024;
+const OUTPUT_LEN_MAX: usize = 128 * 1024;
 /// Room for the first data of a streamed body.
 const STREAMED_LEN_HINT: usize = 400;
 
@@ -47,76 +48,68 @@ pub(super) async fn write_response(
     let len = body.size_hint().exact();
     let joined_len = body.as_full().map_or(STREAMED_LEN_HINT, |data| split_small_body(data).0.len());
     let mut output = write_head(head, len.filter(|_| has_body), has_body, joined_len);
-    match body.as_full() {
-        Some(data) => append_data(socket, &mut output, data).await?,
-        None => {
-            let body = response.into_body(); // frees the head, since a stream may last for hours
-            out_of_line(|| stream_body(socket, buffer, &mut output, body, len)).await?;
-        }
+    let Some(data) = body.as_full() else {
+        let body = response.into_body(); // frees the head, since a stream may last for hours
+        out_of_line(|| stream_body(socket, buffer, Output::new(output), body, len)).await?;
+        return Ok(keep_alive);
+    };
+
+    if let (small, []) = split_small_body(data) {
+        output.extend_from_slice(small);
+        socket.write_all(&output).await?;
+    } else {
+        socket.write_all_buf(&mut output.as_slice().chain(&data[..])).await?;
     }
-    flush(socket, &mut output).await?;
+    socket.flush().await?; // TLS buffers what the socket did not accept
     Ok(keep_alive)
 }
 
-/// Appends a streamed body to `output`, in chunks unless its `len` is known. Flushes `output` whenever the body has no
+/// Writes a streamed body after `output`, in chunks unless its `len` is known. Flushes `output` whenever the body has no
 /// data ready, so that a short response takes one write.
 async fn stream_body(
     socket: &mut Socket,
     buffer: &mut BytesMut,
-    output: &mut Vec<u8>,
+    mut output: Output,
     mut body: BodyStream,
     mut len: Option<u64>,
 ) -> io::Result<()> {
     let mut has_data = false;
     while !has_data || len != Some(0) {
-        let next = next_frame(socket, buffer, &mut body, !output.is_empty()).await;
+        let next = next_frame(socket, buffer, &mut body, output.len() > 0).await;
+        if matches!(&next, Some(BodyEvent::Data(data)) if has_data && output.len() + data.len() > OUTPUT_LEN_MAX)
+        {
+            output.flush(socket).await?;
+        }
         match (next.ok_or(io::ErrorKind::BrokenPipe)?, &mut len) {
             (BodyEvent::Data(data), None) => {
-                write_chunk_size(data.len(), output);
-                append_data(socket, output, &data).await?;
-                output.extend_from_slice(b"\r\n");
+                write_chunk_size(data.len(), output.framing());
+                output.push(data);
+                output.framing().extend_from_slice(b"\r\n");
             }
             // Bytes beyond the announced length would be read as the next response.
             (BodyEvent::Data(data), Some(left)) if data.len() as u64 <= *left => {
                 *left -= data.len() as u64;
-                append_data(socket, output, &data).await?;
+                output.push(data);
             }
             (BodyEvent::Pending, _) => {
-                flush(socket, output).await?;
+                output.flush(socket).await?;
                 continue;
             }
             (BodyEvent::End, Some(0)) => break,
             (BodyEvent::End, None) => {
-                output.extend_from_slice(b"0\r\n\r\n");
+                output.framing().extend_from_slice(b"0\r\n\r\n");
                 break;
             }
             (BodyEvent::Data(_) | BodyEvent::End | BodyEvent::Failed, _) => {
                 if has_data {
-                    flush(socket, output).await?;
+                    output.flush(socket).await?;
                 }
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
         has_data = true;
     }
-    Ok(())
-}
-
-/// Appends small `data` to `output`. Writes both if `data` is large or `output` is full.
-async fn append_data(socket: &mut Socket, output: &mut Vec<u8>, data: &[u8]) -> io::Result<()> {
-    let (joined, separate) = split_small_body(data);
-    output.extend_from_slice(joined);
-    if !separate.is_empty() || output.len() > OUTPUT_LEN_MAX {
-        socket.write_all_buf(&mut std::mem::take(output).as_slice().chain(separate)).await?;
-        socket.flush().await?;
-    }
-    Ok(())
-}
-
-/// Writes `output` and frees it, since a stream may be idle for long.
-async fn flush(socket: &mut Socket, output: &mut Vec<u8>) -> io::Result<()> {
-    socket.write_all(&std::mem::take(output)).await?;
-    socket.flush().await // TLS buffers what the socket did not accept
+    output.flush(socket).await
 }
 
 fn write_chunk_size(len: usize, output: &mut Vec<u8>) {

@@ -2,7 +2,7 @@
 //! servers send one per flush, and h2 closes a connection after 100 of them.
 
 use bytes::{Buf, BytesMut};
-use ringway_http::read_more::poll_read_more;
+use ringway_http::read_more::{READ_LEN, poll_read_more};
 use ringway_runtime::MutexExt;
 use std::io;
 use std::pin::Pin;
@@ -61,7 +61,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for H2Socket<T> {
                 Some(&[a, b, c, ..]) => {
                     *frame_left = FRAME_HEAD_LEN + u32::from_be_bytes([0, a, b, c]) as usize
                 }
-                None => match ready!(poll_read_more(io, buffer, cx))? {
+                None => match ready!(poll_read_more(io, buffer, READ_LEN, cx))? {
                     0 => return Poll::Ready(Ok(())),
                     _ => *last_read.0.locked() = Instant::now(),
                 },
