@@ -26,6 +26,8 @@ pub(super) async fn rewrite_messages(
     let mut permit = BUDGET.permit(BudgetPriority::Response);
     while buffer.len() <= len_max && permit.grow_to(buffer.len()).is_ok() {
         match body.frame().await {
+            // The first chunk is usually the whole response, whose memory is then reused.
+            Some(Ok(frame)) if buffer.is_empty() => buffer = frame.into_data().unwrap_or_default().into(),
             Some(Ok(frame)) => buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Some(Err(_)) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
             None => {
