@@ -9,6 +9,7 @@ use proto::wire::{Phase, StoreLists};
 use ringway_merge::{Catalog, Gateway, Preparations};
 use ringway_peer::{FrameReader, Peers};
 use ringway_runtime::Backoff;
+use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -109,7 +110,7 @@ async fn prepare(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backe
     let mut checked_routes = Weak::new();
     let mut next_check = Instant::now();
     loop {
-        sleep(POLL_EVERY).await;
+        periodic::sleep(POLL_EVERY).await;
         if !cluster.is_leased() {
             continue;
         }

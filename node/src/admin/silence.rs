@@ -5,6 +5,7 @@ use crate::cluster::heartbeats::Heartbeats;
 use proto::id::NodeRef;
 use ringway_gossip::Gossip;
 use ringway_runtime::MutexExt;
+use ringway_runtime::periodic;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -27,7 +28,7 @@ impl SilenceWatch {
             loop {
                 let nodes = gossip.reachability().await;
                 shared.locked().poll(nodes.iter().map(|reach| (reach.node, reach.heartbeat)));
-                tokio::time::sleep(POLL_INTERVAL).await;
+                periodic::sleep(POLL_INTERVAL).await;
             }
         });
         Self { heartbeats, task }

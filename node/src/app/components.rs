@@ -18,6 +18,7 @@ use ringway_config::{Config, ServedRoutes};
 use ringway_merge::Catalog;
 use ringway_metrics::Metrics;
 use ringway_peer::{PeerEndpoint, Peers};
+use ringway_runtime::periodic;
 use ringway_state::maintenance::Maintenance;
 use ringway_state::{StateLimits, States, Store};
 use ringway_traces::{SpanExport, Traces};
@@ -167,6 +168,6 @@ impl Components {
 async fn sweep_sessions(sessions: Arc<Sessions>) -> anyhow::Result<()> {
     loop {
         sessions.sweep().await;
-        tokio::time::sleep(SWEEP_EVERY).await;
+        periodic::sleep(SWEEP_EVERY).await;
     }
 }

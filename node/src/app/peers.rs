@@ -16,6 +16,7 @@ use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
 use ringway_config::Config;
 use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
 use ringway_peer::{ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, Peers, accept_tcp, manage_tunnels};
+use ringway_runtime::periodic;
 use ringway_runtime::priority::with_priority;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,6 +64,8 @@ impl PeerService {
         let channel =
             GossipChannel { send: Box::new(move |to, message| sender.send_gossip(to, message)), inbox };
         let gossip = Arc::new(Gossip::start(me, &config.cluster, seeds.clone(), channel).await?);
+        tokio::task::yield_now().await; // chitchat starts its timer, with which all others should wake
+        periodic::align();
         gossip.announce_client_addresses(client_addresses).await;
 
         let requests = TaskTracker::new();
@@ -166,7 +169,7 @@ async fn maintain_lifelines(lifelines: Lifelines, runner: Arc<EffectRunner>) -> 
         let live = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
         runner.peers.set_nodes(live.map(|info| info.peer));
         lifelines.set_targets(runner.lifeline_targets());
-        let _ = tokio::time::timeout(WATCH_EVERY, topology_rx.changed()).await;
+        let _ = periodic::timeout(WATCH_EVERY, topology_rx.changed()).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! Allocator tuning, so that memory returns to the system after many streams have closed.
 
 use ringway_os::sys;
+use ringway_runtime::periodic;
 use std::time::Duration;
 
 /// Interval between collections. Longer than mimalloc's `purge_delay` (1 s), for which freed memory awaits reuse.
@@ -15,7 +16,7 @@ pub(super) fn disable_huge_pages() {
 /// does so only on further frees, which an idle node may never make.
 pub(super) async fn release_unused_pages() {
     loop {
-        tokio::time::sleep(COLLECT_EVERY).await;
+        periodic::sleep(COLLECT_EVERY).await;
         collect();
     }
 }

@@ -15,6 +15,7 @@ use proto::wire::Phase;
 use ringway_decisions::view::View;
 use ringway_gossip::{Fingerprints, Gossip};
 use ringway_metrics::{Metrics, PartLabels};
+use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ pub(crate) async fn run(
             report(comparison, &next, &metrics);
             *comparison = next;
         });
-        tokio::time::sleep(COMPARE_EVERY).await;
+        periodic::sleep(COMPARE_EVERY).await;
     }
 }
 

@@ -4,6 +4,7 @@ use super::{Event, Events};
 use crate::backends::Backends;
 use proto::wire::{ReplicaKey, ReplicaReport, ReplicaState};
 use ringway_metrics::{Metrics, UpstreamLabels};
+use ringway_runtime::periodic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ pub(crate) async fn watch(
             events.emit(change_event);
         }
         measured = update_metrics(&metrics, &replicas, &measured);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        periodic::sleep(POLL_INTERVAL).await;
     }
 }
 

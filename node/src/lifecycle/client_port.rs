@@ -12,6 +12,7 @@ use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_peer::Peers;
 use ringway_runtime::Backoff;
+use ringway_runtime::periodic;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +75,7 @@ impl ClientPort {
             if Instant::now() >= taken_over_at {
                 self.backends.fail_server_requests();
             }
-            tokio::time::sleep(POLL_EVERY).await;
+            periodic::sleep(POLL_EVERY).await;
         }
 
         self.cluster.set_stranded(false);
@@ -104,7 +105,7 @@ async fn wait_outage_limit(limit: impl Fn() -> Option<Duration>) {
     let mut current = None;
     let mut lasted = Duration::ZERO;
     loop {
-        tokio::time::sleep(POLL_EVERY).await;
+        periodic::sleep(POLL_EVERY).await;
         let previous = std::mem::replace(&mut current, limit());
         lasted = if current == previous { lasted + POLL_EVERY } else { Duration::ZERO };
         if current.is_some_and(|limit| lasted >= limit) {

@@ -3,6 +3,7 @@
 use super::effects::EffectRunner;
 use crate::cluster::Cluster;
 use ringway_gossip::Gossip;
+use ringway_runtime::periodic;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,6 @@ pub(crate) async fn sync(
         if !all.is_empty() {
             runner.execute(cluster.forget(&all));
         }
-        let _ = tokio::time::timeout(POLL_INTERVAL, own.changed()).await;
+        let _ = periodic::timeout(POLL_INTERVAL, own.changed()).await;
     }
 }

@@ -7,6 +7,7 @@ use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
 use ringway_gossip::Gossip;
 use ringway_os::clock;
+use ringway_runtime::periodic;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -59,7 +60,7 @@ async fn publish_own_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result
         gossip.announce_phase(phase).await;
         gossip.announce_incarnation(cluster.me().inc).await;
         gossip.announce_sessions(cluster.sessions().load(Ordering::Relaxed)).await;
-        let _ = tokio::time::timeout(LOAD_INTERVAL, phases.changed()).await;
+        let _ = periodic::timeout(LOAD_INTERVAL, phases.changed()).await;
     }
 }
 

@@ -5,6 +5,7 @@ use crate::backends::Backends;
 use crate::backends::retirement::RetiredUpstream;
 use crate::events::now_ms;
 use ringway_gossip::{Gossip, RETIRED_LEN_MAX, Retirements};
+use ringway_runtime::periodic;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ impl RetiredUpstreams {
                 gossip.announce_retired(&known).await;
             }
             backends.set_retired(&retired_upstreams(&known));
-            let _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
+            let _ = periodic::timeout(POLL_INTERVAL, changes.changed()).await;
         }
     }
 }

@@ -4,6 +4,7 @@ use super::liveness::{Liveness, Observation};
 use chitchat::{Chitchat, ChitchatId, NodeState};
 use proto::id::{ClusterName, Incarnation, NodeName, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase, WireVersion};
+use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,7 +86,7 @@ pub(super) async fn watch(
         tokio::select! {
             _ = live.changed() => {}
             () = announced.notified() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = periodic::sleep(POLL_INTERVAL) => {}
         }
     }
 }

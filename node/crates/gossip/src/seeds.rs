@@ -5,6 +5,7 @@ use super::nodes::Census;
 use chitchat::ChitchatHandle;
 use proto::wire::Phase;
 use ringway_resolver as resolver;
+use ringway_runtime::periodic;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -124,7 +125,7 @@ async fn resolve(name: String, publish: impl Fn(SeedResolution)) {
                 }
             }
         });
-        tokio::time::sleep(RESOLVE_INTERVAL).await;
+        periodic::sleep(RESOLVE_INTERVAL).await;
     }
 }
 
@@ -150,7 +151,7 @@ pub(super) async fn contact_missing_seeds(
         let alone = known.iter().all(|addr| *addr == me);
         let pause = if alone { INTERVAL_WHEN_ALONE } else { INTERVAL_WHEN_JOINED };
         // Wake early to contact a newly resolved address.
-        let _ = tokio::time::timeout(pause, changes.changed()).await;
+        let _ = periodic::timeout(pause, changes.changed()).await;
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::link::{PeerLink, Peers};
 use proto::wire::Lane;
+use ringway_runtime::periodic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -29,7 +30,7 @@ impl Peers {
             credentials.borrow_and_update();
             self.maintain_all_links().await;
             tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = periodic::sleep(POLL_INTERVAL) => {}
                 changed = credentials.changed() => if changed.is_err() { return },
             }
         }

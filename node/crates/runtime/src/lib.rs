@@ -6,6 +6,7 @@ mod backoff;
 mod boxed;
 pub mod cores;
 mod locked;
+pub mod periodic;
 mod poll_on_wake;
 pub mod priority;
 #[cfg(any(test, feature = "test-util"))]

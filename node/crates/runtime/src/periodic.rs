@@ -1,0 +1,57 @@
+//! Lets a thread's periodic tasks wake together.
+//!
+//! Waking a sleeping core costs far more than most periodic checks. Their deadlines are therefore rounded to a common
+//! grid. Threads that have not called [`align`], as in tests, keep exact deadlines.
+
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::{Instant, Sleep, Timeout};
+
+/// The distance between two points of the grid.
+pub const STEP: Duration = Duration::from_millis(100);
+
+thread_local! {
+    static ORIGIN: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Starts this thread's grid now.
+pub fn align() {
+    ORIGIN.set(Some(Instant::now()));
+}
+
+/// Returns the grid's first point after `time`.
+pub fn next_after(time: Instant) -> Instant {
+    let since_origin = ORIGIN.get().map_or(Duration::ZERO, |origin| time - origin);
+    time + STEP - Duration::from_nanos((since_origin.as_nanos() % STEP.as_nanos()) as u64)
+}
+
+/// Sleeps for `period`, give or take half a [`STEP`].
+pub fn sleep(period: Duration) -> Sleep {
+    tokio::time::sleep_until(deadline(period))
+}
+
+/// Waits for `future`, at most as long as [`sleep`] would.
+pub fn timeout<F: Future>(period: Duration, future: F) -> Timeout<F> {
+    tokio::time::timeout_at(deadline(period), future)
+}
+
+fn deadline(period: Duration) -> Instant {
+    let exact = Instant::now() + period;
+    if ORIGIN.get().is_some() && period >= STEP { next_after(exact - STEP / 2) } else { exact }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn deadlines_move_to_nearest_point() {
+        let origin = Instant::now();
+        let deadline_ms = |period| (deadline(Duration::from_millis(period)) - origin).as_millis();
+        assert_eq!(deadline_ms(230), 230);
+        align();
+        tokio::time::advance(Duration::from_millis(30)).await;
+        assert_eq!([10, 100, 230, 500].map(deadline_ms), [40, 100, 300, 500]);
+        assert_eq!(next_after(origin + STEP), origin + 2 * STEP);
+    }
+}
