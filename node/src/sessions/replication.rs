@@ -9,6 +9,7 @@ use proto::wire::{
 use ringway_decisions::records::RecordMessage;
 use ringway_decisions::recovery::RecordRecovery;
 use ringway_peer::{ConnectResult, Peers};
+use ringway_runtime::periodic;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::task::JoinSet;
 /// Changes within this window are sent as one batch.
 const BATCH_WINDOW: Duration = Duration::from_millis(2);
 /// Poll interval for resending unacknowledged messages.
-const POLL_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Limit on messages in flight. More than one, so that an unresponsive node does not delay the others.
 const IN_FLIGHT_MAX: usize = 32;
 /// Longest wait for a backup before the client gets its new session. A session without a backup is better than none.
@@ -44,10 +45,9 @@ impl Replicator {
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let mut has_more = false;
         loop {
-            if !has_more {
-                let _ = tokio::time::timeout(POLL_EVERY, self.table.changed()).await;
+            if has_more || periodic::timeout(POLL_EVERY, self.table.changed()).await.is_ok() {
+                tokio::time::sleep(BATCH_WINDOW).await;
             }
-            tokio::time::sleep(BATCH_WINDOW).await;
             let messages = self.table.take_record_messages();
             has_more = self.table.records(|records, now| records.is_due(now));
             for message in messages {

@@ -11,11 +11,11 @@ use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
 use super::transfer::{Differences, ListEntry, ListPage, Reply, StoreRequest};
 use proto::wire::{StateHead, StateId};
+use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -33,7 +33,7 @@ pub(super) async fn run(client: &HolderClient) {
                 tracing::debug!(peer = %peer.name, %error, "can't compare the lists of saved states");
             }
         }
-        sleep(POLL_INTERVAL).await;
+        periodic::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -5,9 +5,9 @@ use super::error::Result;
 use super::states::States;
 use super::transfer::StoreRequest;
 use ringway_runtime::MutexExt;
+use ringway_runtime::periodic;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(states: &States) {
     while !states.stopping.is_cancelled() {
         let _ = persist(states).await;
-        sleep(POLL_INTERVAL).await;
+        periodic::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -8,6 +8,7 @@ use crate::sessions::table::live::LiveSession;
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel, StateRef};
 use ringway_peer::Peers;
+use ringway_runtime::periodic;
 use ringway_state::Manifest;
 use ringway_state::{OpenMode, Result, StateError, States, Volume, handover};
 use std::collections::HashSet;
@@ -137,7 +138,7 @@ impl StateSaver {
     /// Syncs the stored records periodically. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            sleep(SYNC_EVERY).await;
+            periodic::sleep(SYNC_EVERY).await;
             self.sync().await;
         }
     }
