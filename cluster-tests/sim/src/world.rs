@@ -13,6 +13,7 @@ use super::trace::{Trace, TraceMode};
 use super::truth::Checker;
 use super::work::Work;
 use proto::id::{Incarnation, NodeName, NodeRef, Nonce, Tag};
+use proto::protocol::BEAT_INTERVAL;
 use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Record};
 use ringway_decisions::lease::{Effect, Ms};
 use std::collections::BTreeMap;
@@ -344,7 +345,13 @@ impl World {
         let alone = plan.nodes + plan.spares == 1;
         let Some(process) = self.process(pid) else { return };
         let local = process.clock.read(now);
-        process.lease.tick(local);
+        // A real node may have found its lease at rest a whole beat ago, and then sleeps through this tick.
+        let lease = &mut process.lease;
+        let is_skipped = !lease.is_beat_due(local) && lease.is_at_rest(local.saturating_sub(BEAT_INTERVAL));
+        lease.tick(local);
+        let has_acted = is_skipped && (!lease.effects().is_empty() || lease.pending_verdicts().count() > 0);
+        assert!(!has_acted, "a lease at rest needed a tick at {now} ms");
+
         let heirs = process.lease.heirs();
         process.records.set_heirs(heirs);
         process.records.set_heirs_in_zone(process.lease.heirs_in_zone());

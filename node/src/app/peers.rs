@@ -19,15 +19,17 @@ use ringway_peer::{ControlInbox, LifelineEvent, Lifelines, PeerAcceptor, Peers, 
 use ringway_runtime::periodic;
 use ringway_runtime::priority::with_priority;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Resolution of all timers between nodes. Beats are sent every 100 ms.
+/// Resolution of the lease's timers. A lease at rest ticks only to send beats, on the grid of [`periodic`].
 const TICK: Duration = Duration::from_millis(20);
+const _: () = assert!(periodic::STEP.as_millis() == proto::protocol::BEAT_INTERVAL as u128);
 /// Refresh interval of the list of watched nodes. A membership change refreshes it immediately.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// Pause between event broadcasts. Each peer's queue holds 32 messages, and gossip sends about five per second.
@@ -179,14 +181,20 @@ async fn maintain_lease(
     mut lifeline_events: mpsc::Receiver<LifelineEvent>,
     mut control: ControlInbox,
 ) -> anyhow::Result<()> {
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut last_tick = Instant::now();
+    let mut timer = pin!(sleep_until(last_tick));
     loop {
+        let next_beat = periodic::next_after(last_tick);
+        if timer.deadline() > last_tick + TICK && !runner.cluster.is_at_rest() {
+            timer.as_mut().reset(last_tick + TICK);
+        }
         tokio::select! {
-            _ = ticks.tick() => {
+            () = &mut timer => {
+                last_tick = Instant::now();
                 runner.cluster.sync_lease_nodes();
-                runner.execute(runner.cluster.tick());
+                runner.execute(runner.cluster.tick(last_tick >= next_beat));
                 runner.report_lease_change();
+                timer.as_mut().reset(periodic::next_after(last_tick));
             }
             Some(event) = lifeline_events.recv() => match event {
                 LifelineEvent::Alive(node) => {

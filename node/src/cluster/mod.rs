@@ -61,8 +61,8 @@ pub(crate) struct Cluster {
     stranded: AtomicBool,
     /// How long this node may be silent before a takeover; changes with the configuration.
     takeover_after: Mutex<Option<Duration>>,
-    /// Signals that a liveness probe must be sent before the next tick.
-    probe_needed: Notify,
+    /// Signals an input to the lease from another task, which may have effects or end the lease's rest.
+    lease_changed: Notify,
     /// Signals that a peer has acknowledged a beat.
     acknowledged: Notify,
     phase: watch::Sender<Phase>,
@@ -136,7 +136,7 @@ impl Cluster {
             lapses: AtomicU64::new(0),
             stranded: AtomicBool::new(false),
             takeover_after: Mutex::new(me.takeover_after),
-            probe_needed: Notify::new(),
+            lease_changed: Notify::new(),
             acknowledged: Notify::new(),
             phase: watch::Sender::new(me.phase),
             topology: watch::Sender::new(Arc::new(topology)),
@@ -368,12 +368,25 @@ impl Cluster {
 
     /// Waits for lease effects that must be executed before the next tick.
     pub(crate) async fn urgent_effects(&self) -> Vec<Effect> {
-        self.probe_needed.notified().await;
+        self.lease_changed.notified().await;
         self.update_lease(|_, _| {})
     }
 
-    pub(crate) fn tick(&self) -> Vec<Effect> {
+    /// See [`Lease::is_at_rest`].
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.lease.locked().is_at_rest(clock::now())
+    }
+
+    /// Makes the task that drives the lease check whether it needs ticks again.
+    pub(crate) fn wake_lease(&self) {
+        self.lease_changed.notify_one();
+    }
+
+    pub(crate) fn tick(&self, is_beat: bool) -> Vec<Effect> {
         self.update_lease(|lease, now| {
+            if is_beat {
+                lease.request_beat();
+            }
             if self.phase() != Phase::Joining {
                 lease.tick(now);
             }
@@ -412,6 +425,7 @@ impl Cluster {
             && !topology.succession.has_verdict(node)
         {
             self.lease.locked().forget(node, clock::now());
+            self.wake_lease();
         }
     }
 
@@ -428,11 +442,16 @@ impl Cluster {
     /// Speeds up failure detection for `node`, because a request is waiting for one of its sessions.
     pub(crate) fn request_probe(&self, node: NodeRef) {
         self.lease.locked().probe(node, clock::now());
+        self.wake_lease();
     }
 
     /// Returns whether the node has recently shown that it is alive.
     pub(crate) fn is_responsive(&self, node: NodeRef) -> bool {
-        self.lease.locked().probe_is_alive(node, clock::now())
+        let is_alive = self.lease.locked().probe_is_alive(node, clock::now());
+        if !is_alive {
+            self.wake_lease(); // to send the probe
+        }
+        is_alive
     }
 
     /// Returns whether the node is alive, so that a request sent to it won't be lost. Without a recent acknowledgement,
@@ -449,7 +468,6 @@ impl Cluster {
             let acknowledged = self.acknowledged.notified();
             tokio::pin!(acknowledged);
             acknowledged.as_mut().enable();
-            self.probe_needed.notify_one();
             if is_responsive() {
                 return true;
             }
@@ -504,11 +522,14 @@ impl Cluster {
     /// Freezes this node's list of heirs for its drain, as soon as none of them is draining.
     pub(crate) fn freeze_heirs(&self) {
         self.lease.locked().start_drain();
+        self.wake_lease();
     }
 
     /// Gives up the lease at the end of a drain.
     pub(crate) fn resign(&self) -> Vec<Effect> {
-        self.update_lease(|lease, now| lease.resign(now))
+        let effects = self.update_lease(|lease, now| lease.resign(now));
+        self.wake_lease();
+        effects
     }
 
     fn update_lease(&self, update: impl FnOnce(&mut Lease, u64)) -> Vec<Effect> {
@@ -516,6 +537,9 @@ impl Cluster {
         let deaths = lease.death_count();
         update(&mut lease, clock::now());
         let effects = lease.effects();
+        if lease.death_count() != deaths || lease.me() != self.me() {
+            self.wake_lease();
+        }
         if !self.is_leased() && lease.serves_until() > self.serves_until.load(Ordering::Acquire) {
             self.lapses.fetch_add(1, Ordering::AcqRel);
         }

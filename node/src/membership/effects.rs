@@ -78,6 +78,7 @@ impl EffectRunner {
         let before = self.cluster.topology();
         self.cluster.update_view(census);
         self.cluster.sync_lease_nodes();
+        self.cluster.wake_lease();
 
         let current = self.cluster.topology();
         self.departures.record_nodes(&current.view);

@@ -12,6 +12,7 @@ mod acceptor;
 mod outrank;
 mod owner;
 mod proposal;
+mod rest;
 mod roster;
 mod rules;
 mod silence;
@@ -353,7 +354,8 @@ impl Lease {
         self.propose(self.me(), now);
     }
 
-    /// Advances time. Call this about every 20 ms, then execute the result of [`effects`](Self::effects).
+    /// Advances time. Call this about every 20 ms, or once per beat while [at rest](Self::is_at_rest). Then
+    /// execute the result of [`effects`](Self::effects).
     pub fn tick(&mut self, now: Ms) {
         self.silence.on_tick(now);
         self.probed.retain(|_, probe| now.saturating_sub(probe.last) < PROBE_DURATION);
@@ -575,14 +577,19 @@ impl Lease {
 
     // --- as the owner of sessions ---
 
-    fn maintain_own_lease(&mut self, now: Ms) {
+    fn eligible_witnesses(&self, now: Ms) -> impl Iterator<Item = NodeRef> {
         // A witness that still responds is not replaced just because gossip reports it dead.
-        let responds = |node: NodeRef| self.own.has_acked_since(node, now.saturating_sub(SILENCE_TIMEOUT));
-        let eligible = |(node, phase): (&NodeRef, &Phase)| {
+        let responds =
+            move |node: NodeRef| self.own.has_acked_since(node, now.saturating_sub(SILENCE_TIMEOUT));
+        let eligible = move |(node, phase): (&NodeRef, &Phase)| {
             let serves = *phase == Phase::Active || (*phase == Phase::Dead && responds(*node));
             (serves && !self.roster.has_verdict_or_is_gone(*node)).then_some(*node)
         };
-        let eligible: Vec<_> = self.roster.listed.iter().filter_map(eligible).collect();
+        self.roster.listed.iter().filter_map(eligible)
+    }
+
+    fn maintain_own_lease(&mut self, now: Ms) {
+        let eligible: Vec<_> = self.eligible_witnesses(now).collect();
         if self.desired.chooser != self.me() || self.desired.candidates != eligible {
             let spans_zones = self.rules.enforces(LeaseRule::WitnessesSpanZones);
             let zone_of = |node: NodeRef| self.zones.get(&node.tag).filter(|_| spans_zones);

@@ -19,7 +19,7 @@ pub(super) struct OwnLease {
     established: bool,
     /// The highest version that a quorum has stored.
     settled: u32,
-    next_beat: Ms,
+    pub(super) next_beat: Ms,
     /// Whether the witnesses are being asked to take over this node's sessions.
     pub(super) retiring: bool,
     /// Whether the witnesses have agreed to be heirs, which freezes the set.

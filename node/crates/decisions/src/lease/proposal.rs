@@ -96,7 +96,7 @@ impl Lease {
     }
 
     /// Returns when this node should propose a verdict on `node`, or `None` if there is no reason to.
-    fn proposal_time(&self, node: NodeRef, peer: &LeasePeer, now: Ms) -> Option<Ms> {
+    pub(super) fn proposal_time(&self, node: NodeRef, peer: &LeasePeer, now: Ms) -> Option<Ms> {
         let probe = self.probed.get(&node);
         if let Some(since) = self.roster.gone.get(&node) {
             // A node without a known witness set never owned a session, as far as this node knows. If a node died while
