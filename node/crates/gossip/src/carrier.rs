@@ -40,7 +40,10 @@ struct GossipSocket {
 #[async_trait]
 impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        (self.channel.send)(to, Bytes::from(message.serialize_to_vec()));
+        // An exchange ends with the changes that the peer lacks. Usually there are none, and no peer waits for them.
+        if message != (ChitchatMessage::Ack { delta: Default::default() }) {
+            (self.channel.send)(to, Bytes::from(message.serialize_to_vec()));
+        }
         Ok(())
     }
 

@@ -56,8 +56,9 @@ pub(super) const CALLS_MAX: usize = 256;
 pub(super) const STREAMS_MAX: usize = 1_024;
 /// Limit on in-flight requests on the control connection, and on any connection before the greeting names its lane.
 pub(super) const CONTROL_MAX: usize = 64;
-/// Limit on a peer's unread gossip messages and events. Peers send them one at a time.
-const MESSAGES_MAX: usize = 16;
+/// Limit on a peer's unread gossip messages and events. Peers send them one at a time, but each eighth of the limit
+/// costs a packet that renews the credit.
+const MESSAGES_MAX: usize = 128;
 /// Timeout for a peer's handshake and greeting.
 pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,6 +97,8 @@ pub struct PeerEndpoint {
 pub(super) struct PeerCredentials {
     pub(super) keys: PeerKeys,
     pub(super) client: quinn::ClientConfig,
+    /// Like `client`, for the control lane.
+    control_client: quinn::ClientConfig,
     pub(super) tls: PeerTls,
 }
 
@@ -125,8 +128,17 @@ impl PeerCredentials {
         let mut client = quinn::ClientConfig::new(Arc::new(client));
         // Only the dialling side opens streams.
         client.transport_config(Arc::new(transport_config(0, 0, idle_timeout)));
+
+        // Gossip is too sparse to share acknowledgements, and a delayed one would wake both nodes again.
+        let mut at_once = quinn::AckFrequencyConfig::default();
+        at_once.ack_eliciting_threshold(VarInt::from_u32(0));
+        let mut control = transport_config(0, 0, idle_timeout);
+        control.ack_frequency_config(Some(at_once));
+        let mut control_client = client.clone();
+        control_client.transport_config(Arc::new(control));
+
         let tls = PeerTls::new(secrets, cluster)?;
-        Ok((Self { keys: PeerKeys::new(secrets, cluster), client, tls }, server))
+        Ok((Self { keys: PeerKeys::new(secrets, cluster), client, control_client, tls }, server))
     }
 }
 
@@ -420,7 +432,8 @@ pub(super) async fn dial(
 ) -> Result<OutgoingConnection, DialError> {
     let credentials = endpoint.credentials();
     let dialled = async {
-        let connecting = endpoint.quic.connect_with(credentials.client.clone(), addr, SERVER_NAME);
+        let config = if lane == Lane::Control { &credentials.control_client } else { &credentials.client };
+        let connecting = endpoint.quic.connect_with(config.clone(), addr, SERVER_NAME);
         let mut connecting = connecting.map_err(DialError::Connect)?;
         let connected = match tokio::time::timeout(UDP_HANDSHAKE_TIMEOUT, &mut connecting).await {
             Ok(connected) => connected,
