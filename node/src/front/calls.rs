@@ -25,7 +25,8 @@ pub(super) struct CallTracker {
     route: Arc<Route>,
     outcomes: Outcomes,
     began: Instant,
-    responded_at: Option<Instant>,
+    /// The time until the result.
+    took: Option<Duration>,
     is_event_stream: bool,
     /// Held while the response is sent.
     open: Option<OpenStreamGuard>,
@@ -46,7 +47,7 @@ impl CallTracker {
             route: route.clone(),
             outcomes,
             began,
-            responded_at: None,
+            took: None,
             is_event_stream: false,
             open: None,
         }
@@ -77,7 +78,7 @@ impl CallTracker {
         self.outcomes.read_head(response.status(), response.headers());
         self.is_event_stream = mcp::is_event_stream(response.headers());
         // On a stream, the result may come long after the head.
-        self.responded_at = (!self.is_event_stream).then(|| self.began + took);
+        self.took = (!self.is_event_stream).then_some(took);
         if let Some(audit) = &mut self.audit {
             audit.read_head(response.headers());
         }
@@ -97,7 +98,7 @@ impl CallTracker {
             audit.response_len += chunk.len() as u64;
         }
         if self.outcomes.read_chunk(chunk) && self.is_event_stream {
-            self.responded_at = Some(Instant::now());
+            self.took = Some(self.began.elapsed());
         }
     }
 }
@@ -113,7 +114,7 @@ impl Stage for CallTracker {
 
 impl Drop for CallTracker {
     fn drop(&mut self) {
-        let took = self.responded_at.unwrap_or_else(Instant::now).saturating_duration_since(self.began);
+        let took = self.took.unwrap_or_else(|| self.began.elapsed());
         for (call, outcome) in self.outcomes.calls_to_report() {
             if let (Some(metrics), CallKind::Tool) = (&self.metrics, call.parsed.kind) {
                 metrics.tool_calls.count(&self.route.path, &call.parsed.name, outcome, took);

@@ -140,12 +140,16 @@ impl ParsedCall {
             return Err(ExceededLimit::Name);
         }
 
-        let is_text = name.is_ascii() || str::from_utf8(&name).is_ok();
+        let text = str::from_utf8(&name).ok();
+        // URIs have no length limit, but only a prefix is reported.
+        let reported = ..name.len().min(8 * NAME_LEN_MAX);
         Ok(Self {
             kind: feature,
-            // URIs have no length limit, but only a prefix is reported.
-            name: String::from_utf8_lossy(&name[..name.len().min(8 * NAME_LEN_MAX)]).into(),
-            is_ambiguous: target.is_ambiguous || name.is_empty() || name.contains(&0) || !is_text,
+            name: match text.and_then(|text| text.get(reported)) {
+                Some(text) => text.into(),
+                None => String::from_utf8_lossy(&name[reported]).into(),
+            },
+            is_ambiguous: target.is_ambiguous || name.is_empty() || name.contains(&0) || text.is_none(),
             id: None,
             arguments: params.arguments.map(|arguments| range_of(arguments, body)),
         })

@@ -6,9 +6,6 @@
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, u8x64};
 
-/// Up to this length, a plain loop finds the end of a string faster than `memchr`.
-const SHORT_LEN: usize = 10;
-
 /// A block has one byte for each bit of a mask. The first byte is the lowest bit.
 const BLOCK_LEN: usize = 64;
 /// The first and the last block of a value are walked, so a shorter chunk has too little to skip.
@@ -133,6 +130,7 @@ impl Nesting {
     }
 
     /// Returns the offset after the closing quote, if the current string ends in this chunk.
+    #[inline(always)] // most strings are shorter than the call would be
     fn find_string_end(&mut self, chunk: &[u8]) -> Option<usize> {
         let mut position = 0;
         loop {
@@ -152,10 +150,15 @@ impl Nesting {
     }
 }
 
-/// Returns the offset of a quote or backslash among the first bytes of `text`.
+/// Returns the offset of a quote or backslash among the first eight bytes of `text`. Faster than a call of `memchr`.
 #[inline]
 pub(super) fn find_quote_in_prefix(text: &[u8]) -> Option<usize> {
-    text.first_chunk::<SHORT_LEN>()?.iter().position(|byte| matches!(byte, b'"' | b'\\'))
+    let repeated = |byte| u64::from_le_bytes([byte; 8]);
+    // Sets the high bit of the first zero byte, and of no byte before it.
+    let mark_zero = |word: u64| word.wrapping_sub(repeated(1)) & !word & repeated(0x80);
+    let word = u64::from_le_bytes(*text.first_chunk()?);
+    let marks = mark_zero(word ^ repeated(b'"')) | mark_zero(word ^ repeated(b'\\'));
+    (marks != 0).then(|| marks.trailing_zeros() as usize / 8)
 }
 
 /// Returns the bytes that a backslash escapes, and whether the next block's first byte is one of them.
@@ -220,6 +223,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn prefix_search_finds_first_match(text in vec(select(&b"\"\\!#[]\0\xa2\xdc\xff"[..]), 8)) {
+            prop_assert_eq!(find_quote_in_prefix(&text), memchr::memchr2(b'"', b'\\', &text));
+        }
+
         #[test]
         fn skipping_agrees_with_walking(
             depth in 0..6_usize,

@@ -37,6 +37,20 @@ impl<'a> Target<'a> {
     }
 }
 
+impl<'a> CallParams<'a> {
+    fn record(&mut self, key: &[u8], value: &'a RawValue) {
+        match key {
+            b"arguments" => self.arguments = Some(value),
+            b"notifications" => self.notifications = Some(value),
+            _ => {
+                self.name.record("name", key, value);
+                self.uri.record("uri", key, value);
+                self.task_id.record("taskId", key, value);
+            }
+        }
+    }
+}
+
 impl<'de> Deserialize<'de> for CallParams<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(Self::default())
@@ -54,14 +68,11 @@ impl<'de> Visitor<'de> for CallParams<'de> {
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         // A raw key may hold half of a surrogate pair, which JavaScript and Python accept.
         while let Some((key, value)) = map.next_entry::<&RawValue, &RawValue>()? {
-            match &*unquote(key.get().as_bytes()).unwrap_or_default() {
-                b"arguments" => self.arguments = Some(value),
-                b"notifications" => self.notifications = Some(value),
-                key => {
-                    self.name.record("name", key, value);
-                    self.uri.record("uri", key, value);
-                    self.task_id.record("taskId", key, value);
-                }
+            match key.get() {
+                // The keys of nearly every call need no unescaping.
+                r#""name""# => self.name.record("name", b"name", value),
+                r#""arguments""# => self.arguments = Some(value),
+                key => self.record(&unquote(key.as_bytes()).unwrap_or_default(), value),
             }
         }
         Ok(self)

@@ -136,12 +136,13 @@ impl<'de, P: Deserialize<'de>> Visitor<'de> for Envelope<'de, P> {
             {
                 return Err(de::Error::duplicate_field(KEYS[index]));
             }
-            match key.as_bytes() {
-                b"jsonrpc" => self.jsonrpc = map.next_value()?,
-                b"id" => self.id = map.next_value()?,
-                b"method" => self.method = map.next_value()?,
-                b"params" => self.params = map.next_value()?,
+            match &*key {
+                "jsonrpc" => self.jsonrpc = map.next_value()?,
+                "id" => self.id = map.next_value()?,
+                "method" => self.method = map.next_value()?,
+                "params" => self.params = map.next_value()?,
                 other => {
+                    let other = other.as_bytes();
                     self.has_lookalike_key |= is_lookalike(other, "method") || is_lookalike(other, "params");
                     map.next_value::<IgnoredAny>()?;
                 }

@@ -185,15 +185,16 @@ impl Scanner {
     }
 
     /// Handles the key that begins `rest`, at offset `position`. Returns the number of bytes consumed.
+    #[inline]
     fn begin_key(&mut self, rest: &[u8], position: usize) -> usize {
         let content = &rest[1..];
-        // Nearly all keys are short, have no escapes and end in the same chunk.
+        // Nearly all keys are short, have no escapes, and are followed by their colon in the same chunk.
         if let Some(len) = find_quote_in_prefix(content)
-            && content[len] == b'"'
+            && content[len..].starts_with(b"\":")
         {
             self.field = self.parent().child(&content[..len]);
-            self.state = ScanState::BeforeColon;
-            return len + 2;
+            self.state = ScanState::BeforeValue;
+            return len + 3;
         }
 
         self.start = position;
@@ -293,6 +294,7 @@ impl Scanner {
     }
 }
 
+#[inline]
 fn is_literal(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.')
 }
