@@ -3,10 +3,10 @@
 //! On two cores, the load generator and backend use too much CPU for throughput to show scaling. CPU time per request,
 //! compared with a single-core node, does show it.
 
+use super::backend::RESPONSE_LEN;
 use super::builds;
 use super::context::Bench;
 use super::cores::CoreSet;
-use super::nodes::Nodes;
 use super::peers::Product;
 use super::report::{Goal, RINGWAY, Report};
 use super::rounds::{self, LoadLevel};
@@ -15,7 +15,7 @@ use super::stage::{self, Stage};
 pub(super) const CASE: &str = "cores";
 
 /// Enough for every thread to get several connections.
-const CONNECTIONS: usize = 64;
+pub(super) const CONNECTIONS: usize = 64;
 
 const PRODUCTS: [Product; 10] = [
     Product::Direct,
@@ -48,7 +48,7 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
         report.note("cores: left out, since there is only one core");
         return Ok(());
     }
-    let stage = Stage::start_with(bench, CoreSet::AllCores, CONNECTIONS, &PRODUCTS).await?;
+    let stage = Stage::start_with(bench, CoreSet::AllCores, CONNECTIONS, RESPONSE_LEN, &PRODUCTS).await?;
     rounds::calls(CASE, bench, &stage.peers.iter().collect::<Vec<_>>(), report).await?;
     for against in [Product::Nginx, Product::Haproxy].map(Product::name) {
         for level in LoadLevel::ALL {
@@ -82,18 +82,6 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
         "what a core adds is computed from CPU per request, saturated, since load and backend take their part of the \
          cores: {cores} cores answer {cores} / CPU per request where one answers 1 / CPU per request of \"{}\"",
         Product::RingwayOneCore.name()
-    ));
-    note_idle_cpu(&stage.resources.nodes, bench, report).await
-}
-
-/// Notes a node's idle CPU use, which inflates the cost per request at low rates.
-async fn note_idle_cpu(nodes: &Nodes, bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
-    let each_ms = nodes.idle_cpu_ms(bench).await?;
-    let share_us = each_ms * 1e3 / f64::from(rounds::RATE);
-    report.note(format!(
-        "a node at rest in a cluster of {} uses {each_ms:.2} ms of CPU each second: {share_us:.2} us of each request \
-         at 2,000/s",
-        nodes.cluster.names().len()
     ));
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! The benchmark's upstream: a minimal, stateless MCP server in its own process.
 //!
-//! A POST without a session id opens a session; any other gets 190 bytes or the requested size. A GET streams one
-//! event, or periodic timestamps on request.
+//! A POST gets the [`Shape`] that it asks for. Otherwise it opens a session if it has no session id, or gets 190 bytes
+//! or the requested size. A GET streams one event, or periodic timestamps on request.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
@@ -20,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::accept;
+use super::shape::Shape;
 
 pub(super) const RESPONSE_LEN: usize = 190;
 pub(super) const NAME: &str = "bench-backend";
@@ -29,6 +31,9 @@ pub(super) const RESPONSE_LEN_HEADER: &str = "x-bench-answer-len";
 
 /// The request header that asks for the response as a stream of one event.
 pub(super) const AS_EVENT_HEADER: &str = "x-bench-as-event";
+
+/// The request header with the [index](Shape::index) of the wanted response.
+pub(super) const SHAPE_HEADER: &str = "x-bench-shape";
 
 /// Caps the response size, so that a bad request cannot exhaust memory.
 const RESPONSE_LEN_MAX: usize = 64 << 20;
@@ -42,9 +47,24 @@ const INITIALIZE_RESPONSE: &str = r#"{"jsonrpc":"2.0","id":1,"result":{"protocol
 /// Serves on a free port and prints the URL as its ready line.
 pub async fn run() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await.context("binding the backend")?;
+    LazyLock::force(&SHAPED);
     println!("{NAME} ready http://{}/mcp", listener.local_addr()?);
     let responses = Arc::new(Responses::default());
     accept::serve_forever(listener, move |request| handle_request(request, responses.clone())).await
+}
+
+/// Serves one session on stdio, and answers each call with the shape at `index`. Every request must have the id 1.
+pub fn run_stdio(index: usize) -> anyhow::Result<()> {
+    let result = Shape::all().nth(index).context("no such shape")?.response() + "\n";
+    for line in std::io::stdin().lines() {
+        let line = line?;
+        if line.contains(r#""tools/call""#) {
+            std::io::stdout().write_all(result.as_bytes())?;
+        } else if line.contains(r#""initialize""#) {
+            println!("{INITIALIZE_RESPONSE}");
+        }
+    }
+    Ok(())
 }
 
 /// The session counter and a cache of response bodies by size.
@@ -60,6 +80,15 @@ impl Responses {
         called.entry(len).or_insert_with(|| Bytes::from(call_response(len))).clone()
     }
 }
+
+/// The responses of all shapes.
+static SHAPED: LazyLock<Vec<Response<Full<Bytes>>>> = LazyLock::new(|| {
+    let build = |shape: Shape| match shape.is_event_stream {
+        true => event_response(&shape.response()),
+        false => json_response(shape.response().into()),
+    };
+    Shape::all().map(build).collect()
+});
 
 type EventBody = StreamBody<ReceiverStream<Result<Frame<Bytes>, Infallible>>>;
 
@@ -78,28 +107,37 @@ async fn handle_post(request: Request<Incoming>, responses: &Responses) -> Respo
     let requested_len =
         numeric_header(&request, RESPONSE_LEN_HEADER).and_then(|len| usize::try_from(len).ok());
     let as_event = request.headers().contains_key(AS_EVENT_HEADER);
+    let shaped = numeric_header(&request, SHAPE_HEADER).and_then(|index| SHAPED.get(index as usize));
     // Drain the body without buffering it, so that the connection can be reused.
     let mut body = request.into_body();
     while let Some(Ok(_)) = body.frame().await {}
-    if as_event {
-        return event_response();
+    if let Some(response) = shaped {
+        return response.clone();
     }
-    let mut response = Response::new(Full::new(if has_session {
+    if as_event {
+        return event_response(&call_response(RESPONSE_LEN));
+    }
+    let mut response = json_response(if has_session {
         responses.call_body(requested_len.unwrap_or(RESPONSE_LEN).min(RESPONSE_LEN_MAX))
     } else {
         Bytes::from_static(INITIALIZE_RESPONSE.as_bytes())
-    }));
+    });
     if !has_session {
         let id = session_id(responses.opened.fetch_add(1, Ordering::Relaxed));
         response.headers_mut().insert(SESSION_ID, HeaderValue::from_str(&id).expect("hexadecimal digits"));
     }
+    response
+}
+
+fn json_response(message: Bytes) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(message));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
 /// Returns a call result as a chunked event stream, as SDK servers do by default.
-fn event_response() -> Response<Full<Bytes>> {
-    let event = format!("event: message\ndata: {}\n\n", call_response(RESPONSE_LEN));
+fn event_response(message: &str) -> Response<Full<Bytes>> {
+    let event = format!("event: message\ndata: {message}\n\n");
     let mut response = Response::new(Full::from(event));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));

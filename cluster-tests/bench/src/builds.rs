@@ -1,6 +1,6 @@
 //! Identifies the measured Ringway builds, and compares an optional plain build with the main one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
@@ -18,12 +18,15 @@ const PLAIN_GOAL: f64 = 1.1;
 /// Bytes of the digest to show, enough to tell builds apart.
 const DIGEST_LEN: usize = 8;
 
+/// Returns the name and the program of each build.
+pub(super) async fn all(bench: &Bench) -> anyhow::Result<Vec<(&'static str, PathBuf)>> {
+    let plain = bench.plain.clone().map(|plain| (Product::RingwayPlain.name(), plain));
+    Ok([(RINGWAY, binaries::ringway().await?)].into_iter().chain(plain).collect())
+}
+
 /// Returns one description line per build.
 pub(super) async fn programs(bench: &Bench) -> anyhow::Result<Vec<String>> {
-    let first = describe(RINGWAY, &binaries::ringway().await?)?;
-    let plain =
-        bench.plain.as_deref().map(|plain| describe(Product::RingwayPlain.name(), plain)).transpose()?;
-    Ok([first].into_iter().chain(plain).collect())
+    all(bench).await?.iter().map(|(name, program)| describe(name, program)).collect()
 }
 
 /// Describes a build by version, path and digest, since the version alone does not identify it.

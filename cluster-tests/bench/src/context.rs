@@ -27,6 +27,8 @@ pub struct Size {
     pub(super) overload: Duration,
     /// Number of connections that are busy at once, after the overload.
     pub(super) crowd: usize,
+    /// Number of TLS clients that connect at once.
+    pub(super) reconnects: usize,
     /// Number of files in a state folder.
     pub(super) files: usize,
     /// Number of idle states.
@@ -47,6 +49,7 @@ impl Size {
         streams: 2_000,
         overload: Duration::from_secs(60),
         crowd: 9_000,
+        reconnects: 8_000,
         files: 20_000,
         states: 10_000,
         nodes: None,
@@ -62,6 +65,7 @@ impl Size {
         streams: 500,
         overload: Duration::from_secs(10),
         crowd: 2_700,
+        reconnects: 8_000,
         files: 20_000,
         states: 1_000,
         nodes: None,
@@ -76,6 +80,7 @@ impl Size {
         streams: 50,
         overload: Duration::from_millis(200),
         crowd: 90,
+        reconnects: 80,
         files: 1_200,
         states: 20,
         nodes: None,

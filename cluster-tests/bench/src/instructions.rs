@@ -18,6 +18,7 @@ use super::cores::CoreSet;
 use super::load::{self, CONNECTIONS, Expect};
 use super::nodes::Nodes;
 use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
+use super::shape::Shape;
 use super::{backend, builds, children, slow_clock};
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::process::Process;
@@ -30,9 +31,8 @@ const OWNER: &str = "b";
 
 const ROUNDS: usize = 3;
 const CALLS: u32 = 640;
-
-/// Calls before the first round, which fill caches and pools.
-const WARM_UP_CALLS: u32 = 320;
+/// The mix has many shapes, so each gets one short round.
+const MIX_CALLS: u32 = 64;
 
 /// valgrind takes some seconds of CPU time to load a node.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -50,12 +50,19 @@ const FORWARDED_INSTRUCTIONS_GOAL: f64 = 80_000.0;
 /// A kind of call, sent to the entry node.
 struct Call {
     /// The name in the file names of the profiles.
-    name: &'static str,
+    name: String,
     request: Arc<[u8]>,
     expect: Expect,
+    rounds: usize,
+    /// The number of calls in a round.
+    count: u32,
 }
 
 impl Call {
+    fn small(name: &str, request: Arc<[u8]>, expect: Expect) -> Call {
+        Call { name: name.to_owned(), request, expect, rounds: ROUNDS, count: CALLS }
+    }
+
     /// Sends the call `times` in all, in batches of one call for each client. The `entry` node is stopped while a batch is
     /// written: the count would otherwise depend on how many calls arrive before the node wakes.
     async fn repeat(&self, entry: &Process, clients: &mut [Client], times: u32) -> anyhow::Result<()> {
@@ -75,17 +82,17 @@ impl Call {
     }
 }
 
-/// The counts of `CALLS` calls in each round.
+/// The counts per call in each round.
 #[derive(Default)]
 struct Rounds(Vec<Counts>);
 
 impl Rounds {
     fn instructions(&self) -> Spread {
-        Spread::new(self.0.iter().map(|counts| counts.instructions / f64::from(CALLS)))
+        Spread::new(self.0.iter().map(|counts| counts.instructions))
     }
 
     fn allocations(&self) -> Spread {
-        Spread::new(self.0.iter().map(|counts| counts.allocations / f64::from(CALLS)))
+        Spread::new(self.0.iter().map(|counts| counts.allocations))
     }
 
     fn plus(&self, other: &Rounds) -> Rounds {
@@ -117,20 +124,24 @@ impl Meter<'_> {
         let entry = &self.cluster.node(ENTRY).process;
         let connect = |_| Client::connect(self.cluster.listen(ENTRY));
         let mut clients = try_join_all((0..connections).map(connect)).await?;
-        call.repeat(entry, &mut clients, WARM_UP_CALLS).await?;
+        call.repeat(entry, &mut clients, call.count / 2).await?; // fills caches and pools
         let mut all = nodes.map(|_| Rounds::default());
-        for round in 1..=ROUNDS {
-            progress(&format!("{CASE}: {}, round {round} of {ROUNDS}", call.name));
+        for round in 1..=call.rounds {
+            progress(&format!("{CASE}: {}, round {round} of {}", call.name, call.rounds));
             for node in nodes {
                 self.callgrind.reset(pid(node)).await?;
             }
-            call.repeat(entry, &mut clients, CALLS).await?;
+            call.repeat(entry, &mut clients, call.count).await?;
             for (node, rounds) in nodes.into_iter().zip(&mut all) {
                 let role = if node == ENTRY { "entry" } else { "owner" };
                 let file = self.dir.join(format!("callgrind.{}.{connections}.{role}.out", call.name));
                 let counts = self.callgrind.dump(pid(node), &file).await?;
                 ensure!(counts.allocations > 0.0, "the profile names no allocator: is the program stripped?");
-                rounds.0.push(counts);
+                let calls = f64::from(call.count);
+                rounds.0.push(Counts {
+                    instructions: counts.instructions / calls,
+                    allocations: counts.allocations / calls,
+                });
             }
         }
         Ok(all)
@@ -156,7 +167,7 @@ pub async fn run(dir: &Path) -> anyhow::Result<()> {
 
     run_info.finish(began.elapsed());
     print!("{}", report::save::save(&report, &run_info, dir)?);
-    progress(&format!("saved in {}, with the callgrind profiles of {CALLS} calls", dir.display()));
+    progress(&format!("saved in {}, with the callgrind profiles", dir.display()));
     Ok(())
 }
 
@@ -164,9 +175,9 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     let at = nodes.cluster.listen(ENTRY);
     let result = |hops| Expect::CallResult { len: backend::RESPONSE_LEN, hops: Some(hops) };
     let calls = [
-        Call { name: "local", request: load::call(at, &nodes.own[0]), expect: result("0") },
-        Call { name: "events", request: load::event_call(at, &nodes.own[0]), expect: Expect::LocalEvent },
-        Call { name: "forwarded", request: load::call(at, &nodes.others[0]), expect: result("1") },
+        Call::small("local", load::call(at, &nodes.own[0]), result("0")),
+        Call::small("events", load::event_call(at, &nodes.own[0]), Expect::LocalEvent),
+        Call::small("forwarded", load::call(at, &nodes.others[0]), result("1")),
     ];
     // Connect the nodes and let valgrind translate the code while timers still work.
     let mut client = Client::connect(at).await?;
@@ -186,6 +197,7 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     // Last, when the single calls have lowered QUIC's round-trip estimate. With the estimate from before the clocks slowed
     // down, pacing would delay a batch for many seconds.
     let [entry, owner] = meter.count(&calls[2], CONNECTIONS, [ENTRY, OWNER]).await?;
+    count_mix(meter, nodes, report).await?;
     check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;
     let both = entry.plus(&owner);
 
@@ -212,6 +224,26 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
         "two nodes with default settings on one core, their clocks slowed to exclude periodic work; {ROUNDS} rounds of \
          {CALLS} calls, {CONNECTIONS} at a time; instructions in user space; allocations include reallocations"
     ));
+    Ok(())
+}
+
+/// Counts a local call of each shape. Large forwarded results depend on QUIC's timers, which the slow clocks stop.
+async fn count_mix(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyhow::Result<()> {
+    const MIX: &str = "instructions of the mix";
+    for shape in Shape::all() {
+        let call = Call {
+            name: shape.to_string().replace(", ", "-").replace(' ', ""),
+            request: load::shaped_call(nodes.cluster.listen(ENTRY), &nodes.own[0], shape),
+            expect: Expect::FramedResult { len: shape.len, hops: Some("0") },
+            rounds: 1,
+            count: MIX_CALLS,
+        };
+        let [counted] = meter.count(&call, CONNECTIONS, [ENTRY]).await?;
+        let figure = Figure::new(MIX, shape.to_string(), "local", "per call");
+        report.row(figure.clone(), "instructions", counted.instructions());
+        report.row(figure, "allocations", counted.allocations());
+    }
+    report.print_compactly(MIX);
     Ok(())
 }
 

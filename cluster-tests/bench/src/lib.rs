@@ -19,6 +19,7 @@ mod context;
 mod cores;
 mod flood;
 pub mod hold;
+mod idle;
 pub mod instructions;
 mod load;
 mod memory;
@@ -29,12 +30,16 @@ mod overload;
 mod owned;
 pub mod peers;
 mod process;
+mod reconnects;
 mod report;
+mod results;
 mod rounds;
 mod sessions;
+mod shape;
 mod slow_clock;
 mod stage;
 mod state;
+mod stdio;
 pub mod steady;
 mod streams;
 
@@ -62,6 +67,26 @@ type CaseFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
 
 /// All cases, in the order in which they run.
 pub const CASES: &[Case] = &[
+    Case {
+        name: results::CASE,
+        about: "results of 200 B to 200 kB in every format, local and forwarded: CPU per call",
+        measure: |bench, report| Box::pin(results::measure(bench, report)),
+    },
+    Case {
+        name: stdio::CASE,
+        about: "a stdio server with results of 15 kB, beside supergateway: CPU per call",
+        measure: |bench, report| Box::pin(stdio::measure(bench, report)),
+    },
+    Case {
+        name: idle::CASE,
+        about: "CPU of an idle node among 3 and among 30",
+        measure: |bench, report| Box::pin(idle::measure(bench, report)),
+    },
+    Case {
+        name: reconnects::CASE,
+        about: "8,000 TLS clients connect at once: the slowest readiness probe",
+        measure: |bench, report| Box::pin(reconnects::measure(bench, report)),
+    },
     Case {
         name: all_cores::CASE,
         about: "local and forwarded calls on all cores, and the gain per core",

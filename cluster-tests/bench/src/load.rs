@@ -10,11 +10,15 @@ use tokio::time::Instant;
 
 use super::backend;
 use super::client::{Client, RawResponse};
+use super::shape::Shape;
 
 /// Connections per load, each with one request in flight.
 pub(super) const CONNECTIONS: usize = 16;
 
 const INITIALIZE: &str = r#"{"jsonrpc":"2.0","id":1,"method":"initialize","params":{"protocolVersion":"2025-11-25","capabilities":{},"clientInfo":{"name":"ringway-bench","version":"1"}}}"#;
+const MODERN_HEADERS: &str =
+    "mcp-protocol-version: 2026-07-28\r\nmcp-method: tools/call\r\nmcp-name: echo\r\n";
+const MODERN_META: &str = r#"{"io.modelcontextprotocol/protocolVersion":"2026-07-28","io.modelcontextprotocol/clientCapabilities":{}}"#;
 const CALL_TEXT: &str = "a question of usual length, neither short nor long";
 
 /// Builds an `initialize` request.
@@ -38,6 +42,16 @@ pub(super) fn sized_call(at: SocketAddr, session: &str, len: usize) -> Arc<[u8]>
     let text = "x".repeat(len.saturating_sub(call_body("").len()));
     let headers = session_headers(session) + &format!("{}: {len}\r\n", backend::RESPONSE_LEN_HEADER);
     post(at, &headers, &call_body(&text))
+}
+
+/// Builds a tool call of the mix. `session` is unused if the shape has none.
+pub(super) fn shaped_call(at: SocketAddr, session: &str, shape: Shape) -> Arc<[u8]> {
+    let wanted = format!("{}: {}\r\n", backend::SHAPE_HEADER, shape.index());
+    if shape.has_session {
+        return post(at, &(wanted + &session_headers(session)), &call_body(CALL_TEXT));
+    }
+    let body = call_body(CALL_TEXT).replace(r#""name""#, &format!(r#""_meta":{MODERN_META},"name""#));
+    post(at, &(wanted + MODERN_HEADERS), &body)
 }
 
 /// Builds the request that ends a session.
@@ -66,6 +80,8 @@ fn post(at: SocketAddr, headers: &str, body: &str) -> Arc<[u8]> {
 pub(super) enum Expect {
     /// A call result of `len` bytes with this `ringway-hops` header, which only Ringway sets.
     CallResult { len: usize, hops: Option<&'static str> },
+    /// A call result of at least `len` bytes in any framing, with this `ringway-hops` header.
+    FramedResult { len: usize, hops: Option<&'static str> },
     /// A call result of the default size, with any hop count.
     AnyCallResult,
     /// An event stream with a call result, served without a hop.
@@ -79,6 +95,11 @@ impl Expect {
         let right = match self {
             Expect::CallResult { len, hops } => {
                 response.body.len() == len && response.header("ringway-hops") == hops
+            }
+            Expect::FramedResult { len, hops } => {
+                response.body.len() >= len
+                    && response.header("ringway-hops") == hops
+                    && response.body.windows(9).any(|bytes| bytes == br#""result":"#)
             }
             Expect::AnyCallResult => response.body.len() == backend::RESPONSE_LEN,
             Expect::LocalEvent => {

@@ -44,7 +44,7 @@ struct Arguments {
     /// The ringway binary to measure [default: built from this workspace]
     #[arg(long, value_name = "FILE", global = true)]
     ringway: Option<PathBuf>,
-    /// A second ringway binary, built without a profile, to compare in `cores`
+    /// A second ringway binary, built without a profile, to compare in `mix`, `stdio`, `idle` and `cores`
     #[arg(long, value_name = "FILE")]
     plain: Option<PathBuf>,
     #[command(subcommand)]
@@ -82,6 +82,9 @@ enum Command {
     /// Run the benchmark's MCP backend
     #[command(hide = true)]
     Backend,
+    /// Run the benchmark's stdio server
+    #[command(hide = true)]
+    StdioBackend { shape: usize },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -133,6 +136,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             let time = Duration::from_secs(seconds);
             current_thread()?.block_on(bench::hold::run(product, is_paced, body, time))
         }
+        Command::StdioBackend { shape } => bench::backend::run_stdio(shape),
         Command::Backend => current_thread()?.block_on(bench::backend::run()),
     }
 }

@@ -1,5 +1,6 @@
 //! Starts a backend, a Ringway cluster and the competing products for one case.
 
+use super::backend::RESPONSE_LEN;
 use super::children;
 use super::context::{Bench, progress};
 use super::cores::{AffinityGuard, CoreSet};
@@ -24,14 +25,16 @@ pub(super) struct Stage {
 impl Stage {
     /// Starts `products` on one core, with the default number of connections.
     pub(super) async fn start(bench: &Bench, products: &[Product]) -> anyhow::Result<Stage> {
-        Stage::start_with(bench, CoreSet::OneCore, CONNECTIONS, products).await
+        Stage::start_with(bench, CoreSet::OneCore, CONNECTIONS, RESPONSE_LEN, products).await
     }
 
-    /// Starts `products` on the `allowed` cores, for loads of `connections` connections.
+    /// Starts `products` on the `allowed` cores, for loads of `connections` connections and responses of
+    /// `response_len` bytes.
     pub(super) async fn start_with(
         bench: &Bench,
         allowed: CoreSet,
         connections: usize,
+        response_len: usize,
         products: &[Product],
     ) -> anyhow::Result<Stage> {
         let count = bench.size.nodes_or(2);
@@ -49,7 +52,8 @@ impl Stage {
         let nodes = Nodes::start(plan, connections).await?;
         let dir = places::scratch("peers")?;
         let certificates = Certificates::generate(&dir)?;
-        let resources = Resources { backend, nodes, plain, certificates, dir, allowed, connections };
+        let resources =
+            Resources { backend, nodes, plain, certificates, dir, allowed, connections, response_len };
         let mut peers = Vec::new();
         for product in products {
             peers.extend(Peer::start(*product, bench, &resources).await?);

@@ -21,6 +21,7 @@ pub(super) fn config(proxy: &ProxyConfig<'_>) -> String {
         CoreSet::OneCore => "    nbthread 1\n",
         CoreSet::AllCores => "",
     };
+    let [buffer_len, window_len] = [16 << 10, 65_535].map(|default| proxy.buffer_len(default));
     let both = certificates.both.display();
     let authority = certificates.authority.display();
     let shown = format!(" ssl crt {both} ca-file {authority} verify required ssl-min-ver TLSv1.3");
@@ -36,6 +37,8 @@ pub(super) fn config(proxy: &ProxyConfig<'_>) -> String {
     format!(
         "global
 {threads}    maxconn 4096
+    tune.bufsize {buffer_len}
+    tune.h2.initial-window-size {window_len}
 defaults
     mode http
     timeout connect 5s

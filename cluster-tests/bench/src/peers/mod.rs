@@ -18,6 +18,7 @@ use super::cores::CoreSet;
 use super::load::{self, Expect, Load};
 use super::nodes::{self, Nodes};
 use super::owned;
+use super::shape::Shape;
 use cluster_tests::real::process::Process;
 use cluster_tests::real::{Upstream, ports};
 use program::Program;
@@ -40,6 +41,8 @@ pub(super) struct Resources {
     pub(super) allowed: CoreSet,
     /// Number of connections per load.
     pub(super) connections: usize,
+    /// The size of response that the proxies' buffers must fit.
+    pub(super) response_len: usize,
 }
 
 /// A running product under test. Its own processes are killed on drop.
@@ -68,7 +71,7 @@ impl Peer {
         let backend = resources.backend.address()?;
         let nginx = Program::nginx(&bench.installed);
         let haproxy = Program::haproxy(&bench.installed);
-        let Resources { allowed, ref certificates, .. } = *resources;
+        let Resources { allowed, response_len, ref certificates, .. } = *resources;
         let wrapper = bench.cores.taskset_prefix(allowed);
         let (program, hop) = match product {
             Product::Direct => {
@@ -102,7 +105,8 @@ impl Peer {
         for (listen, upstream, side) in places {
             let dir = &resources.dir.join(format!("{product:?}-{}", processes.len()));
             let http = hop.unwrap_or(HttpVersion::One);
-            let proxy = ProxyConfig { listen, upstream, side, http, allowed, certificates, dir };
+            let proxy =
+                ProxyConfig { response_len, listen, upstream, side, http, allowed, certificates, dir };
             processes.push(program.start(&proxy, &wrapper).await?);
         }
         Ok(Some(Peer::from_processes(product, at, processes, resources)))
@@ -168,6 +172,11 @@ impl Peer {
         self.load(len, |session| load::sized_call(self.address, session, len))
     }
 
+    pub(super) fn shaped_calls(&self, shape: Shape) -> Load {
+        let load = self.load(shape.len, |session| load::shaped_call(self.address, session, shape));
+        Load { expect: Expect::FramedResult { len: shape.len, hops: self.hops }, ..load }
+    }
+
     fn load(&self, len: usize, request: impl Fn(&str) -> std::sync::Arc<[u8]>) -> Load {
         let requests = self.sessions.iter().map(|session| request(session)).collect();
         let expect = Expect::CallResult { len, hops: self.hops };
@@ -189,7 +198,17 @@ mod tests {
         for side in [TlsSide::Neither, TlsSide::Proxy, TlsSide::Upstream] {
             for http in [HttpVersion::One, HttpVersion::Two] {
                 for allowed in [CoreSet::OneCore, CoreSet::AllCores] {
-                    check(ProxyConfig { listen, upstream, side, http, allowed, certificates, dir });
+                    let response_len = 200_000;
+                    check(ProxyConfig {
+                        response_len,
+                        listen,
+                        upstream,
+                        side,
+                        http,
+                        allowed,
+                        certificates,
+                        dir,
+                    });
                 }
             }
         }

@@ -33,6 +33,7 @@ pub(super) fn config(proxy: &ProxyConfig<'_>) -> String {
         CoreSet::OneCore => ("worker_processes 1;\nmaster_process off;", ""),
         CoreSet::AllCores => ("worker_processes auto;", " reuseport"),
     };
+    let buffer_len = proxy.buffer_len(64 << 10);
     let ssl = if *side == TlsSide::Proxy { " ssl" } else { "" };
     format!(
         "{workers}
@@ -69,8 +70,8 @@ http {{
             proxy_set_header Connection \"\";
             proxy_set_header Host $host;
             proxy_buffering off;
-            proxy_buffer_size 64k;
-            proxy_buffers 4 64k;
+            proxy_buffer_size {buffer_len};
+            proxy_buffers 4 {buffer_len};
             proxy_request_buffering off;
             proxy_read_timeout 1h;
 {tls_out}        }}

@@ -37,4 +37,12 @@ pub(super) struct ProxyConfig<'a> {
     pub(super) allowed: CoreSet,
     pub(super) certificates: &'a Certificates,
     pub(super) dir: &'a Path,
+    pub(super) response_len: usize,
+}
+
+impl ProxyConfig<'_> {
+    /// Returns a buffer size of at least `min` that fits a response with its head.
+    pub(super) fn buffer_len(&self, min: usize) -> usize {
+        (self.response_len + 4_096).next_power_of_two().max(min)
+    }
 }

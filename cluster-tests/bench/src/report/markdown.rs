@@ -18,6 +18,10 @@ fn write(report: &Report) -> String {
     for case in distinct(report.rows.iter().map(|row| row.figure.case)) {
         writeln!(text, "## {case}\n").expect(INFALLIBLE);
         let rows: Vec<&Row> = report.rows.iter().filter(|row| row.figure.case == case).collect();
+        if report.compact_cases.contains(&case) {
+            compact_table(&rows, &mut text);
+            continue;
+        }
         for setting in distinct(rows.iter().map(|row| row.figure.setting.as_str())) {
             if !setting.is_empty() {
                 writeln!(text, "### {case}: {setting}\n").expect(INFALLIBLE);
@@ -79,6 +83,23 @@ fn table(rows: &[&Row], setting: &str, text: &mut String) {
             }
             text.push('\n');
         }
+    }
+    text.push('\n');
+}
+
+/// Writes the medians of one figure: settings by products.
+fn compact_table(rows: &[&Row], text: &mut String) {
+    let peers = distinct(rows.iter().map(|row| row.peer.as_str()));
+    let figure = &rows[0].figure;
+    writeln!(text, "| {}, {} | {} |", figure.name, figure.unit, peers.join(" | ")).expect(INFALLIBLE);
+    writeln!(text, "|---|{}", "---:|".repeat(peers.len())).expect(INFALLIBLE);
+    for setting in distinct(rows.iter().map(|row| &row.figure.setting)) {
+        let cell = |peer: &&str| {
+            let row = rows.iter().find(|row| row.peer == *peer && row.figure.setting == *setting);
+            row.map_or_else(|| "-".to_owned(), |row| format_number(row.spread.median()))
+        };
+        let cells: Vec<_> = peers.iter().map(cell).collect();
+        writeln!(text, "| {setting} | {} |", cells.join(" | ")).expect(INFALLIBLE);
     }
     text.push('\n');
 }

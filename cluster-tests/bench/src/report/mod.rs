@@ -109,6 +109,9 @@ pub(super) struct Report {
     comparisons: Vec<Comparison>,
     goals: Vec<GoalResult>,
     notes: Vec<String>,
+    /// The cases that are printed as one table of medians.
+    #[serde(skip)]
+    compact_cases: Vec<&'static str>,
 }
 
 impl Report {
@@ -158,6 +161,11 @@ impl Report {
         let ratio = self.ratio(figure, peer, against);
         let Figure { case, setting, name, .. } = figure;
         self.goal(format!("{case}: {name}, {setting}, {peer} / {against}"), goal, "x", ratio.as_ref());
+    }
+
+    /// Prints `case`, which must have one figure, as a table of settings by products.
+    pub(super) fn print_compactly(&mut self, case: &'static str) {
+        self.compact_cases.push(case);
     }
 
     /// Adds a note on how to read the results, unless it is already present.

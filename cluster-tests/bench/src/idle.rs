@@ -1,0 +1,52 @@
+//! The `idle` case: the CPU time of a node without clients, in a small and a large cluster.
+
+use tokio::time::{Instant, sleep};
+
+use super::context::Bench;
+use super::report::{Figure, Goal, Report, Spread};
+use super::{builds, children, process};
+use cluster_tests::real::cluster::{Cluster, Plan};
+
+pub(super) const CASE: &str = "idle";
+
+/// The cluster sizes, each with its goal in percent of a core.
+const GOALS: [(usize, f64); 2] = [(3, 0.4), (30, 1.0)];
+/// Rounds that are not measured, in which the nodes still connect to each other.
+const SETTLING_ROUNDS: u32 = 6;
+
+pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
+    let backend = children::backend().await?;
+    for (name, program) in builds::all(bench).await?.into_iter().rev() {
+        let plan = Plan::nodes(1).program(program).upstreams(std::slice::from_ref(&backend.url));
+        let mut cluster = plan.start().await?;
+        for (nodes, goal) in GOALS {
+            for number in cluster.names().len()..nodes {
+                cluster.add(&format!("node-{number}"), &[]).await?;
+            }
+            cluster.settled().await?;
+            sleep(bench.size.measure * SETTLING_ROUNDS).await;
+
+            let used = cpu_percent(bench, &cluster).await?;
+            report.goal(format!("{CASE}: a node of {nodes}, {name}"), Goal::AtMost(goal), "%", Some(&used));
+            report.row(
+                Figure::new(CASE, format!("{nodes} nodes"), "CPU per node", "% of a core"),
+                name,
+                used,
+            );
+        }
+    }
+    report.print_compactly(CASE);
+    Ok(())
+}
+
+async fn cpu_percent(bench: &Bench, cluster: &Cluster) -> anyhow::Result<Spread> {
+    let pids: Vec<_> = cluster.names().iter().map(|name| cluster.node(name).process.pid()).collect();
+    let mut rounds = Vec::new();
+    for _ in 0..bench.size.rounds {
+        let (began, before) = (Instant::now(), process::total_cpu_time(&pids)?);
+        sleep(bench.size.measure).await;
+        let used = process::total_cpu_time(&pids)? - before;
+        rounds.push(100.0 * used.div_duration_f64(began.elapsed()) / pids.len() as f64);
+    }
+    Ok(Spread::new(rounds))
+}

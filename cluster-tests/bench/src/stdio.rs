@@ -1,0 +1,118 @@
+//! The `stdio` case: the CPU time of a bridge per call, without its servers, beside supergateway.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::process::Command;
+
+use super::client::Client;
+use super::context::Bench;
+use super::load::{self, CONNECTIONS, Expect, Load, Pace};
+use super::report::{Goal, Report, Spread};
+use super::shape::{SIZES, Shape};
+use super::{builds, results};
+use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::process::{Process, Ready};
+use cluster_tests::real::system::cpu_time;
+use cluster_tests::real::{places, ports, prepared};
+
+pub(super) const CASE: &str = "stdio";
+
+const SUPERGATEWAY: &str = "supergateway";
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
+    for is_structured in [false, true] {
+        let shape = Shape { len: SIZES[1], is_structured, is_event_stream: true, has_session: true };
+        measure_shape(bench, shape, report).await?;
+    }
+    report.print_compactly(CASE);
+    Ok(())
+}
+
+async fn measure_shape(bench: &Bench, shape: Shape, report: &mut Report) -> anyhow::Result<()> {
+    let own_program = std::env::current_exe()?.display().to_string();
+    let server = vec![own_program, "stdio-backend".to_owned(), shape.index().to_string()];
+    let mut bridges = Vec::new();
+    let mut clusters = Vec::new();
+    for (name, program) in builds::all(bench).await? {
+        let cluster = Plan::nodes(1).program(program).command(server.clone()).start().await?;
+        bridges.push(Bridge::open(name, &cluster.node("a").process, cluster.listen("a"), shape).await?);
+        clusters.push(cluster);
+    }
+    let supergateway = match prepared::program(SUPERGATEWAY) {
+        Ok(program) => Some(start_supergateway(&program, &server).await?),
+        Err(_) => None,
+    };
+    match &supergateway {
+        Some((process, at)) => bridges.push(Bridge::open(SUPERGATEWAY, process, *at, shape).await?),
+        None => report.note("supergateway is not installed and is left out: `npm install -g supergateway`"),
+    }
+
+    // The first round is a warm-up, in which Node.js compiles its code.
+    for _ in 0..=bench.size.rounds {
+        for bridge in &mut bridges {
+            bridge.run_round(bench.size.measure).await.context(bridge.name)?;
+        }
+    }
+    let figure = results::cpu(CASE, shape.to_string());
+    for Bridge { name, cpu_us, .. } in bridges.into_iter().rev() {
+        report.row(figure.clone(), name, Spread::new(cpu_us.into_iter().skip(1)));
+        if name != SUPERGATEWAY {
+            report.ratio_goal(&figure, name, SUPERGATEWAY, Goal::AtMost(0.1));
+        }
+    }
+    Ok(())
+}
+
+async fn start_supergateway(program: &Path, server: &[String]) -> anyhow::Result<(Process, SocketAddr)> {
+    let at = ports::free_address()?;
+    let mut command = Command::new(program);
+    command.args(["--stdio", &format!("'{}'", server.join("' '")), "--port", &at.port().to_string()]);
+    command.args(["--outputTransport", "streamableHttp", "--stateful", "--logLevel", "none"]);
+    let dir = places::scratch(SUPERGATEWAY)?;
+    let (process, _) =
+        Process::spawn_parent(SUPERGATEWAY, command, &dir, Ready::Listening(at), START_TIMEOUT).await?;
+    Ok((process, at))
+}
+
+/// A running bridge, with a session for each connection.
+struct Bridge {
+    name: &'static str,
+    pid: libc::pid_t,
+    load: Load,
+    /// The CPU time per call in each round.
+    cpu_us: Vec<f64>,
+}
+
+impl Bridge {
+    async fn open(
+        name: &'static str,
+        process: &Process,
+        at: SocketAddr,
+        shape: Shape,
+    ) -> anyhow::Result<Bridge> {
+        let mut client = Client::connect(at).await?;
+        let mut requests = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let opened = client.exchange(&load::initialize(at)).await?;
+            let session =
+                opened.header("mcp-session-id").with_context(|| format!("{name}: {}", opened.head))?;
+            requests.push(load::call(at, session));
+        }
+        // supergateway serializes the result again, without its padding.
+        let expect =
+            Expect::FramedResult { len: shape.len * 99 / 100, hops: (name != SUPERGATEWAY).then_some("0") };
+        let load = Load { at, requests: requests.into(), rotates: false, expect };
+        Ok(Bridge { name, pid: process.pid(), load, cpu_us: Vec::new() })
+    }
+
+    async fn run_round(&mut self, time: Duration) -> anyhow::Result<()> {
+        let before = cpu_time(self.pid)?;
+        let outcome = self.load.run(Pace::Closed { time }).await?;
+        self.cpu_us.push((cpu_time(self.pid)? - before).as_secs_f64() * 1e6 / outcome.answered as f64);
+        Ok(())
+    }
+}
