@@ -1,4 +1,4 @@
-//! The training's client scenarios and their weights. As in production, small calls in open sessions dominate.
+//! The training's client scenarios and their weights. Calls in open sessions dominate, most with small results.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::real::http_sse::SseClient;
 /// One client's behavior, from its first request to its last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scenario {
-    /// A session with many small calls and an open GET stream.
+    /// A session with many calls and an open GET stream.
     Work,
     /// A short session that lists tools, resources and prompts, and makes a few calls.
     Browse,
@@ -68,7 +68,7 @@ impl Scenario {
             Scenario::Interactive => interactive(Client::open(deployment, TOOLS, rng).await?).await,
             Scenario::Documents => documents(Client::open(deployment, route, rng).await?).await,
             Scenario::Modern => modern(Client::modern(deployment, route, rng), calls).await,
-            Scenario::Stdio => browse(Client::open(deployment, LOCAL, rng).await?).await,
+            Scenario::Stdio => work(Client::open(deployment, LOCAL, rng).await?, calls).await,
             Scenario::SseServer => browse(Client::open(deployment, SSE, rng).await?).await,
             Scenario::SseClient => sse_client(deployment).await,
             Scenario::Site => site(deployment, rng).await,
@@ -80,7 +80,7 @@ async fn work(mut client: Client<'_>, calls: usize) -> anyhow::Result<()> {
     let _listening: Stream = client.listen(None).await?;
     list_tools(&mut client).await?;
     for _ in 0..calls {
-        small_call(&mut client).await?;
+        usual_call(&mut client).await?;
         // Pause before some calls to simulate a model's think time, much shortened.
         if client.rng.below(4) == 0 {
             let pause = Duration::from_millis(client.rng.below(20) as u64);
@@ -103,7 +103,7 @@ async fn browse(mut client: Client<'_>) -> anyhow::Result<()> {
     ensure!(prompt["messages"][0]["content"]["text"].is_string(), "no prompt: {prompt}");
     client.rpc("ping", "").await?;
     for _ in 0..3 {
-        small_call(&mut client).await?;
+        usual_call(&mut client).await?;
     }
     client.close().await
 }
@@ -159,7 +159,7 @@ async fn modern(mut client: Client<'_>, calls: usize) -> anyhow::Result<()> {
     ensure!(found["supportedVersions"].is_array(), "no versions: {found}");
     list_tools(&mut client).await?;
     for _ in 0..calls / 4 {
-        greet(&mut client, 60).await?;
+        usual_call(&mut client).await?;
     }
     let begun =
         client.rpc("tools/call", &call_params("slow_compute", r#"{"seconds":0,"label":"sum"}"#)).await?;
@@ -217,8 +217,11 @@ async fn list_tools(client: &mut Client<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes a call with a sentence-sized payload, or occasionally a few kilobytes.
-async fn small_call(client: &mut Client<'_>) -> anyhow::Result<()> {
+/// Makes a call with a sentence-sized payload, or occasionally a few kilobytes. One call in eight returns rows.
+async fn usual_call(client: &mut Client<'_>) -> anyhow::Result<()> {
+    if client.rng.below(8) == 0 {
+        return fetch_rows(client).await;
+    }
     let len = match client.rng.below(10) {
         0 => 1_000 + client.rng.below(3_000),
         _ => 10 + client.rng.below(200),
@@ -239,6 +242,17 @@ async fn greet(client: &mut Client<'_>, len: usize) -> anyhow::Result<()> {
 async fn fetch_text(client: &mut Client<'_>, len: usize) -> anyhow::Result<()> {
     let text = client.call("long", &format!(r#"{{"len":{len}}}"#)).await?;
     ensure!(text.len() == len, "{} bytes instead of {len}", text.len());
+    Ok(())
+}
+
+/// Fetches rows of about 300 bytes each: usually 2 to 30 kB, and sometimes up to 300 kB.
+async fn fetch_rows(client: &mut Client<'_>) -> anyhow::Result<()> {
+    let count_max = if client.rng.below(16) == 0 { 1_000 } else { 100 };
+    let count = 6 + client.rng.below(count_max);
+    let row = json!({ "note": random_text(&mut client.rng, 50), "items": [{ "price": 9.5 }], "paid": null });
+    let arguments = json!({ "rows": count, "row": row }).to_string();
+    let result = client.rpc("tools/call", &call_params("long", &arguments)).await?;
+    ensure!(result["structuredContent"]["rows"][count - 1]["row"] == row, "not {count} rows");
     Ok(())
 }
 
