@@ -3,6 +3,7 @@
 mod accept_queue;
 pub(super) mod early_reject;
 pub(super) mod fast_path;
+mod handshakes;
 pub(in crate::front) mod listener;
 pub(super) mod long_lived;
 mod partial_head;

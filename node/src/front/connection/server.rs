@@ -2,6 +2,7 @@
 
 use super::early_reject::{EarlyReject, discard_input};
 use super::fast_path::{FastPathExit, PARTIAL_REQUEST_TIMEOUT};
+use super::handshakes::HandshakeQueue;
 use super::long_lived::LentSocket;
 use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
@@ -75,6 +76,7 @@ pub(super) struct Server<F> {
     handler: F,
     table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
+    handshakes: HandshakeQueue,
     stop: CancellationToken,
     /// Tells connections to close after their requests in flight.
     closing: PerCore<CancellationToken>,
@@ -95,8 +97,18 @@ where
         tls: Option<ServerTls>,
         tasks: TaskTracker,
     ) -> Self {
-        let (stop, closing, closing_since) = Default::default();
-        Self { http_builder: http_builder(), handler, table, tls, stop, closing, closing_since, tasks }
+        let (handshakes, stop, closing, closing_since) = Default::default();
+        Self {
+            http_builder: http_builder(),
+            handler,
+            table,
+            tls,
+            handshakes,
+            stop,
+            closing,
+            closing_since,
+            tasks,
+        }
     }
 
     /// Aborts the TLS handshakes that don't finish within [`HANDSHAKE_GRACE`].
@@ -145,7 +157,7 @@ where
             Some(tls) => {
                 let handshake = tokio::select! {
                     biased;
-                    handshake = out_of_line(|| tls_handshake(tls, timed_stream)) => handshake,
+                    handshake = out_of_line(|| tls_handshake(tls, &self.handshakes, timed_stream)) => handshake,
                     () = &mut evicted => return,
                     () = &mut header_timer => return,
                     () = self.handshake_grace_over() => return,
@@ -383,12 +395,14 @@ fn attach_guard(response: Response, guard: RequestGuard) -> Response {
 /// Performs the TLS handshake, or sends a 400 to a client that doesn't speak TLS.
 async fn tls_handshake(
     tls: &ServerTls,
+    queue: &HandshakeQueue,
     mut timed_stream: SendTimeoutStream,
 ) -> io::Result<server::TlsStream<SendTimeoutStream>> {
     if timed_stream.first_byte().await? != server::HANDSHAKE_FIRST_BYTE {
         EarlyReject::NotTls.send(&mut timed_stream).await;
         return Err(io::Error::other("it does not speak TLS"));
     }
+    queue.wait_for_turn().await;
     tls.accept(timed_stream).await
 }
 
