@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
-use super::context::Bench;
+use super::context::{Bench, progress};
 use super::report::{Figure, Goal, RINGWAY, Report, Spread};
 use super::shape::{SIZES, Shape};
 use super::{children, load, owned};
@@ -31,6 +31,7 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     let authority = Authority::new();
     let config = authority.renew() + &owned::config(&owned::route(&backend.url));
     let clients = bench.size.reconnects;
+    let mut failures = Vec::new();
     let mut rounds = Vec::new();
     for _ in 0..bench.size.few_rounds {
         let cluster = Plan::nodes(3).config(config.clone()).start().await?;
@@ -42,7 +43,8 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
 
         let (began, before) = (Instant::now(), cpu_time(pid)?);
         let burst = connect_all(authority.client(&["http/1.1"]), node.listen, clients);
-        tokio::time::timeout(BURST_TIMEOUT, burst).await.context("clients still wait")??;
+        let failed = tokio::time::timeout(BURST_TIMEOUT, burst).await.context("clients still wait")?;
+        failures.push(failed as f64);
         let (took, used) = (began.elapsed(), cpu_time(pid)? - before);
         drop(stop);
         rounds.push([probing.await??, took, used].map(|time| time.as_secs_f64() * 1e3));
@@ -53,13 +55,19 @@ pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     for (index, name) in names.into_iter().enumerate() {
         report.row(Figure::new(CASE, format!("{clients} clients"), name, "ms"), RINGWAY, spread(index));
     }
+    report.row(
+        Figure::new(CASE, format!("{clients} clients"), "failed", "clients"),
+        RINGWAY,
+        Spread::new(failures),
+    );
     let slowest = Spread::new([spread(0).max()]);
     report.goal(format!("{CASE}: {}", names[0]), Goal::AtMost(PROBE_GOAL_MS), "ms", Some(&slowest));
     Ok(())
 }
 
 /// Opens `count` connections at once, and makes one call on each. All stay open until the last call is answered.
-async fn connect_all(client: Client, at: SocketAddr, count: usize) -> anyhow::Result<()> {
+/// Returns the number of clients that failed.
+async fn connect_all(client: Client, at: SocketAddr, count: usize) -> usize {
     let shape = Shape { len: SIZES[0], is_structured: false, is_event_stream: false, has_session: false };
     let request = load::shaped_call(at, "", shape);
     let mut running = JoinSet::new();
@@ -74,7 +82,11 @@ async fn connect_all(client: Client, at: SocketAddr, count: usize) -> anyhow::Re
             Ok(stream)
         });
     }
-    running.join_all().await.into_iter().try_for_each(|stream| stream.map(drop))
+    let errors: Vec<_> = running.join_all().await.into_iter().filter_map(Result::err).collect();
+    if let Some(error) = errors.first() {
+        progress(&format!("{CASE}: {error:#}"));
+    }
+    errors.len()
 }
 
 /// Probes over new connections, as the kubelet does, until the sender of `stopped` is dropped.

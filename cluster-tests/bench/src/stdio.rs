@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::client::Client;
 use super::context::Bench;
@@ -14,14 +15,13 @@ use super::report::{Goal, Report, Spread};
 use super::shape::{SIZES, Shape};
 use super::{builds, results};
 use cluster_tests::real::cluster::Plan;
-use cluster_tests::real::process::{Process, Ready};
 use cluster_tests::real::system::cpu_time;
-use cluster_tests::real::{places, ports, prepared};
+use cluster_tests::real::{ports, prepared, wait};
 
 pub(super) const CASE: &str = "stdio";
 
 const SUPERGATEWAY: &str = "supergateway";
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
     for is_structured in [false, true] {
@@ -39,7 +39,7 @@ async fn measure_shape(bench: &Bench, shape: Shape, report: &mut Report) -> anyh
     let mut clusters = Vec::new();
     for (name, program) in builds::all(bench).await? {
         let cluster = Plan::nodes(1).program(program).command(server.clone()).start().await?;
-        bridges.push(Bridge::open(name, &cluster.node("a").process, cluster.listen("a"), shape).await?);
+        bridges.push(Bridge::open(name, cluster.node("a").process.pid(), cluster.listen("a"), shape).await?);
         clusters.push(cluster);
     }
     let supergateway = match prepared::program(SUPERGATEWAY) {
@@ -47,7 +47,10 @@ async fn measure_shape(bench: &Bench, shape: Shape, report: &mut Report) -> anyh
         Err(_) => None,
     };
     match &supergateway {
-        Some((process, at)) => bridges.push(Bridge::open(SUPERGATEWAY, process, *at, shape).await?),
+        Some((child, at)) => {
+            let pid = child.id().context("supergateway has exited")?.try_into()?;
+            bridges.push(Bridge::open(SUPERGATEWAY, pid, *at, shape).await?);
+        }
         None => report.note("supergateway is not installed and is left out: `npm install -g supergateway`"),
     }
 
@@ -67,15 +70,15 @@ async fn measure_shape(bench: &Bench, shape: Shape, report: &mut Report) -> anyh
     Ok(())
 }
 
-async fn start_supergateway(program: &Path, server: &[String]) -> anyhow::Result<(Process, SocketAddr)> {
+async fn start_supergateway(program: &Path, server: &[String]) -> anyhow::Result<(Child, SocketAddr)> {
     let at = ports::free_address()?;
     let mut command = Command::new(program);
     command.args(["--stdio", &format!("'{}'", server.join("' '")), "--port", &at.port().to_string()]);
     command.args(["--outputTransport", "streamableHttp", "--stateful", "--logLevel", "none"]);
-    let dir = places::scratch(SUPERGATEWAY)?;
-    let (process, _) =
-        Process::spawn_parent(SUPERGATEWAY, command, &dir, Ready::Listening(at), START_TIMEOUT).await?;
-    Ok((process, at))
+    // supergateway exits when its stdin closes.
+    let child = command.stdin(Stdio::piped()).kill_on_drop(true).spawn().context("starting supergateway")?;
+    wait::try_wait_for("supergateway listens", START_TIMEOUT, async || Client::connect(at).await).await?;
+    Ok((child, at))
 }
 
 /// A running bridge, with a session for each connection.
@@ -90,7 +93,7 @@ struct Bridge {
 impl Bridge {
     async fn open(
         name: &'static str,
-        process: &Process,
+        pid: libc::pid_t,
         at: SocketAddr,
         shape: Shape,
     ) -> anyhow::Result<Bridge> {
@@ -106,7 +109,7 @@ impl Bridge {
         let expect =
             Expect::FramedResult { len: shape.len * 99 / 100, hops: (name != SUPERGATEWAY).then_some("0") };
         let load = Load { at, requests: requests.into(), rotates: false, expect };
-        Ok(Bridge { name, pid: process.pid(), load, cpu_us: Vec::new() })
+        Ok(Bridge { name, pid, load, cpu_us: Vec::new() })
     }
 
     async fn run_round(&mut self, time: Duration) -> anyhow::Result<()> {
