@@ -143,12 +143,12 @@ async fn restore(
     }
 
     let (root, len, lineage_id) = (selection.root(), selection.len(), selection.lineage_id());
-    if !download
-        .restore(states, DownloadedVersion { label: &selection.label, root, len, lineage_id }, is_kept)
-        .await?
-    {
+    let version = DownloadedVersion { label: &selection.label, root, len, lineage_id };
+    let Some(replaced) = download.restore(states, version, is_kept).await? else {
         return Ok(json!({ "outcome": "present" }));
-    }
+    };
     tracing::info!(state = %id, "an operator has restored a state from the backup");
-    Ok(json!({ "outcome": "restored", "bytes": len, "time_s": selection.time_s() }))
+    Ok(
+        json!({ "outcome": "restored", "bytes": len, "time_s": selection.time_s(), "kept_ms": replaced.kept_ms }),
+    )
 }

@@ -31,6 +31,8 @@ pub struct Repository {
     is_read_only: bool,
     /// A Unix time that the store's clock had reached at an instant.
     clock: Mutex<(u64, Instant)>,
+    /// The [`FORMAT_OBJECT`] as first seen. Its random salt identifies the repository.
+    identity: Mutex<Option<Bytes>>,
 }
 
 /// A commit that is or was the tip.
@@ -55,7 +57,13 @@ impl Repository {
     }
 
     pub(crate) fn with_bucket(bucket: Arc<dyn Bucket>, key: &ClusterSecret) -> Self {
-        Self { bucket, keys: Keys::new(key), is_read_only: false, clock: Mutex::new((0, Instant::now())) }
+        Self {
+            bucket,
+            keys: Keys::new(key),
+            is_read_only: false,
+            clock: Mutex::new((0, Instant::now())),
+            identity: Mutex::default(),
+        }
     }
 
     /// Checks the bucket, the credentials, the format and the key.
@@ -68,7 +76,22 @@ impl Repository {
             object => object?,
         };
         let block = object.strip_prefix(MAGIC).ok_or(BackupError::LaterFormat)?;
-        self.keys.open(MAGIC, block).map(drop).ok_or(BackupError::WrongKey)
+        self.keys.open(MAGIC, block).ok_or(BackupError::WrongKey)?;
+        self.identity.locked().get_or_insert(object);
+        Ok(())
+    }
+
+    /// Returns whether the repository has been removed or created anew since it was first checked. Reports this once.
+    pub(crate) async fn detect_replacement(&self) -> bool {
+        let Some(known) = self.identity.locked().clone() else { return false };
+        let is_replaced = match self.bucket.get(FORMAT_OBJECT, None).await {
+            Ok(object) => object != known,
+            Err(error) => matches!(error, BackupError::Missing(_) | BackupError::NoBucket),
+        };
+        if is_replaced {
+            *self.identity.locked() = None;
+        }
+        is_replaced
     }
 
     /// Creates the repository if necessary, checks that writing is safe, and reads the store's clock.
@@ -78,8 +101,8 @@ impl Repository {
                 let mut object = MAGIC.to_vec();
                 self.keys.seal(MAGIC, &[], &mut object);
                 match self.bucket.create(FORMAT_OBJECT, object.into()).await {
-                    Err(BackupError::Conflict) => self.check().await,
-                    created => created,
+                    Ok(()) | Err(BackupError::Conflict) => self.check().await,
+                    failed => failed,
                 }
             }
             checked => checked,

@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const FLUSH_SCAN_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a node checks that its earlier uploads have not vanished with their bucket.
+pub(crate) const IDENTITY_INTERVAL: Duration = Duration::from_secs(60);
 const UPLOADS_MAX: usize = 32;
 /// Large states that this node has not uploaded yet leave the other slots to small changes.
 const FIRST_UPLOADS_MAX: usize = UPLOADS_MAX / 2;
@@ -110,6 +112,28 @@ impl Uploader {
 
     /// Uploads changes. Never returns.
     pub async fn run(&self) {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.upload_changes() => {}
+                () = self.wait_for_replacement() => {}
+            }
+            self.context.metrics.backup_failures.inc();
+            tracing::error!("the backup was removed from its store; uploading all states again");
+        }
+    }
+
+    async fn wait_for_replacement(&self) {
+        loop {
+            sleep(IDENTITY_INTERVAL).await;
+            if self.context.repository.detect_replacement().await {
+                return;
+            }
+        }
+    }
+
+    /// Checks all states, and then follows their changes. Never returns.
+    async fn upload_changes(&self) {
         let started = *self.complete_until.borrow();
         let mut schedule = Schedule { entries: BTreeMap::new(), scanned_at: started, queue: Vec::new() };
         let mut uploads = FuturesUnordered::new();

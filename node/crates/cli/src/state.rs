@@ -1,6 +1,6 @@
 //! `ringway state`: lists, exports, imports and deletes the saved state of stdio servers.
 
-mod history;
+pub(crate) mod history;
 mod moves;
 
 use super::admin::AdminClient;

@@ -5,7 +5,7 @@ use super::decide::survey::StoredMetadata;
 use super::disk::chunks::{self, VersionLookup};
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
-use super::operations::{Export, NewContent, replace_content};
+use super::operations::{Export, NewContent, Replaced, replace_content};
 use super::states::{OpenMode, States};
 use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel};
 use ringway_runtime::MutexExt;
@@ -118,20 +118,20 @@ impl Download {
         self.0.run(move |copy| copy.with_pack(|pack| pack.add_all(&chunks))).await
     }
 
-    /// Replaces or creates the state, unless its present head `is_kept`. Returns whether it did.
+    /// Replaces or creates the state, unless its present head `is_kept`.
     pub async fn restore(
         self,
         states: &States,
         version: DownloadedVersion<'_>,
         is_kept: impl FnOnce(&StateHead) -> bool,
-    ) -> Result<bool> {
+    ) -> Result<Option<Replaced>> {
         let head = StateHead { root: Some(version.root), len: version.len, ..StateHead::default() };
         let content = self.0.run(move |copy| Export::from_pack(copy.take_pack()?, head)).await?;
         let volume = states.open(self.0.id, OpenMode::Overwrite(version.label)).await?;
         let _exclusive = volume.evict().await;
         let mut draft = volume.draft().await;
         if is_kept(&draft.head) {
-            return Ok(false);
+            return Ok(None);
         }
 
         let StateHead { root, lineage, .. } = draft.head;
@@ -143,7 +143,7 @@ impl Download {
             // With the mark, the present content would count as restored.
             draft.head.lineage = lineage;
         }
-        saved.map(|_| true)
+        Ok(Some(Replaced { kept_ms: saved?, foreign_label: None }))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Costs and single scenarios.
 
 use super::world::{HISTORY, Node, Version, World, pass};
+use crate::uploader::IDENTITY_INTERVAL;
 use crate::{BackupError, Repository};
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
@@ -80,7 +81,21 @@ async fn idle_states_cost_no_requests() {
     assert_eq!(world.repository().list().await.expect("a list").states.len(), 201);
     take_requests(&world);
     pass(2 * HISTORY.as_secs()).await;
-    assert_eq!((take_requests(&world), node.uploader.lag_s()), (0, 0));
+    let identity_checks = 2 * HISTORY.as_secs() / IDENTITY_INTERVAL.as_secs() + 1;
+    assert!(take_requests(&world) as u64 <= identity_checks);
+    assert_eq!(node.uploader.lag_s(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn emptied_store_gets_idle_states_again() {
+    for is_recreated in [false, true] {
+        let (world, _node, state) = uploaded(3).await;
+        pass(100).await;
+        world.bucket.memory.objects.locked().clear();
+        let _other = is_recreated.then(|| world.start_node(0));
+        pass(IDENTITY_INTERVAL.as_secs() + 4).await;
+        assert_eq!(restorable_root(&world).await, state.head.root);
+    }
 }
 
 #[tokio::test(start_paused = true)]

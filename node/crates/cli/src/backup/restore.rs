@@ -9,6 +9,7 @@ use crate::moment::Moment;
 use crate::query::print_json;
 use crate::runtime::CliError;
 use crate::sessions::format_size;
+use crate::state::history::print_undo;
 use crate::table::print_line;
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -48,7 +49,7 @@ pub(super) struct RestoreArgs {
 #[derive(Deserialize, Serialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 enum Outcome {
-    Restored { bytes: u64, time_s: u64 },
+    Restored { bytes: u64, time_s: u64, kept_ms: Option<u64> },
     Present,
     NoSnapshot,
     Failed { error: String },
@@ -105,6 +106,9 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
         print_json(&json!({ "states": states, "problems": problems }))?;
     } else {
         print_summary(outcomes.iter().map(|(_, outcome)| outcome));
+        if let [(row, Outcome::Restored { kept_ms, .. })] = &outcomes[..] {
+            print_undo(&json!({ "id": row.id, "kept_ms": kept_ms }));
+        }
     }
     report_problems(&problems)
 }
@@ -139,7 +143,7 @@ fn print_summary<'a>(outcomes: impl Iterator<Item = &'a Outcome>) {
     let mut others = BTreeMap::<_, usize>::new();
     for outcome in outcomes {
         let text = match outcome {
-            Outcome::Restored { bytes, time_s } => {
+            Outcome::Restored { bytes, time_s, .. } => {
                 restored += 1;
                 total_len += bytes;
                 latest_s = latest_s.max(Some(time_s));

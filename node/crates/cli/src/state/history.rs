@@ -100,7 +100,7 @@ pub(super) fn restore(target: &Target, at: Moment, yes: bool) -> Result<(), CliE
 }
 
 /// Prints the command that brings back the version that an operation has replaced.
-pub(super) fn print_undo(response: &Value) {
+pub(crate) fn print_undo(response: &Value) {
     if let Some(kept) = response["kept_ms"].as_u64().map(Moment) {
         table::print_line(&format!(
             "to undo: ringway state restore {} --at {kept}",

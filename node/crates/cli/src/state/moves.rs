@@ -54,7 +54,7 @@ pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
     if count > 0 && !args.yes {
         let noun = if count == 1 { "state" } else { "states" };
         let question = format!(
-            "This moves {count} {noun} from {} to {}, and stops the servers of both. Continue?",
+            "This moves {count} {noun} from {} to {}, and stops the servers of both.\nThe history moves too, but a [backup] loses the earlier snapshots. Continue?",
             args.from, args.to
         );
         confirm("state move", &question)?;
