@@ -88,10 +88,11 @@ struct WorkFields {
     task: Option<Box<Object<WorkFields>>>,
     task_id: Option<String>,
     status: Option<String>,
-    #[serde(alias = "ttl")]
     ttl_ms: Option<f64>,
-    #[serde(alias = "pollInterval")]
     poll_interval_ms: Option<f64>,
+    // The names of 2025-11-25. Aliases would reject a task that has both names.
+    ttl: Option<f64>,
+    poll_interval: Option<f64>,
 }
 
 impl WorkReport {
@@ -122,7 +123,8 @@ impl WorkReport {
 impl WorkFields {
     fn new_task(self) -> Option<WorkReport> {
         let duration = |ms: Option<f64>| Duration::try_from_secs_f64(ms? / 1_000.0).ok();
-        let (ttl, poll_interval) = (duration(self.ttl_ms), duration(self.poll_interval_ms));
+        let ttl = duration(self.ttl_ms.or(self.ttl));
+        let poll_interval = duration(self.poll_interval_ms.or(self.poll_interval));
         Some(WorkReport::Task { id: self.task_id?, ttl, poll_interval })
     }
 
