@@ -157,7 +157,7 @@ impl Hub {
                     permit.send(self.outbox.pop_front().unwrap_or_default().into());
                 }
                 message = from.recv() => {
-                    let Some(message) = message else { return };
+                    let Some(message) = message else { return self.release_waiting_sessions() };
                     may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
                     self.handle_server_message(&message).await;
                 }
@@ -168,6 +168,9 @@ impl Hub {
             }
         }
 
+        if self.is_shared {
+            self.announce_list_changes().await;
+        }
         for message in self.outbox {
             let _ = to.try_send(message.into());
         }
@@ -176,7 +179,7 @@ impl Hub {
         joins.close();
         let late = std::iter::from_fn(|| joins.try_recv().ok()).map(|session| session.link);
         for link in self.sessions.into_values().map(|session| session.link).chain(late) {
-            ringway_runtime::spawn(async move { link.send(Bytes::new()).await });
+            release(link);
         }
     }
 
@@ -432,6 +435,11 @@ impl Hub {
             self.work.on_last_call_cancelled();
         }
     }
+}
+
+/// Tells a session that its pending requests have not run, and can be sent to the next server.
+fn release(link: FrameLink) {
+    ringway_runtime::spawn(async move { link.send(Bytes::new()).await });
 }
 
 /// Waits for a message from any session. `None` means that the session has left.

@@ -75,6 +75,8 @@ impl Hub {
             let is_declared =
                 |name: &&str| mcp::value_at(&message, &["params", "capabilities", name]).is_some();
             settings.capabilities = Some(CLIENT_CAPABILITIES.into_iter().filter(is_declared).collect());
+            settings.supports_url_elicitation =
+                mcp::value_at(&message, &["params", "capabilities", "elicitation", "url"]).is_some();
         } else if method == "logging/setLevel"
             && let Some(level) = log_level_at(&message, &["params", "level"])
         {

@@ -261,6 +261,13 @@ impl Hub {
         {
             return self.reject(request, METHOD_NOT_FOUND, &format!("The client does not support {method}"));
         }
+        let mode: Option<String> = parse_at(&message, &["params", "mode"]);
+        if method == "elicitation/create"
+            && mode.as_deref() == Some("url")
+            && !settings.supports_url_elicitation
+        {
+            return self.reject(request, mcp::INVALID_PARAMS, "The client does not support URL elicitation");
+        }
 
         if let Some(id) = parse_at::<String>(&message, &["params", "elicitationId"]) {
             self.isolation.owners.insert(IdKind::Elicitation, &id, Owner { caller: *caller, session }, None);

@@ -13,12 +13,13 @@ mod owners;
 #[cfg(test)]
 mod tests;
 
-use super::{HandshakeState, Hub, HubCall, SessionNumber};
+use super::{HandshakeState, Hub, HubCall, SessionNumber, release};
 use bytes::Bytes;
 use from_server::DeferredRequest;
 use owners::{Owner, Owners};
 use ringway_mcp::{self as mcp, Id};
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -42,6 +43,7 @@ const RELATED_TASK: [&str; 4] = ["params", "_meta", "io.modelcontextprotocol/rel
 pub(super) struct ClientSettings {
     /// The kinds of server request that the client supports. `None` if the client has not sent `initialize`.
     capabilities: Option<Vec<&'static str>>,
+    supports_url_elicitation: bool,
     /// An index into [`LOG_LEVELS`].
     log_level: usize,
 }
@@ -149,13 +151,43 @@ impl Hub {
     fn take_startable_request(&mut self) -> Option<QueuedRequest> {
         let Isolation { queue, calls, .. } = &mut self.isolation;
         queue.retain(|request| self.sessions.contains_key(&request.session));
-        if self.is_closing || matches!(self.handshake, HandshakeState::Sent(..)) {
+        // A closing hub serves lookups only while it waits for a call anyway, so that they can't keep it open.
+        let has_call = calls.values().any(TrackedCall::has_turn);
+        if (self.is_closing && !has_call) || matches!(self.handshake, HandshakeState::Sent(..)) {
             return None;
         }
 
-        let is_turn_taken = self.is_serial && calls.values().any(TrackedCall::has_turn);
-        let position = queue.iter().position(|request| !is_turn_taken || !needs_turn(&request.method))?;
+        let must_calls_wait = self.is_closing || (self.is_serial && has_call);
+        let position = queue.iter().position(|request| !must_calls_wait || !needs_turn(&request.method))?;
         queue.remove(position)
+    }
+
+    /// After the server has died, releases the sessions whose calls were all still queued.
+    pub(super) fn release_waiting_sessions(mut self) {
+        // Sessions would retry forever at a server that can't start.
+        if matches!(self.handshake, HandshakeState::Sent(..)) {
+            return;
+        }
+        for (number, session) in std::mem::take(&mut self.sessions) {
+            let is_waiting = self.isolation.queue.iter().any(|request| request.session == number);
+            if is_waiting && !self.running_calls().any(|call| call.session == number && !call.is_streaming) {
+                release(session.link);
+            }
+        }
+    }
+
+    /// Tells the sessions of a closing hub to list again, since the next process may run another command.
+    pub(super) async fn announce_list_changes(&mut self) {
+        let HandshakeState::Done(handshake) = &self.handshake else { return };
+        let is_offered = |kind: &&str| mcp::value_at(handshake, &["result", "capabilities", kind]).is_some();
+        let kinds: Vec<_> = ["tools", "prompts", "resources"].into_iter().filter(is_offered).collect();
+        for session in Vec::from_iter(self.sessions.keys().copied()) {
+            for kind in &kinds {
+                let message =
+                    json!({ "jsonrpc": "2.0", "method": format!("notifications/{kind}/list_changed") });
+                self.send_to_session(session, message.to_string().into()).await;
+            }
+        }
     }
 
     pub(super) fn track_call(&mut self, number: u64, session: SessionNumber, method: &str, request: &[u8]) {

@@ -1,4 +1,5 @@
 mod checker;
+mod restarts;
 mod world;
 
 use super::*;
@@ -73,6 +74,37 @@ async fn cancelled_call_keeps_its_turn_and_then_causes_doubt() {
     sleep(CANCELLED_LINGER).await;
     send(&server, question(8)).await;
     assert_eq!(next(&mut bob).await["id"], 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn url_elicitation_needs_its_own_capability() {
+    let ([mut server, ann, _bob], joins) = start(true).await;
+    let mut browser = join(&joins, 3);
+    let mut handshake = initialize();
+    handshake["params"]["capabilities"]["elicitation"]["url"] = json!({});
+    send(&browser, handshake).await;
+    next(&mut browser).await;
+    let mut question = question(7);
+    question["params"]["mode"] = json!("url");
+
+    let id = call(&ann, &mut server).await;
+    send(&server, question.clone()).await;
+    assert_eq!(next(&mut server).await["error"]["code"], mcp::INVALID_PARAMS);
+    send(&server, json!({ "id": id, "result": {} })).await;
+
+    call(&browser, &mut server).await;
+    send(&server, question).await;
+    assert_eq!(next(&mut browser).await["id"], 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_with_the_field_names_of_both_revisions_belongs_to_its_caller() {
+    let ([mut server, mut ann, _bob], _joins) = start(true).await;
+    let id = call(&ann, &mut server).await;
+    let task = json!({ "taskId": "a", "ttl": 9_000, "ttlMs": 9_000, "pollInterval": 5, "pollIntervalMs": 5 });
+    send(&server, json!({ "id": id, "result": { "task": task } })).await;
+    next(&mut ann).await;
+    assert!(request(&ann, &mut server, "tasks/get", json!({ "taskId": "a" })).await.is_number());
 }
 
 #[tokio::test(start_paused = true)]
