@@ -20,10 +20,12 @@ mod known_lists;
 mod lifecycle;
 mod membership;
 mod newer_version;
+mod offsite;
 mod peer_requests;
 mod routed_request;
 mod router;
 mod sessions;
+mod state_names;
 mod state_network;
 
 #[cfg(feature = "test-util")]

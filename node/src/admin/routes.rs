@@ -21,6 +21,9 @@ pub(super) enum Resource {
     Drain,
     /// Declares a node permanently gone.
     Forget,
+    Backups,
+    /// The backup of one state; its name follows the path.
+    Backup,
     Routes,
     Stderr,
     Upstreams,
@@ -29,11 +32,14 @@ pub(super) enum Resource {
     States,
     /// One saved state; its name follows the path.
     State,
+    /// The earlier versions of a state; its name follows the path.
+    StateHistory,
+    StateMove,
     Metrics,
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -45,12 +51,16 @@ impl Resource {
         Self::Events,
         Self::Drain,
         Self::Forget,
+        Self::Backups,
+        Self::Backup,
         Self::Routes,
         Self::Stderr,
         Self::Upstreams,
         Self::Retired,
         Self::States,
         Self::State,
+        Self::StateHistory,
+        Self::StateMove,
         Self::Metrics,
     ];
 
@@ -68,12 +78,16 @@ impl Resource {
             Self::Events => "/v1/events",
             Self::Drain => "/v1/drain",
             Self::Forget => "/v1/forget",
+            Self::Backups => "/v1/backup",
+            Self::Backup => "/v1/backup/",
             Self::Routes => "/v1/routes",
             Self::Stderr => "/v1/stderr",
             Self::Upstreams => "/v1/upstreams",
             Self::Retired => "/v1/retired",
             Self::States => "/v1/state",
             Self::State => "/v1/state/",
+            Self::StateHistory => "/v1/state-history/",
+            Self::StateMove => "/v1/state-move",
             Self::Metrics => "/metrics",
         }
     }
@@ -88,6 +102,7 @@ impl Resource {
             | Self::Sessions
             | Self::Traffic
             | Self::Events
+            | Self::Backups
             | Self::Routes
             | Self::Stderr
             | Self::Upstreams
@@ -95,8 +110,9 @@ impl Resource {
             | Self::Metrics => &[Method::GET],
             Self::Session => &[Method::GET, Method::DELETE],
             Self::State => &[Method::GET, Method::PUT, Method::DELETE],
-            Self::Drain => &[Method::GET, Method::POST],
+            Self::Drain | Self::StateHistory | Self::StateMove => &[Method::GET, Method::POST],
             Self::Forget => &[Method::POST],
+            Self::Backup => &[Method::GET, Method::POST, Method::DELETE],
             Self::Retired => &[Method::POST, Method::DELETE],
         }
     }

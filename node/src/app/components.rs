@@ -8,8 +8,10 @@ use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::drain_signal::DrainSignal;
 use crate::events::{Events, OutgoingEvent, upstream_watch};
+use crate::offsite::Offsite;
 use crate::router::Router;
 use crate::sessions::Sessions;
+use crate::state_names::{ClusterNames, warn_of_orphans};
 use crate::state_network::StateNetwork;
 use anyhow::Context;
 use proto::id::SealKeys;
@@ -50,6 +52,9 @@ impl Telemetry {
             sockets.endpoint.relayed_peers(),
             ringway_log::dropped_lines(),
         );
+        if config.backup.as_ref().is_some_and(|backup| !backup.is_read_only) {
+            metrics.add_backup_metrics();
+        }
 
         let traces = match queue {
             Some(queue) => {
@@ -84,6 +89,7 @@ pub(super) struct Components {
     pub(super) router: Arc<Router>,
     pub(super) queries: Arc<ClusterQueries>,
     pub(super) catalog: Arc<Catalog>,
+    pub(super) offsite: Offsite,
     pub(super) drain_signal: Arc<DrainSignal>,
 }
 
@@ -108,6 +114,7 @@ impl Components {
         let states = States::new(store, limits, Arc::new(network), metrics).context("state_dir")?;
         let backends = Backends::new(metrics, traces.clone(), states);
         backends.configure(&routes);
+        let offsite = Offsite::start(config.backup.as_ref(), backends.states(), metrics)?;
 
         let sessions =
             Arc::new(Sessions::new(&cluster, &peers, metrics, backends.clone(), &config.new_sessions));
@@ -130,6 +137,9 @@ impl Components {
             auth.names.clone(),
         );
 
+        let queries = Arc::new(queries);
+        backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
+
         let drain_signal = Arc::new(DrainSignal::default());
         drain_signal.set_timeout(config.drain_timeout);
         Ok(Self {
@@ -144,8 +154,9 @@ impl Components {
             backends,
             sessions,
             router: Arc::new(router),
-            queries: Arc::new(queries),
+            queries,
             catalog: Arc::default(),
+            offsite,
             drain_signal,
         })
     }
@@ -160,6 +171,7 @@ impl Components {
             "the state maintenance task stopped",
             Maintenance::run(backends.states().clone()),
         );
+        tasks.spawn(warn_of_orphans(backends.clone()));
         tasks.spawn(sweep_sessions(sessions.clone()));
         tasks.spawn(upstream_watch::watch(backends.clone(), events.clone(), metrics.clone()));
     }

@@ -3,8 +3,11 @@
 use super::runtime::CliError;
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
+use ringway_auth::named::is_principal_of;
 use ringway_config::{self as config, Auth, Flags, Route, Variables};
 use ringway_state::Store;
+use ringway_state::names::stored_labels;
+use ringway_state::orphans::OrphanCheck;
 use ringway_text::{escape_unprintable, join_list};
 use std::path::Path;
 use std::sync::Arc;
@@ -28,6 +31,9 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
                 Store::check(state_dir)
                     .map_err(|error| CliError::Usage(format!("{shown}: state_dir: {error}")))?;
             }
+            if let Some(Err(error)) = config.backup.as_ref().map(ringway_backup::Repository::new) {
+                return Err(CliError::Usage(format!("{shown}: {error}")));
+            }
             let noun = if config.routes.len() == 1 { "route" } else { "routes" };
             println!("{shown}: valid, {} {noun}", config.routes.len());
             // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
@@ -40,6 +46,10 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             for exposure in secret.iter().chain(&config.permission_warnings()) {
                 print_line(exposure);
             }
+            if let Some(backup) = &config.backup {
+                let verb = if backup.is_read_only { "only reads the backup in" } else { "backs up to" };
+                print_line(&format!("{verb} {} with key {}", backup.target, backup.key.fingerprint()));
+            }
             if let Some(dns) = &config.dns {
                 print_line(&format!("answers DNS for {dns}"));
             }
@@ -49,8 +59,15 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             if !config.file_has_settings {
                 print_line("warning: the file is empty; a running node does not apply such a file");
             }
-            for warning in
-                config.warnings.iter().cloned().chain(config.member_warnings()).chain(state_warning)
+            let orphans = OrphanCheck { routes: &config.routes, is_principal_of }
+                .warnings(&stored_labels(state_dir, config.cluster.as_str()));
+            for warning in config
+                .warnings
+                .iter()
+                .cloned()
+                .chain(config.member_warnings())
+                .chain(state_warning)
+                .chain(orphans)
             {
                 print_line(&format!("warning: {warning}"));
             }

@@ -5,6 +5,7 @@
 
 mod admin;
 mod args;
+mod backup;
 mod chaos;
 mod check;
 mod client_settings;
@@ -18,6 +19,7 @@ mod generate;
 mod import;
 mod inspect;
 mod local;
+mod moment;
 mod process;
 mod query;
 mod retire;
@@ -162,8 +164,10 @@ enum Command {
     Upstreams(UpstreamsArgs),
     /// Take a server out of service on all nodes: it gets no new sessions, and its existing ones move to other servers
     Retire(RetireArgs),
-    /// List, export, import or delete the saved state of stdio servers
+    /// List, export, import, restore, move or delete the saved state of stdio servers
     State(state::StateArgs),
+    /// List, verify or restore the backup of saved states in object storage
+    Backup(backup::BackupArgs),
     /// Supervise the child processes of the parent node, and stop them when it exits
     #[command(hide = true)]
     Guardian,
@@ -241,6 +245,7 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Upstreams(args) => upstreams::run(&args),
         Command::Retire(args) => retire::run(&args),
         Command::State(args) => state::run(args),
+        Command::Backup(args) => backup::run(args),
         Command::Guardian => (servers.guardian)().map_err(|error| CliError::Running(error.into())),
         Command::Drain { deadline, admin } => drain::run(&admin, deadline),
         Command::Completions { shell } => generate::completions(Cli::command(), shell),

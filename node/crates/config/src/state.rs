@@ -15,14 +15,15 @@ const RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// session.
 pub const EVICTABLE_AFTER: Duration = Duration::from_secs(10);
 
-pub(super) const KEYS: [&str; 5] =
-    ["state", "max_state_bytes", "max_state_lag", "state_retention", "serial_calls"];
+pub(super) const KEYS: [&str; 6] =
+    ["state", "max_state_bytes", "max_state_lag", "state_retention", "state_history", "serial_calls"];
 
-/// Whether each session or each caller has a state folder.
+/// Whether each session, each caller or the whole route has a state folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateScope {
     Session,
     Caller,
+    Shared,
 }
 
 /// A route's state settings. They also apply to state that a server exports by tools or by the capability.
@@ -35,6 +36,8 @@ pub struct StatePolicy {
     pub lag: Duration,
     /// How long unused state is retained; `None` means forever.
     pub retention: Option<Duration>,
+    /// How long earlier versions are kept.
+    pub history: Option<Duration>,
     /// Whether the server gets one tool call at a time.
     pub is_serial: bool,
 }
@@ -46,6 +49,7 @@ impl Default for StatePolicy {
             len_max: LEN_MAX_DEFAULT,
             lag: Duration::ZERO,
             retention: Some(RETENTION_DEFAULT),
+            history: None,
             is_serial: false,
         }
     }
@@ -56,28 +60,40 @@ impl StatePolicy {
         self.scope == Some(StateScope::Caller)
     }
 
+    pub fn is_shared(self) -> bool {
+        self.scope == Some(StateScope::Shared)
+    }
+
+    /// Returns whether a state and its server belong to a caller or to the route, instead of to one session.
+    pub fn outlives_sessions(self) -> bool {
+        self.is_per_caller() || self.is_shared()
+    }
+
     /// Reads the state settings, with the location of the first one present.
     pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Located<Self> {
         let state = table.take_bool_or_string("state", errors);
         let len_max = table.take_integer("max_state_bytes", errors);
         let lag = read_duration("max_state_lag", table.take_string("max_state_lag", errors), errors);
         let retention = table.take_string("state_retention", errors);
+        let history = read_duration("state_history", table.take_string("state_history", errors), errors);
         let is_serial = table.take_boolean("serial_calls", errors);
         let locations = [
             state.as_ref().map(|setting| setting.location),
             len_max.as_ref().map(|setting| setting.location),
             lag.as_ref().map(|setting| setting.location),
             retention.as_ref().map(|setting| setting.location),
+            history.as_ref().map(|setting| setting.location),
             is_serial.as_ref().map(|setting| setting.location),
         ];
         let scope = state.and_then(|setting| match setting.value.as_str() {
             "false" => None,
             "true" | "session" => Some(StateScope::Session),
             "caller" => Some(StateScope::Caller),
+            "shared" => Some(StateScope::Shared),
             other => {
                 errors.add(
                     setting.location,
-                    format!("state {other:?} is not true, false, \"session\" or \"caller\""),
+                    format!("state {other:?} is not true, false, \"session\", \"caller\" or \"shared\""),
                 );
                 None
             }
@@ -90,16 +106,18 @@ impl StatePolicy {
         }
 
         let retention = match retention {
-            None => Some(RETENTION_DEFAULT).filter(|_| scope != Some(StateScope::Caller)),
+            None if matches!(scope, Some(StateScope::Caller | StateScope::Shared)) => None,
+            None => Some(RETENTION_DEFAULT),
             Some(setting) if setting.value == "forever" => None,
             written => read_duration("state_retention", written, errors).map(|setting| setting.value),
         };
         let value = Self {
             scope,
             len_max: len_max.map_or(LEN_MAX_DEFAULT, |setting| setting.value as u64),
+            history: history.map(|setting| setting.value),
             lag: lag.map(|setting| setting.value).unwrap_or_default(),
             retention,
-            is_serial: is_serial.is_some_and(|setting| setting.value),
+            is_serial: is_serial.map_or(scope == Some(StateScope::Shared), |setting| setting.value),
         };
         Located { value, location: locations.into_iter().flatten().next().flatten() }
     }

@@ -1,8 +1,10 @@
 //! Errors from opening or saving a state. Operators and models see their messages.
 
 use proto::id::NodeName;
-use proto::wire::StateFailure;
+use proto::wire::{GoneReason, Reason, Refusal, StateFailure};
 use std::{fmt, io};
+
+const AWAITING_NODES: &str = "absent nodes may have a newer copy";
 
 #[derive(Debug)]
 pub enum StateError {
@@ -11,10 +13,14 @@ pub enum StateError {
     AwaitingNodes(Vec<NodeName>),
     /// The live nodes have no saved state, and have not reached all their seeds.
     MissingSeeds,
+    /// These holders have not heard of this node's incarnation.
+    UnknownTo(Vec<NodeName>),
     NoLease,
     /// Another node has claimed the state.
     Fenced,
     NotFound,
+    /// The state's session was deleted by its client.
+    SessionDeleted,
     Damaged,
     /// The working folder was removed or replaced.
     FolderGone,
@@ -28,6 +34,12 @@ pub enum StateError {
     DiskDown,
     /// An export may lack acknowledged changes, for this reason.
     MayBeOld(String),
+    /// No version of the requested time or earlier is kept.
+    NoVersion,
+    /// The target of a move has data of its own.
+    TargetHasData,
+    /// A version does not fit in the history's share of the disk.
+    NoRoomForHistory,
     Io(io::Error),
 }
 
@@ -38,8 +50,31 @@ impl StateError {
     pub fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::OwnedBy(_) | Self::AwaitingNodes(_) | Self::MissingSeeds | Self::NoLease | Self::Fenced
+            Self::OwnedBy(_)
+                | Self::AwaitingNodes(_)
+                | Self::MissingSeeds
+                | Self::UnknownTo(_)
+                | Self::NoLease
+                | Self::Fenced
         )
+    }
+
+    /// Returns the refusal of a request that has not run because of this error.
+    pub fn to_refusal(&self) -> Refusal {
+        if matches!(self, Self::SessionDeleted) {
+            return Refusal::Gone(GoneReason::Deleted);
+        }
+        Refusal::not_run(Reason::StateUnavailable(self.to_failure()))
+    }
+
+    /// Returns the cause of the error that `message` quotes. The owner of a caller's state reports errors only as text.
+    pub fn failure_quoted_in(message: &str) -> StateFailure {
+        if message.contains(AWAITING_NODES) {
+            return StateFailure::AbsentNodes;
+        }
+        let mut errors = [Self::MissingSeeds, Self::Damaged, Self::DiskDown].into_iter();
+        let quoted = errors.find(|error| message.contains(&error.to_string()));
+        quoted.map_or(StateFailure::Other, |error| error.to_failure())
     }
 
     /// Returns the cause that is reported to a session's client.
@@ -53,11 +88,16 @@ impl StateError {
             Self::OwnedBy(_)
             | Self::NoLease
             | Self::Fenced
+            | Self::UnknownTo(_)
             | Self::NotFound
+            | Self::SessionDeleted
             | Self::FolderGone
             | Self::TooLarge(_)
             | Self::NodeFull
             | Self::MayBeOld(_)
+            | Self::NoVersion
+            | Self::TargetHasData
+            | Self::NoRoomForHistory
             | Self::Io(_) => StateFailure::Other,
         }
     }
@@ -74,10 +114,12 @@ impl fmt::Display for StateError {
             Self::OwnedBy(node) => write!(f, "node {node} is using the state"),
             Self::AwaitingNodes(nodes) => write!(
                 f,
-                "absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good",
+                "{AWAITING_NODES}: {}; start them, or run `ringway forget NAME` if they are gone for good",
                 nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
             ),
             Self::MissingSeeds => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"),
+            Self::UnknownTo(nodes) => write!(f, "holders have not heard of this node yet: {}", ringway_text::join_list(nodes)),
+            Self::SessionDeleted => f.write_str("its client has deleted the session"),
             Self::NoLease => f.write_str("this node is stopping, or is cut off from the others"),
             Self::Fenced => f.write_str("another node has taken the state over"),
             Self::NotFound => f.write_str("there is no such state"),
@@ -88,6 +130,9 @@ impl fmt::Display for StateError {
             Self::Unconfirmed(reason) => write!(f, "no second node has stored it ({reason})"),
             Self::DiskDown => f.write_str("this node's disk hangs or fails"),
             Self::MayBeOld(reason) => write!(f, "the reachable copy may be old ({reason}); --force exports it anyway"),
+            Self::NoVersion => f.write_str("no version of that time is kept; see `ringway state history`, and the route's state_history"),
+            Self::TargetHasData => f.write_str("the target has data of its own; --replace overwrites it, and keeps it in the history"),
+            Self::NoRoomForHistory => f.write_str("this node's state_dir has no room for the state's history"),
             Self::Io(error) => error.fmt(f),
         }
     }

@@ -5,6 +5,7 @@
 
 use super::copy::{Confirmation, LocalCopy};
 use super::error::{Result, StateError};
+use super::history;
 use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
 use super::relocation::{BATCH_LEN, Relocation};
@@ -36,6 +37,7 @@ pub async fn finish(states: &States) {
     let began = Instant::now();
     while !states.holder().ownerships().is_empty()
         || (has_heir(states) && unconfirmed_copies(states).next().is_some())
+        || !history::sharing::is_handed_over(states.holder())
     {
         sleep((began.elapsed() / 10).clamp(POLL_INTERVAL / 2, RETRY_DELAY)).await;
     }
@@ -162,7 +164,7 @@ async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -
 
     let transfer = repair::maintain_copy(&states, copy.clone(), Duration::ZERO).await;
     // While a state waits for absent nodes, no copy can become current.
-    let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_)));
+    let is_waiting = matches!(transfer, Err(StateError::AwaitingNodes(_) | StateError::UnknownTo(_)));
     confirm(&states, &copy, remaining_nodes(&states), |report| is_waiting || report.is_current).await;
     transfer
 }

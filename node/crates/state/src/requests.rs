@@ -6,12 +6,13 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::FrameLink;
 use super::transfer::{self, Reply, StoreRequest};
-use super::{batch, comparison};
+use super::{batch, comparison, history};
 use proto::id::NodeRef;
 use proto::wire::{StateContent, StateHead, StateId};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long the response to an announcement waits for the disk.
@@ -81,9 +82,17 @@ impl Holder {
                 // If this fails, maintenance tries again. A restart begins a new tenure, which learns the head again.
                 let _ = tokio::time::timeout(POINTER_WAIT, copy.run(LocalCopy::store_pointer)).await;
             }
+            StoreRequest::History { id, timeline, request } => {
+                boxed(history::sharing::serve(self, link, id, timeline, request)).await?
+            }
             StoreRequest::Lost(id) => self.record_loss(id),
             StoreRequest::HandedOver(node) => self.standing().record_handover(node),
             StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),
+            StoreRequest::Refresh(id) => {
+                if let Some(ownership) = self.ownership(id) {
+                    ownership.needs_refresh.store(true, Relaxed);
+                }
+            }
             StoreRequest::Evict(id) => {
                 if let Some(ownership) = self.ownership(id) {
                     ownership.evictions.send_replace(());

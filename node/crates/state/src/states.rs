@@ -4,7 +4,9 @@ use super::client::HolderClient;
 use super::disk::store::Store;
 use super::error::{Result, StateError};
 use super::holder::{Holder, Ownership};
+use super::names::NameSource;
 use super::network::{Network, Seeds};
+use super::offsite::UploadedDeletions;
 use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
@@ -18,7 +20,7 @@ use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +28,9 @@ use tokio_util::sync::CancellationToken;
 /// Timeout for opening a state: above the 5 s that a former owner's server has to exit, below the 10 s that a request
 /// waits.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Stands for all callers in the id and the label of a route's shared state. No identity hashes to this value.
+pub const SHARED_CALLER: Principal = Principal([0xff; 16]);
 
 /// Derives the id of a caller's state, independently of secrets and membership.
 pub fn caller_state_id(route: &str, caller: Principal) -> StateId {
@@ -35,6 +40,15 @@ pub fn caller_state_id(route: &str, caller: Principal) -> StateId {
 
 pub fn random_state_id() -> StateId {
     StateId(random().expect("the system's random source works after start-up"))
+}
+
+/// Numbers a history whose creator could not check that the state is new, such as the only seed after the loss of its disk.
+/// The number is below any term, and falls with time, so that an existing state wins when its holders return.
+///
+/// Other histories must rise with time, or else an earlier creation that was never acknowledged would win.
+fn unverified_history(term: u64) -> u64 {
+    const YEAR_2001_MS: u64 = 1_000_000_000_000;
+    YEAR_2001_MS.saturating_sub(term / 10).max(1)
 }
 
 /// What the caller knows about a state that it opens.
@@ -64,19 +78,25 @@ pub(super) struct Reservation {
 pub struct StateLimits {
     /// Limit on the total size of all working folders.
     pub len_max: u64,
+    /// Limit on the total size of all earlier versions, besides their share of the disk.
+    pub history_len_max: u64,
     /// Whether a change is acknowledged with one copy after all other nodes have died.
     pub allows_one_copy: bool,
 }
 
 impl From<&StateFolders> for StateLimits {
     fn from(config: &StateFolders) -> Self {
-        Self { len_max: config.len_max, allows_one_copy: config.copies_min == 1 }
+        Self {
+            len_max: config.len_max,
+            history_len_max: config.len_max,
+            allows_one_copy: config.copies_min == 1,
+        }
     }
 }
 
 impl Default for StateLimits {
     fn default() -> Self {
-        Self { len_max: u64::MAX, allows_one_copy: false }
+        Self { len_max: u64::MAX, history_len_max: u64::MAX, allows_one_copy: false }
     }
 }
 
@@ -89,6 +109,8 @@ pub struct States {
     pub(super) stopping: CancellationToken,
     /// The number of folders with unsaved changes that a drain left on disk.
     pub(super) kept_folders: AtomicUsize,
+    pub(super) uploaded_deletions: UploadedDeletions,
+    pub(super) names: OnceLock<Box<dyn NameSource>>,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, VolumeSlot>>,
 }
@@ -100,12 +122,15 @@ impl States {
         network: Arc<dyn Network>,
         metrics: &Arc<Metrics>,
     ) -> io::Result<Arc<Self>> {
+        store.histories.set_len_max(if store.is_volatile { 0 } else { limits.history_len_max });
         let holder = Arc::new(Holder::load(store, limits.allows_one_copy, network, metrics)?);
         Ok(Arc::new(Self {
             client: HolderClient { holder },
             len_max: limits.len_max,
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
+            uploaded_deletions: UploadedDeletions::default(),
+            names: OnceLock::new(),
             policies: Mutex::default(),
             slots: Mutex::default(),
         }))
@@ -123,8 +148,13 @@ impl States {
         self.client.network()
     }
 
+    pub fn set_name_source(&self, source: Box<dyn NameSource>) {
+        self.names.get_or_init(|| source);
+    }
+
     pub fn set_policy(&self, route: &str, policy: StatePolicy) {
         self.policies.locked().insert(route.to_owned(), policy);
+        self.store().histories.configure(route, policy.history, self.largest_route_limit());
     }
 
     pub(super) fn policy(&self, route: &str) -> Option<StatePolicy> {
@@ -322,7 +352,7 @@ impl States {
         match survey.owner() {
             Some(owner) => Err(StateError::OwnedBy(owner.node.clone())),
             None if survey.is_existence_unknown() => Err(StateError::MissingSeeds),
-            None if !unaware.is_empty() => Err(StateError::AwaitingNodes(unaware)),
+            None if !unaware.is_empty() => Err(StateError::UnknownTo(unaware)),
             None => Ok(survey),
         }
     }
@@ -342,6 +372,14 @@ impl States {
             OpenMode::Existing => (None, None),
         };
 
+        // A node that missed the DELETE still has the session's record.
+        let resumes_session = matches!(mode, OpenMode::StoredAt(..) | OpenMode::OrCreate(_));
+        if resumes_session
+            && survey.newest().is_some_and(|head| head.is_session_deleted && head.root.is_none())
+        {
+            return Err(StateError::SessionDeleted);
+        }
+
         let (found, may_have_lost) = match self.decide(survey, holder) {
             StartingPoint::From { head, may_have_lost } => (head, may_have_lost),
             StartingPoint::Damaged if matches!(mode, OpenMode::Overwrite(_)) => (survey.newest(), true),
@@ -355,11 +393,24 @@ impl States {
         };
         if may_have_lost || found.is_none() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
+            head.lineage = found.or(deletion).map(StateHead::continued_lineage).unwrap_or_default();
+            head.is_replaced |= deletion.is_some_and(|deletion| deletion.is_replaced);
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;
         }
+        let is_first_use =
+            matches!(mode, OpenMode::OrCreate(_)) && survey.newest().is_none() && !may_have_lost;
+        if is_first_use && head.label.session.is_none() && self.knows_no_other_node() {
+            head.version.history = unverified_history(term);
+        }
         head.is_incomplete |= may_have_lost;
         Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, ..head })
+    }
+
+    fn knows_no_other_node(&self) -> bool {
+        self.network().seeds() == Seeds::None
+            && self.network().others().is_empty()
+            && self.holder().standing().expected_nodes().is_empty()
     }
 
     fn empty_head(&self, label: &StateLabel) -> StateHead {

@@ -30,11 +30,14 @@ pub struct NetworkState {
     pub(crate) slow: String,
     /// Nodes that were reborn and consider all others dead.
     pub(crate) thawed: String,
+    /// Nodes whose lease has lapsed once.
+    pub(crate) lapsed: String,
     pub(crate) draining: String,
     /// Draining nodes that the others still consider active.
     pub(crate) unannounced: String,
     pub(crate) forgotten: String,
     pub(crate) misses_seeds: bool,
+    pub(crate) has_no_seeds: bool,
     /// The settings of the nodes that start next.
     pub(crate) limits: crate::StateLimits,
     /// The zone of the nodes that start next.
@@ -84,7 +87,7 @@ impl Network for FakeNetwork {
     }
 
     fn lease_lapses(&self) -> u64 {
-        0
+        self.state.locked().lapsed.contains(self.me.name.as_str()).into()
     }
 
     fn takeover_time_max(&self) -> Duration {
@@ -96,6 +99,9 @@ impl Network for FakeNetwork {
     }
 
     fn seeds(&self) -> crate::Seeds {
+        if self.state.locked().has_no_seeds {
+            return crate::Seeds::None;
+        }
         if self.state.locked().misses_seeds { crate::Seeds::Missing } else { crate::Seeds::Reached }
     }
 

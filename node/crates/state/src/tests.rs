@@ -1,4 +1,5 @@
 mod archives;
+mod returns;
 mod rollouts;
 
 use super::maintenance::Maintenance;

@@ -7,6 +7,7 @@ use super::decide::rules::Rule;
 use super::disk::chunks::{self, CompleteVersion};
 use super::disk::presence;
 use super::error::{Result, StateError};
+use super::history::recorder::Recorder;
 use super::holder::Ownership;
 use super::replication::{Replication, VersionContent};
 use super::transfer::{self, StoreRequest};
@@ -90,6 +91,7 @@ pub struct Draft {
     pub(super) client: HolderClient,
     pub(super) copy: Arc<LocalCopy>,
     replication: Replication,
+    pub(super) recorder: Recorder,
     /// The content of `head`, once it is loaded.
     content: Option<Arc<CompleteVersion>>,
     /// `head` as of the last save.
@@ -103,7 +105,15 @@ impl Draft {
         head: StateHead,
         replication: Replication,
     ) -> Self {
-        Self { head, client: client.clone(), copy, replication, content: None, saved: None }
+        Self {
+            recorder: Recorder::new(&head),
+            head,
+            client: client.clone(),
+            copy,
+            replication,
+            content: None,
+            saved: None,
+        }
     }
 
     /// Returns whether the state belongs to a session or caller. A spare server's state does not, and is not saved.
@@ -114,7 +124,11 @@ impl Draft {
     /// Returns the manifest, first fetching any chunks that this node lacks.
     pub async fn manifest(&mut self) -> Result<Manifest> {
         if let (None, Some(root)) = (&self.content, self.head.root) {
-            self.content = Some(self.client.fetch(&self.copy, root).await?.into());
+            let fetched = self.client.fetch(&self.copy, root).await;
+            if fetched.is_err() && self.copy.status().stored.is_writer_fenced(self.head.version) {
+                return Err(StateError::Fenced); // the next owner's version has replaced the chunks
+            }
+            self.content = Some(fetched?.into());
         }
         Ok(self.content.as_ref().map(|content| content.manifest.clone()).unwrap_or_default())
     }
@@ -165,11 +179,18 @@ impl Draft {
             };
             let content = self.copy.run(write).await?;
 
+            let former_timeline = self.head.timeline.clone();
+            let former_root = self.head.root;
             if has_changed {
+                self.head.timeline = self.recorder.next_timeline(&self.client.holder, &self.head);
                 self.head.changes += 1;
                 self.head.saved_s = self.now_s();
             }
-            self.commit(content).await?;
+            let committed = self.commit(content).await;
+            if committed.is_err() && self.head.root == former_root {
+                self.head.timeline = former_timeline;
+            }
+            committed?;
             if has_changed {
                 self.client.holder.count_outcome("saved");
             }
@@ -177,7 +198,18 @@ impl Draft {
         })
     }
 
+    /// Saves the head with unchanged content.
+    pub(super) async fn save_head(&mut self) -> Result<()> {
+        let manifest = self.manifest().await?;
+        self.save(manifest).await
+    }
+
     pub async fn delete(&mut self) -> Result<()> {
+        self.delete_with_notice(false).await
+    }
+
+    /// If `is_replaced`, a client that starts the state anew is notified.
+    pub(super) async fn delete_with_notice(&mut self, is_replaced: bool) -> Result<()> {
         if self.is_deleted() && self.is_saved() {
             return Ok(());
         }
@@ -185,9 +217,15 @@ impl Draft {
             len: 0,
             saved_s: self.now_s(),
             is_incomplete: false,
+            is_replaced,
+            moved_from: None,
+            timeline: None,
             is_announced: false,
             ..self.head.clone()
         };
+        self.head.label.caller_name = None;
+        self.head.lineage.deleted_after = Some(self.head.version);
+        self.recorder = Recorder::default();
         self.commit(VersionContent::default()).await
     }
 
@@ -216,6 +254,9 @@ impl Draft {
             self.replication.wait_for_new_backups(wait_max).await;
             is_due |= self.replication.choose_backups(&mut self.head);
         }
+        if let Some(ownership) = self.client.holder.ownership(self.copy.id) {
+            is_due |= ownership.needs_refresh.swap(false, Relaxed);
+        }
         if is_due {
             self.saved = None;
         }
@@ -242,6 +283,7 @@ impl Draft {
             self.content = None;
         }
         saved?;
+        self.recorder.confirm(&self.head);
 
         let should_announce = should_announce || self.head.holders != former_holders;
         if needs_pointers(&self.head) && (should_announce || !self.head.is_announced) {

@@ -85,7 +85,7 @@ impl StateSaver {
             record.label(self.backends.route_path(record.birth.route).unwrap_or_default(), state.content);
         let volume = self.states.open(state.id, open_mode(&label)).await?;
         let mut draft = volume.draft().await;
-        draft.head.label = label;
+        draft.head.label = StateLabel { caller_name: draft.head.label.caller_name.take(), ..label };
         draft.touch();
 
         let mut manifest = draft.manifest().await?;
@@ -259,7 +259,9 @@ impl StateSaver {
 
 async fn close_state(volume: &Volume, why: GoneReason) -> Result<()> {
     if why == GoneReason::Deleted {
-        return volume.draft().await.delete().await;
+        let mut draft = volume.draft().await;
+        draft.head.is_session_deleted = true;
+        return draft.delete().await;
     }
     let _turn = volume.lock_exclusive().await;
     let mut draft = volume.draft().await;
@@ -281,5 +283,5 @@ fn check_record_stored(state: &StateRef, stored: Result<()>) -> std::result::Res
 
 fn state_unavailable(error: &StateError) -> Refusal {
     tracing::warn!(%error, "the state of a session is unavailable");
-    Refusal::not_run(Reason::StateUnavailable(error.to_failure()))
+    error.to_refusal()
 }

@@ -1,7 +1,9 @@
 //! The store's decisions, as pure functions of what a node has stored and heard.
 
+pub(crate) mod aging;
 pub(crate) mod expiry;
 pub(crate) mod placement;
 pub(crate) mod rules;
 pub(crate) mod standing;
 pub mod survey;
+pub mod thinning;

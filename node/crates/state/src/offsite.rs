@@ -1,0 +1,190 @@
+//! Reads and restores versions for the backup in object storage (docs/backup.md).
+
+use super::copy::LocalCopy;
+use super::decide::survey::StoredMetadata;
+use super::disk::chunks::{self, VersionLookup};
+use super::disk::pack::Pack;
+use super::error::{Result, StateError};
+use super::operations::{Export, NewContent, replace_content};
+use super::states::{OpenMode, States};
+use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel};
+use ringway_runtime::MutexExt;
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex};
+
+/// The tombstones that the backup knows of. `None` without a backup.
+#[derive(Debug, Default)]
+pub(super) struct UploadedDeletions(Mutex<Option<HashSet<StateId>>>);
+
+impl UploadedDeletions {
+    /// Returns whether the backup no longer needs a head that is about to be removed.
+    pub(super) fn release(&self, id: StateId, stored: &StoredMetadata) -> bool {
+        let is_needed = stored.head.as_ref().is_some_and(|head| head.root.is_none() && has_content(head));
+        !is_needed || self.0.locked().as_mut().is_none_or(|ids| ids.remove(&id))
+    }
+}
+
+/// Keeps each tombstone until [`confirm_deletion`], so that a deletion outlasts an outage of the backup and a restart.
+pub fn keep_tombstones(states: &States) {
+    states.uploaded_deletions.0.locked().get_or_insert_default();
+}
+
+pub fn confirm_deletion(states: &States, id: StateId) {
+    states.uploaded_deletions.0.locked().get_or_insert_default().insert(id);
+}
+
+/// Visits the heads that this node must upload: all tombstones, and the states of which it is the first live holder.
+/// `visit` must take no lock.
+pub fn visit_duties(states: &States, mut visit: impl FnMut(StateId, &StateHead)) {
+    let nodes = states.client.live_nodes();
+    let is_first = |head: &StateHead| {
+        let first = head.holders.iter().find(|name| nodes.iter().any(|node| node.name == **name));
+        first.is_none_or(|name| *name == nodes[0].name)
+    };
+    for copy in states.holder().copies() {
+        copy.read_status(|status| {
+            if let Some(head) = status.stored.head.as_ref().filter(|head| has_content(head))
+                && (head.root.is_none() || (status.stored.has_data && is_first(head)))
+            {
+                visit(copy.id, head);
+            }
+        });
+    }
+}
+
+/// Returns the newest head that any live node has.
+pub async fn newest_head(states: &States, id: StateId) -> Result<Option<StateHead>> {
+    Ok(states.client.survey(id).await?.newest().cloned())
+}
+
+fn has_content(head: &StateHead) -> bool {
+    head.label.content != StateContent::RecordOnly
+}
+
+/// The version that this node has stored. It has its own file descriptor, so it neither holds up a save nor loses
+/// chunks to a compaction.
+#[derive(Debug)]
+pub struct StoredVersion {
+    pub head: StateHead,
+    pub chunks: Arc<Vec<ChunkHash>>,
+    copy: Arc<LocalCopy>,
+}
+
+impl StoredVersion {
+    pub async fn open(states: &States, id: StateId) -> Result<Self> {
+        let (store, live) = (states.store().clone(), states.holder().copy(id));
+        let open = move || {
+            let head = live.status().stored.head.ok_or(StateError::NotFound)?;
+            let Some(root) = head.root else { return Ok(Self { head, chunks: Arc::default(), copy: live }) };
+            let copy = match store.pack_path(id)? {
+                Some(path) => Arc::new(LocalCopy::detached(id, &store, Pack::read_only(&path)?)),
+                None => live,
+            };
+            match copy.with_pack(|pack| chunks::load_version(pack, root))? {
+                VersionLookup::Complete(version) => Ok(Self { head, chunks: version.chunks, copy }),
+                VersionLookup::Missing(_) => Err(StateError::Damaged),
+            }
+        };
+        states.store().run(open).await
+    }
+
+    pub async fn read(&self, chunks: Vec<ChunkHash>) -> Result<Vec<Vec<u8>>> {
+        self.copy
+            .run(move |copy| chunks.iter().map(|hash| copy.with_pack(|pack| pack.read(hash))).collect())
+            .await
+    }
+}
+
+/// Collects a snapshot's chunks in a temporary file, so that an interrupted restore changes nothing.
+#[derive(Debug)]
+pub struct Download(Arc<LocalCopy>);
+
+/// Describes the snapshot in a [`Download`].
+#[derive(Debug)]
+pub struct DownloadedVersion<'a> {
+    pub label: &'a StateLabel,
+    pub root: ChunkHash,
+    pub len: u64,
+    pub lineage_id: u64,
+}
+
+impl Download {
+    pub async fn new(states: &States, id: StateId) -> Result<Self> {
+        let store = states.store().clone();
+        Ok(Self(states.store().run(move || LocalCopy::new_temporary(id, &store)).await?.into()))
+    }
+
+    pub async fn add(&self, chunks: Vec<Vec<u8>>) -> Result<()> {
+        self.0.run(move |copy| copy.with_pack(|pack| pack.add_all(&chunks))).await
+    }
+
+    /// Replaces or creates the state, unless its present head `is_kept`. Returns whether it did.
+    pub async fn restore(
+        self,
+        states: &States,
+        version: DownloadedVersion<'_>,
+        is_kept: impl FnOnce(&StateHead) -> bool,
+    ) -> Result<bool> {
+        let head = StateHead { root: Some(version.root), len: version.len, ..StateHead::default() };
+        let content = self.0.run(move |copy| Export::from_pack(copy.take_pack()?, head)).await?;
+        let volume = states.open(self.0.id, OpenMode::Overwrite(version.label)).await?;
+        let _exclusive = volume.evict().await;
+        let mut draft = volume.draft().await;
+        if is_kept(&draft.head) {
+            return Ok(false);
+        }
+
+        let StateHead { root, lineage, .. } = draft.head;
+        let mark = |head: &mut StateHead| {
+            head.lineage.restored = Some(RestoreMark { from: version.lineage_id, after: head.version });
+        };
+        let saved = replace_content(states, &mut draft, NewContent::Version(content.into()), mark).await;
+        if saved.is_err() && draft.head.root == root {
+            // With the mark, the present content would count as restored.
+            draft.head.lineage = lineage;
+        }
+        saved.map(|_| true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_util::{CALLER, Cluster, ROUTE, id};
+    use crate::{Manifest, operations, repair};
+    use std::time::Duration;
+
+    async fn save(states: &States, text: &str) -> StateHead {
+        let label = StateLabel { route: ROUTE.to_owned(), caller: Some(CALLER), ..StateLabel::default() };
+        let volume = states.open(id(), OpenMode::OrCreate(&label)).await.expect("no fault");
+        let mut draft = volume.draft().await;
+        draft.save(Manifest { text: Some(text.into()), ..Manifest::default() }).await.expect("no fault");
+        draft.head.clone()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn recreated_state_tells_of_its_deletion() {
+        let cluster = Cluster::new("ab");
+        let first = save(cluster.node('a'), "first").await;
+        operations::delete(cluster.node('a'), id()).await.expect("no fault");
+        let second = save(cluster.node('b'), "second").await;
+        assert_eq!(second.lineage_id(), first.lineage_id());
+        assert!((first.version..second.version).contains(&second.lineage.deleted_after.expect("a deletion")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tombstone_stays_until_it_is_uploaded() {
+        let cluster = Cluster::new("a");
+        let states = cluster.node('a');
+        keep_tombstones(states);
+        save(states, "text").await;
+        operations::delete(states, id()).await.expect("no fault");
+        for stays in [true, false] {
+            repair::maintain_copy(states, states.holder().copy(id()), Duration::ZERO)
+                .await
+                .expect("no fault");
+            assert_eq!(states.holder().head(id()).is_some(), stays);
+            confirm_deletion(states, id());
+        }
+    }
+}
