@@ -324,5 +324,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
             exp_annotations:
-              summary: "a serves states that began empty, although the backup has earlier data for them"
-              description: "Run ringway backup restore --all, or discard the earlier data with ringway backup delete."
+              summary: "a serves states that don't continue the data in the backup"
+              description: "Compare the generations in ringway backup. Then restore the other data, or discard it with ringway backup delete."

@@ -1,7 +1,10 @@
 //! Connects a node's [states](ringway_state::offsite) to their [backup](ringway_backup) in object storage.
 
+mod coverage;
+
 use crate::cluster::seconds_since_epoch;
 use async_trait::async_trait;
+use coverage::Coverage;
 use proto::wire::{ChunkHash, StateHead, StateId};
 use ringway_backup::{Duty, Repository, Source, SourceVersion, Uploader};
 use ringway_config::BackupSettings;
@@ -49,6 +52,12 @@ impl Offsite {
             .spawn(move || runtime.block_on(running.run()))?;
         tracing::info!(url = %settings.target, key = settings.key.fingerprint(), "backing up saved states");
         Ok(Self { repository: Some(repository), uploader: Some(uploader) })
+    }
+
+    /// Returns `None` unless this cluster writes a backup.
+    pub(crate) fn coverage(&self, states: &Arc<States>) -> Option<Coverage> {
+        let interval = self.uploader.as_ref()?.interval();
+        Some(Coverage { repository: self.repository.clone()?, states: states.clone(), interval })
     }
 
     pub(crate) fn update_gauges(&self, metrics: &Metrics) {

@@ -75,7 +75,13 @@ async fn execute(
     query: BackupQuery,
 ) -> anyhow::Result<Response> {
     if name.is_empty() {
-        return Ok(json_response(StatusCode::OK, &json!(repository.list().await?)));
+        let mut listing = repository.list().await?;
+        if query.verifies
+            && let Some(coverage) = admin.offsite.coverage(admin.backends.states())
+        {
+            listing.problems.extend(coverage.find_gaps().await);
+        }
+        return Ok(json_response(StatusCode::OK, &json!(listing)));
     }
     let (id, _) = names::resolve(admin, &names::decode(name)).await?;
     repository.check().await?;

@@ -137,3 +137,28 @@ async fn another_holder_uploads_what_a_dead_owner_could_not() {
     fs::create_dir(&folder).unwrap();
     wait_for_listing(&cluster, &["ann 1"]).await;
 }
+
+#[tokio::test]
+async fn move_keeps_its_source_until_the_target_is_uploaded() {
+    let folder = places::scratch("backup").unwrap().join("not yet mounted");
+    let (routes, keys) = caller_routes(&[Server::File]).await;
+    let cluster = start_named(&(routes + &backup_table(folder.to_str().unwrap(), 1)), &["a"]).await;
+    let [ann, bob] = keys.map(|key| Client::new(Server::File, Some(&key)));
+    let node = cluster.listen("a");
+    ann.write(node, 1).await.unwrap();
+
+    let mounting = async {
+        wait_for("the copy", TIMEOUT, async || {
+            let list = cluster.admin_json("a", "/v1/state").await?;
+            ensure!(list["states"].as_array().unwrap().len() == 2, "{list}");
+            Ok(())
+        })
+        .await;
+        assert_eq!(bob.read(node).await.unwrap(), [1]);
+        assert_eq!(ann.read(node).await.unwrap(), [1]);
+        fs::create_dir(&folder).unwrap();
+    };
+    let moving = command(&cluster, "state move /file-caller:ann /file-caller:bob --yes");
+    tokio::join!(moving, mounting).0.assert_code(0);
+    wait_for_listing(&cluster, &["bob 1"]).await;
+}

@@ -83,6 +83,17 @@ impl Repository {
         }
     }
 
+    /// Returns whether the repository has the content of `head`, or a later version.
+    pub async fn has_version(&self, id: StateId, head: &StateHead) -> Result<bool> {
+        let generations = self.read_tip(id).await?.catalog.generations;
+        Ok(generations.iter().filter(|generation| generation.is_continued_by(head)).any(|generation| {
+            generation
+                .snapshots
+                .last()
+                .is_some_and(|last| Some(last.root) == head.root || generation.version > head.version)
+        }))
+    }
+
     /// Deletes a generation, unless the cluster's `present` version continues it. Takes half a minute.
     pub async fn delete_generation(
         &self,

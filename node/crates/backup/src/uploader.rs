@@ -95,6 +95,10 @@ impl Uploader {
         }
     }
 
+    pub fn interval(&self) -> Duration {
+        self.interval
+    }
+
     /// Returns the age of the oldest change that may be missing, in seconds and rounded up.
     pub fn lag_s(&self) -> u64 {
         let scanned_at = *self.complete_until.borrow();
@@ -195,7 +199,7 @@ impl Uploader {
         let Finished { id, writer, began, result } = finished;
         let entry = schedule.entries.get_mut(&id).expect("an entry stays during its upload");
         if writer.is_unrestored && !entry.is_unrestored {
-            tracing::warn!(state = %id, "this state began empty, and the backup has earlier data for it; see `ringway backup`");
+            tracing::warn!(state = %id, "a restore would use other data than this state has, as in a new cluster; see `ringway backup`");
         }
         entry.is_unrestored = writer.is_unrestored;
         entry.writer = Some(writer);

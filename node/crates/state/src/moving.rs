@@ -12,6 +12,14 @@ use crate::{OpenMode, Result, StateError, States, caller_state_id};
 use proto::wire::{PastVersion, StateContent, StateHead, StateId, StateLabel, StateTimeline, TimelineId};
 use ringway_runtime::boxed;
 
+/// How far [`move_state`] goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveExtent {
+    /// Keeps the source, as an interrupted move would.
+    CopyOnly,
+    Complete,
+}
+
 /// Moves the state `from` to the route and caller of `label`. A target with data is replaced only if `may_replace`.
 ///
 /// Returns when the target's replaced version was saved, if the history keeps it. The future must not be cancelled,
@@ -21,6 +29,7 @@ pub async fn move_state(
     from: StateId,
     label: &StateLabel,
     may_replace: bool,
+    extent: MoveExtent,
 ) -> Result<Option<u64>> {
     let to = caller_state_id(&label.route, label.caller.ok_or(StateError::NotFound)?);
     if to == from {
@@ -49,6 +58,10 @@ pub async fn move_state(
         boxed(copy_content(states, &source, &mut target, label, may_replace)).await?
     };
     boxed(copy_history(states, &mut source, &mut target)).await?;
+    if extent == MoveExtent::CopyOnly {
+        return Ok(kept_ms);
+    }
+
     source.head.retention_s = None;
     // Sessions on a removed route stay open, and would otherwise find an empty state without an explanation.
     source.delete_with_notice(true).await?;

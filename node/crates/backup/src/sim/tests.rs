@@ -87,6 +87,21 @@ async fn idle_states_cost_no_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tells_whether_a_version_is_uploaded() {
+    let (world, node, mut state) = uploaded(1).await;
+    let first = state.head.clone();
+    node.store(ID, state.write(1, 1));
+    let repository = world.repository();
+    assert!(!repository.has_version(ID, &state.head).await.expect("readable"));
+    pass(4).await;
+    for head in [&first, &state.head] {
+        assert!(repository.has_version(ID, head).await.expect("readable"));
+    }
+    world.bucket.memory.objects.locked().clear();
+    assert!(!repository.has_version(ID, &first).await.expect("readable"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn emptied_store_gets_idle_states_again() {
     for is_recreated in [false, true] {
         let (world, _node, state) = uploaded(3).await;

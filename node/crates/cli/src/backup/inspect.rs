@@ -54,6 +54,13 @@ impl Access {
         }
     }
 
+    /// Like [`Self::list`], but a node also reports the cluster's states that the backup lacks.
+    async fn list_with_gaps(&self, state: Option<&str>) -> anyhow::Result<Listing> {
+        let (Self::Node(admin), None) = (self, state) else { return self.list(state).await };
+        let listing = admin.fetch_without_timeout(Method::GET, "/v1/backup?verify=1", String::new()).await?;
+        Ok(serde_json::from_value(listing)?)
+    }
+
     async fn verify(&self, id: &str) -> anyhow::Result<Verified> {
         match self {
             Self::Node(admin) => {
@@ -109,7 +116,7 @@ pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
 
 pub(super) async fn verify(args: &InspectArgs) -> Result<(), CliError> {
     let access = Access::new(args)?;
-    let Listing { states, mut problems } = access.list(args.state.as_deref()).await?;
+    let Listing { states, mut problems } = access.list_with_gaps(args.state.as_deref()).await?;
     let states: BTreeMap<_, _> = states.iter().map(|row| (&row.id, row)).collect();
 
     let bar = ProgressBar::new(states.values().map(|row| row.latest.bytes));

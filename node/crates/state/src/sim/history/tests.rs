@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::history::Versions;
-use crate::moving::move_state;
+use crate::moving::{MoveExtent, move_state};
 use crate::operations::{self, UnpackedArchive};
 use crate::restoration::Restoration;
 use crate::sim::callers::label;
@@ -99,7 +99,7 @@ impl Script {
     }
 
     async fn move_ann_to_bob(&self, may_replace: bool) -> Result<Option<u64>> {
-        move_state(&self.node(), state_id(ANN), &label(BOB), may_replace).await
+        move_state(&self.node(), state_id(ANN), &label(BOB), may_replace, MoveExtent::Complete).await
     }
 }
 
