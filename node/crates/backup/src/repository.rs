@@ -3,7 +3,7 @@
 use crate::bucket::{Bucket, RemoteBucket};
 use crate::catalog::Catalog;
 use crate::error::{BackupError, Result};
-use crate::format::{Keys, ObjectId};
+use crate::format::{Keys, ObjectId, STATES_FOLDER};
 use bytes::Bytes;
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
@@ -98,6 +98,7 @@ impl Repository {
     pub(crate) async fn prepare_for_writing(&self) -> Result<()> {
         match self.check().await {
             Err(BackupError::NoRepository) => {
+                self.check_key_of_commits().await?;
                 let mut object = MAGIC.to_vec();
                 self.keys.seal(MAGIC, &[], &mut object);
                 match self.bucket.create(FORMAT_OBJECT, object.into()).await {
@@ -112,6 +113,25 @@ impl Repository {
         match self.bucket.create(CLOCK_OBJECT, Bytes::from_static(MAGIC)).await {
             Err(BackupError::Conflict) => self.list_folder(META_FOLDER).await.map(drop),
             created => created.and(Err(BackupError::NoConditionalWrites)),
+        }
+    }
+
+    /// Checks the key without the [`FORMAT_OBJECT`], which a lifecycle rule may have removed.
+    async fn check_key_of_commits(&self) -> Result<()> {
+        let mut found = None;
+        let mut visit = |name: &str, _| {
+            if let Some((folder, name)) = name.split_once('/')
+                && let Some(ObjectId { commit, bundle: None }) = ObjectId::parse(name)
+            {
+                found = Some((format!("{STATES_FOLDER}/{folder}"), commit));
+            }
+        };
+        self.bucket.list(STATES_FOLDER, &mut visit).await?;
+
+        let Some((folder, commit)) = found else { return Ok(()) };
+        match self.read_catalog(&folder, commit).await {
+            Err(BackupError::Damaged(_)) => Err(BackupError::WrongKey),
+            read => read.map(drop),
         }
     }
 

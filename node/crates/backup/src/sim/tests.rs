@@ -102,6 +102,15 @@ async fn tells_whether_a_version_is_uploaded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_right_key_replaces_a_lost_format_object() {
+    let (world, _node, _) = uploaded(1).await;
+    world.bucket.memory.objects.locked().remove("meta/format");
+    let other = Repository::with_bucket(world.bucket.clone(), &ClusterSecret::from_entropy([99; 32]));
+    assert!(matches!(other.prepare_for_writing().await, Err(BackupError::WrongKey)));
+    world.repository().prepare_for_writing().await.expect("the right key");
+}
+
+#[tokio::test(start_paused = true)]
 async fn emptied_store_gets_idle_states_again() {
     for is_recreated in [false, true] {
         let (world, _node, state) = uploaded(3).await;
