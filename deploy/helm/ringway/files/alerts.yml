@@ -115,8 +115,8 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} serves states that began empty, although the backup has earlier data for them"
-          description: "Run ringway backup restore --all, or discard the earlier data with ringway backup delete."
+          summary: "{{ $labels.instance }} serves states that don't continue the data in the backup"
+          description: "Compare the generations in ringway backup. Then restore the other data, or discard it with ringway backup delete."
 
       - alert: RingwayStateSingleCopy
         # The gauge is 0 without states, and a cluster of one node has no backups.
