@@ -214,7 +214,7 @@ impl Scenario {
         // An earlier time has the beginning of the same writes.
         let client = &self.writers[1].client;
         let latest = client.read(new.listen("z")).await.unwrap();
-        let ago_s = destroyed_at.elapsed().as_secs() + LOSS_MAX.as_secs();
+        let ago_s = destroyed_at.elapsed().as_secs() + LOSS_MAX.as_secs() - 2; // snapshots are dated up to 2 s late
         command(&new, &format!("backup restore {}:bob --at {ago_s}s --yes", client.path()))
             .await
             .assert_code(0);

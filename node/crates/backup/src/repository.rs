@@ -138,7 +138,7 @@ impl Repository {
     /// Estimates the store's clock, which all nodes and clusters share. Rounds up.
     pub(crate) fn now_s(&self) -> u64 {
         let (time_s, read_at) = *self.clock.locked();
-        time_s + read_at.elapsed().as_secs() + 1
+        time_s + read_at.elapsed().as_secs() + 2 // both terms are rounded down
     }
 
     pub(crate) async fn read_tip(&self, id: StateId) -> Result<Tip> {
@@ -201,7 +201,7 @@ impl Repository {
         let mut objects = BTreeSet::new();
         let mut visit = |name: &str, time_s| {
             objects.extend(ObjectId::parse(name));
-            if time_s >= self.now_s() {
+            if time_s + 2 > self.now_s() {
                 *self.clock.locked() = (time_s, Instant::now());
             }
         };
