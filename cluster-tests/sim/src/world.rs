@@ -15,7 +15,7 @@ use super::work::Work;
 use proto::id::{Incarnation, NodeName, NodeRef, Nonce, Tag};
 use proto::protocol::BEAT_INTERVAL;
 use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Record};
-use ringway_decisions::lease::{Effect, Ms};
+use ringway_decisions::lease::{Effect, Ms, rest};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -347,7 +347,8 @@ impl World {
         let local = process.clock.read(now);
         // A real node may have found its lease at rest a whole beat ago, and then sleeps through this tick.
         let lease = &mut process.lease;
-        let is_skipped = !lease.is_beat_due(local) && lease.is_at_rest(local.saturating_sub(BEAT_INTERVAL));
+        let is_skipped =
+            !rest::is_beat_due(lease, local) && rest::is_at_rest(lease, local.saturating_sub(BEAT_INTERVAL));
         lease.tick(local);
         let has_acted = is_skipped && (!lease.effects().is_empty() || lease.pending_verdicts().count() > 0);
         assert!(!has_acted, "a lease at rest needed a tick at {now} ms");

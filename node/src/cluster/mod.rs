@@ -13,7 +13,7 @@ use join_status::JoinStatus;
 use proto::id::{Incarnation, NodeName, NodeRef, SealKeys, Tag};
 use proto::protocol::{OnLoss, VERDICTS_MAX, VERDICTS_MAX_0_1};
 use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
-use ringway_decisions::lease::{Effect, Lease, LeaseRules};
+use ringway_decisions::lease::{Effect, Lease, LeaseRules, rest};
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::ring::Ring;
 use ringway_decisions::routing::{self, Hop, RoutingContext, RoutingDecision, RoutingTarget};
@@ -372,9 +372,9 @@ impl Cluster {
         self.update_lease(|_, _| {})
     }
 
-    /// See [`Lease::is_at_rest`].
+    /// See [`rest::is_at_rest`].
     pub(crate) fn is_at_rest(&self) -> bool {
-        self.lease.locked().is_at_rest(clock::now())
+        rest::is_at_rest(&self.lease.locked(), clock::now())
     }
 
     /// Makes the task that drives the lease check whether it needs ticks again.
@@ -385,7 +385,7 @@ impl Cluster {
     pub(crate) fn tick(&self, is_beat: bool) -> Vec<Effect> {
         self.update_lease(|lease, now| {
             if is_beat {
-                lease.request_beat();
+                rest::request_beat(lease);
             }
             if self.phase() != Phase::Joining {
                 lease.tick(now);
@@ -457,26 +457,7 @@ impl Cluster {
     /// Returns whether the node is alive, so that a request sent to it won't be lost. Without a recent acknowledgement,
     /// probes it and waits up to [`PROBE_TIMEOUT`].
     pub(crate) async fn confirm_alive(&self, node: NodeRef) -> bool {
-        self.is_responsive(node) || out_of_line(|| self.probe(node)).await
-    }
-
-    async fn probe(&self, node: NodeRef) -> bool {
-        let is_responsive = || self.is_responsive(node);
-        let mut topology_rx = self.watch_topology();
-        let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
-        loop {
-            let acknowledged = self.acknowledged.notified();
-            tokio::pin!(acknowledged);
-            acknowledged.as_mut().enable();
-            if is_responsive() {
-                return true;
-            }
-            tokio::select! {
-                () = acknowledged => {}
-                _ = topology_rx.changed() => return is_responsive(),
-                () = tokio::time::sleep_until(deadline) => return false,
-            }
-        }
+        self.is_responsive(node) || out_of_line(|| wait_for_probe(self, node)).await
     }
 
     /// Records that the node refuses connections and has never accepted one from this node.
@@ -592,6 +573,26 @@ impl Cluster {
             on_loss,
         };
         routing::decide(target, &context)
+    }
+}
+
+/// Returns whether `node` acknowledges a probe in time.
+async fn wait_for_probe(cluster: &Cluster, node: NodeRef) -> bool {
+    let is_responsive = || cluster.is_responsive(node);
+    let mut topology_rx = cluster.watch_topology();
+    let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
+    loop {
+        let acknowledged = cluster.acknowledged.notified();
+        tokio::pin!(acknowledged);
+        acknowledged.as_mut().enable();
+        if is_responsive() {
+            return true;
+        }
+        tokio::select! {
+            () = acknowledged => {}
+            _ = topology_rx.changed() => return is_responsive(),
+            () = tokio::time::sleep_until(deadline) => return false,
+        }
     }
 }
 

@@ -12,7 +12,7 @@ mod acceptor;
 mod outrank;
 mod owner;
 mod proposal;
-mod rest;
+pub mod rest;
 mod roster;
 mod rules;
 mod silence;
@@ -354,7 +354,7 @@ impl Lease {
         self.propose(self.me(), now);
     }
 
-    /// Advances time. Call this about every 20 ms, or once per beat while [at rest](Self::is_at_rest). Then
+    /// Advances time. Call this about every 20 ms, or once per beat while [at rest](rest::is_at_rest). Then
     /// execute the result of [`effects`](Self::effects).
     pub fn tick(&mut self, now: Ms) {
         self.silence.on_tick(now);
@@ -577,19 +577,8 @@ impl Lease {
 
     // --- as the owner of sessions ---
 
-    fn eligible_witnesses(&self, now: Ms) -> impl Iterator<Item = NodeRef> {
-        // A witness that still responds is not replaced just because gossip reports it dead.
-        let responds =
-            move |node: NodeRef| self.own.has_acked_since(node, now.saturating_sub(SILENCE_TIMEOUT));
-        let eligible = move |(node, phase): (&NodeRef, &Phase)| {
-            let serves = *phase == Phase::Active || (*phase == Phase::Dead && responds(*node));
-            (serves && !self.roster.has_verdict_or_is_gone(*node)).then_some(*node)
-        };
-        self.roster.listed.iter().filter_map(eligible)
-    }
-
     fn maintain_own_lease(&mut self, now: Ms) {
-        let eligible: Vec<_> = self.eligible_witnesses(now).collect();
+        let eligible: Vec<_> = self.roster.eligible_witnesses(&self.own, now).collect();
         if self.desired.chooser != self.me() || self.desired.candidates != eligible {
             let spans_zones = self.rules.enforces(LeaseRule::WitnessesSpanZones);
             let zone_of = |node: NodeRef| self.zones.get(&node.tag).filter(|_| spans_zones);

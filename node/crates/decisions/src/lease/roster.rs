@@ -1,10 +1,11 @@
 //! Tracks the incarnations that a node knows of: which are alive, proven dead, or ended by a verdict.
 
 use super::acceptor::Acceptor;
+use super::owner::OwnLease;
 use crate::succession::Succession;
 use crate::witness::{self, Quorum};
 use proto::id::{Incarnation, NodeRef, Tag};
-use proto::protocol::{Ms, WITNESSES_MAX};
+use proto::protocol::{Ms, SILENCE_TIMEOUT, WITNESSES_MAX};
 use proto::wire::{LeaseMessageBody, Phase, WitnessSet};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -242,6 +243,16 @@ impl Roster {
         }
         heirs.sort_unstable();
         heirs
+    }
+
+    pub(super) fn eligible_witnesses(&self, own: &OwnLease, now: Ms) -> impl Iterator<Item = NodeRef> {
+        // A witness that still responds is not replaced just because gossip reports it dead.
+        let responds = move |node: NodeRef| own.has_acked_since(node, now.saturating_sub(SILENCE_TIMEOUT));
+        let eligible = move |(node, phase): (&NodeRef, &Phase)| {
+            let serves = *phase == Phase::Active || (*phase == Phase::Dead && responds(*node));
+            (serves && !self.has_verdict_or_is_gone(*node)).then_some(*node)
+        };
+        self.listed.iter().filter_map(eligible)
     }
 }
 

@@ -693,11 +693,11 @@ fn fenced_node_is_parked_immediately() {
 fn rest_ends_long_before_silence_is_evidence() {
     let mut pair = NodePair::new();
     for _ in 0..50 {
-        pair.nodes.iter_mut().for_each(Lease::request_beat);
+        pair.nodes.iter_mut().for_each(rest::request_beat);
         pair.advance(BEAT_INTERVAL - 1, |_| true);
-        assert!(pair.nodes.iter().all(|node| node.is_at_rest(pair.now)));
+        assert!(pair.nodes.iter().all(|node| rest::is_at_rest(node, pair.now)));
         assert_eq!(pair.nodes[1].serves_until(), pair.now + LEASE);
     }
     pair.advance(UNRESPONSIVE_AFTER + 1, |_| false);
-    assert!(!pair.nodes.iter().any(|node| node.is_at_rest(pair.now)));
+    assert!(!pair.nodes.iter().any(|node| rest::is_at_rest(node, pair.now)));
 }

@@ -6,39 +6,28 @@
 //!
 //! If the sessions belong to different callers, [`shared`] decides which messages pass, and to which session.
 
+mod run;
 mod shared;
 
 use super::profile::Profile;
 use crate::FrameLink;
 use bytes::Bytes;
 use proto::id::Principal;
-use ringway_mcp::channel::Channel;
-use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, Routed, ServerRequest};
+use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, ServerRequest};
 use ringway_mcp::work_ledger::{WorkLedger, numeric_id};
-use ringway_mcp::{self as mcp, Id, NOT_SERVED, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Id, NOT_SERVED};
 use serde_json::json;
 use shared::{ClientSettings, Isolation};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Minimum time that a hub serves after its server's first response, so that competing clients all make progress. A
-/// slow start continues without its client, for the next attempt.
-const SERVE_TIME_MIN: Duration = Duration::from_millis(300);
-/// Sessions are not read while this many messages wait for the server.
-const OUTBOX_MAX: usize = 1_024;
 /// A session that does not read for this long is dropped, so that it can't block the others.
 const SESSION_SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for a server's request that blocks other sessions, since a client may vanish without ending its session.
 const SERVER_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often a draining hub checks whether its open work has expired.
-const WORK_POLL: Duration = Duration::from_millis(250);
 
 type SessionNumber = u64;
 
@@ -105,84 +94,6 @@ impl Hub {
         Self { profile, is_serial, ..Self::default() }
     }
 
-    /// Serves until the last session has left, the server has ended, or `joins` is closed.
-    pub(super) async fn run(
-        mut self,
-        server: Channel,
-        mut joins: mpsc::UnboundedReceiver<NewSession>,
-        start_timeout: Duration,
-    ) {
-        let Channel { to, mut from } = server;
-        let mut may_close_at = Instant::now() + start_timeout.min(Duration::from_secs(3_600));
-        let mut is_asked_to_close = false;
-        let mut has_request = false;
-        let draining = self.draining.clone();
-        loop {
-            let is_draining = draining.is_cancelled();
-            // Close without waiting for the server's first response: clients don't retry at a draining node, and a
-            // server that got no request never responds.
-            if is_draining || (is_asked_to_close && !has_request) {
-                may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
-            }
-            let is_leaving = is_asked_to_close || is_draining;
-            let should_close = self.sessions.is_empty() || (is_leaving && self.work.open().is_empty());
-            if self.is_closing && !should_close {
-                self.reopen().await;
-            }
-
-            let isolation_deadline = if self.is_shared { self.advance_shared().await } else { None };
-
-            let is_running = |call: &HubCall| !call.is_streaming && self.sessions.contains_key(&call.session);
-            if self.is_closing && !self.running_calls().any(is_running) {
-                break;
-            }
-
-            let answer_deadline =
-                self.blocking_server_request().map(|request| request.since + SERVER_REQUEST_TIMEOUT);
-            tokio::select! {
-                biased;
-                join = joins.recv(), if !is_asked_to_close => match join {
-                    Some(session) => self.add(session),
-                    None => is_asked_to_close = true,
-                },
-                () = sleep_until(may_close_at), if should_close && !self.is_closing => self.is_closing = true,
-                () = draining.cancelled(), if !is_draining => {}
-                () = sleep(WORK_POLL), if is_leaving && !should_close => {}
-                () = sleep_until(answer_deadline.unwrap_or(may_close_at)), if answer_deadline.is_some() => {
-                    self.fail_blocking_server_requests();
-                }
-                () = sleep_until(isolation_deadline.unwrap_or(may_close_at)), if isolation_deadline.is_some() => {}
-                Ok(permit) = to.reserve(), if !self.outbox.is_empty() => {
-                    has_request = true;
-                    permit.send(self.outbox.pop_front().unwrap_or_default().into());
-                }
-                message = from.recv() => {
-                    let Some(message) = message else { return self.release_waiting_sessions() };
-                    may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
-                    self.handle_server_message(&message).await;
-                }
-                (session, message) = next_message(&mut self.sessions), if self.outbox.len() < OUTBOX_MAX => match message {
-                    Some(message) => self.handle_session_message(session, message).await,
-                    None => self.remove(session),
-                },
-            }
-        }
-
-        if self.is_shared {
-            self.announce_list_changes().await;
-        }
-        for message in self.outbox {
-            let _ = to.try_send(message.into());
-        }
-
-        drop((to, from));
-        joins.close();
-        let late = std::iter::from_fn(|| joins.try_recv().ok()).map(|session| session.link);
-        for link in self.sessions.into_values().map(|session| session.link).chain(late) {
-            release(link);
-        }
-    }
-
     fn add(&mut self, NewSession { link, caller }: NewSession) {
         self.last_session += 1;
         let session =
@@ -197,15 +108,6 @@ impl Hub {
     /// Returns the connected session of each running call, oldest call first.
     fn calling_sessions(&self) -> impl DoubleEndedIterator<Item = SessionNumber> {
         self.running_calls().map(|call| call.session).filter(|session| self.sessions.contains_key(session))
-    }
-
-    async fn reopen(&mut self) {
-        self.is_closing = false;
-        for (session, _, message) in std::mem::take(&mut self.held) {
-            if self.sessions.contains_key(&session) {
-                self.handle_session_message(session, message).await;
-            }
-        }
     }
 
     /// Returns the server's oldest request, if it blocks another session's call or the hub's shutdown.
@@ -230,36 +132,6 @@ impl Hub {
         for request in self.calls.take_unanswered(is_selected) {
             self.work.on_answer(request.id());
             self.outbox.push_back(request.reject(NOT_SERVED, "The client did not respond"));
-        }
-    }
-
-    async fn handle_session_message(&mut self, session: SessionNumber, message: Bytes) {
-        if self.is_shared && !self.screen_client_message(session, &message).await {
-            return;
-        }
-
-        match Rpc::read(&message) {
-            Ok(Rpc::Request { id, .. }) if self.is_closing => {
-                self.held.push((session, Id::from_raw(id), message.clone()))
-            }
-            Ok(Rpc::Request { method, .. }) => self.handle_request(session, &method, &message).await,
-            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
-                self.held.retain(|(from, held, _)| (*from, held) != (session, &id));
-                self.cancel(|call| {
-                    call.context.session == session && Id::from_raw(&call.original_ids.id) == id
-                });
-            }
-            Ok(Rpc::Notification { method, .. }) if method == "notifications/initialized" => {
-                if !std::mem::replace(&mut self.is_initialized, true) {
-                    self.outbox.push_back(message.clone());
-                }
-            }
-            Ok(Rpc::Response { id }) => {
-                self.work.on_answer(Id::from_raw(id));
-                self.calls.record_answer(&Id::from_raw(id));
-                self.outbox.push_back(message.clone());
-            }
-            _ => self.outbox.push_back(message.clone()),
         }
     }
 
@@ -304,38 +176,6 @@ impl Hub {
         self.work.on_request(|| numeric_id(call.number), message);
         self.calls.start(call);
         self.outbox.push_back(request);
-    }
-
-    async fn handle_server_message(&mut self, message: &Bytes) {
-        if let Ok(rpc) = Rpc::read(message) {
-            self.work.on_server_message(&rpc, message);
-        }
-
-        if self.is_shared {
-            return self.route_shared(message).await;
-        }
-
-        let receivers: BTreeSet<_> = match self.calls.route(message) {
-            Routed::Response { number, is_error, call } => {
-                return self.handle_response(number, is_error, call, message).await;
-            }
-            Routed::Notification(call) => {
-                let session = call.context.session;
-                let notification = restore_call_ids(message, call);
-                return self.send_to_session(session, notification).await;
-            }
-            Routed::Cancellation(number) if !self.is_initialized => {
-                return self.end_call_for_server(number).await;
-            }
-            Routed::Request(request) => return self.forward_server_request(request, message).await,
-            Routed::Log => self.log_receivers(),
-            Routed::Cancellation(_) | Routed::Unaddressed => self.notification_receivers(message),
-            Routed::Stale => return,
-        };
-
-        for session in receivers {
-            self.send_to_session(session, message.clone()).await;
-        }
     }
 
     /// Handles the cancellation with which a server without a session ends a call.
@@ -440,17 +280,6 @@ impl Hub {
 /// Tells a session that its pending requests have not run, and can be sent to the next server.
 fn release(link: FrameLink) {
     ringway_runtime::spawn(async move { link.send(Bytes::new()).await });
-}
-
-/// Waits for a message from any session. `None` means that the session has left.
-async fn next_message(sessions: &mut BTreeMap<SessionNumber, HubSession>) -> (SessionNumber, Option<Bytes>) {
-    poll_fn(|cx| {
-        let mut polls = sessions
-            .iter_mut()
-            .map(|(id, session)| session.link.from.poll_recv(cx).map(|message| (*id, message)));
-        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
-    })
-    .await
 }
 
 fn restore_call_ids(message: &Bytes, call: &NumberedCall<HubCall>) -> Bytes {

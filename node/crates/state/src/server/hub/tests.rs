@@ -1,6 +1,9 @@
+use super::run::SERVE_TIME_MIN;
 use super::*;
+use ringway_mcp::channel::Channel;
 use ringway_mcp::channel::ServerBoundMessage;
 use serde_json::Value;
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 /// Starts a hub, and returns the links of its server and of two initialized sessions.
