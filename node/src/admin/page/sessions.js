@@ -99,10 +99,10 @@ function fill(made, session) {
   figure(streams, 'streams', session.streams, count(session.streams ?? 0));
   figure(saved, 'saved', session.saved?.bytes ?? null, session.saved && size(session.saved.bytes));
   saved.title = session.saved ? `the state of its server, changed ${duration(session.saved.age_s)} ago` : '';
-  const state = session.caller_state ?? session.shared_state;
-  if (state) {
-    figure(saved, 'saved', state, session.shared_state ? 'shared' : 'per caller');
-    saved.title = `saved state ${state}`;
+  const stateId = session.caller_state ?? session.shared_state;
+  if (stateId) {
+    figure(saved, 'saved', stateId, session.shared_state ? 'shared' : 'per caller');
+    saved.title = `saved state ${stateId}`;
   }
   figure(route, 'route', session.route);
   route.className = 'mono';
