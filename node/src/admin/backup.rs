@@ -136,7 +136,8 @@ async fn restore(
     progress: &mpsc::Sender<Bytes>,
 ) -> anyhow::Result<Value> {
     let is_kept = |head: &_| !overwrites && selection.is_continued_by(head);
-    if offsite::newest_head(states, id).await?.as_ref().is_some_and(is_kept) {
+    // This only saves the download. `Download::restore` checks again, and can replace a damaged state.
+    if matches!(offsite::newest_head(states, id).await, Ok(Some(head)) if is_kept(&head)) {
         return Ok(json!({ "outcome": "present" }));
     }
 

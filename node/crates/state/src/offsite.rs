@@ -1,7 +1,7 @@
 //! Reads and restores versions for the backup in object storage (docs/backup.md).
 
 use super::copy::LocalCopy;
-use super::decide::survey::StoredMetadata;
+use super::decide::survey::{StartingPoint, StoredMetadata};
 use super::disk::chunks::{self, VersionLookup};
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
@@ -52,9 +52,15 @@ pub fn visit_duties(states: &States, mut visit: impl FnMut(StateId, &StateHead))
     }
 }
 
-/// Returns the newest head that any live node has.
+/// Returns a state's newest head. Fails if an absent node may have a newer one.
 pub async fn newest_head(states: &States, id: StateId) -> Result<Option<StateHead>> {
-    Ok(states.client.survey(id).await?.newest().cloned())
+    let survey = states.client.survey(id).await?;
+    match states.decide(&survey, None) {
+        _ if survey.is_existence_unknown() => Err(StateError::MissingSeeds),
+        StartingPoint::WaitFor(nodes) => Err(StateError::AwaitingNodes(nodes)),
+        StartingPoint::Damaged => Err(StateError::Damaged),
+        StartingPoint::From { .. } => Ok(survey.newest().cloned()),
+    }
 }
 
 fn has_content(head: &StateHead) -> bool {
@@ -170,6 +176,24 @@ mod tests {
         let second = save(cluster.node('b'), "second").await;
         assert_eq!(second.lineage_id(), first.lineage_id());
         assert!((first.version..second.version).contains(&second.lineage.deleted_after.expect("a deletion")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn head_is_unknown_while_its_holders_are_down() {
+        let mut cluster = Cluster::new("ab");
+        assert_eq!(newest_head(cluster.node('a'), id()).await.expect("no fault"), None);
+        let saved = save(cluster.node('a'), "text").await;
+        cluster.kill("ab").await;
+        cluster.network_state().misses_seeds = true;
+        cluster.start("c");
+        assert!(matches!(newest_head(cluster.node('c'), id()).await, Err(StateError::MissingSeeds)));
+        cluster.network_state().misses_seeds = false;
+        cluster.start("a");
+        assert!(matches!(newest_head(cluster.node('a'), id()).await, Err(StateError::AwaitingNodes(_))));
+
+        cluster.start("b");
+        let head = newest_head(cluster.node('a'), id()).await.expect("no fault");
+        assert_eq!(head.expect("a head").root, saved.root);
     }
 
     #[tokio::test(start_paused = true)]
