@@ -162,3 +162,22 @@ async fn move_keeps_its_source_until_the_target_is_uploaded() {
     tokio::join!(moving, mounting).0.assert_code(0);
     wait_for_listing(&cluster, &["bob 1"]).await;
 }
+
+#[tokio::test]
+#[ignore = "takes half a minute"]
+async fn verify_reports_a_recent_change_that_no_node_uploads() {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
+    let mut cluster = start_named(&routes, &["b"]).await;
+    let ann = Client::new(Server::File, Some(&key));
+    ann.write(cluster.listen("b"), 1).await.unwrap();
+    cluster.write_config(&(routes + &backup_table(folder.to_str().unwrap(), 1))).unwrap();
+    cluster.add("a", &[]).await.unwrap();
+    cluster.settled().await.unwrap();
+
+    // The owner still runs without `[backup]`. The change becomes due within the request's timeout.
+    ann.write(cluster.listen("b"), 2).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let listing = cluster.admin_json("a", "/v1/backup?verify=1").await.unwrap();
+    assert!(listing["problems"].to_string().contains("lacks the present version"), "{listing}");
+}
