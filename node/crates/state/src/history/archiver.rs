@@ -34,9 +34,15 @@ fn previous_version(stored: &StoredMetadata) -> Option<PastVersion> {
 pub(crate) fn load(store: &Arc<Store>, ids: Vec<StateId>, copies: &BTreeMap<StateId, Arc<LocalCopy>>) {
     for id in ids {
         let Ok(path) = history_path(store, id) else { continue };
+        if copies.get(&id).is_some_and(|copy| copy.status().is_damaged) {
+            store.histories.keep_unloaded(id, path);
+            continue;
+        }
         let adopt = || {
             let stored = copies.get(&id)?.status().stored;
-            let pack = Pack::load(&path).ok()?;
+            let pack = Pack::load(&path)
+                .inspect_err(|error| tracing::warn!(state = %id, %error, "removing an unreadable history"))
+                .ok()?;
             let is_same_timeline = pack.history()?.timeline == stored.timeline_id()?;
             store
                 .histories
@@ -72,6 +78,7 @@ pub(crate) fn record_commit(
     holder_nodes: &[NodeRef],
 ) -> Vec<ChunkHash> {
     let histories = &store.histories;
+    histories.remove_unloaded(id);
     if histories.get(id).is_some_and(|file| Some(file.timeline) != after.timeline_id()) {
         histories.erase(id);
     }

@@ -3,6 +3,7 @@
 use super::file::HistoryFile;
 use crate::Store;
 use crate::decide::aging::{Aging, AgingTime, space_budget};
+use crate::disk::pack::PackPath;
 use proto::wire::{StateHead, StateId};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,6 +16,8 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct HistoryFiles {
     files: Mutex<BTreeMap<StateId, Arc<HistoryFile>>>,
+    /// The files whose state was unreadable at startup.
+    unloaded: Mutex<BTreeMap<StateId, PackPath>>,
     created: Notify,
     /// The files that were used since the archiver's last pass.
     active: Mutex<BTreeSet<StateId>>,
@@ -92,8 +95,20 @@ impl HistoryFiles {
         }
     }
 
+    /// Keeps a file until its unreadable state is replaced, because the next start may be able to read the state.
+    pub(super) fn keep_unloaded(&self, id: StateId, path: PackPath) {
+        self.unloaded.locked().insert(id, path);
+    }
+
+    /// Blocks on the disk.
+    pub(super) fn remove_unloaded(&self, id: StateId) {
+        let Some(PackPath { disk, path }) = self.unloaded.locked().remove(&id) else { return };
+        let _ = disk.remove(&path); // the next start checks the file again
+    }
+
     /// Erases a state's history. Blocks on the disk. After a failure, the archiver tries again.
     pub(crate) fn erase(&self, id: StateId) {
+        self.remove_unloaded(id);
         if let Some(file) = self.get(id) {
             self.erase_file(&file);
         }

@@ -105,3 +105,19 @@ async fn holders_of_an_idle_server_become_current_again() {
     checkout.maintain(false).await.expect("saved");
     assert_eq!(['b', 'c'].map(is_current), [true; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn history_outlasts_a_start_with_an_unreadable_state() {
+    let mut cluster = Cluster::new("a");
+    cluster.write('a', "one").await;
+    let folder = cluster.node('a').store().dir().expect("a folder").to_owned();
+    let [state, history] = ["state", "history.tmp"].map(|suffix| folder.join(format!("{}.{suffix}", id())));
+    cluster.kill("a").await;
+    std::fs::write(&history, "versions").expect("written");
+    std::fs::write(&state, "unreadable").expect("written");
+    cluster.start("a");
+    assert!(history.exists());
+
+    operations::delete(cluster.node('a'), id()).await.expect("deleted");
+    assert!(!history.exists());
+}
