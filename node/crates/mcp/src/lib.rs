@@ -60,6 +60,9 @@ use ringway_http::headers::{Headers, SESSION_ID};
 pub const FIRST_MODERN_REVISION: &str = "2026-07-28";
 /// Only revisions before this one have batches. A missing header means 2025-03-26 (transports, 2025-06-18).
 const BATCHES_UNTIL: &str = "2025-06-18";
+/// The levels of `logging/setLevel`, in ascending order.
+pub const LOG_LEVELS: [&str; 8] =
+    ["debug", "info", "notice", "warning", "error", "critical", "alert", "emergency"];
 
 /// The first revision in which a stream may begin with an empty event (SEP-1699).
 const PRIMING_FROM: &str = "2025-11-25";

@@ -1,6 +1,6 @@
 //! Serves a client's request that concerns one member, or the log level of all.
 
-use crate::context::{Context, LOG_LEVELS, Message};
+use crate::context::{Context, Message};
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, Mount, SessionState};
 use crate::owners::OwnerGuard;
@@ -11,7 +11,7 @@ use crate::{json, marks, task_ids, tickets};
 use bytes::Bytes;
 use proto::id::RouteId;
 use proto::wire::{MemberSession, Reason};
-use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, METHOD_NOT_FOUND, NOT_SERVED};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, METHOD_NOT_FOUND, NOT_SERVED};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use crate::owners::Owners;
 use crate::sessionless::envelope::Envelope;
 use bytes::Bytes;
 use ringway_http::headers::Headers;
-use ringway_mcp::Id;
+use ringway_mcp::{Id, LOG_LEVELS};
 use ringway_os::random;
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
@@ -17,10 +17,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-/// The levels of `logging/setLevel`, in ascending order.
-pub(crate) const LOG_LEVELS: [&str; 8] =
-    ["debug", "info", "notice", "warning", "error", "critical", "alert", "emergency"];
 
 /// A JSON-RPC message, and the headers of the client's request that caused it.
 #[derive(Clone)]

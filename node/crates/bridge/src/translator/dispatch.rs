@@ -6,7 +6,7 @@ use super::link::CallError;
 use super::session::Session;
 use super::subscriptions::Subscriptions;
 use crate::pipe::ServerBoundMessage;
-use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, METHOD_NOT_FOUND, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, METHOD_NOT_FOUND, NotificationTarget, Rpc};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use std::collections::HashMap;
@@ -15,8 +15,6 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-const LOG_LEVELS: [&str; 8] =
-    ["debug", "info", "notice", "warning", "error", "critical", "alert", "emergency"];
 /// How long calls may take to pass on the last responses of a server that has exited.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -18,7 +18,7 @@ use super::{HandshakeState, Hub, HubCall, SessionNumber, release};
 use bytes::Bytes;
 use from_server::DeferredRequest;
 use owners::{Owner, Owners};
-use ringway_mcp::{self as mcp, Id};
+use ringway_mcp::{self as mcp, Id, LOG_LEVELS};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,8 +33,6 @@ const CANCELLED_LINGER: Duration = Duration::from_secs(60);
 /// The session of the hub's own `initialize`. Real sessions count from 1.
 const NO_SESSION: SessionNumber = 0;
 
-const LOG_LEVELS: [&str; 8] =
-    ["debug", "info", "notice", "warning", "error", "critical", "alert", "emergency"];
 const CLIENT_CAPABILITIES: [&str; 3] = ["sampling", "elicitation", "roots"];
 const PROGRESS_TOKEN: [&str; 3] = ["params", "_meta", "progressToken"];
 const RELATED_TASK: [&str; 4] = ["params", "_meta", "io.modelcontextprotocol/related-task", "taskId"];
