@@ -95,9 +95,14 @@ struct Target {
 
 impl Target {
     fn path(&self, resource: &str) -> String {
-        let encoded: String = form_urlencoded::byte_serialize(self.state.as_bytes()).collect();
-        format!("/v1/{resource}/{}", encoded.replace('+', "%20"))
+        resource_path(resource, &self.state)
     }
+}
+
+/// Returns the admin API's path for a state's name or id.
+pub(super) fn resource_path(resource: &str, state: &str) -> String {
+    let encoded: String = form_urlencoded::byte_serialize(state.as_bytes()).collect();
+    format!("/v1/{resource}/{}", encoded.replace('+', "%20"))
 }
 
 pub(super) fn run(args: StateArgs) -> Result<(), CliError> {

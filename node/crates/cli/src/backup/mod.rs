@@ -9,6 +9,7 @@ use super::args::AdminArgs;
 use super::confirm::confirm;
 use super::query::print_json;
 use super::runtime::{CliError, build_runtime};
+use super::state::resource_path;
 use super::table;
 use clap::{Args, Subcommand};
 use hyper::Method;
@@ -87,8 +88,7 @@ async fn fetch_listing(admin: &AdminClient, state: Option<&str>) -> anyhow::Resu
 }
 
 fn state_path(state: &str) -> String {
-    let encoded: String = form_urlencoded::byte_serialize(state.as_bytes()).collect();
-    format!("/v1/backup/{}", encoded.replace('+', "%20"))
+    resource_path("backup", state)
 }
 
 fn owner_cell(row: &ListedGeneration) -> String {
