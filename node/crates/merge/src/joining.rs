@@ -109,7 +109,9 @@ fn report_app_conflicts(lists: &[MountList<'_>], owners: &HashMap<String, &Mount
             && !prefix.is_empty()
             && tools.iter().any(resolve::has_app)
         {
-            let detail = || format!("its apps' calls of {name:.200} go to {owner}; give {owner} a prefix");
+            let detail = || {
+                format!("calls of {name:.200} from this server's apps go to {owner}; give {owner} a prefix")
+            };
             member.report_once(MemberEvent::NameConflict, detail);
         }
     }

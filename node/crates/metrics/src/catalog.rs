@@ -134,7 +134,7 @@ pub(super) const CATALOG: [MetricInfo; 63] = [
     gauge(
         "ringway_backup_unrestored_states",
         "",
-        "States that began empty although the backup has earlier data for them; only with backup",
+        "States that do not continue the data in the backup; only with backup",
     ),
     counter("ringway_backup_uploaded_bytes_total", "", "Bytes uploaded to the backup; only with backup"),
     counter(

@@ -119,7 +119,7 @@ impl fmt::Display for StateError {
             ),
             Self::MissingSeeds => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"),
             Self::UnknownTo(nodes) => write!(f, "holders have not heard of this node yet: {}", ringway_text::join_list(nodes)),
-            Self::SessionDeleted => f.write_str("its client has deleted the session"),
+            Self::SessionDeleted => f.write_str("the client has deleted the session"),
             Self::NoLease => f.write_str("this node is stopping, or is cut off from the others"),
             Self::Fenced => f.write_str("another node has taken the state over"),
             Self::NotFound => f.write_str("there is no such state"),

@@ -42,7 +42,7 @@ impl Access {
             let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
             let config = ringway_config::load(Some((file, &std::fs::read_to_string(file)?)), flags)?;
             ringway_http::proxy::install(config.outgoing_proxy);
-            anyhow::Ok(Self::Direct(Repository::new(&config.backup.context("it has no [backup]")?)?))
+            anyhow::Ok(Self::Direct(Repository::new(&config.backup.context("the file has no [backup]")?)?))
         };
         open().map_err(|error| CliError::Usage(format!("ringway: {}: {error}", file.display())))
     }
