@@ -246,7 +246,7 @@ impl Authenticator {
         let tokens = |route: &Arc<Route>| self.routes.get(&route.id)?.token_verifier();
         let route = match routes.iter().find(|route| route.endpoint(resource_path).is_some()) {
             Some(route) => route,
-            // A proxy in front may use other paths, which the audience names.
+            // A proxy in front may rewrite paths, so also look for a route whose audience has this path.
             None => routes.iter().find(|route| {
                 tokens(route).is_some_and(|verifier| metadata::has_audience_path(verifier, resource_path))
             })?,

@@ -1,5 +1,5 @@
-//! Keeps the members' known lists in the catalogs of all nodes: each node sends its changes to the others, and all its
-//! entries to a new node. One node prepares the lists that no session has fetched.
+//! Replicates the cached lists of merged routes' members: each node sends its changes to the others, and all its
+//! entries to a new node. One node prefetches the lists that no session has fetched.
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;
@@ -23,11 +23,13 @@ const BATCH_TIME: Duration = Duration::from_millis(10);
 const ATTEMPTS_MAX: usize = 8;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How often a node looks for a reload. Other nodes have this time to send their lists before a new node prepares any.
+/// How often a node checks for a configuration reload. Also the time that other nodes get to send their lists before a
+/// new node prefetches any.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// How often unchanged routes are checked for missing or old lists.
 const CHECK_EVERY: Duration = Duration::from_secs(600);
-/// How long preparations may delay a new node's readiness. Some agents keep their first list of tools.
+/// How long prefetching lists may delay a new node's readiness. Worth waiting for, since some agents never refresh
+/// their first list of tools.
 const WARM_UP_MAX: Duration = Duration::from_secs(20);
 
 /// The first version that stores known lists.
@@ -103,7 +105,8 @@ pub(crate) async fn receive(catalog: &Catalog, first: StoreLists, mut reader: Fr
     catalog.import(&entry).ok()
 }
 
-/// Prepares lists while this node is the cluster's preparing node, and ends the catalog's warm-up.
+/// Prefetches the members' lists while this node is the one chosen to do so, and marks the catalog as warm when the
+/// first round is done or has timed out.
 async fn prepare(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
     let warm_up_end = Instant::now() + WARM_UP_MAX;
     let mut preparations = Preparations::default();

@@ -17,7 +17,7 @@ pub(super) async fn membership_json(admin: &Admin) -> Value {
     let cluster = &admin.cluster;
     let topology = cluster.topology();
     let is_parked = |info: &NodeInfo| {
-        // Joining and draining nodes lack a lease on purpose.
+        // Joining and draining nodes are expected to lack a lease, so only an active node counts as parked.
         info.phase == Phase::Active
             && if info.name == *cluster.name() {
                 cluster.is_parked()

@@ -65,7 +65,7 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
         "retired": upstream,
         "address": address,
         "sessions": sessions,
-        // The unreachable nodes retire the upstream too, unless their version lacks the feature.
+        // These nodes did not respond. They will still retire the upstream, unless their version lacks the feature.
         "unreachable": unreachable,
     });
     json_response(StatusCode::OK, &answer)

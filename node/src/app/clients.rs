@@ -1,4 +1,4 @@
-//! Starts the side of a node that faces clients.
+//! Starts the node's service for clients.
 
 use super::components::Components;
 use super::tasks::Tasks;
@@ -82,7 +82,7 @@ impl ClientService {
     }
 }
 
-/// Lets merged routes reach their members through the front.
+/// Connects merged routes to the front, which serves their requests to member routes.
 fn connect_merged_routes(front: &Arc<ArcSwap<Front>>, components: &Components, tasks: &mut Tasks) {
     let Components { cluster, peers, backends, sessions, queries, catalog, .. } = components;
     let gateway = Arc::new(MemberGateway::new(front.clone(), queries.clone(), catalog.clone()));

@@ -1,4 +1,4 @@
-//! Starts the side of a node that faces operators.
+//! Starts the node's admin endpoint.
 
 use super::components::Components;
 use super::tasks::Tasks;

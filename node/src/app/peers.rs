@@ -1,4 +1,4 @@
-//! Starts the side of a node that faces other nodes: gossip, their requests, and the lease.
+//! Starts the node's service for other nodes: gossip, their requests, and the lease.
 
 use super::components::Components;
 use super::tasks::Tasks;
@@ -27,7 +27,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Resolution of the lease's timers. A lease at rest ticks only to send beats, on the grid of [`periodic`].
+/// Resolution of the lease's timers. While nothing is in doubt, the lease ticks only to send beats, on the schedule of
+/// [`periodic`].
 const TICK: Duration = Duration::from_millis(20);
 const _: () = assert!(periodic::STEP.as_millis() == proto::protocol::BEAT_INTERVAL as u128);
 /// Refresh interval of the list of watched nodes. A membership change refreshes it immediately.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The versions that pick a key's replica by modulo.
+/// The Ringway versions that map an affinity key to a replica by modulo instead of rendezvous hashing.
 const MODULO_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 /// The replicas of one route.

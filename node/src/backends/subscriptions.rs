@@ -77,7 +77,8 @@ fn wait_for_reroute(
     target: impl Fn() -> Option<UpstreamTag>,
     current: UpstreamTag,
 ) -> impl Future<Output = ()> {
-    // The first choice may have been skipped, for example after a 401. Reopening would skip it again.
+    // Stay if the first-choice replica was skipped, for example after a 401: reopening the subscription would skip it
+    // again.
     let first_choice = target();
     async move {
         let stays = |home| home == current || Some(home) == first_choice;

@@ -44,7 +44,8 @@ impl UpstreamSession {
         self.count_guard.replica().upstream.is_bridged() || is_translated(self.session.as_bytes())
     }
 
-    /// Records that the replica is reachable. A translator's response does not show that.
+    /// Marks the replica as reachable. Skipped for translated sessions, where the translator may have answered without
+    /// the replica.
     #[inline]
     pub(crate) fn record_response(&self) {
         if !self.count_guard.replica().is_reachable() && !is_translated(self.session.as_bytes()) {

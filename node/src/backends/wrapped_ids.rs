@@ -59,7 +59,7 @@ impl Proxy {
             }
             RequestBody::Streaming(_) => Bytes::new(), // never for an MCP message
         };
-        // The key selects the child process.
+        // Keep the affinity key, which selects the caller's child process.
         let affinity = pin.key.map_or(Affinity::Anyone, Affinity::Key);
         request.derive(affinity, request.target.clone(), headers, body)
     }

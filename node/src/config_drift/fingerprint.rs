@@ -18,7 +18,8 @@ pub(super) fn of_settings(routes: &[Arc<Route>]) -> Fingerprints {
     [entry(ROUTES, &routes), entry(RULES, &rules)].into()
 }
 
-/// Each set of keys counts once, so that a further route with the same keys changes only the routes' fingerprint.
+/// Returns the fingerprint of the loaded keys. Each set of keys counts once, so that adding a route with the same keys
+/// changes only the routes' fingerprint.
 pub(super) fn of_keys(routes: &[Arc<Route>], auth: &Authenticator) -> Fingerprints {
     let mut routes: Vec<_> = routes.iter().collect();
     routes.sort_by_key(|route| &route.path);

@@ -136,7 +136,8 @@ impl Front {
             }
         };
         if record.method == Method::GET && self.drain_signal.has_aborted() {
-            // This node is about to exit. An error would end a call that the session's next owner can resume.
+            // This node is about to exit. Never respond, since an error would end a call that the session's next owner
+            // can resume.
             drop(response);
             return std::future::pending().await;
         }

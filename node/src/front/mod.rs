@@ -117,7 +117,8 @@ impl Front {
                         let outcome = self.record_rejection(&refused);
                         (response::errors::rejection(refused), outcome)
                     }
-                    // Also rejects an `initialize` that carries a session id.
+                    // A removed route serves only its existing sessions. This also rejects an `initialize` that carries
+                    // a session id.
                     Ok(parsed) if is_former && !matches!(parsed.request.affinity, Affinity::Session(_)) => {
                         reject(Rejection::NoRoute)
                     }

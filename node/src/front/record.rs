@@ -1,4 +1,4 @@
-//! The facts about a request that its last response stages need.
+//! Information about a request that the last response stages need.
 
 use super::calls::CallTracker;
 use hyper::header::HeaderValue;

@@ -17,13 +17,14 @@ use std::sync::Arc;
 const FIRST_VERSION: &str = "0.4.0";
 
 impl Front {
-    /// A request that needs a session goes to the router, whose rejection tells the client so.
+    /// Serves a sessionless request to a merged route. A request that needs a session goes to the router, which rejects
+    /// it with an error that says so.
     pub(super) async fn serve_merged(
         &self,
         request: &RoutedRequest,
         policy: SessionlessPolicy,
     ) -> Result<Response, RouteError> {
-        // The client's next request may reach any node.
+        // Offer sessionless use only if all nodes support it, since the client's next request may reach any node.
         let is_offered = policy != SessionlessPolicy::Discover
             || all_run_at_least(&self.cluster.topology(), FIRST_VERSION);
         if is_offered

@@ -101,7 +101,7 @@ impl ToolView {
         let mut is_list = matches!(self.source, ResponseKind::List | ResponseKind::Batch);
         let is_stream = mcp::is_event_stream(response.headers());
         if self.source == ResponseKind::Call && !is_stream {
-            // `rescue` has joined the first 64 KiB into one frame.
+            // The `rescue` stage has already joined the first 64 KiB into one frame.
             let (head, mut body) = response.into_parts();
             let first = body.frame().await.transpose().map_err(error_reason)?;
             let first = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();

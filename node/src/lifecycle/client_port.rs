@@ -71,7 +71,8 @@ impl ClientPort {
         let taken_over_at =
             Instant::now() + self.cluster.takeover_after().unwrap_or_default().saturating_sub(PARKED_MAX);
         while !(self.cluster.phase() == Phase::Active && self.cluster.is_leased()) {
-            // Clients' answers now go to the heirs, so a call that waits for one here would never end.
+            // After the takeover, clients send their answers to the heirs. Fail the servers' pending requests, which
+            // would otherwise wait forever.
             if Instant::now() >= taken_over_at {
                 self.backends.fail_server_requests();
             }

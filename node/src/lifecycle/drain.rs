@@ -117,7 +117,8 @@ impl Drain {
         }
 
         let has_cut_work = self.wait_for_work(&schedule, is_alone, requested_timeout.map(|_| signal)).await;
-        // Sessions that are still here take no more calls, which wait for the verdict on this node instead.
+        // The remaining sessions accept no more calls. New calls wait for the verdict on this node, and then go to the
+        // heirs.
         runner.sessions.takeover().hold_new_calls(true);
         runner.sessions.takeover().set_cutoff_in(Some(Duration::ZERO));
         self.drain_signal.end_streams(Duration::ZERO);
@@ -143,7 +144,7 @@ impl Drain {
             // Requests still on their way to this node are redirected meanwhile.
             tokio::time::sleep(schedule.step).await;
         }
-        // No call waits for this node any more.
+        // The remaining time can go to the backup, since no call waits for this node any more.
         let time_left = (deadline - Instant::now()).min(self.drain_signal.timeout());
         self.offsite.flush(time_left.max(schedule.step), has_heir).await;
         self.events.emit(Event::DrainEnded { took: began.elapsed(), inherited, lost, kept });
@@ -166,7 +167,7 @@ impl Drain {
             tokio::time::timeout(LAST_RESPONSES_TIMEOUT, self.operators.close()),
         );
 
-        // Stopping a cluster's last node is no failure of that node.
+        // Unconfirmed states are an error only if other nodes remain: the last node of a cluster can't hand them over.
         anyhow::ensure!(
             kept == 0 || !has_heir,
             "the drain has failed: no remaining node has confirmed {kept} of the saved states; keep state_dir, and start this node again"
@@ -224,7 +225,7 @@ impl Drain {
         is_alone: bool,
     ) {
         if is_alone {
-            // Clients have no other node to go to, or to fetch their tasks through.
+            // This is the only node, so wait until clients have fetched the results of their tasks.
             self.backends.wait_for_open_work().await;
         } else {
             self.drain_signal.wait_quiet(schedule).await;

@@ -125,8 +125,8 @@ impl Reloader {
         let preparing = tokio::task::spawn_blocking(move || prepare(&path, &text, flags, &front));
         let prepared = preparing.await.unwrap_or_else(|panicked| Err(config_error(&panicked)));
         let PreparedConfig { config, routes, auth } = prepared?;
-        // Reject a file without settings, as a failed `command > file` leaves. Applying it would remove every route, or
-        // the `auth` of a route from flags.
+        // Reject an empty file, such as one left by a failed `command > file`. Applying it would remove every route, or
+        // the `auth` of a route that flags define.
         if self.has_settings && !config.file_has_settings {
             return Err(config_error(&"the file is empty; to serve no routes, write route = []"));
         }

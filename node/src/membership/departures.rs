@@ -1,4 +1,4 @@
-//! Tells a node that has left from a node that has died, and reports each departure once.
+//! Distinguishes a node's clean exit from its death, and reports each departure once.
 
 use crate::cluster::{Cluster, Topology};
 use crate::events::{DeathDetection, Event, Events};
@@ -48,7 +48,7 @@ impl DepartureTracker {
     /// Returns the stage of the drain that has ended, or will end, this incarnation.
     pub(super) fn drain_stage(&self, node: NodeRef) -> Option<DrainStage> {
         let (reporter, stage) = *self.drains.locked().get(&node.tag)?;
-        // A drained node finishes as a new incarnation, which sends the last event.
+        // A drained node sends its last event as a new incarnation, so accept later incarnations too.
         (reporter.inc >= node.inc).then_some(stage)
     }
 
@@ -58,7 +58,8 @@ impl DepartureTracker {
             return; // never in this node's view
         };
         let name = info.name.clone();
-        // A node that has finished its drain has left, even without a verdict: nodes that all drain at once get none.
+        // Report a node that finished its drain as having left, even without a verdict: if all nodes drain at once,
+        // none gets a verdict.
         let kind = if self.drain_stage(node) == Some(DrainStage::Ended) { DepartureKind::Left } else { kind };
         let is_known = self.has_seen(node);
         if self.record(node, is_known) && is_known {

@@ -216,7 +216,7 @@ impl EffectRunner {
     fn report_verdict(&self, verdict: &Verdict) {
         let over = verdict.over;
         let name = self.cluster.name_of(over);
-        // A starting node that only raises its incarnation has not ended in any sense that matters to operators.
+        // Don't report a starting node that only raises its incarnation: for operators, that node has not ended.
         let is_raise =
             verdict.heirs.iter().any(|heir| heir.tag == over.tag) && !self.departures.has_seen(over);
         let is_unreported = is_raise || self.departures.is_unreported(over);

@@ -52,7 +52,7 @@ async fn publish_own_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result
     let mut joined_at = None;
     loop {
         let phase = *phases.borrow_and_update();
-        // A node that has just joined is still asking for its first lease.
+        // Don't announce a node as parked while it is still waiting for its first lease after joining.
         let is_lease_due =
             phase != Phase::Joining && *joined_at.get_or_insert_with(clock::now) + LEASE <= clock::now();
         gossip.announce_parked(is_lease_due && cluster.is_parked()).await;

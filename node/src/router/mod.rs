@@ -203,8 +203,8 @@ impl Router {
             return ForwardOutcome::Unsent; // the node left since the decision
         };
 
-        // The OS may already have reported the end of that node's lifeline. Yielding lets that be read first, so that
-        // nothing is sent to a process that has just died.
+        // Yield first, so that a pending notice of that node's closed lifeline is processed. This avoids sending the
+        // request to a process that has just died.
         tokio::task::yield_now().await;
         if !self.cluster.confirm_alive(node).await {
             return ForwardOutcome::Unsent;

@@ -113,13 +113,14 @@ impl<'a> OwnerSearch<'a> {
                     continue;
                 }
                 RoutingDecision::NotHere(not_here) => return Err(RouteError::NotHere(not_here)),
-                // A copy went to an owner that has since been lost.
+                // An earlier attempt reached an owner that has since been lost, so report that the request may have
+                // run.
                 RoutingDecision::Refuse(_)
                     if hop == Hop::Entry && request.sent.may_have_run() && request.is_unsafe_to_repeat() =>
                 {
                     return Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerLost)));
                 }
-                // The owner may still return with the session on its disk.
+                // The owner may still come back with the session on its disk, so don't report the session as gone.
                 RoutingDecision::Refuse(Refusal::Gone(GoneReason::LostOwner))
                     if request.has_durable_state() && router.backends.states().awaits_nodes() =>
                 {
@@ -184,8 +185,8 @@ impl<'a> OwnerSearch<'a> {
             };
         }
 
-        // This attempt may have used a caller's server at the node that was tried before, and only that node knows why
-        // the server did not start.
+        // Keep the earlier, more specific error. This attempt may have used a caller's server at the node that was
+        // tried before, and only that node knows why the server did not start.
         if refusal == Refusal::not_run(Reason::UpstreamUnreachable)
             && let Some(
                 earlier @ Refusal::Undelivered {

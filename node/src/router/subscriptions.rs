@@ -35,7 +35,8 @@ impl Router {
         mut request: RoutedRequest,
     ) -> Option<Response> {
         request.directive = Some(Directive::SubscribeAt(replica.tag));
-        // The receiver derives the key from the request, and serves a keyless request itself.
+        // Mark the request as keyed, so that it can be forwarded. The position is ignored: the receiver derives the key
+        // from the request, and serves a keyless request itself.
         request.affinity = Affinity::Key(Position(0));
         self.run_at_node(replica.node, &request).await
     }

@@ -107,7 +107,7 @@ pub(super) struct Opener {
 impl Opener {
     /// Returns the key under which the client queues for the rate limit.
     pub(super) fn queue_key(self) -> QueueKey {
-        // An `initialize` always has a client; any without one would share a queue.
+        // An `initialize` always identifies its client. Requests without one would all share a queue.
         let client = self.caller.limit_key().unwrap_or(Principal::ANYONE);
         QueueKey { group: self.address_group.unwrap_or(client), client }
     }

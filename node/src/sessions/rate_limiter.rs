@@ -94,7 +94,7 @@ impl FairRateLimiter {
         let round = own.map_or(0, |queue| next_round(queue, client));
         let mut displaced = None;
         if self.waiting >= self.waiting_max {
-            // With one request per group, no queue is longer than this one.
+            // If every group has only one waiting request, there is no longer queue to evict a request from.
             if self.waiting <= self.order.len() {
                 return RateDecision::Rejected;
             }

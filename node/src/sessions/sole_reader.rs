@@ -83,7 +83,7 @@ pub(super) fn exclusive_body(
     let held = (permit, guard); // dropped in this order
     poll_body(move |cx| {
         let (permit, guard) = &held;
-        // Ringway's own notifications can come only at the first poll.
+        // Ringway's own notifications may be inserted only before the stream's first chunk.
         let may_prepend = std::mem::take(&mut may_prepend);
         permit.poll_next(cx, || may_prepend.then(|| guard.live.take_notifications()).flatten())
     })

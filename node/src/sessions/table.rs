@@ -138,7 +138,7 @@ impl SessionTable {
         let recovery = upstream.is_bridged().then(Box::default);
         let live = self.new_live_session(&record, SessionOrigin::Born, route, Some(upstream), recovery);
         live.confirm();
-        // The opener sends the first copies; unconfirmed ones are resent.
+        // The caller sends the first copies to the backups. Unconfirmed copies are resent after this delay.
         entries.records.insert_owned(record, clock::now() + RESEND_AFTER_MS);
         entries.live.insert(live.clone());
         SessionGuard::new(live, false, self.started)
@@ -217,7 +217,8 @@ impl SessionTable {
             if live.calls.load(Ordering::Acquire) == 0 && filter(&live) {
                 let detached = self.successor(&live, None, live.renewals, None);
                 self.replace(&mut entries, &live, detached, |record| {
-                    // The session's next owner may not know that the address was abandoned.
+                    // Invalidate an abandoned address in the record, since the session's next owner may not know that
+                    // it was abandoned.
                     if live
                         .upstream
                         .as_ref()

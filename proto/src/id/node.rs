@@ -61,7 +61,8 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// A number that increases with every start of a node, and every rebirth within one process.
+/// A number that increases with every start of a node, and whenever a running process continues after being declared
+/// dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 

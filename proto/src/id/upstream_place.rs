@@ -1,5 +1,5 @@
-//! Locates the server of a session behind an upstream URL: its resolved address, and the sticky cookies of a balancer
-//! in front of it.
+//! Identifies the server that holds a session when several share one upstream URL: by its resolved address, and by the
+//! sticky cookies of a load balancer.
 
 use super::UpstreamBirth;
 use crate::encoding::{ExtensionFields, Field};

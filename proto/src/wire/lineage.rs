@@ -1,4 +1,4 @@
-//! What a backup must know about a state's past, even if it has missed versions (docs/backup.md).
+//! The facts about a state's past that the backup needs even if it has missed some versions (docs/backup.md).
 
 use super::{StateHead, StateVersion};
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Each version of a state inherits these facts, also across a deletion. Nodes before 0.4.0 drop them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// The state's first [`StateVersion::history`], once it has had another one.
+    /// The [`StateVersion::history`] with which the state began. Set only once the state has moved to another history.
     pub first_history: Option<u64>,
     /// The last version before the latest deletion.
     pub deleted_after: Option<StateVersion>,

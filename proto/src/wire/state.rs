@@ -34,8 +34,8 @@ pub type ChunkHash = [u8; 32];
 /// The version of a durable state. Each owner writes in a higher term than all owners before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StateVersion {
-    /// The last term whose owner may have started without the latest version. A later history wins, whatever a
-    /// forgotten node continues to write.
+    /// Identifies the branch of versions: the last term whose owner may have started without the latest version. A
+    /// higher value always wins, even if a forgotten node continues to write on an older branch.
     pub history: u64,
     pub term: u64,
     pub seq: u64,
@@ -135,7 +135,7 @@ impl StateHead {
         self.timeline.as_ref().map(|timeline| timeline.id)
     }
 
-    /// Returns whether `other` has changes that this version's history has skipped.
+    /// Returns whether `other` is on an abandoned branch, with changes that this version lacks.
     pub fn lacks_changes_of(&self, other: StateVersion) -> bool {
         // A session's owner may store its record anew while the former holders are down, which loses nothing.
         self.label.content != StateContent::RecordOnly
@@ -165,7 +165,8 @@ pub struct PastVersion {
     pub saved_ms: u64,
     /// When the next version was saved.
     pub ended_ms: u64,
-    /// The same moment on the cluster's fastest clock, so that a slow clock does not age the version.
+    /// The same moment by the cluster's fastest clock. The version's age counts from here, so that a slow clock does
+    /// not make it expire early.
     pub ages_from_ms: u64,
     /// The route's `state_history` at that moment.
     pub keep_s: u64,
@@ -184,7 +185,7 @@ pub struct StateRef {
     pub settings: u64,
     /// The [`Record::legacy_digest`] of the 0.2.0 state that this state includes.
     pub legacy: u64,
-    /// The [`StateHead::changes`] that the fields for nodes of 0.2.0 describe.
+    /// The value of [`StateHead::changes`] when the state was last copied into the record's 0.2.0 fields.
     pub mirrored: u64,
 }
 

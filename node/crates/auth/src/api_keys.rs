@@ -122,7 +122,7 @@ impl ApiKeys {
         self.digests.load_full()
     }
 
-    /// Identifies the keys in use and their names, whatever the file's order and comments.
+    /// Returns a fingerprint of the keys in use and their names. The file's order and comments don't affect it.
     pub fn fingerprint(&self) -> Fingerprint {
         **self.fingerprint.load()
     }

@@ -51,7 +51,7 @@ impl Claims {
     }
 
     /// The values of the named claims; null for a claim that the caller does not have. A claim is left out if the
-    /// token only points to its value (OpenID Connect Core, 5.6.2), as Entra's do for users with many groups.
+    /// token only points to its value (OpenID Connect Core, 5.6.2), as Entra's tokens do for users with many groups.
     pub fn select(&self, names: &BTreeSet<String>) -> BTreeMap<Box<str>, Value> {
         if names.is_empty() {
             return BTreeMap::new();

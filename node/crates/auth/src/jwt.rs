@@ -112,7 +112,8 @@ impl TokenVerifier {
 
         match verified {
             Ok((caller, until_s)) => {
-                // A caller that lacks the claims of rules added meanwhile must not be cached.
+                // Skip the cache if new rules began to track more claims during verification, since this caller lacks
+                // those claims.
                 let tracked = self.claims.locked();
                 if tracked.len() == tracked_count {
                     self.cache_token(

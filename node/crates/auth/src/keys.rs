@@ -114,8 +114,8 @@ impl IssuerKeys {
             KeySource::Url { .. } => {
                 self.next_fetch(tried, miss).await.filter(|snapshot| snapshot.version > tried.version)
             }
-            // `refresh` applies a change only once the file is stable, so these keys get a version that is never
-            // current.
+            // `refresh` applies a change only once the file is stable. These keys get a version that never matches the
+            // current one, so that the cache does not trust the result.
             KeySource::File(path) => {
                 let set = KeySet::parse(&tokio::fs::read(path).await.ok()?).ok()?;
                 Some(KeySnapshot {

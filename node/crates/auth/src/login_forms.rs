@@ -77,7 +77,7 @@ impl LoginForm {
             self.get("audience")?.filter(|audience| route.audiences.iter().any(|own| own == audience));
         pairs.extend(audience.map(|audience| ("audience", audience.to_owned())));
         let mut scopes = if route.scopes.advertised.is_empty() {
-            // Only the client knows which scopes the route's server needs. The user still has to log in.
+            // The route names no scopes, so use those that the client asks for. The user still has to log in.
             self.get("scope")?.into_iter().map(str::to_owned).collect()
         } else {
             self.scopes(route)?

@@ -120,7 +120,7 @@ pub fn resource_id(verifier: &TokenVerifier, path: &str, called: RequestOrigin<'
         let authority = url.parse::<Uri>().ok().and_then(|url| Some(url.authority()?.as_str().to_owned()));
         let is_called = host.is_some() && authority.as_deref() == host;
         let below = url_path(url).map(|path| bare(&path));
-        // A bare origin covers all routes.
+        // Prefer the called host, then the route's path, then an origin without a path, which covers all routes.
         (!is_called, below.as_ref() != Some(&bare(path)), below.is_none_or(|below| !below.is_empty()))
     };
     match urls.min_by_key(distance) {

@@ -22,13 +22,14 @@ pub fn principal_for_name(auth: &Auth, name: &str) -> Option<Principal> {
     }
 }
 
-/// Returns whether one of the route's methods gives the caller `name` this principal. `name` has no prefix.
+/// Returns whether any of the route's auth methods maps the caller `name` to `principal`. `name` has no `key:` or
+/// `token:` prefix.
 pub fn is_principal_of(auth: &Auth, name: &str, principal: Principal) -> bool {
     let prefixes: &[&str] = if has_two_methods(auth) { &["key:", "token:"] } else { &[""] };
     prefixes.iter().any(|prefix| principal_for_name(auth, &format!("{prefix}{name}")) == Some(principal))
 }
 
-/// Returns whether names need a prefix.
+/// Returns whether the route accepts both API keys and tokens, in which case caller names need a prefix.
 pub fn has_two_methods(auth: &Auth) -> bool {
     matches!(auth, Auth::ApiKeys(_, Some(_)))
 }

@@ -8,7 +8,7 @@ use wildmatch::WildMatch;
 
 /// Native apps listen on any port of the user's machine (RFC 8252, 7.3).
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
-/// The URI is sealed into `state`, which has to fit into the issuer's URL.
+/// The URI is encrypted into the OAuth `state` parameter, which has to fit into the issuer's URL.
 const URI_LEN_MAX: usize = 2_048;
 
 /// Whether `uri` is on the user's machine or matches one of the route's `redirects`.
@@ -50,7 +50,8 @@ impl<'a> Components<'a> {
         Some(Self { scheme: scheme.to_ascii_lowercase(), host: host.to_ascii_lowercase(), port, path, query })
     }
 
-    /// Whether browsers and servers see the same components. User info fails the check of the host or the port.
+    /// Returns whether browsers and servers parse the URI in the same way. A URI with user info fails the host or port
+    /// check.
     fn is_unambiguous(&self) -> bool {
         let is_word =
             |text: &str, marks: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || marks.contains(c));

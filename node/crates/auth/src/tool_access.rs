@@ -41,7 +41,8 @@ fn applies_to(rule: &ToolRule, caller: Option<&CallerIdentity>) -> bool {
     let has_claim = |name: &String, value: &String| {
         caller.is_some_and(|caller| match caller.claims.get(name.as_str()) {
             Some(claim) => claim_matches(claim, value),
-            // The claim's value is unknown, so it may be anything. Callers without a token have no claims.
+            // An unknown claim may have any value, so assume that it matches a deny rule. Callers without a token have
+            // no claims.
             None => rule.denies && caller.issuer.is_some(),
         })
     };

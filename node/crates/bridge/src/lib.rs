@@ -192,7 +192,8 @@ impl Upstreams {
         }
 
         let source = self.choose_source(&launch, &request, is_modern);
-        // An abandoned start may be picked up by another client, so it must hold nothing specific to this one.
+        // Another client may pick up an abandoned start, so only a server without client-specific settings may outlive
+        // its client.
         let outlives_client = matches!(source, ServerSource::Spare(_));
         let is_ready = || outlives_client && self.spares.has_ready(&request.route.path, command);
         request.caller = request.caller.map(|caller| launch.scoped_principal(caller));
@@ -246,7 +247,8 @@ impl Upstreams {
             (Some(caller), _) if uses_hub => {
                 let record = request.state.map(|state| state.id);
                 if caller == Principal::ANYONE && !is_modern {
-                    // Each anonymous session is a caller of its own. The record's id stays when the session moves.
+                    // Treat each anonymous session as a separate caller, identified by the record's id, which stays the
+                    // same when the session moves.
                     let record = record.unwrap_or_else(random_state_id);
                     return ServerSource::Caller(self.hubs.clone(), Principal(record.0), Some(record));
                 }
@@ -397,7 +399,8 @@ async fn start_server(
 
     started.map(Pipe::from).map_err(|error| {
         tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
-        // `Other` includes a failure to spawn the process, which is not a fault of the state.
+        // `StateFailure::Other` includes a failure to spawn the process, so report it as an unreachable upstream
+        // instead.
         let refusal = error.to_refusal();
         if refusal == Refusal::not_run(Reason::StateUnavailable(proto::wire::StateFailure::Other)) {
             return Refusal::not_run(Reason::UpstreamUnreachable);

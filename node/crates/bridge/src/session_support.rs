@@ -1,7 +1,8 @@
 //! Detects whether a stdio server uses sessions.
 //!
-//! Only its response to `initialize` shows that, and 2026-07-28 clients never send one. So a *probe* may have to: a
-//! separate child process, because some servers stick to the protocol style of their first message.
+//! Only its response to `initialize` shows that, and 2026-07-28 clients never send one. In that case a *probe* sends
+//! `initialize`. The probe uses a separate child process, because some servers stick to the protocol style of their
+//! first message.
 
 use super::pipe::Pipe;
 use bytes::Bytes;

@@ -30,7 +30,7 @@ pub(super) fn probe_timeout(body: &RequestBody, start_timeout: Duration) -> Dura
 /// Rejects a 2026-07-28 request for which no child process is started.
 pub(super) fn reject(replica: &Replica, support: SessionSupport, body: &RequestBody) -> Response {
     let (is_discover, calls) = peek_discover(body);
-    // A client that probes can fall back to a translated session.
+    // Skip this error for `server/discover`, since that client can fall back to a translated session.
     if support == SessionSupport::Sessionless && !is_discover {
         replica.diagnose(NO_SESSIONS, SET_AUTH_OR_AFFINITY);
         let data = json!({ "supported": [FIRST_MODERN_REVISION] });

@@ -142,7 +142,8 @@ impl<E: Experiment> FaultRunner<'_, E> {
             FaultKind::Kill | FaultKind::Upstream(UpstreamFault::ReplicaKill) => sleep(down).await,
             FaultKind::Freeze | FaultKind::Partition | FaultKind::OneWay => {
                 sleep(hold.unwrap_or(default_hold)).await;
-                // A node's `takeover_after` may be longer than the default hold.
+                // Hold the fault until the takeover, since a node's `takeover_after` may be longer than the default
+                // duration.
                 while hold.is_none()
                     && began.elapsed() < takeover_limit
                     && self.experiment.awaiting_takeover() > 0

@@ -25,7 +25,7 @@ pub enum FaultKind {
     Drain,
     /// SIGTERM; the node is restarted once it has exited
     Restart,
-    /// SIGTERM to each node in turn, restarted and ready before the next one
+    /// Rolling restart: each node in turn gets SIGTERM, and is restarted and ready before the next one stops
     Rollout,
     /// One busy loop per core
     Busy,
@@ -52,13 +52,13 @@ pub enum Glitch {
     Flap,
     /// No packet passes between any two nodes for --glitch
     Outage,
-    /// Two nodes lose each other for --hold, and both reach the rest
+    /// No packet passes between two nodes for --hold, but both reach all other nodes
     Partial,
     /// One node's packets to one other node are dropped for --hold
     PartialOneWay,
 }
 
-/// A fault behind the cluster. Injected only if `--faults` names it.
+/// A fault of the upstream servers or their balancer. Injected only if `--faults` names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum UpstreamFault {
     /// The balancer in front of the replicas briefly returns a bare 404
@@ -137,7 +137,7 @@ impl FaultKind {
         matches!(self, FaultKind::Glitch(_))
     }
 
-    /// Returns whether the fault takes nodes without warning, so that in-flight calls are lost or stuck.
+    /// Returns whether the fault takes nodes down without warning, so that in-flight calls are lost or stuck.
     pub fn is_abrupt(self) -> bool {
         self == FaultKind::Kill || self.is_silent()
     }
@@ -171,7 +171,7 @@ impl FaultKind {
 /// A directed link: the packets from the first node to the second.
 pub type Link = (String, String);
 
-/// Returns the zone of the node at `index`. Nodes are dealt to the zones in turn.
+/// Returns the zone of the node at `index`. Zones are assigned round-robin.
 pub fn zone_of(index: usize, zones: u8) -> usize {
     index % usize::from(zones)
 }

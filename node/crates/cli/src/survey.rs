@@ -64,8 +64,8 @@ impl Listing {
         all.filter_map(|listing| Some(format!("{}: {}", listing.path, listing.error.as_ref()?)))
     }
 
-    /// Lists the tools of a session. A merged route leaves out members that are still starting, so each member gets
-    /// twice its own start time.
+    /// Lists the tools of a session. A merged route omits members that are still starting, so this retries for up to
+    /// twice each member's measured start time.
     pub(crate) async fn await_members(
         &self,
         client: &mut McpClient,

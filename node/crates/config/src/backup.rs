@@ -12,7 +12,7 @@ use std::time::Duration;
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(2);
 const HISTORY_DEFAULT: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// The platforms' variables that hold secrets.
+/// The environment variables in which cloud providers pass credentials.
 const S3_SECRETS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 const AZURE_SECRETS: [&str; 8] = [
     "AZURE_CLIENT_SECRET",
@@ -73,7 +73,7 @@ impl fmt::Display for BackupTarget {
     }
 }
 
-/// Shows every change of the settings, but no secret.
+/// Shows the key and the options only as digests, so that the output reflects every change but reveals no secret.
 impl fmt::Debug for BackupSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let options = self.key.derive("backup options", &format!("{:?}", self.options));
@@ -148,7 +148,8 @@ impl BackupSettings {
         })
     }
 
-    /// A cluster secret is rotated, and may be lost together with its cluster.
+    /// Rejects a cluster secret as the backup key: a cluster secret is rotated, and may be lost together with its
+    /// cluster.
     pub(super) fn check_own_key(&self, cluster_secrets: &[ClusterSecret], errors: &mut ConfigErrors) {
         if cluster_secrets.contains(&self.key) {
             errors.add(None, "backup key is the cluster secret: run `ringway secret` for a key of its own");

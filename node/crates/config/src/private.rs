@@ -36,7 +36,7 @@ impl HiddenResources {
     }
 }
 
-/// Always equal: a node has only one, so it must not affect the comparison of commands.
+/// All values are equal: a node has a single instance, which must not affect the comparison of commands.
 impl PartialEq for HiddenResources {
     fn eq(&self, _: &Self) -> bool {
         true

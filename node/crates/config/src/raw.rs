@@ -163,7 +163,7 @@ impl<'a> ConfigTable<'a> {
     pub(crate) fn parse(text: &'a str, variables: &'a Variables, errors: &mut ConfigErrors) -> Self {
         let (table, syntax_errors) = DeTable::parse_recoverable(text);
         let source = ValueOrigin::File(memchr::memchr_iter(b'\n', text.as_bytes()).collect());
-        // Each line is taken once, so that only its first error names the cause.
+        // Each line is taken out when it is first used, so that only its first error gets the paste hint.
         let mut lines: Vec<_> = text.lines().collect();
         for error in syntax_errors {
             let location = error.span().and_then(|span| source.location(&span));

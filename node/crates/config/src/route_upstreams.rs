@@ -137,7 +137,7 @@ pub(super) fn parse_upstreams(
     let parse = |setting: Located<String>| {
         let base = setting.location.and_then(Location::line).and(base_dir).unwrap_or(Path::new(""));
         let url = UpstreamUrl::expand(&setting.value, base).or_else(|error| {
-            // If the plain text is no URL either, the first error names the cause.
+            // If the text is not a valid URL even with its references escaped, report the original error.
             UpstreamUrl::expand(&literals.escape("upstream", &setting.value, base, setting.location), base)
                 .map_err(|_| error)
         });
@@ -153,7 +153,7 @@ pub(super) fn stdio_upstream(
     literals: &mut LiteralReferences,
     errors: &mut ConfigErrors,
 ) -> Upstream {
-    // Before the escaping, which turns such references in the arguments into plain text.
+    // Check this before the references are escaped, which turns those in the arguments into plain text.
     if command.state.is_shared() {
         for source in command.sources().iter().filter(|source| source.is_per_request()) {
             let message = format!(

@@ -195,7 +195,7 @@ fn read_route(
     path.map(|_| route)
 }
 
-/// Routes by the caller if sessions share a server, and reports the settings that conflict with such sharing.
+/// Routes by caller if sessions share a server, and reports the settings that conflict with that.
 fn apply_state_scope(route: &mut Route, location: Option<Location>, errors: &mut ConfigErrors) {
     let Some(command) = route.command().filter(|command| command.state.outlives_sessions()) else { return };
     let is_shared = command.state.is_shared();

@@ -93,7 +93,7 @@ fn bypasses_rule(before: &[ToolRule], later: &ToolRule, rule: &ToolRule, pattern
 
 /// Whether one of `patterns` matches every name that `pattern` matches.
 fn covers(patterns: &[WildMatch], pattern: &str) -> bool {
-    // Only a wildcard matches both substitutions for `*`.
+    // Replace `*` with nothing and with NUL: only a pattern with a wildcard in the same place matches both.
     let filled = |filling| pattern.replace('*', filling);
     patterns.iter().any(|candidate| candidate.matches(&filled("")) && candidate.matches(&filled("\0")))
 }

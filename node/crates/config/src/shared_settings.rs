@@ -160,7 +160,7 @@ fn literal_parts(HeaderTemplate(template): &HeaderTemplate) -> Value {
 fn command_json(command: &ChildCommand) -> Value {
     let state = &command.state;
     let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
-    // Released versions compare this value, so the other scopes keep their form.
+    // Released versions compare this value, so the scopes that they know must stay encoded as a boolean.
     let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
     let mut limits = vec![json!(state.len_max), json!(state.lag), json!(state.retention)];
     limits.extend(state.history.map(|history| json!(history)));

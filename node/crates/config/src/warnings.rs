@@ -45,7 +45,7 @@ fn ineffective_rules(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
 
 fn only_deny_rules(route: &Route) -> Option<String> {
     let rules = route.tools.as_deref()?;
-    // Only a pattern for all tools matches the empty name.
+    // A rule for `*`, the only pattern that matches the empty name, shows that denying all tools is intended.
     let is_intended = rules.iter().flat_map(|rule| &rule.names).any(|name| name.matches(""));
     (!rules.is_empty() && rules.iter().all(|rule| rule.denies) && !is_intended).then(|| {
         format!("tools of {}: no rule allows a tool; to allow the others, add {{ name = \"*\" }}", route.path)

@@ -92,7 +92,7 @@ fn route_new_session(chosen: Option<NodeRef>, context: &RoutingContext<'_>) -> R
     match context.hop {
         Hop::Entry => match chosen {
             Some(node) if node != context.me => RoutingDecision::There(node),
-            // Draining alone: a session that may end with this node is better than none.
+            // No other node is available, so open the session here although this node is draining.
             Some(_) => require_lease(RoutingDecision::Open, context),
             None if draining => require_lease(RoutingDecision::Open, context),
             None => RoutingDecision::Wait(None),

@@ -76,7 +76,7 @@ pub fn choose<'a>(
     let mut ranked: Vec<_> = others.filter(|node| node.tag != me.tag).collect();
     ranked.sort_by_cached_key(|node| (rank(me.tag, *node), *node));
 
-    // The best node of each zone gets seat 0, the next one seat 1, and so on.
+    // Number the nodes within each zone by rank: the best node gets seat 0, the next one seat 1, and so on.
     let mut seats_taken: BTreeMap<&Zone, usize> = BTreeMap::new();
     let mut seated = Vec::new();
     for node in std::iter::once(me).chain(ranked) {

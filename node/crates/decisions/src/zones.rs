@@ -4,7 +4,8 @@ use super::view::View;
 use proto::id::{NodeName, Zone};
 use std::collections::BTreeSet;
 
-/// The fewest zones of which any one can be lost. With two, neither can tell a dead zone from a partition.
+/// The minimum number of zones needed to survive the loss of one. With two, the survivor can't tell a dead zone from a
+/// partition.
 pub const ZONES_MIN: usize = 3;
 
 /// Returns whether two nodes are known to share a zone. A node without a zone shares it with no other node.

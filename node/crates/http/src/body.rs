@@ -129,11 +129,11 @@ impl BodyStream {
 /// What a [`Stage`] does to a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StageEffect {
-    /// Changes nothing, so the body's length stays known.
+    /// The stage changes nothing, so the body's length stays known.
     Observes,
-    /// Forwards chunks and trailers unchanged, but may add chunks or end the body early.
+    /// The stage forwards chunks and trailers unchanged, but may add chunks or end the body early.
     Interrupts,
-    /// Replaces chunks, and drops trailers.
+    /// The stage replaces chunks and drops trailers.
     Rewrites,
 }
 

@@ -1,4 +1,5 @@
-//! Remembers the names of members that a client can't reach, so that calls of these names reach no other member.
+//! Remembers the tool and prompt names of unavailable members, so that calls of these names are not sent to another
+//! member.
 
 use crate::list_cache::ListKind;
 use crate::names::NameFilter;

@@ -1,4 +1,4 @@
-//! Decides which sessions may share what a member has listed.
+//! Decides which sessions may share a member's cached lists.
 
 use crate::catalog::Audience;
 use crate::context::Context;
@@ -17,12 +17,13 @@ use std::time::Duration;
 /// process.
 const STDIO_AGE_MAX: Duration = Duration::from_secs(3_600);
 const HTTP_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long caller-independent facts about a member are cached: as long as a stdio route caches that its server needs
-/// sessions.
+/// How long caller-independent information about a member is cached. A stdio route caches for the same time that its
+/// server needs sessions.
 const FACT_AGE_MAX: Duration = Duration::from_secs(600);
 
 impl Audience {
-    /// Returns a session's audience at a member, or `None` if the member's route is unknown.
+    /// Returns the group of sessions with which this session shares a member's cached lists, or `None` if the member's
+    /// route is unknown.
     pub(crate) fn for_session(context: &Context, member: &str, headers: &Arc<Headers>) -> Option<Self> {
         let client = &context.client;
         let route = client.gateway.route(RouteId::from_path(member))?;
@@ -30,7 +31,7 @@ impl Audience {
         Some(Self::new(client, &route, value_at(context.initialize.get()?, &["params"])?, caller_headers))
     }
 
-    /// Returns the audience of a member's prepared lists, or `None` if the member can't be listed without a caller.
+    /// Returns the cache key for a member's prefetched lists, or `None` if the member can't be listed without a caller.
     pub(crate) fn for_prepared_lists(client: &Client, member: &str, probe: Probe) -> Option<Self> {
         let route = client.gateway.route(RouteId::from_path(member))?;
         if !can_prepare(&route) {
@@ -39,7 +40,7 @@ impl Audience {
         Some(Self::new(client, &route, value_at(&probe.initialize(), &["params"])?, None))
     }
 
-    /// Returns the audience for facts about a member that hold for all callers. No session belongs to it.
+    /// Returns the cache key for information about a member that is the same for all callers. No session uses this key.
     pub(crate) fn for_all_callers(client: &Client, member: &str) -> Option<Self> {
         let route = client.gateway.route(RouteId::from_path(member))?;
         Some(Self { age_max: FACT_AGE_MAX, ..Self::new(client, &route, "", None) })
@@ -64,7 +65,7 @@ impl Audience {
     }
 }
 
-/// Passes to `add` all that a member's route or server can learn about the caller.
+/// Calls `add` with each value that a member's route or server can learn about the caller.
 pub(crate) fn describe_caller(
     client: &Client,
     member: &str,

@@ -1,4 +1,4 @@
-//! Serves a client's request that concerns one member, or the log level of all.
+//! Serves a client's request that goes to a single member, and `logging/setLevel`, which goes to all members.
 
 use crate::context::{Context, Message};
 use crate::list_cache::ListKind;
@@ -67,7 +67,8 @@ impl Call {
         let (mount, json) = self.resolve_name(kind, &["params", "name"]).await?;
         let response = self.forward(mount, kind.capability(), json).await?;
         if kind == ListKind::Tools {
-            // Many servers list their data as resources, and announce no changes.
+            // A tool call may change the resource list: many servers list their data as resources, and announce no
+            // changes.
             mount.member.mark_shared_list_stale(ListKind::Resources, None);
         }
         let response = response.ok_or_else(|| {
@@ -91,7 +92,8 @@ impl Call {
         Ok(self.mark_result(mount, response).await)
     }
 
-    /// Makes a result's task and links lead back to their member.
+    /// Adds the member's path to the task id and links of a result, so that later requests for them reach the same
+    /// member.
     async fn mark_result(&self, mount: &Mount, mut response: Bytes) -> Bytes {
         if task_ids::may_name_task(&response) {
             response = json::wrap(response, task_ids::CREATED, &mount.member.path);
@@ -105,7 +107,8 @@ impl Call {
         self.mounts.iter().find(|mount| mount.member.path == *path).map_or(&[], std::slice::from_ref)
     }
 
-    /// Returns the member of the name at `path`, and the request with the member's own name.
+    /// Returns the member that owns the tool or prompt name at `path`, and the request with the member's prefix removed
+    /// from that name.
     async fn resolve_name(&self, kind: ListKind, path: &[&str]) -> Result<(&Mount, Bytes), ErrorResponse> {
         let name = self.param(path)?;
         // The merged route's rules know a tool only by its prefixed name.

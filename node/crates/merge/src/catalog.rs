@@ -1,4 +1,4 @@
-//! A node's memory of what members offer to new sessions. [`startup`](crate::startup) fills it, and
+//! A node's cache of the members' `initialize` responses and lists. [`startup`](crate::startup) fills the cache, and
 //! [`recall`](crate::recall) answers from it.
 
 mod transfer;
@@ -32,18 +32,18 @@ pub(crate) struct Offer {
     /// The response to `initialize`.
     pub(crate) greeting: Bytes,
     pub(crate) lists: [Option<ListItems>; 4],
-    /// Whether a session may have seen or caused a change of each list.
+    /// For each kind of list, whether the cached copy may be outdated because a session has seen or caused a change.
     pub(crate) is_doubtful: [bool; 4],
-    /// How long the member took to open for its preparation.
+    /// How long the member took to open when its lists were prefetched.
     pub(crate) start_time: Duration,
     checked: Instant,
-    /// Counts the offer's changes on all nodes. Zero for a copy of prepared lists, which is not sent to other nodes.
+    /// The offer's cluster-wide version number. Zero for a copy of prepared lists, which is not sent to other nodes.
     generation: u64,
-    /// The number of this node's latest change to the offer.
+    /// The local sequence number of this node's latest change to the offer.
     change: u64,
 }
 
-/// An audience's offer. Receivers are notified when a list is replaced by a different one.
+/// A catalog entry: the cached offer for one audience. Receivers are notified when the content of a list changes.
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) audience: Audience,
@@ -69,7 +69,7 @@ impl Entry {
         self.edit_without_notifying(|offer| offer.is_doubtful[kind as usize] = true);
     }
 
-    /// Returns `true` to one session when the offer is due for a check.
+    /// Returns whether the offer is due for revalidation, and resets its age so that only one session revalidates it.
     pub(crate) fn claim_check(&self) -> bool {
         let mut is_due = false;
         self.edit_without_notifying(|offer| {
@@ -82,7 +82,7 @@ impl Entry {
     }
 }
 
-/// The known lists of members. Drops the least recently used entries when it is full.
+/// The cached lists of all members. Drops the least recently used entries when it is full.
 pub struct Catalog(Mutex<Entries>);
 
 struct Entries {
@@ -90,7 +90,7 @@ struct Entries {
     /// The sum of the lengths in `by_audience`.
     len: usize,
     len_max: usize,
-    /// Numbers the changes that other nodes need.
+    /// The sequence number of the latest local change. Changed entries are copied to other nodes.
     changes: watch::Sender<u64>,
     is_warm: bool,
 }
@@ -120,7 +120,7 @@ impl Catalog {
         }))
     }
 
-    /// Records that the node no longer waits for the first lists after its start.
+    /// Records that the node has finished waiting for the members' first lists after its start.
     pub fn set_warm(&self) {
         self.0.locked().is_warm = true;
     }

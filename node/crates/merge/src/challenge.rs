@@ -54,7 +54,7 @@ impl LastChallenge {
         let challenge = challenge.as_ref()?;
         let is_same = status.is_none_or(|status| challenge.status == status)
             && request.get_owned(AUTHORIZATION) == challenge.token;
-        // The client repeats a challenged request.
+        // A client retries after a challenge, so return one only if the request has certainly not run.
         if !is_same || value_at(error, &["error", "data", "mayHaveRun"]) != Some("false") {
             return None;
         }

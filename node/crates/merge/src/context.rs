@@ -35,7 +35,7 @@ pub(crate) struct Context {
     pub(crate) announced: OnceLock<u32>,
     /// Set in place of `initialize` for a client without a session.
     pub(crate) envelope: OnceLock<Envelope>,
-    /// The bytes that the members hold for a client without a session.
+    /// The size in bytes of the members' cached data, for a client without a session.
     pub(crate) cached_len: watch::Sender<usize>,
     pub(crate) began: Instant,
     pub(crate) log_level: Mutex<Option<&'static str>>,
@@ -44,7 +44,7 @@ pub(crate) struct Context {
     pub(crate) token_owners: Owners<Id>,
     /// The hashes of the unmarked URIs that the client has got or subscribed to.
     pub(crate) uri_owners: Owners<blake3::Hash>,
-    /// Weak, so that the client's channel closes although a member is still being opened.
+    /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
     output: mpsc::WeakSender<Bytes>,
     latest_headers: Mutex<Arc<Headers>>,
     /// Starts at random, since the requests of an earlier merger may still be running at a member.
@@ -79,8 +79,8 @@ impl Context {
         }
     }
 
-    /// Keeps an unmarked URI with `member`, also if an earlier member lists the URI later. Without a session this does
-    /// nothing, since all nodes must place a URI alike.
+    /// Routes an unmarked URI to `member` from now on, even if an earlier member lists the URI later. Does nothing
+    /// without a session, since all nodes must then route a URI in the same way.
     pub(crate) fn pin_uri(&self, uri: &str, member: &str) {
         if self.envelope.get().is_none() {
             self.uri_owners.insert(blake3::hash(uri.as_bytes()), member);
@@ -97,7 +97,7 @@ impl Context {
         ringway_runtime::spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Returns the headers for requests that no message of the client causes.
+    /// Returns the client's latest headers, for requests that the merger sends on its own.
     pub(crate) fn latest_headers(&self) -> Arc<Headers> {
         self.latest_headers.locked().clone()
     }
@@ -109,7 +109,7 @@ impl Context {
         *self.latest_headers.locked() = Arc::new(headers);
     }
 
-    /// Builds a request of the merger's own.
+    /// Builds a request that the merger itself originates.
     pub(crate) fn request(&self, method: &str, params: &Value, headers: Arc<Headers>) -> Message {
         let id = format!("ringway-{:x}", self.next_id.fetch_add(1, Ordering::Relaxed));
         let request = json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params });

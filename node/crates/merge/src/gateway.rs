@@ -41,10 +41,10 @@ pub trait Gateway: Debug + Send + Sync {
     /// node knows to be of another kind.
     fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>>;
 
-    /// Returns what members have offered to the sessions of this node.
+    /// Returns this node's cache of the members' lists.
     fn catalog(&self) -> &Catalog;
 
-    /// Returns the stalls that the sessions of this node have seen.
+    /// Returns this node's record of members that have recently been slow to respond.
     fn stalls(&self) -> &Stalls;
 
     /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit [checkpoints](crate::Checkpoint).
@@ -71,7 +71,7 @@ pub struct MemberRequest {
     pub body: Bytes,
 }
 
-/// Marks a response in which the node has rejected a [`MemberRequest`], rather than the member's server.
+/// Marks a response as the node's own rejection of a [`MemberRequest`]. The member's server did not send the response.
 #[derive(Clone, Copy, Debug)]
 pub struct CallerRejected;
 

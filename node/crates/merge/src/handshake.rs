@@ -15,14 +15,16 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout_at};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long `initialize` waits for a member that is known to start too late.
+/// How long `initialize` waits for a member whose start is known to be too slow, before it uses the member's prepared
+/// lists.
 const PREPARED_WAIT: Duration = Duration::from_secs(1);
 /// How long `initialize` waits for a stdio member. A silent process is more likely starting than stuck, so it gets most
 /// of the 10 s that some clients allow.
 const STDIO_WAIT: Duration = Duration::from_secs(8);
-/// Until this time after the session's start, lists wait for a process that `initialize` has given up on.
+/// If `initialize` has timed out on a stdio member, list requests still wait for that member until this long after the
+/// session's start.
 const STDIO_LIST_WAIT: Duration = Duration::from_secs(10);
-/// After 2 s Claude Code begins its turn without any of a server's tools. It adds late tools on `list_changed`.
+/// Claude Code begins its turn after 2 s, even without a server's tools. It adds late tools on `list_changed`.
 const CLAUDE_CODE_WAIT: Duration = Duration::from_millis(1_500);
 const LATEST_REVISION: &str = "2025-11-25";
 /// The MCP Apps extension, which needs only tools and resources.

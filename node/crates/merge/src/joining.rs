@@ -96,8 +96,8 @@ fn join_names(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     joined
 }
 
-/// Reports the tools that a member's apps can't call. An app omits the prefix, so its call looks like a call of another
-/// member's tool.
+/// Reports the tools that a member's MCP Apps can't call. An app omits the prefix, so its call looks like a call of
+/// another member's tool.
 fn report_app_conflicts(lists: &[MountList<'_>], owners: &HashMap<String, &Mount>) {
     for (Mount { member, prefix }, tools) in lists {
         let tools = tools.as_deref().unwrap_or_default();
@@ -117,7 +117,8 @@ fn report_app_conflicts(lists: &[MountList<'_>], owners: &HashMap<String, &Mount
     }
 }
 
-/// Returns a member whose list is unknown, and that would take `name` from `mount` by listing it.
+/// Returns a member whose list is unknown, and that would outrank `mount` as the owner of `name` if it listed that
+/// name.
 fn find_possible_name_conflict<'a>(
     lists: &[MountList<'a>],
     mount: &Mount,
@@ -135,7 +136,7 @@ fn find_possible_name_conflict<'a>(
     None
 }
 
-/// Makes a tool promise tasks only if they work. Returns `None` if the tool can't run.
+/// Removes a tool's task support if tasks are unavailable. Returns `None` if the tool can run only as a task.
 fn adjust_task_support(member: &Member, name: &str, tool: Bytes) -> Option<Bytes> {
     let cause = if !member.may_offer(TASKS) {
         "it runs only as a task, and its server announces no tasks"
@@ -151,7 +152,7 @@ fn adjust_task_support(member: &Member, name: &str, tool: Bytes) -> Option<Bytes
     Some(json::replace(tool, TASK_SUPPORT, |_| "\"forbidden\"".into()))
 }
 
-/// Marks the URI of a tool's app if an earlier member uses the same URI.
+/// Adds the member's path to the URI of a tool's MCP App, if an earlier member uses the same URI.
 fn mark_shared_app<'a>(mut tool: Bytes, member: &'a str, owners: &mut HashMap<String, &'a str>) -> Bytes {
     for path in APP_URIS {
         if json::string_at(&tool, path).is_some_and(|uri| *owners.entry(uri).or_insert(member) != member) {
@@ -161,7 +162,8 @@ fn mark_shared_app<'a>(mut tool: Bytes, member: &'a str, owners: &mut HashMap<St
     tool
 }
 
-/// A URI or template gets a mark if an earlier member has it too, or may have it. A pinned URI stays with its member.
+/// Joins lists of resources or templates. A URI is marked with its member's path if an earlier member has or may have
+/// the same URI. A pinned URI keeps its member.
 fn join_uris(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     let mut owners = HashMap::new();
     let mut follows_unknown = false;

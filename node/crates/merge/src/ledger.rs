@@ -1,4 +1,4 @@
-//! The member sessions of a merged session, and whether its record has them yet.
+//! The member sessions of a merged session, and whether each is stored in the session's record yet.
 //!
 //! A recorded member session belongs to the record: it outlives the merger, and the node deletes it when the merged
 //! session ends. The merger deletes the others when it stops.
@@ -9,8 +9,8 @@ use ringway_runtime::MutexExt;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// Precedes the path in the entry of a member that has not been opened. A node of 0.3.0 keeps such an entry as that of an
-/// unknown member, and opens the member.
+/// The prefix of the path in the entry of a member that has not been opened. A node of 0.3.0 keeps such an entry as
+/// that of an unknown member, and opens the member.
 const IDLE: &str = "idle ";
 
 type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;

@@ -1,4 +1,4 @@
-//! Makes the URIs in a member's result lead back to that member.
+//! Marks the URIs in a member's result with the member's path, so that requests for them reach the same member.
 
 use crate::calls::Call;
 use crate::list_cache::ListKind;
@@ -12,11 +12,12 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a result waits for the lists that may show that its links need no mark.
+/// How long a result waits for the members' resource lists, which may show that its links need no mark.
 const LISTS_WAIT: Duration = Duration::from_millis(250);
 
 impl Call {
-    /// Marks the links and embedded resources of a tool or prompt, unless they are known to lead to `mount`.
+    /// Adds the member's path to the links and embedded resources in a tool's or prompt's result, unless they already
+    /// resolve to `mount`.
     pub(crate) async fn mark_links(&self, mount: &Mount, response: Bytes) -> Bytes {
         let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
         let mounts = uris::members_with_resources(&self.mounts);
@@ -50,7 +51,7 @@ impl Call {
     }
 }
 
-/// Marks the contents that were read by a marked URI.
+/// Adds the member's path to the URIs in a read result, if the client used a marked URI.
 pub(crate) fn mark_contents(mount: &Mount, response: Bytes) -> Bytes {
     let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
     let contents = json::elements(&response, &["result", "contents"]).into_iter();

@@ -110,6 +110,7 @@ pub(crate) struct ListCache {
     pub(crate) deadline: Option<Instant>,
     /// Whether the latest fetch was slow, so that requests don't wait for the next.
     pub(crate) was_slow: bool,
-    /// How many fetches in a row have failed. After a failure, calls for other members don't wait for the next.
+    /// The number of consecutive failed fetches. After a failure, calls for other members don't wait for the next
+    /// fetch.
     pub(crate) failures: u32,
 }

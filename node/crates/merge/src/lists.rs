@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long requests wait for a member's first list. In a new session, the time of `initialize` counts.
+/// How long requests wait for a member's first list. In a new session, this includes the time spent in `initialize`.
 const FIRST_WAIT: Duration = Duration::from_secs(8);
 /// How long requests wait for a refreshed list before they use the previous one.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// How long a name or URI whose member is in doubt waits for members that are starting. Most clients give up after 60 s.
+/// How long a request waits for starting members, if one of them may own its name or URI. Most clients give up after 60
+/// s.
 pub(crate) const START_WAIT: Duration = Duration::from_secs(30);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a list is fetched if it keeps changing meanwhile.
@@ -132,8 +133,8 @@ fn first_wait(member: &Member, kind: ListKind) -> Duration {
     context.client.gateway.stalls().wait(&member.path, kind.method(), usual)
 }
 
-/// Updates a member's cached list. If that takes longer than requests `wait`, follows a failure or replaces a recalled
-/// list, a change is announced afterwards.
+/// Updates a member's cached list. Announces a change afterwards if the fetch took longer than `wait`, followed a
+/// failure, or replaced a list from the catalog.
 async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc<Headers>) {
     let context = &member.context;
     let cache = member.list(kind);

@@ -49,7 +49,7 @@ pub(crate) enum SessionState {
 pub(crate) struct Startup {
     /// The number of lists being fetched for the catalog.
     pub(crate) prefetches: usize,
-    /// Whether the member may have had a message of the client.
+    /// Whether the member may have received a message from the client.
     pub(crate) is_used: bool,
     /// Whether calls wait until the member has the client's roots.
     pub(crate) holds_calls: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Startup {
     pub(crate) wants_roots: bool,
     /// Whether the member has got the response to `roots/list`.
     pub(crate) has_roots: bool,
-    /// Until when lists wait for a member that `initialize` has given up on.
+    /// The deadline until which list requests wait for a member on which `initialize` has timed out.
     pub(crate) list_deadline: Option<Instant>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Member {
     pub(crate) startup: watch::Sender<Startup>,
     /// The member's entry in the catalog.
     pub(crate) entry: Mutex<Option<Entry>>,
-    /// The capabilities of a member that began idle, until it is open.
+    /// The capabilities assumed for a member that has not been opened yet.
     pub(crate) expected_capabilities: Mutex<Option<u32>>,
     /// Cancelled when the configuration no longer lists the member.
     pub(crate) removed: CancellationToken,
@@ -109,7 +109,7 @@ impl Mount {
         }
     }
 
-    /// Returns whether this member's prefix fits `name`, and is longer than that of `other`.
+    /// Returns whether `name` starts with this member's prefix, and that prefix is longer than the prefix of `other`.
     pub(crate) fn outranks(&self, other: &Self, name: &str) -> bool {
         self.prefix.len() > other.prefix.len() && name.starts_with(&self.prefix)
     }

@@ -33,8 +33,8 @@ const CANCEL_GRACE: Duration = Duration::from_secs(5);
 /// The server of one merged session. Dropping it leaves the recorded member sessions open.
 pub struct Merger {
     context: Arc<Context>,
-    /// The member sessions of the previous merger whose members this node's configuration lacks. During a rollout, the
-    /// members may still come.
+    /// Sessions from the previous merger for members that are missing from this node's configuration. They are kept,
+    /// since a rollout may still add these members.
     resumed: Vec<MemberSession>,
     is_resumed: bool,
     /// The configuration that `mounts` reflects.
@@ -157,9 +157,9 @@ impl Merger {
                 }
             };
 
-            // An unknown member announces its lists when it opens.
+            // A member whose capabilities are still unknown announces its lists once it opens.
             let has_new_names = is_reload && known.is_none_or(|mount| mount.prefix != *prefix);
-            // An open member's route announces new rules on the member's stream.
+            // Only a closed member needs this check: an open member's route announces new rules on the member's stream.
             let has_new_settings = is_reload
                 && member.session().is_none()
                 && member.check_audience(&context.latest_headers()).is_none();
@@ -208,11 +208,13 @@ impl Merger {
             exchange: None,
         };
 
-        // While the sender exists, the head of the client's response waits for a possible refusal.
+        // Keep the sender only if a refusal is possible, because the head of the client's response waits until it is
+        // dropped.
         let may_be_challenged = self.may_challenge && call.request.headers.contains_key(AUTHORIZATION);
         let refusal = refusal.filter(|_| may_be_challenged || method == tickets::RESUME);
         let is_resumed = self.is_resumed;
-        // The node replays the log level and subscriptions before the session continues. No member may delay that.
+        // The node replays the log level and subscriptions before the session continues. Answer at once, so that no
+        // member delays the takeover.
         let is_replayed = is_resumed && !self.context.ledger.is_bound() && method != "initialize";
         self.context.spawn(async move {
             if is_replayed {
@@ -273,7 +275,7 @@ async fn serve_until_cancelled(
         response = &mut serving => return Some(response),
     };
 
-    // A request that no member has yet is just dropped.
+    // If no member has received the request yet, just drop it.
     let member = call.member.locked().take()?;
     let id = Id::from_raw(&call.id);
     member.cancelled.locked().insert(id.clone());

@@ -15,7 +15,7 @@ pub(crate) struct NameFilter(pub(crate) Vec<u8>);
 impl NameFilter {
     pub(crate) fn add(&mut self, kind: ListKind, items: &[ListItem]) {
         self.0.resize(self.0.len().max(offset(kind) + FILTER_LEN), 0);
-        // The empty name marks that the member has sent this kind of list.
+        // Also insert the empty name, which records that the member has sent this kind of list.
         for name in items.iter().filter(|item| item.json.is_some()).map(|item| &*item.key).chain([""]) {
             let name = match kind {
                 // The brace distinguishes an empty template prefix from the empty name.

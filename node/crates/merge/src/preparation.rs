@@ -1,5 +1,5 @@
-//! Lists stdio members before any client connects. These lists belong to no caller. The first session of an audience
-//! uses them if they [don't depend on the client](crate::probes), or if the member starts too slowly.
+//! Prefetches the lists of stdio members before any client connects. These lists belong to no caller. The first session
+//! of an audience uses them if they [don't depend on the client](crate::probes), or if the member starts too slowly.
 
 use crate::catalog::Audience;
 use crate::context::Context;
@@ -24,7 +24,7 @@ const PRINCIPAL: Principal = Principal(*b"ringway prepares");
 const RETRY_AFTER: Duration = Duration::from_secs(3_600);
 const RENEW_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// The preparations of one node.
+/// Tracks the list prefetches that this node has started.
 #[derive(Default)]
 pub struct Preparations {
     /// When each probe of a member was last started.

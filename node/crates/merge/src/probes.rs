@@ -48,7 +48,8 @@ impl Probe {
     }
 }
 
-/// Returns whether the probes' offers show that the client of `initialize` would get the `minimal` offer.
+/// Returns whether the probes' results show that the client that sent `initialize` would get the same lists as the
+/// `minimal` probe.
 pub(crate) fn would_get_minimal_offer(initialize: &[u8], minimal: &Offer, full: &Offer) -> bool {
     let capabilities = value_at(initialize, &["params", "capabilities"]).unwrap_or("{}");
     let Ok(capabilities) = serde_json::from_str(capabilities) else { return false };

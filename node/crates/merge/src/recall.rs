@@ -1,4 +1,4 @@
-//! Stands in for a member that has not been opened, with the offer in the node's [catalog](crate::catalog).
+//! Answers for a member that has not been opened, from the cached lists in the node's [catalog](crate::catalog).
 
 use crate::capabilities;
 use crate::catalog::{Audience, Entry};
@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Member {
-    /// Leaves a new member idle if the catalog or an earlier merger knows its capabilities.
+    /// Initializes a new member from cached data. The member stays idle if the catalog or an earlier merger knows its
+    /// capabilities.
     pub(crate) fn init_from_catalog(&self) {
         let context = &self.context;
         let audience = Audience::for_session(context, &self.path, &context.latest_headers());
@@ -60,8 +61,8 @@ impl Member {
         Some(self.context.client.gateway.catalog().insert_copy(audience, minimal))
     }
 
-    /// Uses the [prepared](crate::preparation) lists until a starting member sends its own, if the preparation had
-    /// to wait at least `start_time_min`. Returns whether it uses the lists.
+    /// Uses the [prepared](crate::preparation) lists until a starting member sends its own, if the member took at least
+    /// `start_time_min` to start for the preparation. Returns whether the lists are used.
     pub(crate) fn use_prepared_lists(&self, start_time_min: Duration) -> bool {
         let Some(entry) = self.prepared_entry(Probe::Minimal) else { return false };
         if entry.offer.borrow().start_time < start_time_min
@@ -154,7 +155,7 @@ impl Member {
         }
     }
 
-    /// Announces the changes that other sessions find, until a request needs the member.
+    /// Notifies the client of list changes that other sessions discover, for as long as the member is idle.
     pub(crate) async fn announce_changes_while_idle(&self) {
         let entry = self.entry.locked().clone();
         let announcing = async {

@@ -17,7 +17,8 @@ impl Call {
             return None;
         }
         if method == tickets::RESUME {
-            // Tells the entry node that the stream is lost, so that it repeats the call if that is safe.
+            // This response tells the entry node that the stream is lost, so that the entry node retries the call if
+            // that is safe.
             let mut refusal = Response::new(full(""));
             *refusal.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
             return Some(refusal);
@@ -34,7 +35,7 @@ impl Call {
             if method != "initialize" && blamed.as_ref() != Some(&member.path) {
                 continue;
             }
-            // An open member's 403 may concern another tool.
+            // For an open member, pass on only a 401, since its last 403 may concern another tool.
             let status = status.or(member.session().map(|_| StatusCode::UNAUTHORIZED.as_u16()));
             if let Some(refusal) = member.challenge.response(&self.request.headers, status, response) {
                 return Some(refusal);

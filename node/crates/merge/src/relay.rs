@@ -86,8 +86,8 @@ impl Member {
     }
 }
 
-/// Names an updated resource as the client did in its subscriptions to the resource, or else to its parents.
-/// `is_foreign` says that the client knows the unmarked URI as another member's.
+/// Rewrites the URI of a resource update to the form, marked or unmarked, in which the client subscribed to the
+/// resource or its closest parent. `is_foreign` means that the client knows the unmarked URI as another member's.
 pub(crate) fn updates_for_client<'a>(
     json: &Bytes,
     subscriptions: impl Iterator<Item = &'a String>,
@@ -99,7 +99,7 @@ pub(crate) fn updates_for_client<'a>(
     }
     let uri = json::string_at(json, json::URI).unwrap_or_default();
 
-    // The length of the closest subscription of each form.
+    // The length of the longest matching subscription, without and with a mark.
     let mut plain_fit = None;
     let mut marked_fit = None;
     for subscription in subscriptions {

@@ -155,7 +155,7 @@ impl Member {
         }
     }
 
-    /// Waits for an event, and sends a checkpoint if the event takes long.
+    /// Waits for the next event. Sends a checkpoint if none arrives promptly, so that the call can be resumed.
     async fn next_or_checkpoint(
         &self,
         stream: &mut ResumableStream<Messages>,

@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
-/// Why no member gets a name.
+/// Why a tool or prompt name resolves to no member.
 pub(crate) enum Unresolved<'a> {
     Unknown,
     /// The name may belong to these members, whose lists are unknown. The likeliest is first.
@@ -75,7 +75,7 @@ async fn hidden_by_scopes<'a>(mounts: &'a [Mount], tool: &str, headers: &Arc<Hea
     None
 }
 
-/// Returns the member that has `name` without a prefix.
+/// Returns the member that lists `name` itself, ignoring prefixes.
 async fn by_own_name<'a>(
     mounts: &'a [Mount],
     kind: ListKind,
@@ -231,7 +231,7 @@ pub(crate) fn lists_name(mount: &Mount, kind: ListKind, name: &str) -> Option<bo
     }
 }
 
-/// Returns whether a tool refers to a `ui://` resource.
+/// Returns whether a tool has an MCP App, which is a `ui://` resource.
 pub(crate) fn has_app(tool: &ListItem) -> bool {
     let tool = tool.json.as_deref().unwrap_or_default();
     ["\"ui://", r#""ui:\/\/"#].iter().any(|start| json::as_text_if_contains(tool, start).is_some())

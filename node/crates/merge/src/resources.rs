@@ -32,7 +32,7 @@ impl Call {
     pub(crate) async fn subscribe(&self) -> Result<Bytes, ErrorResponse> {
         let uri = self.param(json::URI)?;
         let mount = self.find_owner(&uri).await?;
-        // Noted first, since an update may precede the response.
+        // Record the subscription before sending the request, since an update may arrive before the response.
         let is_new = {
             let mut uris = mount.member.subscriptions.locked();
             uris.iter().chain([&uri]).map(String::len).sum::<usize>() <= ON_RECORD_LEN_MAX
@@ -110,8 +110,8 @@ impl Call {
         }
     }
 
-    /// Asks the candidates until one returns a result. Fails at a member that may have the URI but can't tell, so that an
-    /// outage never leads a URI to a later member.
+    /// Sends the request to each candidate until one returns a result. Fails if a member that may have the URI is
+    /// unavailable, so that an outage never routes a URI to a later member.
     async fn search<'a>(
         &self,
         candidates: &[Candidate<'a>],

@@ -16,12 +16,12 @@ enum Shape {
     Text,
     Word(&'static [&'static str]),
     Boolean,
-    /// From zero to this maximum.
+    /// A number from zero up to this maximum.
     Number(f64),
     Schema,
     List(&'static Shape),
     Map(&'static Shape),
-    /// May have other fields too.
+    /// An object with these fields. Other fields are allowed.
     Object(&'static [(&'static str, Shape)]),
     Required(&'static Shape),
     /// A field that is removed unless its value passes the check.

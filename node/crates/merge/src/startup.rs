@@ -1,5 +1,5 @@
-//! The time between opening a member and its first use: a prefetch of its lists for the [catalog](crate::catalog), and its
-//! request for the client's roots.
+//! The steps between opening a member and its first use: prefetching its lists for the [catalog](crate::catalog), and
+//! waiting until it has the client's roots.
 //!
 //! Once a member has had a call or an answer from the client, its lists may reveal these. Such lists are never shared.
 
@@ -70,8 +70,8 @@ impl Member {
         }
     }
 
-    /// Holds the call that has opened the member until the member has the client's roots, as it would have had if it
-    /// had been opened with the merged session.
+    /// Delays the first call until the member has the client's roots. A member that was opened together with the merged
+    /// session would already have them.
     pub(crate) fn hold_calls_for_roots(self: &Arc<Self>) {
         let initialize = self.context.initialize.get().map_or(&[][..], |json| json);
         if ringway_mcp::value_at(initialize, &["params", "capabilities", "roots"]).is_none() {

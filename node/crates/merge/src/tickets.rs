@@ -16,9 +16,10 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 pub(crate) const RESUME: &str = "ringway/resume";
-/// The methods whose responses need no knowledge of the request. Other requests can be repeated.
+/// The methods whose calls can be resumed, because their responses can be processed without the request. Other requests
+/// can be repeated.
 pub(crate) const METHODS: [&str; 4] = ["tools/call", "prompts/get", "tasks/result", RESUME];
-/// Clients return a ticket in a header.
+/// Length limit of a ticket, which clients send back in a header.
 const TICKET_LEN_MAX: usize = 1_024;
 /// The first bytes of checkpoints. No JSON begins with them, so a member can't forge a checkpoint.
 const BEFORE_MESSAGE: char = '>';
@@ -39,7 +40,7 @@ impl<'a> CallIds<'a> {
     }
 }
 
-/// An item of a merger's output that is meant for the bridge.
+/// A control message from the merger to the bridge, which carries a call's ticket.
 pub struct Checkpoint<'a> {
     pub call: Id,
     /// The ticket for the call's next events. Consists of base64url.

@@ -161,7 +161,8 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
             Err(failure) => {
                 if !has_failed {
                     has_failed = true;
-                    // A message to the client would begin the response that has to carry the challenge.
+                    // If a running call will return the challenge, only log the failure: a warning to the client would
+                    // start the HTTP response that has to carry the challenge.
                     if member.challenge.is_set() && member.running_calls.try_write().is_err() {
                         context.report(&member.path, MemberEvent::OpenFailed, &failure.detail);
                     } else {
@@ -193,7 +194,8 @@ async fn adopt(
     let context = &member.context;
     session.names.clone_from(&member.names.locked().0);
     let session = Arc::new(session);
-    // Recorded before the first call, so that no acknowledged change is in an unknown session.
+    // Record the session before the first call, so that the next owner knows every session that has acknowledged
+    // changes.
     context.ledger.add(&session).await;
     context.report(&member.path, MemberEvent::Opened, "its session is open");
     let level = send_first_log_level(member, &session, headers).await;

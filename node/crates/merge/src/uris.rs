@@ -15,13 +15,13 @@ pub(crate) fn members_with_resources(mounts: &[Mount]) -> Vec<&Mount> {
     mounts.iter().filter(|mount| mount.member.may_offer(MemberSession::RESOURCES)).collect()
 }
 
-/// Returns the length of the longest start of a template with which `uri` begins.
+/// Returns the length of the longest template prefix that `uri` starts with.
 fn longest_template_match(templates: &[ListItem], uri: &str) -> Option<usize> {
     let starts = templates.iter().filter(|item| item.json.is_some()).map(|item| template_start(&item.key));
     starts.filter(|start| uri.starts_with(start)).map(str::len).max()
 }
 
-/// Returns whether the lists at hand show that [`candidates`] puts `mount` first.
+/// Returns whether the cached lists show that [`candidates`] puts `mount` first.
 pub(crate) fn uri_resolves_to(mounts: &[&Mount], uri: &str, mount: &Mount) -> bool {
     if marks::split(uri).is_some() {
         return false;

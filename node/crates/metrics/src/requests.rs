@@ -51,7 +51,7 @@ pub struct RequestCounters {
 
 struct RouteCounters {
     path: String,
-    /// The answered requests by hops.
+    /// The counters of answered requests, indexed by the number of hops.
     answered: [Counter; 2],
     totals: Arc<RouteTotals>,
     /// A plain HTTP route has no tool calls, so each request counts as a call.

@@ -56,8 +56,8 @@ pub(super) const CALLS_MAX: usize = 256;
 pub(super) const STREAMS_MAX: usize = 1_024;
 /// Limit on in-flight requests on the control connection, and on any connection before the greeting names its lane.
 pub(super) const CONTROL_MAX: usize = 64;
-/// Limit on a peer's unread gossip messages and events. Peers send them one at a time, but each eighth of the limit
-/// costs a packet that renews the credit.
+/// Limit on a peer's unread gossip messages and events. Peers send them one at a time, but a low limit would cost
+/// packets: QUIC renews the stream credit after each eighth of the limit.
 const MESSAGES_MAX: usize = 128;
 /// Timeout for a peer's handshake and greeting.
 pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -129,7 +129,8 @@ impl PeerCredentials {
         // Only the dialling side opens streams.
         client.transport_config(Arc::new(transport_config(0, 0, idle_timeout)));
 
-        // Gossip is too sparse to share acknowledgements, and a delayed one would wake both nodes again.
+        // Acknowledge at once: gossip is too sparse to batch acknowledgements, and a delayed one would wake both nodes
+        // again.
         let mut at_once = quinn::AckFrequencyConfig::default();
         at_once.ack_eliciting_threshold(VarInt::from_u32(0));
         let mut control = transport_config(0, 0, idle_timeout);
@@ -271,7 +272,8 @@ impl PeerEndpoint {
 
     /// Looks for another path to a peer that does not respond: a tunnel, or else a relay.
     pub(super) fn report_silence(&self, peer: SocketAddr) {
-        // The answer may be waiting in this node's own socket, and further paths would add to the overload.
+        // The peer's answer may be waiting in this node's own receive buffer, and trying more paths would add to the
+        // overload.
         if self.control.has_backlog() {
             return;
         }

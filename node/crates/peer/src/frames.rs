@@ -256,7 +256,7 @@ impl FrameReader {
 
     /// Returns the rest of the stream as a body. Dropping it early makes the peer stop sending.
     pub fn into_body(mut self) -> BodyStream {
-        // The future holds no state of its own, so each poll can create a new one.
+        // `read_chunk` is cancel-safe, so each poll can create a new future.
         poll_body(move |cx| {
             pin!(self.read_chunk()).poll(cx).map(|chunk| chunk.map_err(body_error).transpose())
         })

@@ -1,5 +1,5 @@
-//! Relays: when two nodes lose each other, their datagrams travel through a third that reaches both. QUIC and beats
-//! work unchanged, so open connections survive and stay encrypted from end to end.
+//! Relays: when two nodes can't reach each other, their datagrams travel through a third node that reaches both. QUIC
+//! and beats work unchanged, so open connections survive and stay encrypted from end to end.
 //!
 //! A report of silence starts a [search](path), which pings the peer directly and through other nodes. Only a path
 //! that answers is used, so a dead peer is never relayed to, and a node of 0.3.0 is neither relay nor target. A pinged
@@ -59,7 +59,7 @@ struct RelayTable {
 
 impl Relays {
     pub(super) fn new() -> Self {
-        // A random start, so that answers to an earlier process don't count.
+        // Start at a random round number, so that answers meant for an earlier process are ignored.
         let round = RandomState::new().hash_one(()) / 2;
         let (relayed, next_datagram, reassembly, has_search) = Default::default();
         let table = Mutex::new(RelayTable { round, ..RelayTable::default() });

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-/// tokio, with priority for the first task. That is the endpoint's driver, which reads the socket and so receives the
-/// beats of other nodes.
+/// The tokio runtime, with priority for the first spawned task. That task is the endpoint's driver, which reads the
+/// socket and so receives the heartbeats of other nodes.
 #[derive(Debug, Default)]
 pub(super) struct EndpointRuntime {
     has_spawned: AtomicBool,

@@ -82,12 +82,12 @@ impl Span {
         }))
     }
 
-    /// Makes this span the parent in the headers.
+    /// Writes this span's trace context into the headers, so that the receiver's span becomes its child.
     pub fn inject(&self, headers: &mut Headers) {
         headers.insert(TRACEPARENT, self.to_header());
     }
 
-    /// Returns the header value that makes this span the parent.
+    /// Returns the `traceparent` value that names this span as the parent.
     pub fn to_header(&self) -> HeaderValue {
         self.0.context.to_header()
     }
@@ -182,7 +182,8 @@ impl OpenSpan {
             Progress::NoMessage | Progress::Untracked | Progress::Awaiting(_) if status.is_server_error() => {
                 status_text()
             }
-            // The client has left. A client span is not failed for this: the node skips responses that it doesn't need.
+            // The client has disconnected. That is no error for a client span, since the node drops responses that it
+            // doesn't need.
             Progress::Awaiting(_) if is_server => Some(self.failure.unwrap_or("cancelled").into()),
             Progress::NoMessage | Progress::Untracked | Progress::Awaiting(_) => self.failure.map(Into::into),
         }

@@ -137,7 +137,8 @@ impl Replica {
         self.refuses_sessions.load(Ordering::Relaxed)
     }
 
-    /// Remembers a refusal, so that later sessions start only one child. An HTTP server is cheap to ask again.
+    /// Records whether the server refuses `initialize`, so that later sessions start one child instead of two. Ignored
+    /// for HTTP servers, which are cheap to ask again.
     pub fn set_refuses_sessions(&self, refuses: bool) {
         self.refuses_sessions.store(refuses && self.upstream.is_local(), Ordering::Relaxed);
     }

@@ -1,5 +1,5 @@
-//! Probes addresses that have left DNS. A platform may reassign such an address to a stranger, who must not get the
-//! route's credentials. The probes detect the gap in between, and the address is then abandoned.
+//! Probes addresses that DNS no longer lists. A platform may reassign such an address to another service, which must
+//! not get the route's credentials. The probes notice when the old server stops, and the address is then abandoned.
 
 use super::Replica;
 use proto::wire::Ms;
@@ -30,7 +30,7 @@ pub(super) async fn probe_unlisted(list_replicas: impl Fn() -> Option<Vec<Arc<Re
 }
 
 fn is_due(replica: &Replica, round: usize) -> bool {
-    // TLS needs no probes: a stranger lacks the certificate, and a CDN's addresses change constantly.
+    // TLS needs no probes: another service lacks the certificate, and a CDN's addresses change constantly.
     let is_tls = replica.upstream.server().is_some_and(|server| server.url.is_tls());
     let is_needed = |since| {
         replica.sessions() > 0

@@ -1,5 +1,5 @@
-//! The one path from an MCP request to a routed request, for clients and for mergers: audit, ambiguity, affinity, the
-//! key of session limits, tool rules and call limits.
+//! The checks that turn an MCP request into a routed request, for both clients and mergers: audit, ambiguity, affinity,
+//! the key of session limits, tool rules and call limits.
 
 use super::ambiguity;
 use super::read::SessionlessPolicy::Forward;
@@ -58,7 +58,8 @@ impl Front {
             self.traces.read_message(span, &mut headers, &body, *started);
         }
 
-        // Rules that deny some callers would not apply to an unknown one.
+        // Reject an authenticated caller whose identity is missing, since rules that deny specific callers would not
+        // match it.
         let uses_rules = route.tools.is_some() && (intent.lists_tools || !intent.calls.is_empty());
         if uses_rules && matches!(caller, Ok(Caller::Known(_))) && identity.is_none() {
             return Err(Rejection::denied(EXPIRED));

@@ -31,7 +31,8 @@ impl Front {
         if body.len() > route.body_len_max {
             return Err(Rejection::TooLarge { len_max: route.body_len_max });
         }
-        // A subscription is renewed long after the merged route has checked its caller.
+        // Identify the caller again for a subscription, which may be renewed long after the merged route checked the
+        // caller.
         let may_be_renewal = merged.auth.is_some()
             && headers.get(modern::METHOD).is_some_and(|method| method == "subscriptions/listen");
         let identity = if route.tools.is_some() || self.audit.is_some() || may_be_renewal {

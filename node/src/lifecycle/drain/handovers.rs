@@ -11,7 +11,8 @@ const HAND_OVER_EVERY: Duration = Duration::from_millis(20);
 /// New calls are alternately held and served for this long. The first hold sends them to the next owners of the
 /// sessions that move at once. Later ones let a busy session become idle. Entry nodes wait 10 s.
 const HOLD_PERIOD: Duration = Duration::from_secs(3);
-/// The longest time before the deadline for which calls that may not finish are held: half of the SDKs' usual timeout.
+/// The longest period before the deadline in which new calls are held because they may not finish in time: half of the
+/// SDKs' usual timeout.
 const LAST_HOLD_MAX: Duration = Duration::from_secs(30);
 /// If no session has moved for this long, their heir has restarted or is unreachable. Idle sessions are then left to
 /// the verdict on this node, which passes them on as after a crash.

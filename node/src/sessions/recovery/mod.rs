@@ -80,7 +80,8 @@ impl SessionRecovery {
             });
             let repaired = running.await.unwrap_or_else(|_| unreachable_result(RepairOutcome::Unavailable));
             repairs.running = None;
-            // A denial is not shared: the next request may have a better token.
+            // Only failures without a response are shared with later requests. A denial is not, since the next request
+            // may have a better token.
             repairs.latest =
                 repaired.failure.as_ref().err().map(|refusal| (Instant::now(), repaired.outcome, *refusal));
             repaired

@@ -99,7 +99,8 @@ impl Prober {
         let session = HeaderValue::from_str(&current_upstream.session).ok()?;
         let recorded = recorded_place(record, current_upstream);
         let has_same_url = |replica: &Replica| *replica.upstream.name() == *current_upstream.url;
-        // Without a recorded address, the current one is only a guess among those of its URL.
+        // A short id is probed only at the same URL, and only if the record has no address: the current address is then
+        // just a guess.
         let may_ping = |replica: &Replica| {
             session.len() >= UNIQUE_ID_LEN_MIN || (recorded.is_none() && has_same_url(replica))
         };

@@ -89,7 +89,8 @@ impl StateSaver {
         draft.touch();
 
         let mut manifest = draft.manifest().await?;
-        // A takeover changes no content, so that a node without peers can still serve reads.
+        // Skip the write if the stored record is equivalent. A takeover then changes nothing, so a node without peers
+        // can still serve reads.
         let is_up_to_date = |stored: Record| {
             stored.settings_digest() == record.settings_digest()
                 && stored.initialize == record.initialize
@@ -275,7 +276,8 @@ async fn close_state(volume: &Volume, why: GoneReason) -> Result<()> {
 
 fn check_record_stored(state: &StateRef, stored: Result<()>) -> std::result::Result<(), Refusal> {
     match stored {
-        // The caller's state is at another node, and the record matters only if all nodes restart.
+        // Ignore a failed disk here: the caller's state is at another node, and this record matters only if all nodes
+        // restart.
         Err(StateError::DiskDown) if state.content == StateContent::RecordOnly => Ok(()),
         stored => stored.map_err(|error| state_unavailable(&error)),
     }

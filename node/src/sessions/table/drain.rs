@@ -81,7 +81,8 @@ impl DrainState {
 }
 
 impl SessionTable {
-    /// Returns whether a new call might be cut off, because it could take twice as long as the session's longest.
+    /// Returns whether a drain might cut off a new call, assuming that the call takes twice as long as the session's
+    /// longest call so far.
     pub(in crate::sessions) fn is_too_late_for_call(&self, nonce: Nonce) -> bool {
         let left_ms = self.drain.cutoff_in_ms.load(Ordering::Relaxed);
         if left_ms == u32::MAX {
@@ -157,9 +158,10 @@ fn can_move_while_busy(live: &LiveSession, is_one_host: bool) -> bool {
         return false;
     };
     let is_shared = !live.is_bridged() && (is_one_host || !is_local(replica));
-    // The next owner would take the session off a retired replica, and end it there.
+    // A session at a retired replica must not move while busy: the next owner would detach it and end it at that
+    // replica.
     let is_in_service = !replica.is_retired() && !replica.is_abandoned();
-    // An HTTP+SSE client gets its responses through the owner's outbox.
+    // A session of an HTTP+SSE client can't move while busy, because its responses pass through the owner's outbox.
     is_shared
         && is_in_service
         && live.outbox.get().is_none()

@@ -159,7 +159,7 @@ impl LiveSession {
     pub(in crate::sessions) fn can_stop_losslessly(&self) -> bool {
         let route = self.route.load();
         let (Some(command), Some(upstream)) = (route.command(), &self.upstream) else { return false };
-        // Save tools may cover only part of the state.
+        // State that is saved through tools doesn't count, since the tools may cover only part of it.
         let is_saved = upstream.state().is_some() && command.state_tools.is_none();
         let is_unchanged = !self.recovery().is_changed.load(Ordering::Relaxed);
         route.on_loss == OnLoss::Reinitialize && (is_saved || is_unchanged || command.sleep_after.is_some())

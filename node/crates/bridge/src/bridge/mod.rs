@@ -156,7 +156,7 @@ impl Bridges {
         self.sessions.0.locked().get(session)?.durable_state.get().copied()
     }
 
-    /// Returns the ledger of a session's merger.
+    /// Returns the ledger of member sessions, if the session belongs to a merged route.
     pub(super) fn ledger(&self, session: &str) -> Option<Arc<Ledger>> {
         self.sessions.0.locked().get(session)?.ledger.get().cloned()
     }

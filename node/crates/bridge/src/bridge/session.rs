@@ -238,7 +238,8 @@ impl BridgedSession {
                         .map_err(BridgeSendError::CallRejected)?;
                     state.work.on_request(|| Id::from_raw(id), message);
                 }
-                // A merged session forwards unknown responses: a member may have asked through an earlier bridge.
+                // Drop a response to an unknown request, except in a merged session: there, a member may have sent the
+                // request through the previous owner.
                 (Rpc::Response { id, .. }, _)
                     if !state.streams.complete_server_request(id) && self.ledger.get().is_none() =>
                 {

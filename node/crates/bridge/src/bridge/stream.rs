@@ -162,7 +162,7 @@ pub(super) struct BridgedStream {
     /// The ticket for the next event ids; empty if there is none.
     pub(super) ticket: String,
     pub(super) has_unsent_ticket: bool,
-    /// The event of an earlier bridge after which this stream continues.
+    /// For a resumed call, the last event that the client received from the previous owner.
     pub(super) continues: Option<EventId>,
     /// Sorted by sequence number, possibly with gaps.
     events: VecDeque<BufferedEvent>,

@@ -152,8 +152,8 @@ impl Streams {
         if let Some(stream) = self.streams.get_mut(&stream_no) {
             stream.calls.push(id.to_owned());
             stream.pending_calls += 1;
-            // The stream takes other messages only once its call is sent. Earlier messages are unrelated to the call,
-            // and would be lost if the call were cancelled while queued.
+            // Route the server's notifications and requests to this stream only once its call is sent. Earlier messages
+            // are unrelated to the call, and would be lost if the call were cancelled while queued.
             if stream.format == ResponseFormat::Events {
                 self.event_streams.insert(stream_no);
             }

@@ -1,4 +1,5 @@
-//! The node's side of the guardian: starts it, requests children, and receives the wardens' reports.
+//! The node's interface to the guardian process: starts the guardian, asks it to spawn children, and receives their
+//! status from the warden processes.
 
 use super::guardian::{END_SESSION, SpawnRequest, WardenReport, send_descriptors};
 use super::processes::ProcessTree;

@@ -187,7 +187,7 @@ impl ChildMonitor {
             None => StartFailure::Killed(status.and_then(|status| status.signal()).unwrap_or(libc::SIGKILL)),
         };
 
-        // An older child without a response is a spare that was never used.
+        // After `start_timeout`, a child without a response is an unused spare, so its exit is not a start failure.
         let is_start = self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.start_timeout;
         if is_start {
             self.record_failure(Some(cause), format!("{cause} at its start"));

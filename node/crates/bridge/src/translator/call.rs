@@ -43,7 +43,8 @@ impl<'a> Call<'a> {
     /// Returns the JSON of the final result.
     pub(super) async fn run(&mut self, params: &RawObject<'_>) -> Result<String, CallError> {
         let mut response = self.session.request(self.method, params, &mut self.context).await?;
-        // The call has not run. The client may have its list of tools from the session's previous owner.
+        // A header mismatch means that the call has not run. The tool's headers may be unknown here, because the client
+        // listed the tools at the previous owner. List the tools and retry.
         if self.method == "tools/call" && ringway_mcp::error_code(&response) == Some(HEADER_MISMATCH) {
             self.list_tools().await?;
             response = self.session.request(self.method, params, &mut self.context).await?;
@@ -59,7 +60,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Lists all tools, from which the link learns the arguments that travel as headers.
+    /// Lists all tools, so that the transport learns which arguments must also be sent as headers.
     async fn list_tools(&mut self) -> Result<(), CallError> {
         let mut params = RawObject::default();
         for _ in 0..PAGES_MAX {

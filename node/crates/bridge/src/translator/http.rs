@@ -77,7 +77,7 @@ impl HttpLink {
         self.mirrored.locked().write_headers(&body, &mut headers);
         self.cookies.locked().add_to_request(&mut headers);
 
-        // The node itself tries the other replicas for a new session.
+        // Send `server/discover` to one replica only: for a new session, the node itself tries the others.
         let replicas = self.replicas(context, method != "server/discover");
         let (replica, response) = self.send_to_first(replicas, &headers, body).await?;
         let is_stand_in = !Arc::ptr_eq(context.replica.get_or_insert_with(|| replica.clone()), &replica);

@@ -36,7 +36,8 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(link: Link, output: Output, initialize: &[u8], headers: Headers) -> Self {
         let params = RawObject::index(initialize, "params").unwrap_or_default();
-        // The translator itself awaits tasks. The client's `tasks` are those of 2025-11-25, an unrelated protocol.
+        // Declare the tasks extension, since the translator polls tasks itself. Drop the client's `tasks` capability,
+        // which means the unrelated protocol of 2025-11-25.
         let capabilities = params.object("capabilities").without(|key| key == "tasks");
         let extensions = capabilities.object("extensions").with(TASKS, "{}").to_string();
         Self {

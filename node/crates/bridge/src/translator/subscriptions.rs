@@ -139,7 +139,7 @@ impl Filter {
         json::object("notifications", wanted)
     }
 
-    /// Tells the client that everything has changed, since it may have missed a notification.
+    /// Sends change notifications for all lists and subscribed resources, since the client may have missed one.
     async fn announce_all(&self, session: &Session) {
         for kind in &self.lists {
             session

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::io::{self, IsTerminal, Write};
 
 const WIDTH: u64 = 30;
-/// Weighs each state like this many bytes, since small states cost requests too.
+/// Each state counts as this many extra bytes of progress, since even a small state takes several requests.
 const STATE_WEIGHT: u64 = 256 * 1024;
 
 pub(super) struct ProgressBar {

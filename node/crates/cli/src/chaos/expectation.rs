@@ -62,7 +62,7 @@ impl Expectation {
             return Ok(Self::AllIds(vec![first, second]));
         }
 
-        // Require whole steps per call, so that a timestamp is not mistaken for a counter.
+        // Treat the result as a counter only if it grows by the same step for each call, which a timestamp does not.
         let counts = [before.as_deref().unwrap_or("0"), &after, &repeated].map(parse_number);
         if let [Some(start), Some(count), Some(next)] = counts
             && count.saturating_sub(start) >= 2

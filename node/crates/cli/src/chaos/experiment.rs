@@ -135,7 +135,8 @@ impl Experiment for ServerExperiment<'_> {
 
     async fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
         nodes::inject(self.testbed, fault, DrainBy::Signal).await?;
-        // The others must serve the sessions without the node and its disk.
+        // Wait for a full round of calls, so that the other nodes must serve the sessions without this node and its
+        // disk.
         self.await_round().await
     }
 

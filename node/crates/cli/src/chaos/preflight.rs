@@ -25,7 +25,8 @@ pub(super) async fn open(
 pub(super) struct Preflight<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) listing: &'a Listing,
-    /// A second cluster that has not been started; `None` if the server's storage is known to be shared.
+    /// A separate cluster, not yet started, that checks whether the server stores data outside Ringway. `None` if the
+    /// storage is known to be shared.
     pub(super) control: Option<&'a mut LocalCluster>,
 }
 

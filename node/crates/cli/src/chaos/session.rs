@@ -59,7 +59,8 @@ impl Session {
     ) -> Self {
         let index = traffic.ledger.locked().add_session(&workload.listing.path, client.node());
         let expected = workload.read.as_ref().map(|(_, blank)| blank.clone());
-        // A merged route leaves out members that are restarting. Each member has sessions of its own.
+        // Don't watch a merged route's tool list, which omits members that are restarting. The members are tested in
+        // sessions of their own.
         let tools = if workload.listing.members.is_empty() { ToolWatch::NoneYet } else { ToolWatch::Off };
         Self { tools, index, client, workload, expected, traffic, rng }
     }
@@ -150,7 +151,7 @@ impl Session {
             }
         });
 
-        // Waiting at a frozen node would measure only the client's own timeout.
+        // Abort a request whose entry node is frozen: waiting would measure only the client's own timeout.
         let result = tokio::select! {
             result = with_timeout(self.traffic.timeout, response) => result,
             _ = frozen.wait_for(|node| node.as_ref() == Some(&entry)) => Err(Error::Transport(anyhow!("frozen"))),

@@ -15,7 +15,7 @@ use std::fmt;
 
 const RESOURCE: &str = "state-history";
 
-/// The version that stands for a requested time.
+/// The saved version that is selected for a requested time.
 pub(super) struct Version {
     pub(super) saved: Moment,
     /// When the version was replaced, if that was before the requested time.

@@ -40,7 +40,8 @@ pub(super) fn unconverted_keys(scope: &Value, servers: &BTreeSet<String>) -> Vec
             {
                 continue;
             }
-            // A deny list was applied to its own scope, but may name a server of another scope.
+            // A deny list was already applied to its own scope, so report it only if it names a server of another
+            // scope.
             let key = if is_in(&DENY_LISTS) { "" } else { key.as_str() };
             if may_restrict(key, value, servers) {
                 keys.push(pointer_to_dotted_key(&pointer));

@@ -108,7 +108,8 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
     let env_file = entry.string(&["envFile"])?.filter(|path| !path.is_empty());
     let env_file = env_file.map(|path| converter.convert_path(&path)).transpose()?;
 
-    // A shell or mcp-remote expands these from `env`; the node does not have them.
+    // Keep references to the entry's own `env` as text: a shell or mcp-remote expands them, and the node lacks these
+    // variables.
     converter
         .keep_as_text(variables.into_iter().filter(|(_, value)| !value.contains('$')).map(|(name, _)| name));
     let mut converted = Vec::new();

@@ -383,7 +383,8 @@ impl Lease {
         }
 
         self.silence.on_message(now);
-        // A reborn node still has its records, and must not look forgotten until gossip lists it.
+        // Track a reborn node at once: it still has its records, so it must not be treated as forgotten until gossip
+        // lists it.
         if self.roster.latest.get(&from.tag).is_some_and(|latest| *latest < from.inc) {
             self.roster.peer(from, now);
         }
@@ -507,7 +508,7 @@ impl Lease {
         let is_gone = |(node, peer): (&NodeRef, &LeasePeer)| {
             let refusals =
                 peer.refusals.filter(|refusals| now.saturating_sub(refusals.last) <= REFUSAL_TTL)?;
-            // The node has been probed since its first refusal.
+            // The node has been probed since its first refusal, so its silence since then counts as evidence.
             self.silence.is_silent_since(refusals.since.max(self.last_contact(*node)), now).then_some(*node)
         };
         let gone: Vec<_> =

@@ -99,7 +99,7 @@ impl Lease {
     pub(super) fn proposal_time(&self, node: NodeRef, peer: &LeasePeer, now: Ms) -> Option<Ms> {
         let probe = self.probed.get(&node);
         if let Some(since) = self.roster.gone.get(&node) {
-            // A node without a known witness set never owned a session, as far as this node knows. If a node died while
+            // As far as this node knows, a node without a witness set never owned a session. If a node died while
             // joining, no live node may know some of its witnesses, so their deaths can't be confirmed; hence the time
             // limit.
             let is_new = now.saturating_sub(*since) < UNNEEDED_VERDICT_TIMEOUT;
@@ -278,7 +278,7 @@ impl Lease {
         if let Some(verdict) = self.roster.succession.verdict(over) {
             return Some(LeaseMessageBody::Verdicts(vec![verdict]));
         }
-        // A proposer that has a verdict itself must not decide anything, and may not know of it yet.
+        // Reject a proposer whose own incarnation has ended, and send it that verdict, which it may not know yet.
         if let Some(verdict) = self.roster.succession.verdict(from) {
             return Some(LeaseMessageBody::Verdicts(vec![verdict]));
         }

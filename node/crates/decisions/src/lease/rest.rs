@@ -5,9 +5,9 @@ use super::{BEAT_INTERVAL, Lease, Ms, UNRESPONSIVE_AFTER};
 use proto::id::NodeRef;
 use proto::wire::Phase;
 
-/// Returns whether ticks would only send beats during the next [`BEAT_INTERVAL`]. Any input can end the rest.
+/// Returns whether ticks would only send beats during the next [`BEAT_INTERVAL`]. Any input can end this idle state.
 ///
-/// The rest ends long before a silence can justify a verdict, so failures are timed with frequent ticks.
+/// The idle state ends long before a silence can justify a verdict, so failures are timed with frequent ticks.
 pub fn is_at_rest(lease: &Lease, now: Ms) -> bool {
     let has_desired_witnesses = lease.own.is_settled()
         && lease.own.set.witnesses == lease.desired.witnesses

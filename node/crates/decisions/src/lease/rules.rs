@@ -16,7 +16,7 @@ pub enum LeaseRule {
     ObserverGrace,
     /// A lease starts when the acknowledged beat was sent, not when the acknowledgement arrived.
     LeaseFromSending,
-    /// A proposer adopts the heirs of the highest proposal already accepted.
+    /// A proposer reuses the heirs from the accepted proposal with the highest ballot, as Paxos requires.
     TakeUpAccepted,
     /// A witness that has promised a higher ballot accepts no lower one.
     KeepPromises,

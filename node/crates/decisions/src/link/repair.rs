@@ -172,7 +172,8 @@ impl Repair {
         }
         let trusts_not_found =
             observed == Observation::NotFound && !self.rules.enforces(LinkRule::DoubtNotFound);
-        // A brief probe times out before the address can be reported as still down.
+        // Keep the state `Down` if a brief probe times out: such a probe is too short to show that the address is still
+        // down.
         if (self.own, observed) != (Observation::Down, Observation::Silent) {
             self.own = if trusts_not_found { Observation::SessionUnknown } else { observed };
         }
@@ -243,7 +244,7 @@ impl Repair {
         if matches!(observed, Observation::Answered | Observation::Incompatible) {
             let is_compatible = observed == Observation::Answered;
             self.control = Some(ControlSession { at_own_address: evidence.is_none(), is_compatible });
-            // The outage may have ended just before the new session opened.
+            // Probe the old session once more, since the outage may have ended just before the new session opened.
             let rechecks = !self.is_loss_certain() && self.rules.enforces(LinkRule::Recheck);
             return if rechecks {
                 self.resume()

@@ -62,7 +62,7 @@ impl RecordStore {
         }
     }
 
-    /// Returns this node's merged knowledge of a session, for a new owner that lacks the record.
+    /// Returns the newest information that this node has about a session, for a new owner that lacks the record.
     pub fn best_known_record(&self, nonce: Nonce) -> Option<RecordUpdate> {
         if let Some(why) = self.ended.reason(nonce) {
             return Some(RecordUpdate::Ended { nonce, why });
@@ -175,7 +175,7 @@ impl RecordStore {
             && !has_owned()
     }
 
-    /// Returns whether the copy's epoch rests on a verdict that was lost when the only node that knew it ended.
+    /// Returns whether the copy's epoch depends on a verdict that was lost when the only node that knew it ended.
     fn has_epoch_of_lost_verdict(&self, copy: &Record, owner: SessionOwner) -> bool {
         let sender = self.early_copy_senders.get(&copy.nonce);
         copy.epoch > owner.epoch && sender.is_some_and(|from| self.succession.has_verdict(*from))

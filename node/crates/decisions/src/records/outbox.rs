@@ -110,7 +110,8 @@ impl RecordStore {
 
         let mut has_messages = false;
         if let Some((to, record)) = self.handovers.next_message(nonce, now) {
-            // The recipient learns the coming verdicts on this node, and on the draining nodes before it.
+            // Send the recipient the expected verdicts on this node, and on the draining nodes that owned its sessions
+            // earlier.
             let own = Verdict { over: self.me, heirs: self.heirs.nodes().to_vec() };
             let expected =
                 std::iter::once(own).chain(self.expected.iter()).take(EXPECTED_PER_MESSAGE).collect();
@@ -159,7 +160,7 @@ impl RecordStore {
         let former: Vec<_> = former.collect();
         let is_due = owned.due <= now;
         if !is_due {
-            // Only the heirs have changed, so retransmissions wait for their due time.
+            // This check was triggered only by a change of heirs, so don't retransmit before the due time.
             missing.retain(|node| !owned.backups.is_awaiting_ack(*node));
         }
 

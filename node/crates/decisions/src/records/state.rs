@@ -50,7 +50,8 @@ pub struct RecordStore {
     pub(super) heirs: Arc<Ring>,
     /// The heirs in this node's own zone; `None` if this node has no zone.
     pub(super) heirs_in_zone: Option<Vec<NodeRef>>,
-    /// The cursor of a scan over owned sessions, after a change of heirs or incarnation.
+    /// The position of the running scan that rechecks the backups of all owned sessions after a change of heirs or
+    /// incarnation.
     pub(super) recheck_owned_from: Option<Nonce>,
     pub(super) backlog: Backlog,
 }

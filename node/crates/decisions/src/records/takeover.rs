@@ -80,7 +80,8 @@ impl RecordStore {
         !claims.is_empty() || !former.is_empty() || recheck_handovers_from.is_some()
     }
 
-    /// Returns the verdicts' digest, inverted while they are not fully applied.
+    /// Returns the digest of the verdicts. Its bits are inverted while a backlog remains, so that it matches no other
+    /// digest.
     pub fn digest(&self) -> u64 {
         if self.has_backlog() { !self.succession.digest() } else { self.succession.digest() }
     }
@@ -271,7 +272,8 @@ impl RecordStore {
         let unknown_backups = std::mem::take(&mut self.unknown_backups);
         let mut lost = Vec::new();
         if heir {
-            // A sender that has no verdict yet will hand these sessions to another node.
+            // Sessions from a sender that has no verdict yet are lost to this node: the sender will hand them to
+            // another node.
             let is_lost = |nonce: &Nonce| {
                 self.owned.get(nonce).is_some_and(|owned| self.succession.owner_of(&owned.record).node != me)
             };

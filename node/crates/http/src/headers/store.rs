@@ -133,7 +133,7 @@ impl Store {
         self.entries_if(true)
     }
 
-    /// Returns all entries or none.
+    /// Returns all entries if `are_wanted`, and otherwise an empty iterator.
     #[inline(always)]
     pub(super) fn entries_if(&self, are_wanted: bool) -> impl Iterator<Item = Entry<'_>> {
         let records = if are_wanted { self.buffer[..self.index_len as usize].as_chunks().0 } else { &[] };

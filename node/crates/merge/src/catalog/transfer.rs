@@ -17,7 +17,7 @@ struct EntryCopy {
     age_max: Duration,
     /// The time since the last check. Clocks differ between nodes.
     age: Duration,
-    /// The offer with the higher number has replaced the other.
+    /// The offer's version number. On import, the higher number wins.
     generation: u64,
     start_time: Duration,
     greeting: String,

@@ -1,4 +1,4 @@
-//! Answers `server/discover`, which decides whether a client that knows both eras opens a session.
+//! Answers `server/discover`. The response decides whether a client that supports both styles of MCP opens a session.
 
 use super::eras::Era;
 use super::member_discovery::{EVENTS_EXTENSION, RECHECK_WAIT, TASKS_EXTENSION, extension};
@@ -23,7 +23,8 @@ impl CallerView {
             return !self.all_members_have_era(Era::NeedsSession);
         }
 
-        // Members that needed a session come first, so that no process starts for a client that will open a session.
+        // Check the members that needed a session first, so that no process is started for a client that will open a
+        // session anyway.
         for discovery in
             self.discoveries.iter().filter(|discovery| discovery.era() == Some(Era::NeedsSession))
         {

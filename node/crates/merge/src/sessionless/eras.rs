@@ -16,7 +16,7 @@ pub(super) enum Era {
 }
 
 impl Era {
-    /// Returns the form in the catalog, which other nodes read.
+    /// Returns the encoding that is stored in the catalog, which other nodes read.
     fn as_bytes(self) -> &'static [u8] {
         match self {
             Self::Sessionless => b"sessionless",
@@ -25,7 +25,8 @@ impl Era {
     }
 }
 
-/// A member's latest answer to any caller. It is stored as the greeting of a catalog entry, so all nodes get it.
+/// A member's last known need for sessions, shared by all callers. It is stored as the greeting of a catalog entry, so
+/// that it is copied to all nodes.
 pub(super) struct KnownEra {
     gateway: Arc<dyn Gateway>,
     /// `None` if the member's route is unknown.
@@ -83,7 +84,8 @@ pub(super) fn session_requirement(
     if route.keeps_state() && !outlives_sessions && client.route.sessionless != Some(true) {
         return Some("it keeps state for each session");
     }
-    // Without its key, the route would give different callers one process, or one caller different replicas.
+    // The member must get its affinity key. Otherwise different callers would share one process, or one caller would
+    // reach different replicas.
     let gets_key = match route.routing_key() {
         None if is_stdio => return Some("its route has neither `auth` nor `affinity`"),
         None => true,

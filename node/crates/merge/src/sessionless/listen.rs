@@ -30,7 +30,8 @@ const LISTS: [(&str, ListKind); 3] = [
 ];
 /// Limit on the URIs and tasks of one subscription. Finding a URI's member may take a request.
 const FILTER_ITEMS_MAX: usize = 1_000;
-/// How long the acknowledgement waits for those of the members. Later members catch up.
+/// How long the client's acknowledgement waits for the members' acknowledgements. Slower members join the subscription
+/// later.
 const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -249,7 +250,7 @@ impl Request {
             }
             sleep(backoff.next_delay()).await;
             attempt = self.subscribe(part).await;
-            // A member that was missing from a list may offer no notifications at all.
+            // The client may have missed notifications while the member was not subscribed.
             if !matches!(attempt, Attempt::Denied | Attempt::Failed) && !part.is_empty() {
                 self.catch_up(&part.lists, &part.uris).await;
             }
@@ -299,7 +300,8 @@ impl MemberFilter<'_> {
             && !self.lists.iter().any(|(_, kind)| member.may_offer(kind.capability()))
     }
 
-    /// Drops the URIs and tasks that the member has declined. The URIs of a member that is down stay, since they can catch up.
+    /// Drops the URIs and tasks that the member has declined. Keeps the URIs of a member that is down, since they are
+    /// subscribed again later.
     fn narrow(&mut self, attempt: &Attempt) {
         let is_accepted = |key: &str, own: &Value| match attempt {
             Attempt::Accepted(_, filter) => filter[key].as_array().is_some_and(|all| all.contains(own)),

@@ -162,7 +162,8 @@ impl Discovery {
         Ok(MemberSession { route: member.path.clone(), id: None, revision, capabilities, names: Vec::new() })
     }
 
-    /// A stdio route also answers 404 when it has waited too long for its server, so only a prompt 404 counts.
+    /// Sends the request until the member's server has started. A stdio route also answers 404 when the start takes too
+    /// long, so a late 404 is retried.
     async fn post_until_started(&self, request: &Message) -> Result<Response, Failure> {
         let member = &self.member;
         for _ in 0..LATE_REFUSALS_MAX {

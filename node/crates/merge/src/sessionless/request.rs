@@ -100,7 +100,7 @@ impl Request {
     pub(super) async fn read(&self) -> Result<Bytes, ErrorResponse> {
         self.prepare_uri(&self.call.param(json::URI)?).await;
         self.call.read().await.map_err(|ErrorResponse(error)| {
-            // This revision has no code for a missing resource.
+            // 2026-07-28 has no error code for a missing resource, so use "invalid params".
             ErrorResponse(json::replace(error, &["error", "code"], |code| {
                 if code == "-32002" { INVALID_PARAMS.to_string() } else { code.to_owned() }
             }))
@@ -124,7 +124,8 @@ impl Request {
         Ok(self.adapt_task(response).await)
     }
 
-    /// Makes a task's id and links lead back to the member that has responded.
+    /// Adds the responding member's path to a task's id and links, so that later requests for them reach the same
+    /// member.
     async fn adapt_task(&self, response: Bytes) -> Bytes {
         let Some(member) = self.call.member.locked().clone() else { return response };
         let Some(mount) = self.call.mounts.iter().find(|mount| mount.member.path == member.path) else {
@@ -246,7 +247,8 @@ fn failure_of(state: &SessionState) -> Failure {
     }
 }
 
-/// Completes a joined result, which depends on the caller and on the members that answered in time.
+/// Marks a joined result as complete and not cacheable, since it depends on the caller and on which members answered in
+/// time.
 pub(super) fn with_no_cache_hints(response: Bytes) -> Bytes {
     add_fields(response, "result", &format!(r#"{COMPLETE},"ttlMs":0,"cacheScope":"private""#))
 }

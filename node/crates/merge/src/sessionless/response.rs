@@ -70,7 +70,7 @@ fn event(json: Bytes) -> Bytes {
     BUDGET.count_copy(mcp::format_event(&mcp::to_single_line(json)))
 }
 
-/// Builds a JSON response. Of a member's failure statuses, only those pass that a client can act on.
+/// Builds a JSON response. A member's error status is passed on only if a client can act on it.
 pub(super) fn json(message: Bytes, member_status: StatusCode) -> Response {
     let status = match mcp::error_code(&message) {
         None => StatusCode::OK,

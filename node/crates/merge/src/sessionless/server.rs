@@ -64,7 +64,7 @@ impl SessionlessServer {
             return None;
         }
         let Rpc::Request { id, method, .. } = Rpc::read(json).ok()? else {
-            // This revision has no notification that a member would need.
+            // Accept and drop notifications: 2026-07-28 has none that a member needs.
             let mut accepted = Response::new(full(""));
             *accepted.status_mut() = StatusCode::ACCEPTED;
             return Some(accepted);

@@ -22,7 +22,7 @@ const VIEWS_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("it is not zero");
 const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Size limit of the client's `_meta`. With a larger one, the view is not cached.
 const ENVELOPE_LEN_MAX: usize = 64 << 10;
-/// Counted for each member of a view, for its task and channels.
+/// The memory overhead counted for each member of a view, for its task and channels.
 const MEMBER_LEN: usize = 8 << 10;
 const CHANGES_LEN: usize = 16;
 
@@ -76,7 +76,7 @@ impl CallerView {
         }
     }
 
-    /// Counts the members that need a session as absent.
+    /// Records the members that need a session as unavailable to this caller.
     pub(super) fn record_left_out(&self) {
         for (mount, discovery) in self.mounts.iter().zip(&self.discoveries) {
             if mount.member.capabilities() == Some(0) && discovery.era() == Some(Era::NeedsSession) {
@@ -89,7 +89,7 @@ impl CallerView {
         self.discoveries.iter().all(|discovery| discovery.era() == Some(era))
     }
 
-    /// No stream tells a view about changes, so its lists expire.
+    /// Expires old lists, since a view has no stream that would announce changes.
     fn expire_lists(&self) {
         let mut expiry = self.lists_expire.locked();
         if *expiry <= Instant::now() {

@@ -80,7 +80,7 @@ impl PathSearch {
             (self.relay, self.silent_rounds) = (candidate, 1);
         }
         Some(match self.silent_rounds {
-            // A search starts with the direct path alone, so that a false alarm involves no third node.
+            // A search first pings only the direct path, so that a false alarm involves no third node.
             0 | 1 => Pings::Current,
             2..=SILENT_ROUNDS => Pings::Search,
             rounds => {

@@ -1,8 +1,8 @@
-//! Decides how long an idle connection to one server may be reused. A request that crosses the server's close may
+//! Decides how long an idle connection to one server may be reused. A request that races with the server's close may
 //! have run, and can't be repeated. So a connection is reused only while the server is known to keep it: briefly at
 //! first, and then for as long as the server announces in `Keep-Alive`, or has kept earlier connections open.
 //!
-//! A call only reads the limit. Learning happens when a connection is opened or discarded.
+//! Requests only read the limit. The limit is updated when a connection is opened or discarded.
 
 use super::pool::Reusable;
 use proto::wire::Ms;
@@ -20,8 +20,8 @@ const LIMIT_MIN: Ms = 100;
 const MARGIN: Ms = 700;
 /// gunicorn's own workers close a connection up to a second after its timeout.
 const LATENESS_MAX: Ms = 1_000;
-/// The default timeouts of gunicorn, and of uvicorn and Node.js. A lifetime that reaches such a timeout does not count
-/// as a late close after a shorter timeout.
+/// The default idle timeouts of gunicorn (2 s), and of uvicorn and Node.js (5 s). A connection that survives one of
+/// them is assumed to have that timeout, rather than a shorter one that fired late.
 const COMMON_TIMEOUTS: [Ms; 2] = [2_000, 5_000];
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Error of a measured lifetime: three probe intervals.
@@ -51,7 +51,7 @@ struct Evidence {
     announced: Option<Ms>,
     /// Whether a connection was closed before the announced timeout, perhaps by a proxy.
     has_closed_early: bool,
-    /// The shortest idle time by which a connection was closed recently. `lifetime` does not exceed this time.
+    /// The shortest idle time after which the server has recently closed a connection. It caps `lifetime`.
     recent_close: Option<RecentClose>,
     is_probing: bool,
 }
@@ -91,7 +91,8 @@ impl KeepAlive {
         self.update(|evidence| evidence.record_close(age));
     }
 
-    /// Learns from a connection that is closed or too old for reuse, and has been idle for `age`.
+    /// Updates the lifetime estimate from a connection that is closed or too old for reuse, and has been idle for
+    /// `age`.
     pub(super) fn discard(self: &Arc<Self>, mut connection: impl Reusable, age: Ms) {
         if !connection.is_open() {
             return self.record_close(age);
@@ -184,7 +185,7 @@ fn estimate_timeout(lifetime: Ms) -> Ms {
     common.unwrap_or(lifetime.min(INITIAL_LIFETIME)).max(lifetime.saturating_sub(LATENESS_MAX))
 }
 
-/// Returns the idle time up to which a request reaches a server before its `timeout`.
+/// Returns the longest idle time at which a request still reaches the server before its idle `timeout`.
 fn safe_age(timeout: Ms) -> Ms {
     (timeout - MARGIN.min(timeout / 2)).max(LIMIT_MIN)
 }

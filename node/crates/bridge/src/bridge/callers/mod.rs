@@ -64,7 +64,8 @@ impl CallerServers {
             return Err(Refusal::not_run(Reason::UpstreamInvalid)); // this revision has no batches
         }
 
-        // A shared server needs no extra process to answer, and must keep running for the session that may follow.
+        // A shared server can answer `server/discover` without an extra process, and must keep running for the session
+        // that may follow.
         let is_probe = post.method == mcp::Method::Discover && !route.has_shared_state();
         if is_probe && self.needs_sessions(route.id) {
             return Ok(reject(RejectReason::UnknownMethod, &post.calls));

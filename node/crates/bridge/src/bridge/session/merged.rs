@@ -1,4 +1,5 @@
-//! The parts of a bridged session that only a merger uses: refusals, and calls that an earlier merger has begun.
+//! The parts of a bridged session that only merged routes use: HTTP refusals, and resuming calls that the previous
+//! owner started.
 
 use super::super::stream::{EventId, ResponseFormat};
 use super::{BridgedSession, SentCall, StreamReaderHandle};
@@ -17,7 +18,8 @@ use tokio::time::timeout;
 const REFUSAL_WAIT: Duration = Duration::from_secs(3);
 
 impl BridgedSession {
-    /// Continues the call whose ticket is in the request's `Last-Event-ID`, if this bridge does not have that call yet.
+    /// Resumes a call that the previous owner started, using the ticket in the request's `Last-Event-ID`. Returns
+    /// `None` if this bridge already has the call.
     pub(in crate::bridge) async fn continue_call(
         self: &Arc<Self>,
         headers: &Arc<Headers>,
@@ -34,7 +36,8 @@ impl BridgedSession {
 }
 
 impl StreamReaderHandle {
-    /// Waits for a merger's refusal, which precedes the call's response. Delays no event.
+    /// Waits for the merger to refuse the call with an HTTP response. Stops waiting as soon as the call has an event to
+    /// send.
     pub(super) async fn wait_for_refusal(
         &self,
         mut refusal: oneshot::Receiver<Response>,

@@ -26,7 +26,7 @@ impl Streams {
         }
     }
 
-    /// Returns whether an event belongs to another bridge, and no stream of this one continues after it.
+    /// Returns whether another bridge issued the event id, and this bridge has not resumed that stream yet.
     pub(in crate::bridge) fn is_foreign(&self, id: EventId) -> bool {
         id.session != self.session && self.stream_continuing_from(id).is_none()
     }

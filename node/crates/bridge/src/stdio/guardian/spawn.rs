@@ -84,7 +84,8 @@ fn confine(
         home.filter(|home| home.is_absolute() && !writable_dirs.iter().any(|dir| home.starts_with(dir)))
     {
         let caches: Vec<_> = directories::create_caches(&home).collect();
-        // A service's home may be in `state_dir`. Elsewhere the caches are allowed anyway.
+        // A service's home may be inside the hidden `state_dir`, so allow the caches explicitly. Elsewhere they are
+        // already allowed.
         if home.starts_with(&sandbox.state_dir) {
             writable_dirs.extend(caches);
         }

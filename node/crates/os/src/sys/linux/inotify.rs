@@ -28,7 +28,7 @@ const FILE_SYSTEMS: [FsType; 5] = [
 /// Missing from the libc crate.
 const F_SETSIG: libc::c_int = 10;
 
-// The kernel's limits are per user, so leave the rest to the servers.
+// This process's share of inotify instances. The kernel's limits are per user, so the rest is left to the MCP servers.
 static INSTANCES: LazyLock<Quota> = LazyLock::new(|| Quota::fraction_of("max_user_instances", 4));
 static WATCHES: LazyLock<Quota> = LazyLock::new(|| Quota::fraction_of("max_user_watches", 2));
 

@@ -123,7 +123,7 @@ impl H2Connection {
             && self.usage.unused_for().is_none_or(|age| age < self.keep_alive.limit() && !self.is_idle())
     }
 
-    /// Drops a connection that is not usable, and learns the server's idle timeout from it.
+    /// Drops an unusable connection, and uses its idle time to refine the estimate of the server's idle timeout.
     pub(super) fn discard(self) {
         if let Some(age) = self.usage.unused_for()
             && !self.usage.has_refused.load(Relaxed)

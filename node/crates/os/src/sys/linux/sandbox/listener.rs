@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// A call with any of these flags is not a plain read of a file, and is not intercepted.
 const OTHER_USES: libc::c_int =
     libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC | libc::O_PATH | libc::O_DIRECTORY;
-/// `SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP`: the caller and the listener take turns on one core.
+/// `SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP`: wakes the listener on the caller's core, which is faster.
 const SYNC_WAKE_UP: libc::c_ulong = 1;
 /// The maximum length of a path, and a divisor of every page size.
 const PATH_LEN_MAX: usize = 4096;
@@ -53,7 +53,7 @@ pub(super) fn build_filter() -> Result<BpfProgram, BackendError> {
     let mut program: BpfProgram =
         SeccompFilter::new(calls, SeccompAction::Allow, SeccompAction::Trace(0), arch)?.try_into()?;
 
-    // The library has no action for listeners, so `Trace` stands in for it.
+    // The library has no seccomp action that notifies a listener, so the filter is built with `Trace` and patched here.
     for instruction in program.iter_mut().filter(|instruction| instruction.k == libc::SECCOMP_RET_TRACE) {
         instruction.k = libc::SECCOMP_RET_USER_NOTIF;
     }
