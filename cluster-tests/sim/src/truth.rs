@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn end_is_not_final_while_past_copy_exists() {
+    fn session_end_is_not_final_while_an_old_copy_exists() {
         let (nonce, home) = (Nonce([1; 12]), NodeRef { tag: Tag(1), inc: Incarnation(1) });
         let backup = NodeRef { tag: Tag(2), inc: Incarnation(2) };
         for (has_past, known) in [(true, false), (false, true)] {

@@ -158,7 +158,7 @@ async fn every_node_reports_the_same_session_owner() {
 }
 
 #[tokio::test]
-async fn lookup_agrees_on_keys_and_rejects_invalid_ids() {
+async fn nodes_agree_on_key_lookup_and_reject_invalid_ids() {
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     for key in ["job-1", "job-2", "b%C3%A9"] {
         let path = format!("/v1/ring/lookup?key={key}");

@@ -65,7 +65,7 @@ async fn assert_resumes_to_error(session: &Session, url: &str, id: &str) {
 }
 
 #[tokio::test]
-async fn parked_node_closes_client_port_until_leased() {
+async fn node_closes_client_port_while_it_has_no_lease() {
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let url = cluster.url("a");
     let local = open_owned_by(&cluster, "a", "/mcp").await;

@@ -148,7 +148,7 @@ fn relative_links_and_anchors_resolve() {
 }
 
 #[test]
-fn released_links_resolve() {
+fn doc_links_of_released_versions_still_resolve() {
     for link in RELEASED_LINKS {
         assert!(resolves(&places::workspace().join("README.md"), link), "{link}");
     }

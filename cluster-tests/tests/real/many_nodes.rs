@@ -74,7 +74,7 @@ async fn draining_node_forwards_requests_until_it_leaves() {
 }
 
 #[tokio::test]
-async fn sessions_recover_after_forgetting_lost_majority() {
+async fn sessions_recover_after_operator_forgets_lost_majority() {
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let sessions = session_per_node(&cluster).await;
     // Frozen nodes cannot be proven dead: they might still be serving behind a partition.

@@ -152,7 +152,7 @@ async fn deleted_session_stays_deleted_after_owner_dies() {
 }
 
 #[tokio::test]
-async fn frozen_owner_is_replaced_and_rejoins_reborn() {
+async fn frozen_owner_is_replaced_and_rejoins_as_new_incarnation() {
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     let session = Session::open(&cluster.url("a")).await.unwrap();
     assert_eq!(session.count(&cluster.url("a"), 1).await.unwrap(), 1);

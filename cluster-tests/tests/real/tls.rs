@@ -187,7 +187,7 @@ async fn certificate_reload_keeps_streams_and_calls() {
 }
 
 #[tokio::test]
-async fn mismatched_key_is_ignored_and_logged_once() {
+async fn certificate_with_wrong_key_is_ignored_and_logged_once() {
     let TlsSetup { authority, cluster, upstream: _upstream } = tls_cluster(1).await;
     let to = cluster.listen("a");
     let client = authority.client(&["h2"]);

@@ -28,7 +28,7 @@ async fn balancer_with_two_servers_breaks_every_session() {
 
 #[tokio::test]
 #[ignore = "needs Node.js and Python"]
-async fn drivers_count_without_gaps_until_stopped() {
+async fn sdk_drivers_get_correct_counts_and_stop_on_request() {
     let _cpu = Cost::QuarterCore.reserve().await;
     let server = Upstream::fixture().await.unwrap();
     for sdk in Sdk::ALL {

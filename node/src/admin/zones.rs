@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn each_problem_has_a_remedy() {
+    fn each_zone_problem_suggests_a_remedy() {
         assert_eq!(report(&["", "", ""], "n0"), Value::Null);
         assert_eq!(report(&["a", "b", "c"], "")["survivable"], true);
         assert_eq!(report(&["a", "b", "c", "c"], "n3")["survivable"], true);

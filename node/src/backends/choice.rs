@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_replica_is_tried_last_and_retired_never() {
+    fn slow_replica_is_tried_last_and_retired_one_is_skipped() {
         let backend = backend(2);
         let all = backend.replicas.current();
         all[0].add_session();

@@ -31,7 +31,7 @@ mod tests {
     use proto::wire::SessionRole;
 
     #[test]
-    fn members_follow_their_merged_session() {
+    fn member_sessions_are_listed_under_their_merged_session() {
         let mut sessions = [1, 2, 3, 4].map(|nonce| (node(1), entry(nonce, 1, SessionRole::Own)));
         sessions[2].1.members = [4, 9, 1].map(|nonce| Nonce([nonce; 12])).into();
         let nonces = |group: SessionGroup| -> Vec<_> {

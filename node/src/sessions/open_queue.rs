@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn grants_all_turns_at_the_configured_rate() {
+    async fn admits_all_waiters_at_the_configured_rate() {
         let turns = OpenQueue::new(NonZeroU32::new(20).expect("not zero"));
         let began = Instant::now();
         let waiting: Vec<_> = (0..100)

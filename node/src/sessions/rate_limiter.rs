@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_share_their_group_turns_fairly() {
+    fn clients_of_one_group_are_admitted_fairly() {
         let mut limiter = limiter(10);
         let of_first_group =
             |client: u8| QueueKey { group: Principal([1; 16]), client: Principal([client; 16]) };
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_request_frees_its_turn() {
+    fn cancelled_request_leaves_the_queue() {
         let mut limiter = limiter(1);
         assert_eq!(limiter.request(client(1), SECOND), RateDecision::Now);
         let [entry, other] = [1, 2].map(|number| ticket(limiter.request(client(number), SECOND)));

@@ -71,7 +71,7 @@ async fn ping_does_not_consume_state_loss_notice() {
 }
 
 #[tokio::test]
-async fn expire_route_ends_session_that_its_server_lost() {
+async fn lost_session_ends_with_on_loss_expire() {
     let server = Server { is_terse: true, ..Server::default() };
     let (_gateway, node, id) = start(&server, Expire).await;
     server.restart();
@@ -136,7 +136,7 @@ async fn session_leaves_a_dead_replica_behind_a_balancer() {
 }
 
 #[tokio::test]
-async fn gateway_timeout_does_not_lose_session() {
+async fn session_survives_gateway_timeout() {
     use_fast_clock();
     let (gateway, mut node, id) = start(&Server::default(), Reinitialize).await;
     node.reload(&[&gateway, &Server::default().gateway().await]).await;

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn start_exceeds_earlier_rebirths_despite_clock_reset() {
+    fn new_incarnation_exceeds_earlier_ones_despite_clock_reset() {
         let first = Incarnation::at_start(5_000_000, None);
         assert_eq!(first, Incarnation(5_000_000));
         let unheard = first.reborn().reborn();

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn fingerprint_is_golden_and_not_part_of_secret() {
+    fn fingerprint_matches_golden_value_and_hides_secret() {
         let secret = ClusterSecret::from_entropy([7; 32]);
         assert_eq!(secret.fingerprint(), GOLDEN, "operators compare it between nodes of two versions");
         assert!(!secret.to_text().contains(&secret.fingerprint()));

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn place_is_bound_to_one_upstream_session() {
+    fn address_and_cookies_apply_to_one_upstream_session() {
         let session = |session: &str| UpstreamBirth { url: "http://mcp/".into(), session: session.into() };
         let place = UpstreamPlace {
             address: Some(SocketAddr::from(([10, 0, 0, 7], 80))),

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn members_travel_in_an_extension_field() {
+    fn member_sessions_are_encoded_in_an_extension_field() {
         let merged = SessionReport { members: vec![Nonce([7; 12])], ..report(None, "b") };
         let listed = SessionsListed { digest: 0, sessions: vec![report(None, "a"), merged], more: false };
         assert_eq!(listed.fields().bytes(), [&[12, 15, 1, 1, 1][..], &[7; 12]].concat());

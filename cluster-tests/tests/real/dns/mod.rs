@@ -102,7 +102,7 @@ async fn hung_node_is_removed_from_records_until_thawed() {
 }
 
 #[tokio::test]
-async fn parked_node_returns_servfail_until_leased() {
+async fn node_returns_servfail_while_it_has_no_lease() {
     let cluster = plan(3).start().await.unwrap();
     wait_for_records(cluster.node("a"), "abc").await;
     ["b", "c"].into_iter().for_each(|name| cluster.freeze(name).unwrap());

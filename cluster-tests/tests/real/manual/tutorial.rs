@@ -188,7 +188,7 @@ impl Shell {
 }
 
 #[test]
-fn only_marked_differences_are_accepted() {
+fn output_comparison_allows_only_marked_differences() {
     assert!(output_matches("...\nowner  c\n...", "first\r\n\nowner b"));
     assert!(!output_matches("...\nowner c\n...", "first\nowner a"));
     assert!(!output_matches("ringway-node: a", "ringway-node: b"));

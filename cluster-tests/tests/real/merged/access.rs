@@ -93,7 +93,7 @@ async fn rules_and_limits_of_a_member_apply() {
 }
 
 #[tokio::test]
-async fn rules_of_a_member_follow_the_token_of_each_request() {
+async fn member_tool_rules_use_the_token_of_each_request() {
     let server = Upstream::fixture().await.unwrap();
     let issuer = Issuer::new().unwrap();
     let rules = r#"[

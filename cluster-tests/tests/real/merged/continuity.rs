@@ -41,7 +41,7 @@ async fn call_to_an_http_member_outlives_its_owner() {
 }
 
 #[tokio::test]
-async fn new_node_gets_the_known_lists() {
+async fn new_node_gets_cached_member_lists() {
     let child = Server::File.route(Scope::Session, &[]).await.unwrap();
     let routes = [Route::merge(&[("/child", "")]), child.at("/child")];
     let mut cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();

@@ -121,7 +121,7 @@ async fn members_live_exactly_as_long_as_the_merged_session() {
 }
 
 #[tokio::test]
-async fn ready_node_lists_a_member_without_starting_it() {
+async fn ready_node_lists_member_tools_without_starting_member() {
     let mark = marked::new("prepared");
     let child = Route::command(&fixture_stdio().await.unwrap()).env(&[(marked::VARIABLE, &mark)]);
     let routes = [Route::merge(&[("/child", "child_")]), child.at("/child")];
@@ -157,7 +157,7 @@ async fn clients_of_other_transports_get_a_merged_session() {
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
-async fn merged_session_outlasts_an_owner_of_0_2_0() {
+async fn merged_session_survives_takeover_by_0_2_0_node() {
     let server = Upstream::fixture().await.unwrap();
     let member = Route::upstream(&server.url).at("/http");
     let config = format!("{}{member}", Route::merge(&[("/http", "a_")]));

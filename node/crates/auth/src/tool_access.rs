@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_claim_is_denied() {
+    fn caller_with_unknown_claim_value_is_denied() {
         let claims = [("groups".to_owned(), "guests".to_owned())].into();
         let rules = [ToolRule { denies: true, claims, ..rule("*") }, rule("*")];
         let mut caller = CallerIdentity { issuer: Some("issuer".into()), ..CallerIdentity::default() };
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn deny_rule_ends_the_search() {
+    fn deny_rule_overrides_later_rules() {
         let rules = [
             ToolRule { callers: Some(Vec::new()), ..rule("*") },
             ToolRule { callers: Some(vec![WildMatch::new("admin")]), ..rule("delete_*") },

@@ -97,7 +97,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_follow_the_schema() {
+    fn arguments_are_converted_to_schema_types() {
         let properties = json!({ "zip": { "type": "string" }, "tag": { "anyOf": [{ "type": "string" }] }, "n": { "type": "integer" } });
         let tool = Tool(json!({ "name": "t", "inputSchema": { "properties": properties } }));
         let words = ["t", "zip=123", "tag=true", "n=4", "query=a=b", r#"{"list":[1]}"#].map(str::to_owned);

@@ -44,7 +44,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn row_lists_nodes_that_share_the_state() {
+    fn row_names_nodes_that_see_the_overall_state() {
         let mut seen = json!({
             "route": "/mcp", "upstream": "http://u/", "address": null, "state": "unreachable", "sessions": 3,
             "last_error": { "what": "connection refused", "age_s": 61 },

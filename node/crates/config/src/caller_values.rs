@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_need_a_matching_auth() {
+    fn unsatisfiable_caller_references_are_rejected() {
         for (settings, error) in [
             ("command = 'a'\nenv = { A = '${caller:name}' }", "needs auth"),
             ("upstream = 'http://a'\nheaders = { A = '${claim:a}' }\nauth = { header = 'B' }", "with tokens"),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn member_keeps_only_its_own_values() {
+    fn member_gets_only_the_caller_values_it_references() {
         let mut headers = Headers::from_unchecked(&[(b"a", b"1"), (b"b", b"2"), (b"a", b"3")]);
         let [a, b] = ["a", "b"].map(|name| ValueSource::Header(name.to_owned()));
         CallerValues([a.clone(), b].into()).attach(&mut headers, None);

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_words_that_would_silence_the_log() {
+    fn rejects_unknown_words_that_would_disable_logging() {
         for raw in ["warnign", "info;debug", "ringway=loud", "ringway=", "info,loud", "ringway[=info"] {
             assert!(parse_log_filter(raw).is_err(), "{raw:?}");
         }

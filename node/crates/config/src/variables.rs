@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_reports_typos_but_not_service_variables() {
+    fn reports_mistyped_variables_but_not_service_variables() {
         let read = variables([
             ("RINGWAY_LISTN", "x"),
             ("RINGWAY_LISTEN", "x"),

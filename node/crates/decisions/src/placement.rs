@@ -115,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn home_is_usable_and_less_loaded_of_two_choices(
+        fn placement_picks_less_loaded_of_two_usable_nodes(
             nodes in proptest::collection::vec((0u32..50, any::<bool>()), 1..8),
             me in any::<proptest::sample::Index>(),
             random in any::<[u64; 2]>(),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn drawn_id_hashes_to_its_home() {
+    fn new_session_id_hashes_to_its_home_node() {
         let mut generate = random(2);
         let mut nonce = || {
             let mut bytes = [0; 12];

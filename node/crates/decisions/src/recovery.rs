@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_only_if_all_responded_and_view_is_settled() {
+    fn record_is_lost_only_if_all_nodes_of_settled_view_responded() {
         assert_eq!(with_responses(&[None, None]).conclude(2, true), RecoveryResult::Nothing);
         assert_eq!(with_responses(&[None, None]).conclude(2, false), RecoveryResult::Unsure);
         let mut recovery = with_responses(&[None]);

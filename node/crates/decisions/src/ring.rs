@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_are_golden() {
+    fn ring_positions_match_golden_values() {
         assert_eq!(Position::for_key(b"key"), Position(13_540_649_951_185_429_987));
         assert_eq!(Position::for_session(Nonce([9; 12])), Position(1998720844623657012));
         assert_eq!(Position::for_point(Tag(0x0102_0304), 5), Position(3942282689147866508));

@@ -113,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn complete_at_once_if_all_seeds_are_identified() {
+    fn membership_is_complete_once_all_seeds_are_identified() {
         assert!(is_complete(0, 0, 0), "there are none");
         assert!(is_complete(2, 2, 0));
         assert!(!is_complete(1, 2, 0));
     }
 
     #[test]
-    fn never_starts_alone_beside_unjoinable_node() {
+    fn node_never_starts_alone_if_a_live_seed_is_unjoinable() {
         use SeedProbe::{Joined, NoUdp, OneWay, OtherCluster, OtherVersion, Refused, Silent};
         for living in [OtherCluster, OtherVersion(2), NoUdp, OneWay] {
             assert_eq!(start_alone_delay(&[Refused, living, Joined]), None, "{living:?}");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn minority_partition_is_never_complete() {
+    fn minority_partition_never_assumes_complete_membership() {
         assert!(!is_complete(0, 2, Ms::MAX));
         assert!(!is_complete(1, 4, Ms::MAX));
         assert!(is_complete(2, 4, Ms::MAX));

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn session_moves_through_draining_nodes_while_requests_can_follow() {
+    fn handover_chain_is_bounded_by_forward_limit() {
         let mut expected = ExpectedVerdicts::default();
         for owner in 1..9 {
             let heirs = Ring::from_nodes(vec![node(owner + 1)]);
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn lowering_limit_matches_digest_of_v0_1_node() {
+    fn lowered_verdict_limit_gives_same_digest_as_v0_1_node() {
         let mut succession = Succession::default();
         for tag in 1..=1_500 {
             assert!(succession.insert(&verdict(tag, &[9_999])));

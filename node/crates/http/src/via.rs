@@ -50,7 +50,7 @@ mod tests {
     use hyper::header;
 
     #[test]
-    fn detects_own_entry_among_others() {
+    fn detects_own_via_entry_among_other_proxies() {
         let (own, other) = (Via::new("0123abcd"), Via::new("4567abcd"));
         let mut headers =
             Headers::from_iter([(header::VIA, HeaderValue::from_static("1.0 fred, 1.1 p.example"))]);

@@ -49,7 +49,7 @@ mod tests {
     use proto::id::{Incarnation, Tag};
 
     #[test]
-    fn only_first_session_after_a_death_is_timed() {
+    fn takeover_time_is_measured_once_per_node_death() {
         let metrics = Metrics::new();
         let node = |tag| NodeRef { tag: Tag(tag), inc: Incarnation(1) };
         let counted = |count: u32| {

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_real_tools_get_their_own_series() {
+    fn only_existing_tools_get_their_own_metric_series() {
         let calls = ToolCalls::default();
         let took = Duration::from_millis(2);
         for number in 0..1_000 {

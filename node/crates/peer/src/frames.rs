@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn finished_body_is_in_memory() {
+    async fn fully_received_body_is_buffered() {
         let Arrival { mut send, reader, connection: _open } = arrival().await;
         send.finish().expect("an open stream");
         send.stopped().await.expect("an acknowledgement");

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn udp_is_tried_beside_a_tunnel_only_while_probes_arrive() {
+    fn tunnelled_peer_also_uses_udp_only_while_probes_arrive() {
         let ((tunnels, _inbox), peer) =
             (crate::tunnels::Tunnels::new(), SocketAddr::from(([192, 0, 2, 1], 7400)));
         let _open = tunnels.add(peer);

@@ -69,14 +69,14 @@ proptest! {
 }
 
 #[test]
-fn order_is_the_same_in_every_build() {
+fn replica_order_is_the_same_in_every_build() {
     let first: Vec<_> =
         orders(&[1, 2, 3], &view("0.4.0", Phase::Active)).iter().map(|order| order[0]).collect();
     assert_eq!(first[..12], [3, 3, 1, 2, 1, 1, 2, 3, 3, 2, 2, 2], "golden: nodes must agree on it");
 }
 
 #[test]
-fn keys_keep_their_replica_until_the_last_old_node_has_ended() {
+fn key_mapping_is_unchanged_while_old_version_nodes_remain() {
     let modulo: Vec<_> = keys().map(|key| [0, 1, 2].map(|step| (key.0 % 3 + step) as u16 % 3 + 1)).collect();
     for phase in [Phase::Joining, Phase::Active, Phase::Draining] {
         assert_eq!(orders(&[1, 2, 3], &view("0.3.0", phase)), modulo);
@@ -87,7 +87,7 @@ fn keys_keep_their_replica_until_the_last_old_node_has_ended() {
 }
 
 #[test]
-fn keys_try_backups_last_and_retired_replicas_never() {
+fn affinity_key_tries_backups_last_and_skips_retired_replicas() {
     let backend = backend(&[1, 2, 3]);
     let all = backend.replicas.current();
     all[0].set_priority(10);

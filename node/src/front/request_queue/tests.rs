@@ -71,7 +71,7 @@ async fn long_waiting_request_starts_before_newer_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn abandoned_requests_take_no_turns() {
+async fn abandoned_requests_do_not_delay_the_queue() {
     let (mut round, mut turns) = full_round(REQUESTS);
     turns.truncate(STARTS_PER_ROUND);
     assert_eq!(next_round(&mut round, &mut turns).len(), STARTS_PER_ROUND);
@@ -79,7 +79,7 @@ async fn abandoned_requests_take_no_turns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn endless_and_cancelled_requests_block_nothing() {
+async fn endless_and_cancelled_requests_do_not_block_queue() {
     let queue = Arc::new(RequestQueue::default());
     let request = |_| {
         let queue = queue.clone();

@@ -50,7 +50,7 @@ async fn open_stream_follows_new_rules() {
 }
 
 #[tokio::test]
-async fn large_result_passes_uninterrupted() {
+async fn rule_change_does_not_interrupt_large_result() {
     let beginning = format!("data: {{\"result\":{{\"content\":\"{}", "x".repeat(EVENT_LEN_MAX));
     let mut stream = stream(ResponseKind::Stream, "tools = []", &[&beginning, &format!("\"}}}}\n\n{LIST}")]);
     assert!(next(&mut stream).await == beginning);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn slow_handovers_do_not_count_as_stall() {
+    async fn slow_handovers_are_not_treated_as_stalled() {
         let mut stall = StallDetector::new();
         for remaining in (5..20).rev() {
             assert!(!stall.is_stalled(remaining));

@@ -148,7 +148,7 @@ fn handover_waits_for_calls_but_not_streams() {
 }
 
 #[tokio::test]
-async fn call_whose_stream_was_cut_short_counts_as_work() {
+async fn interrupted_call_keeps_session_busy() {
     for is_read in [true, false] {
         let (_table, mut call) = table(Duration::MAX);
         let live = call.live.clone();

@@ -186,7 +186,7 @@ async fn slow_client_gets_all_progress_before_the_result() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_round_sends_only_its_own_answers_and_state() {
+async fn each_input_round_sends_only_its_own_responses_and_state() {
     let (mut client, mut server) = call(input_required()).await;
     sleep(LONG).await;
     assert!(client.accept().await["params"]["elicitationId"].is_string());
@@ -211,7 +211,7 @@ async fn input_request_accepts_only_its_own_response() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancellation_ends_question_request_and_task() {
+async fn cancellation_ends_pending_input_request_call_and_task() {
     let (mut client, mut server) = call(input_required()).await;
     let question = client.next().await;
     client.cancel().await;

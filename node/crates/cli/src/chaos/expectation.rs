@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn each_check_notices_one_lost_write() {
+    fn every_kind_of_check_detects_a_lost_write() {
         for (is_lookup, reads, kept, lost) in [
             (false, ["", "x1 x2", "x2 x1"], "x3 x2 x1 y", "x1 x3"),
             (true, ["none", "x2", "x2"], "x2 x3", "none x3"),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_reads_that_cannot_show_a_loss() {
+    fn rejects_read_calls_that_cannot_detect_data_loss() {
         assert!(infer(false, ["ok", "ok", "ok"]).is_err());
         assert!(infer(false, ["1000", "1017", "1021"]).is_err());
         assert!(infer(true, ["x2 not found", "x2", "x2"]).is_err());

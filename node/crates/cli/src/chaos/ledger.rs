@@ -160,7 +160,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_the_sudden_loss_of_a_node_excuses_a_failure() {
+    fn failed_call_is_tolerated_only_during_kill_or_freeze() {
         let gateway = |reason: &str| Error::Rpc(json!({ "code": -31001, "data": { "reason": reason } }));
         let reset = || Error::Transport(anyhow::anyhow!("reset"));
         for (kind, is_healed, entry, error, expected) in [

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_names_the_setting_that_helps() {
+    fn failure_suggests_a_setting_to_change() {
         let text = "[[route]]\npath = '/mcp'\ncommand = ['sh']\non_loss = 'expire'";
         let config = load(Some((Path::new("node.toml"), text)), Flags::default()).expect("valid");
         let status = |status| Error::Status { status, message: String::new() };

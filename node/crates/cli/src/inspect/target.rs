@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn route_is_a_url_or_a_path() {
+    fn route_argument_accepts_url_or_path() {
         let url = |route| split_url(route).ok().map(|(origin, path)| format!("{origin} {path}"));
         assert_eq!(url(None).as_deref(), Some("http://127.0.0.1:8080 /mcp"));
         assert_eq!(url(Some("gw:81/a?b")).as_deref(), Some("http://gw:81 /a?b"));

@@ -33,7 +33,7 @@ fn routes(imported: &Imported) -> Value {
 }
 
 #[test]
-fn reads_files_as_editors_save_them() {
+fn accepts_json_dialects_that_editors_write() {
     let file = "\u{feff}// mine\r\n{ \"mcp\": { \"inputs\": [], \"servers\": {\r\n\
                 /* \"old\": {}, */ \"a\": { \"command\": \"x\", \"args\": [\"//\", \"/*b*/\",], },\r\n}}}";
     assert_eq!(routes(&convert(file)), json!([{ "path": "/a", "command": ["x", "//", "/*b*/"] }]));
@@ -134,7 +134,7 @@ fn tool_filters_become_rules() {
 }
 
 #[test]
-fn leaves_out_servers_with_a_reason() {
+fn skipped_servers_are_reported_with_a_reason() {
     for (entry, reason) in [
         (json!({ "command": "x", "disabled": true }), "disabled"),
         (json!({ "command": "x", "enabled": false }), "disabled"),
@@ -193,7 +193,7 @@ fn unknown_restrictions_are_reported() {
 }
 
 #[test]
-fn copied_secrets_are_named() {
+fn import_warns_about_each_copied_secret() {
     let args = |args: &[&str]| json!({ "command": "x", "args": args });
     let env = |name: &str, value: &str| json!({ "command": "x", "env": { name: value } });
     for (entry, label) in [

@@ -75,7 +75,7 @@ fn is_ack(body: &LeaseMessageBody) -> bool {
 }
 
 #[test]
-fn replayed_beat_is_no_proof_of_life() {
+fn replayed_heartbeat_does_not_prove_liveness() {
     let mut pair = NodePair::new();
     let beats: Vec<_> = pair
         .log
@@ -408,7 +408,7 @@ fn peer_is_unlisted_until_gossip_reports_it() {
 }
 
 #[test]
-fn nodes_dying_before_first_lifeline_park_peers_briefly() {
+fn early_node_death_suspends_peer_leases_only_briefly() {
     let mut cluster = TestCluster::with_nodes(2);
     for newcomer in 3..=10 {
         cluster.join(newcomer);
@@ -499,7 +499,7 @@ impl RejoinScenario {
 }
 
 #[test]
-fn restarted_node_does_not_help_ended_node_return() {
+fn restarted_witness_gives_no_lease_to_ended_node() {
     let mut scenario = RejoinScenario::new();
     for now in [50, 500] {
         let answers = scenario.propose(now);
@@ -570,7 +570,7 @@ fn verdict_does_not_delay_proof_of_witness_death() {
 }
 
 #[test]
-fn draining_node_never_settles_on_draining_heir() {
+fn draining_node_never_picks_draining_heir() {
     let mut cluster = TestCluster::with_nodes(12);
     let leaver = node(1);
     let also_leaves = cluster.nodes[&leaver].heirs()[0];
@@ -653,7 +653,7 @@ fn pair_with_a_new_witness() -> NodePair {
 }
 
 #[test]
-fn waiting_for_new_witness_is_not_parking() {
+fn node_waiting_for_new_witness_is_not_reported_as_parked() {
     let mut pair = pair_with_a_new_witness();
     assert!(!pair.nodes[1].may_serve(pair.now) && !pair.nodes[1].is_parked(pair.now));
     pair.advance(BEAT_INTERVAL, |_| true);
@@ -690,7 +690,7 @@ fn fenced_node_is_parked_immediately() {
 }
 
 #[test]
-fn rest_ends_long_before_silence_is_evidence() {
+fn idle_lease_resumes_ticking_when_peer_is_unresponsive() {
     let mut pair = NodePair::new();
     for _ in 0..50 {
         pair.nodes.iter_mut().for_each(rest::request_beat);

@@ -72,7 +72,7 @@ proptest! {
 }
 
 #[test]
-fn reinitializes_only_once_evidence_is_complete() {
+fn reinitializes_only_after_session_loss_is_proven() {
     for (own, others, evidence, after) in [
         (SessionUnknown, Refused, Evidence::Disowned, 0),
         (NotFound, NotFound, Evidence::Disowned, 0),

@@ -137,7 +137,7 @@ fn draining_node_keeps_session_without_live_heirs() {
 }
 
 #[test]
-fn handover_without_expected_verdict_is_not_passed_on_before_sender_ends() {
+fn second_handover_waits_for_verdict_on_first_sender() {
     let mut sender = records(1, &[2]);
     let mut recipient = records(2, &[1, 3]);
     sender.insert_owned(record(NONCE, node(1)), 0);
@@ -252,7 +252,7 @@ fn requested_session_is_inherited_at_once_and_only_once() {
 }
 
 #[test]
-fn verdict_processes_only_dead_nodes_sessions() {
+fn verdict_affects_only_sessions_of_the_dead_node() {
     let (mut heir, _) = heir_with_copies(10);
     for number in 100..200 {
         heir.store_item(node(5), node(2), &RecordUpdate::Live(record(nonce(number), node(5)).into()), 0);
@@ -335,7 +335,7 @@ fn returning_backup_gets_unacked_record_immediately() {
 const AFTER_CLEANUP: Ms = 1_000;
 
 #[test]
-fn own_heir_keeps_sessions_except_unsettled_handovers() {
+fn reborn_owner_keeps_sessions_except_pending_handovers() {
     let mut owner = records(1, &[2, 3]);
     owner.insert_owned(record(nonce(1), node(1)), 0);
     // Handed over by node 4, which has no verdict yet.

@@ -356,7 +356,7 @@ fn forwarded_pinned_request_needs_local_upstream() {
 }
 
 #[test]
-fn unknown_home_means_gone_only_after_timeout() {
+fn unknown_home_node_counts_as_gone_only_after_timeout() {
     let other = node_info("b", 2, Phase::Active);
     let view = View::new(vec![node_info("a", 2, Phase::Active), other.clone()]);
     let ring = Ring::new(&view);

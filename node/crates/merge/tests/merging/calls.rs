@@ -8,7 +8,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 
 #[tokio::test(start_paused = true)]
-async fn member_gets_its_own_names_and_the_clients_id() {
+async fn member_gets_unprefixed_name_and_original_request_id() {
     let mut named = Server::with_tools("gh_", &["gh_search"]);
     named.greeting["capabilities"]["prompts"] = json!({});
     named.greeting["capabilities"]["completions"] = json!({});
@@ -26,7 +26,7 @@ async fn member_gets_its_own_names_and_the_clients_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uris_are_unchanged_and_found_by_list_template_or_order() {
+async fn uri_is_routed_by_list_then_template_then_member_order() {
     let world = World::new([
         Server::with_tools("a_", &[]).resources("link:a", &[], &["file:///{x}"]),
         Server::with_tools("b_", &[]).resources("", &["memo:x"], &["file:///b/{path*}"]),
@@ -48,7 +48,7 @@ async fn uris_are_unchanged_and_found_by_list_template_or_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shared_uri_always_leads_to_the_first_member() {
+async fn duplicate_uri_is_routed_to_first_member() {
     let server = || Server::with_tools("", &[]).resources("", &["memo:x"], &[]);
     let world = World::new([server().delay("resources/list", 1), server()]);
     let mut session = world.connect().await;
@@ -69,7 +69,7 @@ async fn shared_uri_always_leads_to_the_first_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn app_is_announced_and_calls_its_tools_by_their_own_names() {
+async fn mcp_app_is_announced_and_can_call_unprefixed_tools() {
     let extension = json!({ "io.modelcontextprotocol/ui": { "mimeTypes": ["text/html"] } });
     let mut app = Server::with_tools("map_", &["zoom"]).resources("ui://", &[], &[]);
     app.greeting["capabilities"]["extensions"] = extension.clone();
@@ -100,7 +100,7 @@ async fn tool_that_shadows_an_apps_tool_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn name_of_an_absent_member_never_leads_to_an_app() {
+async fn tool_of_unavailable_member_is_not_routed_to_mcp_app() {
     let mut app = Server::with_tools("map_", &["delete"]);
     app.lists.get_mut("tools").unwrap().push(app_tool("show", "ui://map"));
     let world = World::new([Server::with_tools("", &["delete"]).script(|_| Some(status(503))), app]);
@@ -245,7 +245,7 @@ async fn credentials_go_only_to_members_that_ask_for_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_name_their_member() {
+async fn error_message_names_the_failing_member() {
     let server = Server::with_tools("", &[]).script(|request| {
         let (code, error) = match request.json["params"]["name"].as_str()? {
             "private" => (401, json!({ "code": -32600, "message": "log in" })),

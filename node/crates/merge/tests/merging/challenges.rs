@@ -22,7 +22,7 @@ fn challenge(session: &mut Session) -> Option<u16> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_refusal_of_the_clients_token_is_a_challenge() {
+async fn auth_challenge_is_forwarded_only_for_clients_token() {
     for (method, code) in [("tools/call", 401), ("tools/call", 403), ("initialize", 401)] {
         let members = [
             refusing(method, code, "a_", PASS),
@@ -45,7 +45,7 @@ async fn initialize_is_challenged_only_if_no_member_opens() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_token_reaches_a_member_that_is_not_called() {
+async fn renewed_token_is_sent_to_idle_member_by_ping() {
     let world = World::new([
         Server { settings: PASS, ..Server::with_tools("a_", &[]) },
         Server::with_tools("b_", &[]),

@@ -27,7 +27,7 @@ fn set_tool(world: &World, name: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn second_user_opens_only_the_member_that_it_calls() {
+async fn cached_lists_avoid_opening_uncalled_members() {
     let world = known([stdio("slow").delay("initialize", 15), stdio("other")]).await;
     world.caller.locked().principal = 2;
     let began = Instant::now();
@@ -42,7 +42,7 @@ async fn second_user_opens_only_the_member_that_it_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn caller_aware_member_is_listed_per_caller() {
+async fn caller_dependent_lists_are_cached_per_caller() {
     for setting in
         ["state = 'caller'", "tools = [{ name = '*', caller = 'ann' }]", "env = { K = '${header:X-Key}' }"]
     {
@@ -59,7 +59,7 @@ async fn caller_aware_member_is_listed_per_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_token_does_not_get_the_known_list() {
+async fn cached_list_is_not_reused_for_another_token() {
     let world = known([Server::with_tools("", &["old"]).delay("initialize", 4)]).await;
     let mut session = world.connect_anew().await;
     set_tool(&world, "new");
@@ -102,7 +102,7 @@ async fn different_list_is_announced_to_all_sessions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn list_that_follows_a_clients_message_is_not_shared() {
+async fn list_fetched_after_client_message_is_not_shared() {
     for message in [
         json!({ "id": "x", "method": "tools/call", "params": { "name": "t" } }),
         json!({ "id": "/a 1", "result": { "roots": [] } }),
@@ -126,7 +126,7 @@ async fn resources_are_listed_anew_after_a_tool_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_call_follows_the_clients_roots() {
+async fn first_call_waits_until_member_has_clients_roots() {
     let world = World::new([stdio("t")]);
     world.caller.locked().initialize["capabilities"] = json!({ "roots": {} });
     world.connect().await;
@@ -141,7 +141,7 @@ async fn first_call_follows_the_clients_roots() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unopened_member_keeps_its_names_on_a_new_node() {
+async fn unopened_members_tools_are_routed_after_takeover() {
     let world = known([stdio("write"), stdio("write"), stdio("slow").delay("initialize", 15)]).await;
     world.connect_anew().await;
     world.server("/a", |server| server.script = Some(Box::new(|_| Some(status(503)))));
@@ -164,7 +164,7 @@ async fn full_catalog_drops_the_oldest_entry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn list_that_follows_a_takeover_is_not_shared() {
+async fn list_fetched_after_takeover_is_not_shared() {
     let world = World::new([stdio("private").delay("tools/list", 3)]);
     drop(world.connect().await);
     world.new_node().connect().await.call("t").await;
@@ -198,7 +198,7 @@ async fn lists_that_may_depend_on_caller_values_are_not_shared() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn copied_lists_keep_their_audience_and_order() {
+async fn replicated_lists_stay_per_caller_and_newest_wins() {
     let first = known([Server::with_tools("", &["old"])]).await;
     let old: Vec<_> = first.catalog.export(None).collect();
     let sent = *first.catalog.watch().borrow();
@@ -216,7 +216,7 @@ async fn copied_lists_keep_their_audience_and_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn prepared_lists_stand_in_for_a_slow_member() {
+async fn prefetched_lists_are_used_while_member_starts() {
     let world = World::new([stdio("slow").delay("initialize", 15), Server::with_tools("", &["http"])]);
     let gateway: Arc<dyn Gateway> = world.clone();
     let mut preparations = Preparations::default();
@@ -289,7 +289,7 @@ async fn prepared(servers: impl IntoIterator<Item = Server>) -> Arc<World> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_client_opens_only_members_that_may_depend_on_it() {
+async fn new_client_opens_only_members_with_client_dependent_lists() {
     for (capabilities, tools, opened) in [
         (json!({}), &["same", "new"][..], [0, 0, 1]),
         (json!({ "sampling": {}, "roots": { "listChanged": false } }), &["same", "extra", "new"], [0, 1, 1]),
@@ -309,7 +309,7 @@ async fn new_client_opens_only_members_that_may_depend_on_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_client_does_not_get_an_outdated_prepared_list() {
+async fn new_client_does_not_get_an_outdated_prefetched_list() {
     let world = prepared([stdio("old")]).await;
     set_tool(&world, "new");
     world.connect().await.call("old").await;

@@ -70,7 +70,7 @@ async fn cursor_that_never_advances_ends_the_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_name_of_a_tool_changes() {
+async fn prefixing_leaves_other_tool_fields_unchanged() {
     let tool = |name| {
         json!({
             "annotations": { "readOnlyHint": false }, "_meta": { "name": "kept" }, "name": name,
@@ -175,7 +175,7 @@ async fn unusable_tool_is_reported_and_can_still_be_called() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forms_that_only_some_clients_accept_are_replaced() {
+async fn null_fields_and_boolean_schemas_are_normalized() {
     let mut server = Server::with_tools("", &[]);
     let schema = json!({ "type": "object", "properties": { "x": true }, "required": null });
     server.lists.insert("tools", vec![json!({ "name": "t", "description": null, "inputSchema": schema })]);
@@ -186,7 +186,7 @@ async fn forms_that_only_some_clients_accept_are_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rule_for_a_prefix_permits_no_other_members_tool() {
+async fn prefix_rule_does_not_allow_other_members_tools() {
     let world = World::new([Server::with_tools("web_", &["get"]), Server::with_tools("", &["web_search"])]);
     let mut session = world.connect().await;
     assert_eq!(session.call("web_search").await["result"]["member"], "/b");
@@ -227,7 +227,7 @@ async fn output_schema_that_may_not_compile_is_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn time_without_a_zone_and_fractional_size_are_removed() {
+async fn invalid_resource_timestamp_and_size_are_removed() {
     for (zone, size, is_kept) in
         [("Z", json!(1), true), (".123-05:30", json!(0), true), ("", json!(1.5), false)]
     {

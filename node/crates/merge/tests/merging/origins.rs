@@ -4,7 +4,7 @@ use crate::world::{Server, World, app_tool, result};
 use serde_json::json;
 
 #[tokio::test(start_paused = true)]
-async fn only_ambiguous_links_are_marked_and_members_see_no_mark() {
+async fn only_ambiguous_links_get_a_member_suffix() {
     let linking =
         Server::with_tools("b_", &[]).resources("", &[], &["both:{x}", "b:{x}"]).script(|request| {
             let link = json!({ "type": "resource_link", "uri": request.json["params"].get("link")? });
@@ -23,7 +23,7 @@ async fn only_ambiguous_links_are_marked_and_members_see_no_mark() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn apps_with_the_same_uri_stay_apart() {
+async fn mcp_apps_with_same_uri_get_distinct_uris() {
     let world = World::new(["a_", "b_"].map(|prefix| {
         let mut server = Server::with_tools(prefix, &[]).resources("ui:", &[], &[]);
         server.lists.insert("tools", vec![app_tool("show", "ui://view")]);
@@ -38,7 +38,7 @@ async fn apps_with_the_same_uri_stay_apart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn question_of_a_task_is_answered_with_the_members_task_id() {
+async fn elicitation_response_carries_members_original_task_id() {
     let related = |id| json!({ "_meta": { "io.modelcontextprotocol/related-task": { "taskId": id } } });
     let world = World::new([Server::with_tools("", &[])]);
     let mut session = world.connect().await;
@@ -66,7 +66,7 @@ async fn clients_task_is_shown_only_to_the_member_that_asked_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_cannot_notify_for_anothers_call_or_resource() {
+async fn member_cannot_notify_about_other_members_calls_or_resources() {
     let world = World::new(["a_", "b_"].map(|prefix| {
         Server::with_tools(prefix, &[]).resources("", &["memo:x"], &[]).delay("tools/call", 60)
     }));
@@ -89,7 +89,7 @@ async fn member_cannot_notify_for_anothers_call_or_resource() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uri_stays_with_its_member_when_an_earlier_one_gains_it() {
+async fn uri_keeps_its_member_when_earlier_member_lists_it_too() {
     let world =
         World::new([&[][..], &["memo:x"]].map(|uris| Server::with_tools("", &[]).resources("", uris, &[])));
     let mut session = world.connect().await;

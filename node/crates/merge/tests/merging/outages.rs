@@ -23,7 +23,7 @@ async fn subscribe(session: &mut Session, uri: &str) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shared_name_stays_refused_after_a_takeover() {
+async fn duplicate_tool_name_is_still_rejected_after_takeover() {
     let world = World::new([Server::with_tools("", &["write"]), Server::with_tools("", &["write", "own"])]);
     world.connect().await.tools().await;
     set_down(&world, "/a");
@@ -51,7 +51,7 @@ async fn uri_fails_while_an_earlier_members_list_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_that_cannot_list_is_asked_first() {
+async fn read_tries_earlier_member_even_if_its_list_failed() {
     let unlisting = Server::with_tools("", &[])
         .resources("both:", &[], &[])
         .script(|request| (request.method == "resources/list").then(|| status(500)));
@@ -78,7 +78,7 @@ async fn hanging_member_does_not_delay_others_after_a_takeover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hanging_read_ends_the_search() {
+async fn timed_out_read_is_not_sent_to_later_members() {
     let server = |readable| Server::with_tools("", &[]).resources(readable, &[], &[]);
     let world = World::new([server("a:").delay("resources/read", 500), server("b:")]);
     let mut session = world.connect().await;
@@ -88,7 +88,7 @@ async fn hanging_read_ends_the_search() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_unknown_to_the_heir_is_continued_later() {
+async fn member_session_resumes_once_new_owner_has_its_route() {
     let world = World::new([Server::with_tools("a_", &["t"]), Server::with_tools("b_", &["t"])]);
     let first = world.connect().await.call("b_t").await["result"]["session"].take();
     world.configure(&["/a"], "");
@@ -164,7 +164,7 @@ async fn removed_member_finishes_its_running_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missed_log_level_precedes_the_next_call() {
+async fn missed_log_level_is_sent_before_next_call() {
     let world = World::new([Server::with_tools("", &[])]);
     let mut session = world.connect().await;
     set_down(&world, "/a");
@@ -213,7 +213,7 @@ async fn error_names_the_tool_and_all_absent_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn longest_prefix_keeps_a_shared_name_while_it_is_down() {
+async fn member_with_longest_prefix_owns_name_even_while_down() {
     let members = [("", "web_x_get"), ("web_x_", "get"), ("web_", "x_get")];
     let world = World::new(members.map(|(prefix, name)| Server::with_tools(prefix, &[name])));
     let mut session = world.connect().await;
@@ -226,7 +226,7 @@ async fn longest_prefix_keeps_a_shared_name_while_it_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dead_member_keeps_only_its_own_uris_after_a_takeover() {
+async fn only_dead_members_uris_fail_after_takeover() {
     let server = |uri, template| Server::with_tools("", &[]).resources("", &[uri], &[template, "both:{x}"]);
     let world = World::new([server("memo:a", "a:{x}"), server("memo:b", "b:{x}")]);
     world.connect().await.read("b:1").await;

@@ -59,7 +59,7 @@ async fn is_offered(node: &Node) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn probe_falls_back_if_a_member_may_need_a_session() {
+async fn sessionless_is_not_offered_if_a_member_may_need_a_session() {
     let with = |settings| Server { settings: Some(settings), ..modern("", "y") };
     for member in [
         refusing(404),
@@ -165,7 +165,7 @@ async fn disconnect_closes_the_members_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_have_their_members_prefix() {
+async fn event_names_get_their_members_prefix() {
     let node = Node::new(World::new([modern("", "b_x"), modern("b_", "y"), refusing(503)]));
     let (listed, _) = node.request("events/list", json!({})).await;
     assert!(
@@ -183,7 +183,7 @@ async fn events_have_their_members_prefix() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscription_gains_late_and_added_members() {
+async fn subscription_includes_slow_and_newly_added_members() {
     let node = Node::new(World::new([
         modern("", "x"),
         modern("", "y").delay("server/discover", 15),
@@ -213,7 +213,7 @@ async fn task_subscription_reaches_only_its_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_fails_while_list_of_longer_prefix_is_unknown() {
+async fn event_poll_fails_while_best_matching_member_is_down() {
     let node =
         Node::new(World::new([modern("", "b_y"), Server { prefix: "b_", ..refusing(503) }, modern("", "z")]));
     let (listed, _) = node.request("events/list", json!({})).await;
@@ -321,7 +321,7 @@ async fn uri_is_subscribed_once_its_member_recovers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answer_reaches_only_the_member_that_asked() {
+async fn input_response_reaches_only_the_requesting_member() {
     check_answer(json!({ "resultType": "input_required", "requestState": "s" })).await;
     check_answer(json!({ "resultType": "input_required" })).await;
 }

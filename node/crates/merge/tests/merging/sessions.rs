@@ -42,7 +42,7 @@ async fn initialize_waits_for_one_member_and_fails_without_any() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_that_needs_a_minute_appears_later_with_the_log_level() {
+async fn slow_member_joins_later_and_gets_log_level() {
     let world =
         World::new([Server::with_tools("", &["slow"]).delay("initialize", 60), Server::with_tools("", &[])]);
     let mut session = world.connect().await;
@@ -56,7 +56,7 @@ async fn member_that_needs_a_minute_appears_later_with_the_log_level() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_that_needs_five_seconds_is_in_the_first_list() {
+async fn first_list_includes_member_that_starts_in_five_seconds() {
     let mut slow = Server::with_tools("s_", &["t"]).delay("initialize", 5);
     slow.greeting["instructions"] = "Be patient.".into();
     let mut session = World::new([Server::with_tools("", &["fast"]), slow]).connect().await;
@@ -77,7 +77,7 @@ async fn failed_member_is_opened_for_its_next_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_without_a_stream_is_asked_once_and_kept_alive() {
+async fn member_without_get_stream_is_kept_alive_by_pings() {
     let world = World::new([
         Server::with_tools("", &[]).script(|request| (request.method == "GET").then(|| status(405)))
     ]);
@@ -106,7 +106,7 @@ async fn lost_stream_is_reported_and_reopened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_keep_their_own_revisions() {
+async fn members_keep_their_own_protocol_versions() {
     let mut old = Server::with_tools("", &["old"]);
     old.greeting["protocolVersion"] = "2024-11-05".into();
     let modern_only = Server::with_tools("", &["modern"]).script(|_| Some(status(400)));
@@ -129,7 +129,7 @@ async fn members_keep_their_own_revisions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_sessions_last_across_calls_and_mergers() {
+async fn member_sessions_persist_across_calls_and_takeovers() {
     let world = World::new([Server::with_tools("", &["page"]), dead().delay("initialize", 25)]);
     let mut session = world.connect().await;
     let first = session.call("page").await["result"]["session"].take();
@@ -187,7 +187,7 @@ async fn lost_member_session_is_replaced_with_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_member_session_ends_a_merged_session_that_expires_on_loss() {
+async fn member_loss_ends_merged_session_with_on_loss_expire() {
     let world = World::new([Server::with_tools("", &["t"])]);
     world.configure(&["/a"], "on_loss = 'expire'");
     let mut session = world.connect().await;

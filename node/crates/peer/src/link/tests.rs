@@ -24,7 +24,7 @@ async fn poll_once(request: &mut Reservation<'_>) -> Poll<Result<PeerStreamPermi
 }
 
 #[tokio::test]
-async fn new_connection_goes_to_the_oldest_requests_at_once() {
+async fn new_connection_serves_oldest_waiting_requests_first() {
     let (a, b) = (node("a", &[1]), node("b", &[1]));
     let peers = Peers::new(a.endpoint.clone());
     let room = usable_streams(CALLS_MAX);

@@ -68,7 +68,7 @@ impl Network {
 }
 
 #[test]
-fn both_ends_follow_the_working_relay_after_one_sided_loss() {
+fn both_ends_switch_to_working_relay_after_one_way_loss() {
     // Node 2 does not reach node 0 either.
     let mut network = Network::new(4, &[(0, 1), (2, 0)]);
     network.nodes[1].report_silence(addr(0));

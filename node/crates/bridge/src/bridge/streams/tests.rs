@@ -287,7 +287,7 @@ fn full_queue_drops_notifications_before_requests() {
 }
 
 #[test]
-fn new_listener_displaces_old_and_gets_unread_events() {
+fn new_listener_replaces_old_one_and_gets_unread_events() {
     let mut harness = Harness::new();
     let older = harness.listen(None);
     harness.server_sends(TOOLS);
@@ -365,7 +365,7 @@ fn resuming_evicted_response_returns_error() {
 }
 
 #[test]
-fn read_standalone_events_expire() {
+fn delivered_standalone_events_expire() {
     let mut harness = Harness::new();
     let standalone = harness.listen(None);
     harness.server_sends(LOG);

@@ -21,7 +21,7 @@ fn last_error(health: &CommandHealth) -> String {
 }
 
 #[tokio::test]
-async fn failed_start_has_its_cause_and_stderr() {
+async fn start_failure_reports_cause_and_stderr() {
     let children = Children::new();
     for (command, cause, error) in [
         (
@@ -86,7 +86,7 @@ async fn stop_is_a_failure_only_after_start_timeout() {
 }
 
 #[tokio::test]
-async fn silent_child_is_failing_unless_it_runs_a_tool() {
+async fn unresponsive_child_counts_as_failing_unless_running_a_tool() {
     for (method, is_failing) in [("server/discover", true), ("tools/call", false)] {
         let command = sh("read line; echo 1; read line");
         let children = Children::new();

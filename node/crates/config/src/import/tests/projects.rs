@@ -34,7 +34,7 @@ fn converts_plugin_files() {
 }
 
 #[test]
-fn hidden_folder_can_be_a_project() {
+fn project_in_hidden_folder_is_used_as_cwd() {
     let file = json!({ "a": { "command": "x" } });
     assert_eq!(routes(&import_at("/p/.dotfiles/.mcp.json", &file))[0]["cwd"], "/p/.dotfiles/");
     assert_eq!(routes(&import_at("/p/.vscode/mcp.json", &file))[0]["cwd"], "/p/");

@@ -299,7 +299,7 @@ async fn retries_an_interrupted_handshake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_connection_takes_no_requests() {
+async fn silent_connection_is_unavailable_until_peer_responds() {
     let (mut connection, mut peer) = in_memory().await;
     let _stream = connection.reserve(false);
     assert!(connection.is_available());
