@@ -157,7 +157,7 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
     let is_needed = config.routes.iter().any(|route| route.keeps_state());
     let store = match Store::open(root, config.cluster.as_str(), &config.name) {
         Err(error) if !is_needed => {
-            tracing::warn!(%error, "can't use state_dir");
+            tracing::warn!(%error, "can't use state_dir; continuing without it, since no route is configured to save state");
             Store::in_memory(root, config.cluster.as_str(), &config.name)
         }
         opened => opened.context("state_dir")?,

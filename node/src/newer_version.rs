@@ -21,7 +21,7 @@ pub(crate) fn warn_newer_version(topology: &Topology, what: &str) {
             what,
             version = OWN_VERSION,
             install,
-            "made by a later version of Ringway; upgrade this node"
+            "received data from a later version of Ringway; upgrade this node"
         );
     }
 }

@@ -91,7 +91,7 @@ pub(super) fn build_admin_guard(
         }
         None if is_loopback => None,
         None => {
-            tracing::warn!(%admin, "anybody who reaches the admin address may use it: set admin_token_file or RINGWAY_ADMIN_TOKEN");
+            tracing::warn!(%admin, "the admin address is open without authentication: set admin_token_file or RINGWAY_ADMIN_TOKEN");
             None
         }
     };

@@ -102,7 +102,7 @@ fn client_addresses(
     let derived = client_address(listen, peer);
     anyhow::ensure!(
         config.dns.is_none() || !derived.ip().is_unspecified(),
-        "can't tell this node's address for DNS answers, since listen is IPv4 and peer is IPv6: set client_address"
+        "can't determine this node's address for DNS answers, since listen is IPv4 and peer is IPv6: set client_address"
     );
     Ok(vec![derived])
 }

@@ -321,7 +321,7 @@ impl PendingPost {
         let report = message_to_client(&self.request, affinity, error);
         match self.router.run(&report, Hop::Entry).await {
             Ok(_) => {
-                tracing::info!(no_answer = %failure, "request of an HTTP+SSE client not served");
+                tracing::info!(no_answer = %failure, "can't serve an HTTP+SSE client's request");
                 self.respond_to_post(errors::accepted(), "undelivered");
             }
             Err(_) => self.reject_post(failure),

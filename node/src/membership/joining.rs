@@ -41,7 +41,7 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
             runner.apply_census(nodes);
         }
         if census.changed().await.is_err() {
-            anyhow::bail!("gossip has ended");
+            anyhow::bail!("the gossip task has stopped unexpectedly");
         }
     }
 }

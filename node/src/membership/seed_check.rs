@@ -143,7 +143,7 @@ impl SeedCheck {
                 match phase {
                     Phase::Joining => tracing::warn!("not joined yet: {problem}"),
                     Phase::Active | Phase::Draining | Phase::Dead => {
-                        tracing::info!("a seed is missing: {problem}")
+                        tracing::info!("a seed is not in the cluster: {problem}")
                     }
                 }
             }

@@ -136,7 +136,7 @@ impl RoutedRequest {
         let Some(reference) = self.route.caller_values.find_unknown(&self.headers) else { return Ok(()) };
         tracing::warn!(
             reference,
-            "a caller's value is unusable, or the entry node has another configuration"
+            "can't pass the caller's name or claim to the server: the value is unusable, or the entry node's configuration differs"
         );
         Err(Refusal::not_run(Reason::CallerUnknown))
     }

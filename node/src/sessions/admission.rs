@@ -161,7 +161,7 @@ impl RouteUsage {
         let address_sessions_max = sessions_per_client_max.max(sessions_max - sessions_max / 4);
         if address_group.is_some_and(|address_group| clients.get(&address_group) >= address_sessions_max) {
             tracing::info!(
-                "one address has three quarters of the route's sessions: if it is a proxy, add it to trusted_proxies"
+                "one client address holds three quarters of the route's max_sessions: if it is a proxy, add it to trusted_proxies"
             );
             return limit_error(Limit::ClientSessions);
         }

@@ -141,7 +141,7 @@ impl ApiKeys {
                 self.digests.store(digests.into());
             }
             Err(error) => {
-                tracing::error!(%file, why = error.to_string(), "invalid API key file; the API keys stay as they were")
+                tracing::error!(%file, why = error.to_string(), "invalid API key file; keeping the previous keys")
             }
         }
     }

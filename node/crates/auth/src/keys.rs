@@ -174,7 +174,7 @@ impl IssuerKeys {
             {
                 tracing::warn!(%uri, %error, "can't fetch the issuer's keys; keeping the known ones");
             } else if parsed.is_ok() && !is_healthy {
-                tracing::info!(%uri, "the issuer's keys were fetched again");
+                tracing::info!(%uri, "fetching the issuer's keys works again");
             }
             is_healthy = parsed.is_ok();
             self.snapshot.send_modify(|snapshot| {

@@ -69,7 +69,7 @@ impl Scopes {
         let (own, foreign): (Vec<_>, Vec<_>) = requested.split_whitespace().partition(is_own);
         if let Some(first) = foreign.first() {
             let first = format!("{first:.100}");
-            tracing::info!(first, "a login asks for scopes that the route does not name; leaving them out");
+            tracing::info!(first, "dropped login scopes that are not configured for the route");
         }
         let api = self.api_prefix(&[], &[]);
         own.into_iter().map(|scope| self.qualify(api, scope)).collect()

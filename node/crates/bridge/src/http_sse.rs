@@ -29,7 +29,7 @@ pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe
     let mut headers = session_headers(&headers);
     let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, listen(&replica, &http, headers.clone())).await
     else {
-        tracing::warn!(upstream = %http.url, "the upstream's first event names no usable URL for messages");
+        tracing::warn!(upstream = %http.url, "the HTTP+SSE upstream did not send a valid endpoint event in time");
         replica.record_error("its event stream names no URL for messages");
         return Err(Refusal::not_run(Reason::UpstreamUnreachable).into());
     };

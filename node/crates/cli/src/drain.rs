@@ -99,7 +99,7 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
     }
     if kept > 0 && response["kept"].is_null() {
         bail!(
-            "{name} runs a version that reports no outcome, and had {kept} states left at the last poll; keep its state_dir if its log says so"
+            "{name} is too old to report the drain's outcome, and had {kept} states left at the last poll; keep its state_dir if its log says so"
         );
     }
     if kept > 0 {

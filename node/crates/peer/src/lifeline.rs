@@ -107,7 +107,7 @@ pub(super) async fn serve_lifeline(
     tracing::debug!(%node, "lifeline accepted");
     tokio::select! {
         () = wait_for_eof(&mut stream) => {}
-        () = wait_for_revocation(endpoint.watch_credentials(), key) => tracing::info!(%node, "lifeline closed: it was authenticated by a secret that has been removed"),
+        () = wait_for_revocation(endpoint.watch_credentials(), key) => tracing::info!(%node, "closed a peer's liveness connection: its cluster secret has been removed"),
         _ = changes.changed() => {}
     }
 }

@@ -199,7 +199,7 @@ impl PeerLink {
         }
         let permit = pool.add(self.dial(endpoint, lane).await?);
         if pool.is_full() {
-            tracing::warn!(addr = %self.addr, lane = lane.as_str(), "requests in progress to a peer are near their limit");
+            tracing::warn!(addr = %self.addr, lane = lane.as_str(), "reached the limit on connections to a peer; further requests may have to wait");
         }
         Ok(permit)
     }

@@ -209,8 +209,10 @@ impl RelayTable {
             let relay = round.and(search.relay());
             match relay {
                 _ if relay == before => {}
-                Some(relay) => tracing::warn!(%peer, %relay, "peer not reached directly: using a relay"),
-                None => tracing::info!(%peer, "peer no longer reached through a relay"),
+                Some(relay) => {
+                    tracing::warn!(%peer, %relay, "peer unreachable directly; relaying through another node")
+                }
+                None => tracing::info!(%peer, "stopped relaying traffic to a peer"),
             }
             if matches!(round, Some(Pings::Current | Pings::Search)) {
                 pings.extend([peer].into_iter().chain(relay).map(|hop| (peer, hop)));

@@ -57,7 +57,7 @@ impl Progress {
                     tasks = backlog.tasks,
                     questions = backlog.questions,
                     seconds_left = backlog.seconds_left,
-                    "the drain is waiting"
+                    "the drain is waiting for work in progress"
                 );
                 logged_at = Instant::now();
             }

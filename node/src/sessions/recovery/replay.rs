@@ -142,7 +142,7 @@ impl<'a> HandshakeReplay<'a> {
         let Some(Ok(result)) = outcome else {
             tracing::warn!(
                 route = self.handshake.route.path,
-                "a server has refused initialize; the session stays"
+                "a server rejected initialize during session recovery; keeping the session"
             );
             return Err(inconclusive_failure(Refusal::not_run(Reason::UpstreamInvalid)));
         };

@@ -186,7 +186,7 @@ impl StateSaver {
     /// Deletes the state of a session that has ended. After a failure, [`Self::finish_ended`] keeps trying.
     pub(in crate::sessions) async fn delete(&self, state: &StateRef) -> std::result::Result<(), Refusal> {
         self.close(state, GoneReason::Deleted).await.map_err(|error| {
-            tracing::warn!(state = %state.id, %error, "the deletion of a session's state is not confirmed");
+            tracing::warn!(state = %state.id, %error, "can't confirm that an ended session's saved state was deleted");
             Refusal::maybe_run(Reason::StateUnavailable(error.to_failure()))
         })
     }

@@ -257,7 +257,7 @@ async fn wait_for_exit(
         None => {
             tracing::error!(
                 target: "ringway::child", route, session, pid,
-                "a child's warden process was killed, and the child with it"
+                "a stdio server was killed because its supervisor (warden) process was killed"
             );
         }
     }

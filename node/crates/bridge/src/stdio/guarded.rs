@@ -65,9 +65,11 @@ impl GuardianHandle {
         ringway_runtime::spawn(async move {
             match process.wait().await {
                 Ok(status) if status.success() => {}
-                Ok(status) => tracing::error!(%status, "the guardian process of the children has exited"),
+                Ok(status) => {
+                    tracing::error!(%status, "the guardian process that supervises stdio servers has exited")
+                }
                 Err(error) => {
-                    tracing::error!(%error, "the guardian process of the children can't be watched")
+                    tracing::error!(%error, "can't wait for the guardian process that supervises stdio servers")
                 }
             }
         });
@@ -199,7 +201,7 @@ impl WardenLink {
 async fn log_guardian(stderr: ChildStderr) {
     let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        tracing::error!("the guardian process of the children: {line}");
+        tracing::error!("error in the guardian process that supervises stdio servers: {line}");
     }
 }
 

@@ -83,7 +83,7 @@ impl StderrLogger<'_> {
             self.monitor.publish_stderr(session, &format!("[ringway dropped {dropped} lines]"));
             tracing::warn!(
                 target: "ringway::child", route, session, dropped,
-                "a child logs too much: lines were dropped"
+                "a stdio server exceeded the log rate limit; lines were dropped"
             );
         }
     }

@@ -25,7 +25,7 @@ pub fn run_command(command: &ChildCommand, len_max: u64) -> BoxFuture<'_, Result
 async fn read_output(command: &ChildCommand, len_max: u64) -> Result<Vec<u8>, CommandFailure> {
     let GuardedChild { pid, stdin, stdout, mut stderr, warden_link, mut reports } =
         start(command).await.map_err(|error| {
-            tracing::warn!(program = command.display_program(), %error, "a command can't be started");
+            tracing::warn!(program = command.display_program(), %error, "can't start the route's headers_command");
             CommandFailure::Process(classify_spawn_error(&error))
         })?;
     drop(stdin);

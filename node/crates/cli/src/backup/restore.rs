@@ -135,7 +135,7 @@ async fn restore_state(
             }
         }
     }
-    anyhow::bail!("the node's response has ended early")
+    anyhow::bail!("the node's response ended before it reported the result of the restore")
 }
 
 fn print_summary<'a>(outcomes: impl Iterator<Item = &'a Outcome>) {

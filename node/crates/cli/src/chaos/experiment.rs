@@ -88,7 +88,10 @@ impl ServerExperiment<'_> {
     async fn await_round(&mut self) -> anyhow::Result<()> {
         self.since = Instant::now();
         while self.awaiting_service() > 0 {
-            ensure!(self.since.elapsed() < self.recovery_timeout(), "some sessions are not served");
+            ensure!(
+                self.since.elapsed() < self.recovery_timeout(),
+                "timed out waiting for all sessions to complete a round of calls"
+            );
             sleep(POLL_EVERY).await;
         }
         Ok(())

@@ -145,7 +145,7 @@ impl HttpClient {
         let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
         let location = location.unwrap_or_default();
         let Some(to) = self.url.location_target(location) else {
-            tracing::warn!(upstream = %self.url, location = redacted(location), "the upstream redirects to another server: name that one as the route's upstream");
+            tracing::warn!(upstream = %self.url, location = redacted(location), "the upstream redirects to another server: set the route's upstream to the redirect's location");
             self.reachability.record_error(format!(
                 "it redirects to {}; use that URL as the upstream",
                 redacted(location)
