@@ -41,11 +41,11 @@ pub(crate) async fn run(
     peers: Arc<Peers>,
     backends: Arc<Backends>,
 ) {
-    tokio::join!(share(&gateway, &cluster, &peers), prepare(&gateway, &cluster, &backends));
+    tokio::join!(replicate_lists(&gateway, &cluster, &peers), prefetch_lists(&gateway, &cluster, &backends));
 }
 
 /// Runs a sender for each other node.
-async fn share(gateway: &Arc<dyn Gateway>, cluster: &Cluster, peers: &Arc<Peers>) {
+async fn replicate_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, peers: &Arc<Peers>) {
     let mut topologies = cluster.watch_topology();
     let mut senders = BTreeMap::new();
     loop {
@@ -107,7 +107,7 @@ pub(crate) async fn receive(catalog: &Catalog, first: StoreLists, mut reader: Fr
 
 /// Prefetches the members' lists while this node is the one chosen to do so, and marks the catalog as warm when the
 /// first round is done or has timed out.
-async fn prepare(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
+async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
     let warm_up_end = Instant::now() + WARM_UP_MAX;
     let mut preparations = Preparations::default();
     let mut checked_routes = Weak::new();

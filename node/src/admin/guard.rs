@@ -78,7 +78,7 @@ impl BearerToken {
         Ok((token, watching))
     }
 
-    fn is_presented(&self, headers: &Headers) -> bool {
+    fn matches_request(&self, headers: &Headers) -> bool {
         let authorization = headers.get(header::AUTHORIZATION).map(FieldValue::as_bytes);
         let Some((scheme, token)) =
             authorization.and_then(|authorization| authorization.split_at_checked("Bearer ".len()))
@@ -115,7 +115,7 @@ impl AdminGuard {
         let has_host = host.is_some() || headers.contains_key(header::HOST);
         let is_literal_host = host.as_ref().is_some_and(is_ip_or_localhost);
         match &self.token {
-            Some(token) if !token.is_presented(headers) => return Err(AccessDenied::NoToken),
+            Some(token) if !token.matches_request(headers) => return Err(AccessDenied::NoToken),
             // Cross-site pages don't have the token.
             Some(_) => {}
             None if self.is_loopback && has_host && !is_literal_host => {

@@ -41,7 +41,7 @@ pub(super) async fn look_up(admin: &Admin, lookup_query: &LookupQuery) -> Value 
     match lookup_query {
         LookupQuery::Key(key) => match resolve_id(admin, key).await {
             Ok(id) => by_session(admin, key, &id).await,
-            Err(why) => by_key(admin, key, &why),
+            Err(why) => look_up_affinity_key(admin, key, &why),
         },
         LookupQuery::Session(text) => match resolve_id(admin, text).await {
             Ok(id) => by_session(admin, text, &id).await,
@@ -101,7 +101,7 @@ impl fmt::Display for ResolveError {
 }
 
 /// Looks up an affinity key. `why_no_session` is shown if the key has the form of a session id.
-fn by_key(admin: &Admin, key: &str, why_no_session: &ResolveError) -> Value {
+fn look_up_affinity_key(admin: &Admin, key: &str, why_no_session: &ResolveError) -> Value {
     let position = Position::for_key(key.as_bytes());
     let successors = successor_names(admin, position);
     let owner = successors.first().cloned();
@@ -231,7 +231,7 @@ struct SessionStatus {
 }
 
 impl SessionStatus {
-    fn unowned(state: &'static str, explanation: &'static str) -> Self {
+    fn without_owner(state: &'static str, explanation: &'static str) -> Self {
         Self { state, owner: None, epoch: None, origin: None, explanation }
     }
 
@@ -256,7 +256,7 @@ impl SessionStatus {
                 Some(OnLoss::Reinitialize) => {
                     Self::owned_by(by.node, by.epoch, "idle", "nobody has used it since its last owner ended")
                 }
-                Some(OnLoss::Expire) | None => Self::unowned(
+                Some(OnLoss::Expire) | None => Self::without_owner(
                     "lost",
                     "its owner has ended, and its route (on_loss) lets sessions go with it",
                 ),
@@ -273,7 +273,7 @@ impl SessionStatus {
                     | GoneReason::OtherRoute
                     | GoneReason::Foreign => ("unknown", "it ended too long ago to say how"),
                 };
-                Self::unowned(state, explanation)
+                Self::without_owner(state, explanation)
             }
         }
     }
@@ -308,7 +308,7 @@ async fn query_status(admin: &Admin, id: &SessionId) -> SessionStatus {
                     "its owner is absent, and the cluster has not yet agreed whether it has ended"
                 }
             };
-            SessionStatus::unowned("unknown", explanation)
+            SessionStatus::without_owner("unknown", explanation)
         }
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
     let upstream = config::redacted(&upstream);
     let (known, unreachable) = admin.queries.query_upstreams().await;
     let known: Vec<_> = known.into_iter().map(|upstream| upstream.all).collect();
-    let sessions = match sessions_at(&known, &upstream, address) {
+    let sessions = match count_sessions_at(&known, &upstream, address) {
         Ok(sessions) => sessions,
         Err(why) => {
             return error_response(
@@ -72,7 +72,7 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
 }
 
 /// Returns the number of sessions at the upstream, or why it can't be retired.
-fn sessions_at(
+fn count_sessions_at(
     known: &[ReplicaReport],
     upstream: &str,
     address: Option<SocketAddr>,
@@ -186,9 +186,9 @@ mod tests {
             report("npx (stdio)", None),
         ];
         let addr = |last| Some(SocketAddr::from(([10, 0, 0, last], 80)));
-        assert_eq!(sessions_at(&known, "http://one/", None), Ok(2));
-        assert_eq!(sessions_at(&known, "http://two/", None), Ok(4));
-        assert_eq!(sessions_at(&known, "http://two/", addr(2)), Ok(2));
+        assert_eq!(count_sessions_at(&known, "http://one/", None), Ok(2));
+        assert_eq!(count_sessions_at(&known, "http://two/", None), Ok(4));
+        assert_eq!(count_sessions_at(&known, "http://two/", addr(2)), Ok(2));
 
         for (upstream, address, words) in [
             ("http://three/", None, "there are: http://one/, http://two/"),
@@ -196,12 +196,12 @@ mod tests {
             ("http://two/", addr(3), "it has: 10.0.0.1:80, 10.0.0.2:80"),
             ("http://one/", addr(1), "omit the address"),
         ] {
-            let message = sessions_at(&known, upstream, address).expect_err(upstream).to_string();
+            let message = count_sessions_at(&known, upstream, address).expect_err(upstream).to_string();
             assert!(message.ends_with(words), "{message}");
         }
 
         assert!(
-            sessions_at(&known[3..], "u", None)
+            count_sessions_at(&known[3..], "u", None)
                 .expect_err("a program")
                 .to_string()
                 .contains("none that could be retired")

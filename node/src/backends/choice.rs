@@ -37,7 +37,7 @@ impl Backend {
     pub(super) fn rotated_from(&self, first: usize) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.current();
         if replicas.iter().any(|replica| replica.priority() > 0) {
-            return by_priority(&replicas, first);
+            return rotate_within_priorities(&replicas, first);
         }
         let (before, from) = replicas.split_at(first.checked_rem(replicas.len()).unwrap_or(0));
         from.iter().chain(before).filter(|replica| !replica.is_retired()).cloned().collect()
@@ -104,7 +104,7 @@ fn picks_by_modulo(info: &NodeInfo) -> bool {
 }
 
 /// Rotates the replicas of each priority separately, so that they get equal shares.
-fn by_priority(replicas: &[Arc<Replica>], first: usize) -> Vec<Arc<Replica>> {
+fn rotate_within_priorities(replicas: &[Arc<Replica>], first: usize) -> Vec<Arc<Replica>> {
     let mut all: Vec<_> = replicas.iter().filter(|replica| !replica.is_retired()).cloned().collect();
     all.sort_by_cached_key(|replica| replica.priority());
     for equals in all.chunk_by_mut(|other, next| other.priority() == next.priority()) {

@@ -49,7 +49,7 @@ impl Proxy {
 
     fn unwrap_request(&self, request: &RoutedRequest, pin: &PinnedTo) -> RoutedRequest {
         let mut headers = request.headers.clone_to_extend();
-        carried_cookies(request).add_to_request(&mut headers);
+        cookies_from_wrapped_id(request).add_to_request(&mut headers);
         self.unwrap_name(&mut headers, request, pin.upstream);
         let body = match &request.body {
             RequestBody::Buffered(body) => {
@@ -116,7 +116,7 @@ impl Proxy {
 
     /// Returns the cookies that route back to the server that sent `response`.
     fn cookies_for_ids(&self, request: &RoutedRequest, replica: &Replica, response: &Headers) -> Vec<String> {
-        let mut cookies = carried_cookies(request);
+        let mut cookies = cookies_from_wrapped_id(request);
         if response.contains_key(header::SET_COOKIE) {
             replica.update_cookies(&mut cookies, response);
         }
@@ -142,7 +142,7 @@ impl Proxy {
 }
 
 /// Returns the cookies in the first wrapped id of a request.
-fn carried_cookies(request: &RoutedRequest) -> Cookies {
+fn cookies_from_wrapped_id(request: &RoutedRequest) -> Cookies {
     let Affinity::Pinned(pin) = &request.affinity else { return Cookies::default() };
     Cookies::from_lines(pin.ids.iter().take(1).flat_map(|(_, wrapped)| &wrapped.cookies))
 }

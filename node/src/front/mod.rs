@@ -126,7 +126,7 @@ impl Front {
                         if self.wait_for_turn().await {
                             self.respond(parsed, &mut record).await
                         } else {
-                            self.reject_unstarted(&parsed)
+                            self.reject_queued_request(&parsed)
                         }
                     }
                 }
@@ -143,7 +143,7 @@ impl Front {
         self.queue.wait_for_turn(self.metrics.overloaded.get() > 0, &self.drain_signal)
     }
 
-    fn reject_unstarted(&self, parsed: &ParsedRequest) -> (Response, &'static str) {
+    fn reject_queued_request(&self, parsed: &ParsedRequest) -> (Response, &'static str) {
         // An HTTP+SSE client would ignore an error under status 200.
         let calls = if parsed.request.endpoint() == Endpoint::Mcp { &parsed.calls } else { &Calls::None };
         let failure = RouteError::Refused(Refusal::not_run(Reason::OwnerUnreachable));

@@ -49,7 +49,7 @@ impl ClientPort {
             let stranded = stop.run_until_cancelled(wait_outage_limit(|| outage_limit(&self.cluster)));
             closing.spawn(self.listener.accept_until(handler.clone(), stranded).await);
             if !stop.is_cancelled() {
-                self.shed_clients();
+                self.disconnect_waiting_clients();
                 stop.run_until_cancelled(self.reopen()).await;
             }
         }
@@ -59,7 +59,7 @@ impl ClientPort {
     }
 
     /// Ends event streams, and fails the requests that wait for other nodes. Calls that run on this node continue.
-    fn shed_clients(&mut self) {
+    fn disconnect_waiting_clients(&mut self) {
         tracing::warn!("this node can't serve sessions; closed the client port until it can");
         self.listener.reserve_port();
         self.cluster.set_stranded(true);

@@ -124,7 +124,7 @@ async fn detect_address(
     let mut changes = seeds.changes();
     let deadline = Instant::now() + SEEDS_TIMEOUT;
     loop {
-        let sources = seeds.addresses().into_iter().filter_map(|seed| source_towards(seed).ok());
+        let sources = seeds.addresses().into_iter().filter_map(|seed| source_address_for(seed).ok());
         let sources: BTreeSet<IpAddr> =
             sources.filter(|ip| !ip.is_loopback() && matches_family(ip)).collect();
         if !sources.is_empty() {
@@ -152,7 +152,7 @@ fn only_address(addresses: &BTreeSet<IpAddr>) -> anyhow::Result<IpAddr> {
 }
 
 /// Returns the source address that the system would use to reach `to`, without sending anything.
-fn source_towards(to: SocketAddr) -> io::Result<IpAddr> {
+fn source_address_for(to: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(to)?;
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn source_address_towards_loopback_is_loopback() {
-        let towards = source_towards(([127, 0, 0, 1], 7400).into()).expect("a socket");
+        let towards = source_address_for(([127, 0, 0, 1], 7400).into()).expect("a socket");
         assert!(towards.is_loopback());
     }
 }

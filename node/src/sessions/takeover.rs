@@ -88,7 +88,7 @@ impl Takeover {
             RecoveryResult::Nothing | RecoveryResult::Unsure if id.birth.upstream.is_some() => {
                 first_record(&request.route, id, owner.epoch, &[])
             }
-            RecoveryResult::Nothing => return Err(self.unrecoverable()),
+            RecoveryResult::Nothing => return Err(self.unrecoverable_session_refusal()),
             RecoveryResult::Unsure => return Err(Refusal::not_run(Reason::OwnerUnreachable)),
         };
         let upstream = self.backends.session_from_record(&request.route, &record);
@@ -113,7 +113,7 @@ impl Takeover {
     /// Adds a session from its id alone. For isolated nodes, where others may serve it too.
     fn recover_from_id(&self, route: &Arc<Route>, id: &SessionId) -> Result<(), Refusal> {
         if id.birth.upstream.is_none() {
-            return Err(self.unrecoverable());
+            return Err(self.unrecoverable_session_refusal());
         }
         let record = first_record(route, id, 1, &[]);
         let upstream = self.backends.session_from_record(route, &record);
@@ -128,7 +128,7 @@ impl Takeover {
         Some((route, upstream))
     }
 
-    fn unrecoverable(&self) -> Refusal {
+    fn unrecoverable_session_refusal(&self) -> Refusal {
         self.metrics.count_takeover("reattach", "nothing_left");
         Refusal::Gone(GoneReason::LostUpstream)
     }

@@ -61,14 +61,14 @@ fn node_rows(response: &Value) -> Vec<Vec<String>> {
     }
     let mut rows = vec![keys.iter().map(|key| key.to_uppercase()).collect()];
     for node in nodes() {
-        let cell = |key: &&str| if *key == "phase" { shown_phase(node) } else { format_cell(&node[key]) };
+        let cell = |key: &&str| if *key == "phase" { display_phase(node) } else { format_cell(&node[key]) };
         rows.push(keys.iter().map(cell).collect());
     }
     rows
 }
 
 /// Returns a node's phase, or the condition that matters more than its phase.
-fn shown_phase(node: &Value) -> String {
+fn display_phase(node: &Value) -> String {
     let condition = ["left", "silent", "parked"].into_iter().find(|key| node[key] == true);
     condition.map_or_else(|| format_cell(&node["phase"]), str::to_owned)
 }
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn silent_node_is_shown_as_silent_in_any_phase() {
         let shown =
-            |parked, silent| shown_phase(&json!({ "phase": "active", "parked": parked, "silent": silent }));
+            |parked, silent| display_phase(&json!({ "phase": "active", "parked": parked, "silent": silent }));
         assert_eq!(
             [shown(false, false), shown(true, false), shown(true, true)],
             ["active", "parked", "silent"]

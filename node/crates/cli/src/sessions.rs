@@ -77,7 +77,7 @@ fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {
 }
 
 /// Formats the size and age of a session's saved state.
-fn saved_cell(saved: &Value) -> String {
+fn format_saved_state(saved: &Value) -> String {
     match saved["bytes"].as_u64() {
         Some(bytes) => format!("{}, {}", format_size(bytes), duration_cell(&saved["age_s"])),
         None => format_cell(&Value::Null),
@@ -112,7 +112,7 @@ fn print_table(sessions: &[Value]) {
             if !row["shared_state"].is_null() {
                 "shared".to_owned()
             } else if row["caller_state"].is_null() {
-                saved_cell(&row["saved"])
+                format_saved_state(&row["saved"])
             } else {
                 "per caller".to_owned()
             },

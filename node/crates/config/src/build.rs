@@ -94,7 +94,7 @@ fn read_config(
     let cluster = cluster_name(read_setting(table, "cluster", &flags.cluster, errors), errors);
     let name = read_setting(table, "name", &flags.name, errors);
     let zone = read_zone(read_setting(table, "zone", &flags.zone, errors), config_file, errors);
-    let seeds = read_seeds(string_list(table, "seeds", errors), &flags.seeds, errors);
+    let seeds = read_seeds(read_string_list(table, "seeds", errors), &flags.seeds, errors);
     let secret = read_secret_source(table, flags.secret_file.as_deref(), errors);
 
     let addresses = Addresses::read(address_settings(table, flags, errors), &seeds, secret.is_some(), errors);
@@ -108,8 +108,8 @@ fn read_config(
     let state_dir = table.take_string("state_dir", errors).map(|dir| resolve_setting_path(config_file, &dir));
     let state_folders = limits::state_folders(table, state_dir, errors);
     let backup = crate::BackupSettings::read(table, config_file.and_then(Path::parent), errors);
-    let allowed_hosts = read_hosts(string_list(table, "allowed_hosts", errors), errors);
-    let allowed_origins = read_origins(string_list(table, "allowed_origins", errors), errors);
+    let allowed_hosts = read_hosts(read_string_list(table, "allowed_hosts", errors), errors);
+    let allowed_origins = read_origins(read_string_list(table, "allowed_origins", errors), errors);
 
     let log = read_log_filter(read_setting(table, "log", &flags.log, errors), errors);
     let log_format = log_format(table.take_string("log_format", errors), flags.log_format, errors);
@@ -205,7 +205,7 @@ fn read_routes(
     errors: &mut ConfigErrors,
 ) -> (Vec<Route>, Vec<String>) {
     let base_dir = config_file.and_then(Path::parent);
-    let shorthand = read_shorthand(string_list(table, "upstream", errors), flags, errors);
+    let shorthand = read_shorthand(read_string_list(table, "upstream", errors), flags, errors);
     let auth = auth::read(table, base_dir, checks, errors);
     let tables = table.take_tables("route", "a route", errors);
 
@@ -279,7 +279,7 @@ fn read_setting(
     flag.clone().map(|value| Located { value, location: None }).or(raw)
 }
 
-fn string_list(
+fn read_string_list(
     table: &mut ConfigTable<'_>,
     key: &'static str,
     errors: &mut ConfigErrors,

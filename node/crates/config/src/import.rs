@@ -82,7 +82,7 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
             match check_enabled(scope, name).and_then(|()| server::convert(name, entry, &mut converter)) {
                 Ok(settings) => {
                     names.insert(name.to_ascii_lowercase());
-                    let path = claim_path(name, &mut ids);
+                    let path = allocate_route_path(name, &mut ids);
                     paths.push((path.clone(), converter.logs_users_in));
                     has_commands |= converter.has_command;
                     warnings.extend(converter.warnings.iter().map(|warning| format!("{name:?}: {warning}")));
@@ -210,7 +210,7 @@ fn servers(scope: &Value) -> impl Iterator<Item = (&String, &Value, bool)> {
 }
 
 /// Derives an unused path from a server's name, and marks it as used.
-fn claim_path(name: &str, used: &mut BTreeSet<RouteId>) -> String {
+fn allocate_route_path(name: &str, used: &mut BTreeSet<RouteId>) -> String {
     let words = name.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty());
     let stem = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
     let stem = if stem.is_empty() { "server" } else { &stem[..stem.len().min(64)] };

@@ -42,8 +42,9 @@ pub(super) fn find_conflicts(rules: &[ToolRule]) -> Vec<Conflict> {
         let restricts = rule.denies || rule.is_conditional() || rule.calls_per_minute.is_some();
         for pattern in &rule.names {
             let tools = pattern.to_string();
-            let shadows =
-                |earlier: &ToolRule| covers(&earlier.names, &tools) && includes_callers(earlier, rule);
+            let shadows = |earlier: &ToolRule| {
+                patterns_cover(&earlier.names, &tools) && includes_callers(earlier, rule)
+            };
             match rules[..index].iter().position(shadows) {
                 Some(by) if rules[by].denies == rule.denies && (rule.denies || !restricts) => {}
                 Some(by) => conflicts.push(Conflict::Shadowed { rule: index + 1, by: by + 1, tools }),
@@ -69,7 +70,7 @@ fn shadows_rule(earlier: &ToolRule, rule: &ToolRule, pattern: &WildMatch) -> boo
 }
 
 fn is_narrower(pattern: &WildMatch, than: &WildMatch) -> bool {
-    covers(std::slice::from_ref(than), &pattern.to_string())
+    patterns_cover(std::slice::from_ref(than), &pattern.to_string())
 }
 
 /// Whether `later`, which follows the rules `before`, allows a tool of `pattern` to callers that `rule` leaves out.
@@ -85,14 +86,16 @@ fn bypasses_rule(before: &[ToolRule], later: &ToolRule, rule: &ToolRule, pattern
             is_narrower(other, pattern)
         };
         let is_decided = |tools: &str| {
-            before.iter().any(|earlier| covers(&earlier.names, tools) && includes_callers(earlier, later))
+            before
+                .iter()
+                .any(|earlier| patterns_cover(&earlier.names, tools) && includes_callers(earlier, later))
         };
         !is_deliberate && overlap_pattern(pattern, other).is_some_and(|tools| !is_decided(&tools))
     })
 }
 
 /// Whether one of `patterns` matches every name that `pattern` matches.
-fn covers(patterns: &[WildMatch], pattern: &str) -> bool {
+fn patterns_cover(patterns: &[WildMatch], pattern: &str) -> bool {
     // Replace `*` with nothing and with NUL: only a pattern with a wildcard in the same place matches both.
     let filled = |filling| pattern.replace('*', filling);
     patterns.iter().any(|candidate| candidate.matches(&filled("")) && candidate.matches(&filled("\0")))
@@ -110,8 +113,10 @@ fn overlap_pattern(a: &WildMatch, b: &WildMatch) -> Option<String> {
 /// Whether `wide` applies to every caller that `narrow` applies to.
 fn includes_callers(wide: &ToolRule, narrow: &ToolRule) -> bool {
     let includes_names = wide.callers.as_ref().is_none_or(|wide| match &narrow.callers {
-        Some(narrow) if !narrow.is_empty() => narrow.iter().all(|name| covers(wide, &name.to_string())),
-        Some(_) | None => covers(wide, "*"),
+        Some(narrow) if !narrow.is_empty() => {
+            narrow.iter().all(|name| patterns_cover(wide, &name.to_string()))
+        }
+        Some(_) | None => patterns_cover(wide, "*"),
     });
     includes_names
         && wide.scopes.iter().all(|scope| narrow.scopes.contains(scope))

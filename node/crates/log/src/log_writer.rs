@@ -106,7 +106,7 @@ impl Write for LogWriter {
                 self.0.filled.notify_one();
             }
         } else {
-            let lines = lines_in(event);
+            let lines = count_lines(event);
             state.dropped += lines;
             self.0.options.dropped.inc_by(lines);
         }
@@ -174,7 +174,7 @@ impl<W: Write + AsFd> LogOutput<W> {
     /// Writes complete lines; counts them as lost if that fails.
     fn write(&mut self, lines: &[u8]) {
         self.write_drop_notice();
-        let lost = lines_in(&lines[self.put(lines)..]);
+        let lost = count_lines(&lines[self.put(lines)..]);
         self.missing += lost;
         self.options.dropped.inc_by(lost);
     }
@@ -234,7 +234,7 @@ fn chunk_len(lines: &[u8], len_max: usize) -> usize {
     fitting.or_else(|| lines.iter().position(is_end)).map_or(lines.len(), |end| end + 1)
 }
 
-fn lines_in(bytes: &[u8]) -> u64 {
+fn count_lines(bytes: &[u8]) -> u64 {
     bytes.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 

@@ -80,7 +80,7 @@ pub fn dropped_lines() -> Counter {
 /// The message that marks a gap in the log.
 const MISSING: &str = "log lines were dropped here, because the log could not be written fast enough";
 
-fn drop_notice(lines: u64) -> String {
+fn format_dropped_lines_notice(lines: u64) -> String {
     if IS_JSON.load(Ordering::Relaxed) {
         let fields = Map::from_iter([("dropped".to_owned(), lines.into())]);
         let line = JsonLine { message: MISSING.to_owned(), fields };
@@ -96,7 +96,12 @@ fn log_writer() -> io::Result<LogWriter> {
     }
     let batch_window = Duration::ZERO;
     let chunk_len = PIPE_CHUNK_LEN;
-    let options = WriterOptions { notice: drop_notice, dropped: dropped_lines(), batch_window, chunk_len };
+    let options = WriterOptions {
+        notice: format_dropped_lines_notice,
+        dropped: dropped_lines(),
+        batch_window,
+        chunk_len,
+    };
     // Not `io::stderr()` itself, which takes a lock.
     let log = LogWriter::start(File::from(io::stderr().as_fd().try_clone_to_owned()?), options)?;
     Ok(LOG.get_or_init(|| log).clone())

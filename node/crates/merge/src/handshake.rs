@@ -48,7 +48,7 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
         }
 
         while mounts.iter().all(|mount| mount.member.capabilities().is_none()) {
-            if let Some(error) = all_failed(mounts, id) {
+            if let Some(error) = error_if_all_members_failed(mounts, id) {
                 return error.into_json();
             }
             sleep(POLL_EVERY).await;
@@ -134,7 +134,7 @@ fn longest_wait(context: &Context, member: &str) -> Duration {
 }
 
 /// Returns the error for `initialize` if all members have failed to open.
-fn all_failed(mounts: &[Mount], id: &RawValue) -> Option<ErrorResponse> {
+fn error_if_all_members_failed(mounts: &[Mount], id: &RawValue) -> Option<ErrorResponse> {
     let mut reason = Reason::Overloaded;
     let mut details = Vec::new();
     for Mount { member, .. } in mounts {

@@ -34,7 +34,8 @@ pub(crate) async fn respond(
         }
     }
 
-    let items = if kind.has_prefixes() { join_names(&lists, kind) } else { join_uris(&lists, kind) };
+    let items =
+        if kind.has_prefixes() { join_tools_or_prompts(&lists, kind) } else { join_uris(&lists, kind) };
     let start = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{{"{}":["#, kind.field());
     BUDGET.count_copy([start.as_bytes(), &items.join(&b','), b"]}}"].concat().into())
 }
@@ -46,7 +47,7 @@ fn items<'a>((mount, items): &'a MountList<'a>) -> impl Iterator<Item = (&'a Mou
 }
 
 /// A name that several members list belongs to the one with the longest prefix.
-fn join_names(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
+fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     let mut owners = HashMap::new();
     for (mount, key, _) in lists.iter().flat_map(items) {
         let owner = owners.entry(format!("{}{key}", mount.prefix)).or_insert(mount);

@@ -41,7 +41,7 @@ impl Call {
 
         let fetching = async { tokio::join!(fetch(ListKind::Resources), fetch(ListKind::Templates)) };
         let _ = timeout(LISTS_WAIT, fetching).await;
-        mark(text, uris, mount, |uri| {
+        mark_uris(text, uris, mount, |uri| {
             let needs_mark = !uris::uri_resolves_to(&mounts, uri, mount);
             if !needs_mark {
                 self.context.pin_uri(uri, &mount.member.path);
@@ -56,10 +56,10 @@ pub(crate) fn mark_contents(mount: &Mount, response: Bytes) -> Bytes {
     let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
     let contents = json::elements(&response, &["result", "contents"]).into_iter();
     let uris = contents.filter_map(|content| value_at(content.as_bytes(), &["uri"]));
-    mark(text, uris.collect(), mount, |_| true)
+    mark_uris(text, uris.collect(), mount, |_| true)
 }
 
-fn mark(response: &str, uris: Vec<&str>, mount: &Mount, needs_mark: impl Fn(&str) -> bool) -> Bytes {
+fn mark_uris(response: &str, uris: Vec<&str>, mount: &Mount, needs_mark: impl Fn(&str) -> bool) -> Bytes {
     let edits = uris.into_iter().filter_map(|quoted| {
         let uri = serde_json::from_str::<String>(quoted).ok().filter(|uri| needs_mark(uri))?;
         Some((quoted, Value::from(marks::add(&uri, &mount.member.path)).to_string()))

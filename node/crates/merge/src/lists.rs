@@ -111,8 +111,8 @@ pub(crate) fn start_fetch(
         let wait = match cache.items {
             _ if cache.was_slow => Duration::ZERO,
             Some(_) => LATER_WAIT,
-            None if has_fallback => first_wait(member, kind).min(LATER_WAIT),
-            None => first_wait(member, kind),
+            None if has_fallback => first_list_timeout(member, kind).min(LATER_WAIT),
+            None => first_list_timeout(member, kind),
         };
         deadline = Some(*cache.deadline.get_or_insert_with(|| {
             member.context.spawn(fetch(member.clone(), kind, wait, headers.clone()));
@@ -126,7 +126,7 @@ pub(crate) fn start_fetch(
 }
 
 /// Returns how long requests wait for a list that the member has never sent.
-fn first_wait(member: &Member, kind: ListKind) -> Duration {
+fn first_list_timeout(member: &Member, kind: ListKind) -> Duration {
     let context = &member.context;
     let usual =
         FIRST_WAIT.checked_sub(context.began.elapsed()).map_or(FIRST_WAIT, |rest| rest.max(LATER_WAIT));

@@ -24,7 +24,7 @@ impl NameFilter {
                 }
                 ListKind::Tools | ListKind::Prompts | ListKind::Resources | ListKind::Templates => name,
             };
-            for bit in bits(kind, name) {
+            for bit in bloom_filter_bits(kind, name) {
                 self.0[bit / 8] |= 1 << (bit % 8);
             }
         }
@@ -33,7 +33,10 @@ impl NameFilter {
     /// Returns whether the member may have listed `name`, or `None` if it has never sent such a list.
     pub(crate) fn may_contain(&self, kind: ListKind, name: &str) -> Option<bool> {
         let is_set = |bit: usize| self.0.get(bit / 8).is_some_and(|byte| byte & (1 << (bit % 8)) != 0);
-        bits(kind, "").into_iter().all(is_set).then(|| bits(kind, name).into_iter().all(is_set))
+        bloom_filter_bits(kind, "")
+            .into_iter()
+            .all(is_set)
+            .then(|| bloom_filter_bits(kind, name).into_iter().all(is_set))
     }
 
     /// Returns whether the member has sent this kind of list, and nothing in it fitted `uri`.
@@ -57,7 +60,7 @@ fn offset(kind: ListKind) -> usize {
 }
 
 /// Hashes with FNV-1a and a final mix. The result is stored, so it must never change.
-fn bits(kind: ListKind, name: &str) -> [usize; 4] {
+fn bloom_filter_bits(kind: ListKind, name: &str) -> [usize; 4] {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = kind.field().bytes().chain(name.bytes()).fold(0xcbf2_9ce4_8422_2325, step);
     let bytes = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();

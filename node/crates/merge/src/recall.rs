@@ -19,7 +19,7 @@ impl Member {
         let context = &self.context;
         let audience = Audience::for_session(context, &self.path, &context.latest_headers());
         let entry = audience.and_then(|audience| {
-            context.client.gateway.catalog().get(audience).or_else(|| self.copy_prepared(audience))
+            context.client.gateway.catalog().get(audience).or_else(|| self.copy_prepared_lists(audience))
         });
 
         self.entry.locked().clone_from(&entry);
@@ -52,7 +52,7 @@ impl Member {
     }
 
     /// Gives a new audience the prepared lists, if the member would list the same for this client.
-    fn copy_prepared(&self, audience: Audience) -> Option<Entry> {
+    fn copy_prepared_lists(&self, audience: Audience) -> Option<Entry> {
         let minimal = self.prepared_entry(Probe::Minimal)?.offer.borrow().clone();
         let full = self.prepared_entry(Probe::Full)?.offer.borrow().clone();
         if !probes::would_get_minimal_offer(self.context.initialize.get()?, &minimal, &full) {

@@ -184,7 +184,7 @@ async fn by_prefix<'a>(
         gather(vec![mount], kind, Freshness::Cached, headers).await;
         match lists_name(mount, kind, name) {
             Some(true) => {
-                let owner = first_owner(&unknown, mount, kind, name, headers).await?;
+                let owner = owner_with_longest_prefix(&unknown, mount, kind, name, headers).await?;
                 return Ok(Some(owner).filter(|owner| !owner.prefix.is_empty()));
             }
             Some(false) => {}
@@ -202,7 +202,7 @@ async fn by_prefix<'a>(
 }
 
 /// Returns `claimant`, which lists `name`, unless one of the `unknown` members has a longer prefix and lists it too.
-async fn first_owner<'a>(
+async fn owner_with_longest_prefix<'a>(
     unknown: &[&'a Mount],
     claimant: &'a Mount,
     kind: ListKind,

@@ -114,14 +114,14 @@ async fn run(
         sleep(backoff.next_delay()).await;
     }
 
-    member.state.send_replace(SessionState::Failed(stopped_failure()));
+    member.state.send_replace(SessionState::Failed(member_stopped_error()));
     if member.removed.is_cancelled() {
         member.announce_lists(member.capabilities().unwrap_or_default()).await;
         context.ledger.remove_idle(&member.path).await;
     }
 }
 
-fn stopped_failure() -> Failure {
+fn member_stopped_error() -> Failure {
     Failure::not_run(Reason::NoUpstream, "it is no longer part of this session")
 }
 
@@ -135,7 +135,7 @@ async fn release(member: &Member, session: &MemberSession) {
     let context = &member.context;
     let is_removed = member.removed.is_cancelled();
     if is_removed {
-        member.state.send_replace(SessionState::Failed(stopped_failure()));
+        member.state.send_replace(SessionState::Failed(member_stopped_error()));
         member.announce_lists(session.capabilities).await;
         let _ = timeout(REMOVAL_WAIT, member.running_calls.write()).await;
     } else {

@@ -35,7 +35,7 @@ pub(crate) struct RouteTotals {
 impl RecentCalls {
     pub fn last_minute(&self, route: RouteId) -> RouteCalls {
         let routes = self.0.locked();
-        routes.get(&route).map(|history| history.totals.since(&history.samples[0])).unwrap_or_default()
+        routes.get(&route).map(|history| history.totals.calls_since(&history.samples[0])).unwrap_or_default()
     }
 
     /// Samples the totals. Never returns.
@@ -61,7 +61,7 @@ impl RecentCalls {
             if samples.len() == SAMPLES_MAX {
                 samples.pop_front();
             }
-            samples.push_back(totals.since(&RouteCalls::default()));
+            samples.push_back(totals.calls_since(&RouteCalls::default()));
         }
     }
 }
@@ -81,7 +81,7 @@ impl RouteTotals {
         self.refused.fetch_add(1, Relaxed);
     }
 
-    fn since(&self, earlier: &RouteCalls) -> RouteCalls {
+    fn calls_since(&self, earlier: &RouteCalls) -> RouteCalls {
         let mut durations = BTreeMap::new();
         for (bucket, total) in (0u32..).zip(&self.durations) {
             let eighth = (1u32 << (bucket / 4)) / 8;
@@ -126,7 +126,7 @@ mod tests {
         for micros in [8u32, 100, 1_023, 1_024, 15_000_000, 3_600_000_000] {
             let totals = RecentCalls::default().totals("/a");
             totals.count_call(Duration::from_micros(micros.into()), false);
-            let median = totals.since(&RouteCalls::default()).percentile_us(50).expect("one call");
+            let median = totals.calls_since(&RouteCalls::default()).percentile_us(50).expect("one call");
             assert!(median.abs_diff(micros) <= micros / 8, "{median} for {micros}");
         }
     }

@@ -31,7 +31,7 @@ pub async fn accept_tcp(endpoint: Arc<PeerEndpoint>) -> io::Result<()> {
                     connections.spawn(serve_connection(endpoint.clone(), tcp, from, permit));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "can't accept a connection of another node");
+                    tracing::warn!(%error, "can't accept a connection on the peer port");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             },

@@ -23,7 +23,7 @@ impl Front {
         request: MemberRequest,
         record: &mut RequestRecord,
     ) -> Result<ParsedRequest, Rejection> {
-        let index = record.route_index.filter(|index| may_serve(&self.routes[*index], &request));
+        let index = record.route_index.filter(|index| is_valid_member_route(&self.routes[*index], &request));
         let index = index.ok_or_else(|| Rejection::denied("The route is not open to this session"))?;
         let route = &self.routes[index];
         let MemberRequest { merged, principal, address, client_headers, mut headers, body, .. } = request;
@@ -70,7 +70,7 @@ impl Front {
 }
 
 /// Repeats the checks of the configuration, which don't cover a merged route that a reload has removed.
-fn may_serve(route: &Route, request: &MemberRequest) -> bool {
+fn is_valid_member_route(route: &Route, request: &MemberRequest) -> bool {
     let MemberRequest { merged, principal, .. } = request;
     let is_member = merged.members.iter().any(|member| member.route == route.path) && !route.is_merged();
     let is_admitted =

@@ -86,7 +86,7 @@ impl SessionRecovery {
                 repaired.failure.as_ref().err().map(|refusal| (Instant::now(), repaired.outcome, *refusal));
             repaired
         };
-        timeout(wait_max(&live.route()), repairing).await.unwrap_or_else(|_| {
+        timeout(repair_wait_timeout(&live.route()), repairing).await.unwrap_or_else(|_| {
             // The server may be busy, or ignore pings. The request proceeds anyway while the repair continues.
             let outcome = if cause == Observation::GatewayError {
                 RepairOutcome::Intact
@@ -100,7 +100,7 @@ impl SessionRecovery {
 }
 
 /// Returns how long a request waits for a repair. A child process or a merger gets as long to start as in a new session.
-fn wait_max(route: &Route) -> Duration {
+fn repair_wait_timeout(route: &Route) -> Duration {
     if route.upstreams.iter().any(Upstream::is_local) {
         replay::replay_timeout(route).saturating_add(WAIT_MAX)
     } else {
@@ -131,9 +131,9 @@ mod tests {
     #[test]
     fn request_waits_for_a_childs_start_timeout() {
         let remote = route(Protocol::Mcp, None);
-        assert_eq!(wait_max(&remote), WAIT_MAX);
+        assert_eq!(repair_wait_timeout(&remote), WAIT_MAX);
         let start_timeout = Duration::from_secs(90);
         let child = Upstream::Stdio(Arc::new(ChildCommand { start_timeout, ..ChildCommand::default() }));
-        assert!(wait_max(&Route { upstreams: vec![child], ..remote }) > start_timeout);
+        assert!(repair_wait_timeout(&Route { upstreams: vec![child], ..remote }) > start_timeout);
     }
 }

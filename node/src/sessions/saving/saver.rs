@@ -160,12 +160,15 @@ impl StateSaver {
             self.legacy.is_due(record)
                 || record.state().is_some_and(|state| state.settings != record.settings_digest())
         };
-        let mut syncing: JoinSet<_> =
-            records.into_iter().filter(is_due).map(|record| self.clone().sync_one(record.nonce)).collect();
+        let mut syncing: JoinSet<_> = records
+            .into_iter()
+            .filter(is_due)
+            .map(|record| self.clone().sync_session_record(record.nonce))
+            .collect();
         while syncing.join_next().await.is_some() {}
     }
 
-    async fn sync_one(self: Arc<Self>, nonce: Nonce) -> Result<()> {
+    async fn sync_session_record(self: Arc<Self>, nonce: Nonce) -> Result<()> {
         let _permit = self.permits.acquire().await;
         let record = self.legacy.import(nonce).await?;
         let settings = record.settings_digest();
@@ -246,7 +249,7 @@ impl StateSaver {
             self.table.end(live.nonce, GoneReason::LostOwner);
             return;
         }
-        let _ = self.sync_one(live.nonce).await;
+        let _ = self.sync_session_record(live.nonce).await;
         detached.recovery().is_settled.store(true, Ordering::Relaxed);
     }
 

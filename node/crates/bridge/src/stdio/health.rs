@@ -155,7 +155,7 @@ impl ChildMonitor {
         match Rpc::read(message) {
             Ok(Rpc::Response { .. }) => {
                 self.health.0.send_modify(|status| status.failure = None);
-                self.end_start();
+                self.mark_start_finished();
             }
             Ok(Rpc::Request { .. } | Rpc::Notification { .. }) => self.has_written.store(true, Relaxed),
             Err(_) => {}
@@ -194,7 +194,7 @@ impl ChildMonitor {
         } else if cause != StartFailure::Exited(0) {
             self.record_failure(None, cause.to_string());
         }
-        self.end_start();
+        self.mark_start_finished();
     }
 
     /// Records that the node is stopping the child.
@@ -204,7 +204,7 @@ impl ChildMonitor {
         if age >= ABANDONED_START_MIN.min(self.start_timeout * 3 / 4) {
             self.report_if_silent(age);
         }
-        self.end_start();
+        self.mark_start_finished();
     }
 
     fn report_if_silent(&self, waited: Duration) {
@@ -217,7 +217,7 @@ impl ChildMonitor {
         }
     }
 
-    fn end_start(&self) {
+    fn mark_start_finished(&self) {
         if self.is_starting.swap(false, Relaxed) {
             self.health.0.send_modify(|status| status.starting -= 1);
         }
@@ -239,7 +239,7 @@ impl ChildMonitor {
 
 impl Drop for ChildMonitor {
     fn drop(&mut self) {
-        self.end_start();
+        self.mark_start_finished();
     }
 }
 

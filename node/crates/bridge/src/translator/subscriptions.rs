@@ -103,7 +103,7 @@ async fn keep_listening(session: Arc<Session>, filter: Filter, first: oneshot::S
                 let has_gap = first.take().is_none_or(|waiting| waiting.is_closed());
                 let catching_up = async {
                     if has_gap {
-                        filter.announce_all(&session).await;
+                        filter.notify_all_changed(&session).await;
                     }
                 };
                 tokio::join!(listening, catching_up).0
@@ -140,7 +140,7 @@ impl Filter {
     }
 
     /// Sends change notifications for all lists and subscribed resources, since the client may have missed one.
-    async fn announce_all(&self, session: &Session) {
+    async fn notify_all_changed(&self, session: &Session) {
         for kind in &self.lists {
             session
                 .output

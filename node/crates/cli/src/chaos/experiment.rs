@@ -60,7 +60,7 @@ impl ServerExperiment<'_> {
             ..Timing::default()
         };
         Box::pin(runner::run(timing, schedule, self)).await;
-        self.await_round().await
+        self.wait_for_round_of_calls().await
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -85,7 +85,7 @@ impl ServerExperiment<'_> {
     }
 
     /// Waits until every session has made a new round of calls.
-    async fn await_round(&mut self) -> anyhow::Result<()> {
+    async fn wait_for_round_of_calls(&mut self) -> anyhow::Result<()> {
         self.since = Instant::now();
         while self.awaiting_service() > 0 {
             ensure!(
@@ -118,10 +118,10 @@ impl ServerExperiment<'_> {
         self.load.renew_snapshots().await;
         // A new session writes in its first round, and reads in the second.
         if !self.args.read.is_empty() {
-            self.await_round().await?;
+            self.wait_for_round_of_calls().await?;
         }
 
-        self.await_round().await?;
+        self.wait_for_round_of_calls().await?;
         // A round has just ended, so wait for the next one. The fault should hit running calls.
         sleep(self.args.interval + POLL_EVERY).await;
         Ok(())
@@ -140,7 +140,7 @@ impl Experiment for ServerExperiment<'_> {
         nodes::inject(self.testbed, fault, DrainBy::Signal).await?;
         // Wait for a full round of calls, so that the other nodes must serve the sessions without this node and its
         // disk.
-        self.await_round().await
+        self.wait_for_round_of_calls().await
     }
 
     async fn revert(&mut self, fault: &Fault) -> anyhow::Result<()> {

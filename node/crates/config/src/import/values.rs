@@ -16,7 +16,7 @@ pub(super) struct Inputs {
 
 impl Inputs {
     /// Returns an input's variable, and assigns an unused one to a new input.
-    fn claim_variable(&mut self, id: &str) -> String {
+    fn variable_for_input(&mut self, id: &str) -> String {
         if let Some(name) = self.by_id.get(id) {
             return name.clone();
         }
@@ -187,7 +187,7 @@ impl<'a> Converter<'a> {
             }
             _ if self.is_opencode || self.literal.contains(inner) => None,
             (_, Some(("input", id))) => {
-                let name = self.inputs.claim_variable(id);
+                let name = self.inputs.variable_for_input(id);
                 self.note(format!("{name} stands for the input {id:?}."));
                 env(&name)
             }

@@ -245,7 +245,7 @@ impl Lease {
     // --- acceptor side ---
 
     pub(super) fn on_prepare(&mut self, request: VoteRequest<'_>, now: Ms) -> LeaseMessageBody {
-        if let Some(refusal) = self.precheck(request, now) {
+        if let Some(refusal) = self.reject_invalid_vote_request(request, now) {
             return refusal;
         }
         let VoteRequest { over, ballot, .. } = request;
@@ -261,7 +261,7 @@ impl Lease {
         heirs: &[NodeRef],
         now: Ms,
     ) -> LeaseMessageBody {
-        if let Some(refusal) = self.precheck(request, now) {
+        if let Some(refusal) = self.reject_invalid_vote_request(request, now) {
             return refusal;
         }
         let VoteRequest { over, ballot, .. } = request;
@@ -273,7 +273,7 @@ impl Lease {
     }
 
     /// Returns a rejection if the request is unacceptable regardless of its ballot.
-    fn precheck(&mut self, request: VoteRequest<'_>, now: Ms) -> Option<LeaseMessageBody> {
+    fn reject_invalid_vote_request(&mut self, request: VoteRequest<'_>, now: Ms) -> Option<LeaseMessageBody> {
         let VoteRequest { from, over, ballot, ver, without } = request;
         if let Some(verdict) = self.roster.succession.verdict(over) {
             return Some(LeaseMessageBody::Verdicts(vec![verdict]));

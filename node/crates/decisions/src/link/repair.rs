@@ -148,7 +148,7 @@ impl Repair {
         match self.step {
             RepairStep::FirstProbe => self.on_probe(observed, RepairOutcome::Intact),
             RepairStep::Probing => self.on_probe(observed, RepairOutcome::Restored),
-            RepairStep::Searching => self.on_search(observed, now),
+            RepairStep::Searching => self.on_search_result(observed, now),
             RepairStep::OpeningHere => self.on_open(observed, None, now),
             RepairStep::Opening(evidence) => self.on_open(observed, Some(evidence), now),
         }
@@ -185,7 +185,7 @@ impl Repair {
         RepairAction::TryOthers
     }
 
-    fn on_search(&mut self, others: Observation, now: Ms) -> RepairAction {
+    fn on_search_result(&mut self, others: Observation, now: Ms) -> RepairAction {
         if others == Observation::Answered && self.rules.enforces(LinkRule::TryOthers) {
             return RepairAction::Move;
         }

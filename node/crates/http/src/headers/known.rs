@@ -108,9 +108,9 @@ const fn hash(name: &[u8], multiplier: u32) -> usize {
 }
 
 /// `==` for constant evaluation.
-const fn is_same(one: &[u8], other: &[u8]) -> bool {
+const fn bytes_equal(one: &[u8], other: &[u8]) -> bool {
     match (one, other) {
-        ([first, one @ ..], [other_first, other @ ..]) => *first == *other_first && is_same(one, other),
+        ([first, one @ ..], [other_first, other @ ..]) => *first == *other_first && bytes_equal(one, other),
         _ => one.is_empty() && other.is_empty(),
     }
 }
@@ -133,7 +133,7 @@ impl NameId {
     /// Returns the id of a name that must be known.
     pub(super) const fn of_known(name: &str) -> Self {
         let id = TABLE.1[hash(name.as_bytes(), TABLE.0)];
-        assert!(is_same(id.name(), name.as_bytes()), "add the lowercase name to NAMES");
+        assert!(bytes_equal(id.name(), name.as_bytes()), "add the lowercase name to NAMES");
         id
     }
 

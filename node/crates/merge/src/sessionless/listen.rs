@@ -80,7 +80,7 @@ impl Request {
         let attempts: Vec<_> =
             attempts.into_iter().map(|attempt| attempt.unwrap_or(Attempt::Failed)).collect();
         for (part, attempt) in parts.iter_mut().zip(&attempts) {
-            part.narrow(attempt);
+            part.retain_accepted(attempt);
         }
 
         let uris: Vec<_> = parts.iter().flat_map(|part| part.uris.clone()).collect();
@@ -302,7 +302,7 @@ impl MemberFilter<'_> {
 
     /// Drops the URIs and tasks that the member has declined. Keeps the URIs of a member that is down, since they are
     /// subscribed again later.
-    fn narrow(&mut self, attempt: &Attempt) {
+    fn retain_accepted(&mut self, attempt: &Attempt) {
         let is_accepted = |key: &str, own: &Value| match attempt {
             Attempt::Accepted(_, filter) => filter[key].as_array().is_some_and(|all| all.contains(own)),
             Attempt::Failed => key == URIS,

@@ -69,7 +69,7 @@ impl Request {
             if discovery.era() == Some(Era::NeedsSession)
                 && !self.view.all_members_have_era(Era::NeedsSession)
             {
-                let cause = failure_of(&discovery.member.state.borrow()).detail;
+                let cause = failure_from_state(&discovery.member.state.borrow()).detail;
                 discovery.member.report_once(MemberEvent::ItemOmitted, || {
                     format!("it is left out for a client: {cause}")
                 });
@@ -85,13 +85,13 @@ impl Request {
         }
 
         if let Some(mount) = mounts.first().filter(|_| !mounts.iter().any(is_known)) {
-            return Err(failure_of(&mount.member.state.borrow()).to_response(id, &mount.member.path));
+            return Err(failure_from_state(&mount.member.state.borrow()).to_response(id, &mount.member.path));
         }
         Ok(with_no_cache_hints(joining::respond(mounts, kind, id, &request.headers).await))
     }
 
     pub(super) async fn call_by_name(&self, method: &str, kind: ListKind) -> Result<Bytes, ErrorResponse> {
-        self.prepare_name(kind, &self.call.param(&["params", "name"])?).await;
+        self.fetch_lists_for_name(kind, &self.call.param(&["params", "name"])?).await;
         self.view.record_left_out();
         let response = self.call.serve(method).await;
         Ok(if task_ids::may_name_task(&response) { self.adapt_task(response).await } else { response })
@@ -110,7 +110,7 @@ impl Request {
     pub(super) async fn complete(&self, method: &str) -> Result<Bytes, ErrorResponse> {
         let param = |key| self.call.param(&["params", "ref", key]);
         match param("type")?.as_str() {
-            "ref/prompt" => self.prepare_name(ListKind::Prompts, &param("name")?).await,
+            "ref/prompt" => self.fetch_lists_for_name(ListKind::Prompts, &param("name")?).await,
             _ => self.prepare_uri(&param("uri")?).await,
         }
         self.view.record_left_out();
@@ -182,7 +182,7 @@ impl Request {
     }
 
     /// Fetches the lists of the members that may have `name`.
-    async fn prepare_name(&self, kind: ListKind, name: &str) {
+    async fn fetch_lists_for_name(&self, kind: ListKind, name: &str) {
         let headers = &self.call.request.headers;
         let all: Vec<_> = self
             .call
@@ -237,7 +237,7 @@ impl Request {
 }
 
 /// Explains why a member adds nothing to a list.
-fn failure_of(state: &SessionState) -> Failure {
+fn failure_from_state(state: &SessionState) -> Failure {
     match state {
         SessionState::Failed(failure) => failure.clone(),
         SessionState::Idle | SessionState::Opening => {

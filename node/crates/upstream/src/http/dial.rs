@@ -161,7 +161,7 @@ impl Dialer {
         let connector =
             self.credentials.tls().ok_or_else(|| io::Error::other("its TLS settings can't be read"))?;
         let connected = connector.connect(name, stream, offer_http_2).await;
-        Ok(UpstreamSocket::Tls(Box::new(connected.map_err(with_advice)?)))
+        Ok(UpstreamSocket::Tls(Box::new(connected.map_err(add_tls_remedy)?)))
     }
 }
 
@@ -191,7 +191,7 @@ async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Appends a remedy to TLS errors.
-fn with_advice(error: io::Error) -> io::Error {
+fn add_tls_remedy(error: io::Error) -> io::Error {
     let text = error.to_string();
     let advice = if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
         "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }"

@@ -162,16 +162,16 @@ impl Evidence {
 
     /// Returns whether a probe could raise the limit above `age`.
     fn can_probe_raise_limit(&self, age: Ms) -> bool {
-        age < self.limit_for(self.lifetime_max())
+        age < self.reuse_limit_for(self.lifetime_max())
     }
 
     fn limit(&self) -> Ms {
-        self.limit_for(self.lifetime)
+        self.reuse_limit_for(self.lifetime)
     }
 
-    fn limit_for(&self, lifetime: Ms) -> Ms {
-        let observed = safe_age(estimate_timeout(lifetime));
-        match self.announced.map(safe_age) {
+    fn reuse_limit_for(&self, lifetime: Ms) -> Ms {
+        let observed = safe_idle_time(estimate_timeout(lifetime));
+        match self.announced.map(safe_idle_time) {
             Some(announced) if self.has_closed_early => announced.min(observed),
             Some(announced) => announced,
             None => observed,
@@ -186,7 +186,7 @@ fn estimate_timeout(lifetime: Ms) -> Ms {
 }
 
 /// Returns the longest idle time at which a request still reaches the server before its idle `timeout`.
-fn safe_age(timeout: Ms) -> Ms {
+fn safe_idle_time(timeout: Ms) -> Ms {
     (timeout - MARGIN.min(timeout / 2)).max(LIMIT_MIN)
 }
 

@@ -118,7 +118,7 @@ impl Streams {
                 continue;
             }
 
-            if !self.drop_unclaimed() {
+            if !self.drop_events_without_reader() {
                 return;
             }
         }
@@ -126,7 +126,7 @@ impl Streams {
 
     /// Drops unread events that have no reader: all of one call's, or else one notification of the standalone stream,
     /// or else that stream's requests. Returns whether any were dropped.
-    fn drop_unclaimed(&mut self) -> bool {
+    fn drop_events_without_reader(&mut self) -> bool {
         let is_unclaimed = |stream: &&BridgedStream| stream.reader().is_none() && stream.unread_cost() > 0;
         let call_stream =
             self.streams.range(StreamNo(STANDALONE.0 + 1)..).map(|(_, stream)| stream).find(is_unclaimed);

@@ -29,8 +29,8 @@ const FILE_SYSTEMS: [FsType; 5] = [
 const F_SETSIG: libc::c_int = 10;
 
 // This process's share of inotify instances. The kernel's limits are per user, so the rest is left to the MCP servers.
-static INSTANCES: LazyLock<Quota> = LazyLock::new(|| Quota::fraction_of("max_user_instances", 4));
-static WATCHES: LazyLock<Quota> = LazyLock::new(|| Quota::fraction_of("max_user_watches", 2));
+static INSTANCES: LazyLock<Quota> = LazyLock::new(|| Quota::from_kernel_limit("max_user_instances", 4));
+static WATCHES: LazyLock<Quota> = LazyLock::new(|| Quota::from_kernel_limit("max_user_watches", 2));
 
 #[derive(Debug)]
 pub(super) struct InotifyWatcher {
@@ -124,7 +124,7 @@ struct Quota(AtomicUsize);
 struct Permit(&'static Quota);
 
 impl Quota {
-    fn fraction_of(limit: &str, divisor: usize) -> Self {
+    fn from_kernel_limit(limit: &str, divisor: usize) -> Self {
         let text = fs::read_to_string(format!("/proc/sys/fs/inotify/{limit}")).unwrap_or_default();
         Self(AtomicUsize::new(text.trim().parse().unwrap_or(0) / divisor))
     }

@@ -36,7 +36,7 @@ pub(super) fn attach(command: &mut Command, files: LateFiles) -> io::Result<File
     let (from_child, to_parent) = UnixDatagram::pair()?;
     // SAFETY: the closure allocates, but the parent has one thread, so the fork inherits no held lock.
     unsafe { command.pre_exec(move || listener::install(&filter, &to_parent)) };
-    let etc_at_start = etc_modified();
+    let etc_at_start = etc_modification_time();
     Ok(Box::new(move |log| {
         let mut broker = Broker { files, etc_at_start, log, logged: HashSet::new() };
         match Listener::receive(&from_child) {
@@ -57,7 +57,7 @@ impl Broker<'_> {
     fn serve(&mut self, listener: &Listener) {
         loop {
             match listener.next_call() {
-                Ok(Some(call)) => match self.late_file(&call) {
+                Ok(Some(call)) => match self.open_late_file(&call) {
                     Some(file) => listener.complete(&call, &file),
                     None => listener.resume(&call),
                 },
@@ -67,11 +67,11 @@ impl Broker<'_> {
         }
     }
 
-    fn late_file(&mut self, call: &OpenCall) -> Option<File> {
+    fn open_late_file(&mut self, call: &OpenCall) -> Option<File> {
         let path = match call.read_path() {
             Ok(path) => resolve(call, &path)?,
-            Err(Errno::EPERM | Errno::ENOSYS) if etc_modified() != self.etc_at_start => {
-                self.report_change("the node may not inspect one of its processes");
+            Err(Errno::EPERM | Errno::ENOSYS) if etc_modification_time() != self.etc_at_start => {
+                self.report_etc_change("the node may not inspect one of its processes");
                 return None;
             }
             Err(_) => return None,
@@ -90,13 +90,13 @@ impl Broker<'_> {
     }
 
     fn report_first_change(&mut self) {
-        while etc_modified() == self.etc_at_start {
+        while etc_modification_time() == self.etc_at_start {
             std::thread::sleep(POLL_INTERVAL);
         }
-        self.report_change("this system gives the node no seccomp listener");
+        self.report_etc_change("this system gives the node no seccomp listener");
     }
 
-    fn report_change(&mut self, reason: &str) {
+    fn report_etc_change(&mut self, reason: &str) {
         self.report(format!(
             "can't read the files that have just changed in {ETC} until it restarts, because {reason}; \
              to avoid that, keep the node's files outside {ETC}"
@@ -125,6 +125,6 @@ fn resolve(call: &OpenCall, path: &Path) -> Option<PathBuf> {
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
 
-fn etc_modified() -> Option<SystemTime> {
+fn etc_modification_time() -> Option<SystemTime> {
     fs::metadata(ETC).and_then(|metadata| metadata.modified()).ok()
 }
