@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_occurs_once_per_round() {
+    fn each_fault_kind_occurs_once_per_round() {
         for seed in 0..50 {
             for round in faults_for_seed(seed).chunks(3) {
                 for kind in ["kill", "loss all", "freeze"] {

@@ -191,7 +191,7 @@ fn merged_route(
         return Err(ImportError::MemberCount);
     }
 
-    // Validate the paths without the servers, whose references must not be read.
+    // Validate the paths with placeholder upstreams, since loading the real servers would read their references.
     let header = |path: &str| format!("\n[[route]]\npath = {}\n", toml::Value::from(path));
     let paths = routes.iter().map(|(path, _)| path.as_str()).chain([path]);
     let outline: String = paths.map(|path| header(path) + "upstream = 'http://localhost'").collect();

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn witness_set_is_full_and_spans_both_of_two_zones() {
+    fn two_zones_give_a_full_witness_set_that_spans_both() {
         let zones: [Zone; 2] = ["a", "b"].map(|name| name.parse().expect("a zone"));
         let all = nodes(20);
         let witnesses =

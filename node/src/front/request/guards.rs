@@ -94,7 +94,8 @@ impl Front {
             Some(Endpoint::Messages) => {
                 (self.sse_post_affinity(route, &target, &mut headers, message.as_ref(), caller)?, Forward)
             }
-            // The request is part of the upstream's own OAuth login.
+            // A path that is no MCP endpoint belongs to the upstream's own OAuth login, so any node can forward the
+            // request.
             None => (Affinity::Anyone, Forward),
         };
 

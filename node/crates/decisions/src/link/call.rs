@@ -1,4 +1,4 @@
-//! Decides for one request whether to return its result, or to retry it after a repair.
+//! Decides whether to return a request's result, or to retry the request after its session has been repaired.
 
 use super::{LinkRule, LinkRules, LinkState, Observation, RepairOutcome};
 

@@ -57,7 +57,7 @@ impl FieldValue {
     /// Returns `None` if `bytes` has a control character other than a tab (RFC 9110, 5.5).
     pub fn new(bytes: &[u8]) -> Option<&Self> {
         let is_valid = |byte: &u8| !byte.is_ascii_control() | (*byte == b'\t');
-        // Without an early exit, a block takes a few vector instructions.
+        // Check 16 bytes at a time without an early exit, so that the compiler can vectorize the loop.
         let is_valid_block = |block: &[u8; 16]| block.iter().fold(true, |all, byte| all & is_valid(byte));
         let is_valid = match bytes.last_chunk() {
             Some(last) => bytes.as_chunks().0.iter().all(is_valid_block) && is_valid_block(last),

@@ -130,7 +130,7 @@ async fn challenge_passes_only_if_the_member_gets_the_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mirrored_headers_are_checked_and_reach_only_the_call() {
+async fn mcp_headers_are_validated_and_sent_only_with_the_call() {
     let node = Node::new(World::new([modern("", "x"), modern("b_", "y")]));
     for (header, expected) in [(("mcp-name", "x"), 400), (("mcp-param-region", "eu"), 200)] {
         assert_eq!(
