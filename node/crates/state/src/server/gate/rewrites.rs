@@ -49,7 +49,7 @@ pub(super) async fn scan(
         }
 
         // The disk may have had room again by the time of the scan.
-        if gate.read(|state| state.held.iter().any(|(_, response)| reports_full_disk(response))) {
+        if holds_full_disk_error(gate) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
 
@@ -75,8 +75,12 @@ pub(super) async fn scan(
     }
 }
 
+pub(super) fn holds_full_disk_error(gate: &Gate) -> bool {
+    gate.read(|state| state.held.iter().any(|(_, response)| reports_full_disk(response)))
+}
+
 /// Returns whether a response is an error that quotes the system's message for a full disk.
-fn reports_full_disk(response: &[u8]) -> bool {
+pub(super) fn reports_full_disk(response: &[u8]) -> bool {
     let is_error = value_at(response, &["error"]).is_some()
         || value_at(response, &["result", "isError"]) == Some("true");
     if !is_error {

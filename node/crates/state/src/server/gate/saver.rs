@@ -231,9 +231,10 @@ impl<'a> Saver<'a> {
             gate.read(|state| (state.held.len() + state.running.len() > 0, state.lagging_since.is_some()));
 
         // On a full disk the server's own write may have failed halfway.
+        let may_be_torn = (has_calls && !is_lagging) || rewrites::holds_full_disk_error(gate);
         let is_undone =
             matches!(error, StateError::TooLarge(_) | StateError::NodeFull | StateError::FolderGone)
-                || (error.is_disk_full() && has_calls && !is_lagging);
+                || (error.is_disk_full() && may_be_torn);
         if is_undone || self.failing_since.is_none() {
             self.checkout.count_outcome("refused");
             tracing::warn!(route = self.checkout.route, state = %self.checkout.volume.id, %error, is_undone, "can't save a state");

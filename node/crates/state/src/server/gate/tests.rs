@@ -285,13 +285,17 @@ async fn next_server_does_not_inherit_a_lost_claim() {
 
 #[tokio::test(start_paused = true)]
 async fn file_truncated_on_a_briefly_full_disk_is_not_saved() {
-    let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
-    harness.call(1).await;
-    fs::write(&harness.file, "").expect("truncated");
-    let content = json!([{ "type": "text", "text": "ENOSPC: no space left on device, write" }]);
-    harness.respond(&1.into(), "result", json!({ "content": content, "isError": true })).await;
+    for lag in [Duration::ZERO, Duration::from_secs(2)] {
+        let (cluster, mut harness) =
+            start_with_saved_file(StatePolicy { lag, ..StatePolicy::default() }).await;
+        assert_eq!(harness.run(1, None).await, "ok");
+        harness.call(2).await;
+        fs::write(&harness.file, "").expect("truncated");
+        let content = json!([{ "type": "text", "text": "ENOSPC: no space left on device, write" }]);
+        harness.respond(&2.into(), "result", json!({ "content": content, "isError": true })).await;
 
-    assert!(harness.result().await.contains("back at its last saved state"));
-    drop(harness);
-    assert_eq!(cluster.read('b').await, "first");
+        assert!(harness.result().await.contains("back at its last saved state"));
+        drop(harness);
+        assert_eq!(cluster.read('b').await, if lag.is_zero() { "first" } else { "first, incomplete" });
+    }
 }

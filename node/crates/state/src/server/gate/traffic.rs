@@ -1,5 +1,6 @@
 //! Forwards messages through a gate.
 
+use super::rewrites::reports_full_disk;
 use super::state::{Gate, GatedCall, GatedCallKind};
 use super::text::{REVISION, TextState};
 use bytes::Bytes;
@@ -166,7 +167,8 @@ fn route_output(gate: &Gate, message: &Bytes) -> bool {
             return true;
         }
         let Some(call) = state.running.remove(&id) else { return false }; // cancelled long ago
-        if state.may_lag_until.is_some_and(|until| now < until) {
+        // A call that has hit a full disk may have truncated a file, so its result waits for the scan.
+        if state.may_lag_until.is_some_and(|until| now < until) && !reports_full_disk(message) {
             state.lagging_since.get_or_insert(now);
             return true;
         }
