@@ -25,19 +25,43 @@ async fn sole_surviving_node_serves_reads_but_refuses_delete() {
 }
 
 #[tokio::test]
-async fn node_reports_failed_disk_and_recovers() {
-    let (cluster, client) = start_with_session().await;
+async fn session_continues_while_its_owners_disk_is_down() {
+    let (mut cluster, client) = start_with_session().await;
+    cluster.join("c").await.unwrap();
+    let (disk, detached) = (cluster.state_home("a"), cluster.state_home("detached"));
+    std::fs::rename(&disk, &detached).unwrap();
+    let is_reported = async || {
+        let _ = client.read(cluster.listen("b")).await;
+        cluster.admin("a", "/readyz").await.unwrap().text().starts_with("disk")
+    };
+    wait_until("a reports its disk", TIMEOUT, is_reported).await;
+    wait_for("the session is served", TIMEOUT, async || client.read(cluster.listen("b")).await).await;
+    client.write(cluster.listen("b"), 2).await.unwrap();
+
+    std::fs::rename(&detached, &disk).unwrap();
+    let is_ready = async || cluster.admin("a", "/readyz").await.unwrap().text() == "ready\n";
+    wait_until("a is ready again", TIMEOUT, is_ready).await;
+    client.write(cluster.listen("a"), 3).await.unwrap();
+    cluster.kill_and_detect("a").await.unwrap();
+    assert_eq!(client.read(cluster.listen("c")).await.unwrap(), [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn single_node_reports_failed_disk_and_recovers() {
+    let route = Server::File.route(Scope::Session, &[]).await.unwrap();
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let client = Client::new(Server::File, None).open(cluster.listen("a")).await.unwrap();
+    client.write(cluster.listen("a"), 1).await.unwrap();
     let (disk, detached) = (cluster.state_home("a"), cluster.state_home("detached"));
     std::fs::rename(&disk, &detached).unwrap();
     let names_disk = async || {
-        let read = client.read(cluster.listen("b")).await;
+        let read = client.read(cluster.listen("a")).await;
         read.is_err_and(|error| format!("{error:#}").contains("hangs or fails"))
     };
     wait_until("the error names the disk", TIMEOUT, names_disk).await;
-    assert!(cluster.admin("a", "/readyz").await.unwrap().text().starts_with("disk"));
 
     std::fs::rename(&detached, &disk).unwrap();
-    let has_data = async || client.read(cluster.listen("b")).await.is_ok_and(|numbers| numbers == [1]);
+    let has_data = async || client.read(cluster.listen("a")).await.is_ok_and(|numbers| numbers == [1]);
     wait_until("the state is back", TIMEOUT, has_data).await;
 }
 

@@ -281,8 +281,7 @@ async fn watch_disk(states: &States) {
         states.store().probe().await;
         if states.store().is_down() {
             tracing::error!(
-                "the disk of state_dir hangs or fails; this node gives up its states and is not ready; \
-                 stop this node to move its sessions with `state = true`"
+                "the disk of state_dir hangs or fails; this node gives up its states and is not ready"
             );
             while states.store().is_down() {
                 states.holder().evict_all();

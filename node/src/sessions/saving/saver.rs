@@ -69,10 +69,11 @@ impl StateSaver {
         record: &Record,
         state: &StateRef,
     ) -> std::result::Result<(), Refusal> {
-        check_record_stored(
-            state,
-            Box::pin(self.store_record(record, state, |label| OpenMode::OrCreate(label))).await,
-        )
+        match Box::pin(self.store_record(record, state, |label| OpenMode::OrCreate(label))).await {
+            // The server runs at another node, from a state that already contains the record.
+            Err(StateError::DiskDown) if record.state().is_some_and(|bound| bound.id == state.id) => Ok(()),
+            stored => check_record_stored(state, stored),
+        }
     }
 
     async fn store_record(

@@ -4,6 +4,7 @@ use super::hub::{Hub, NewSession};
 use super::launcher::Launcher;
 use super::process::{LaunchSpec, Spawner};
 use super::profile::Profile;
+use super::remote;
 use crate::{FrameLink, Network, OpenMode, SHARED_CALLER, StateError, caller_state_id};
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel, StateStream};
@@ -156,10 +157,15 @@ impl Hubs {
         }
     }
 
-    /// Handles a [`JoinRequest`], starting a hub if needed.
+    /// Handles a [`JoinRequest`], starting a hub if needed, or a [`remote::ResumeRequest`].
     pub fn serve(self: Arc<Self>, route: String, mut link: FrameLink) -> BoxFuture<'static, ()> {
         boxed(async move {
-            let Ok(frame) = link.receive_json::<JoinFrame<JoinRequest>>().await else { return };
+            let Ok(first) = link.receive().await else { return };
+            if let Ok(request) = serde_json::from_slice(&first) {
+                return remote::serve(&self.launcher, route, request, link).await;
+            }
+
+            let Ok(frame) = serde_json::from_slice::<JoinFrame<JoinRequest>>(&first) else { return };
             let Some(command) = self.launcher.command(&route) else { return };
             let (caller, mut join) = match (frame, command.state.is_shared()) {
                 (JoinFrame::PerCaller(join), false) => (join.caller, join),

@@ -2,7 +2,8 @@
 
 use super::gate::{self, GatedServer};
 use super::process::{LaunchSpec, Spawner};
-use crate::{Checkout, OpenMode, Result, States, Volume, random_state_id};
+use super::remote;
+use crate::{Checkout, OpenMode, Result, StateError, States, Volume, random_state_id};
 use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
@@ -61,8 +62,17 @@ impl Launcher {
         self.start_with(launch, volume).await
     }
 
-    /// Starts a child that continues from a session's state.
+    /// Starts a child that continues from a session's state. Another node runs the child if this node's disk is down.
     pub async fn resume(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
+        match self.resume_locally(launch, state).await {
+            Err(StateError::DiskDown) => {
+                remote::resume(self, launch, state).await.ok_or(StateError::DiskDown)
+            }
+            resumed => resumed,
+        }
+    }
+
+    pub(super) async fn resume_locally(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
         let volume = self
             .states
             .open(state.id, OpenMode::StoredAt(&launch.label(state.content), &state.holder))

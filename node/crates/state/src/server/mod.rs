@@ -9,7 +9,7 @@
 //! The [`gate`] holds each result until the changes before it are saved. A caller's server runs at the owner of the
 //! caller's state, where a [`hub`] shares it; each of the caller's sessions reaches it through a
 //! [`relay`](mod@relay). A shared state works like the state of one caller, but its hub also keeps the real callers
-//! apart.
+//! apart. While a node's disk is down, the gates and children of its sessions run at a [`remote`] node.
 
 mod gate;
 mod hub;
@@ -18,6 +18,7 @@ mod launcher;
 mod process;
 mod profile;
 mod relay;
+mod remote;
 
 pub use hubs::Hubs;
 pub use launcher::{AddGate, Launcher, Server, ServerState};

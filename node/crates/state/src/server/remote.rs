@@ -1,0 +1,117 @@
+//! Runs a session's server at another node, while the disk of the session's owner is down.
+//!
+//! The session stays with its owner. The other node opens the state, and runs the gate and the child until the link
+//! between the two nodes closes.
+
+use super::launcher::{Launcher, Server, ServerState};
+use super::process::LaunchSpec;
+use crate::{FrameLink, StatePeer};
+use bytes::Bytes;
+use proto::id::RouteId;
+use proto::wire::{StateContent, StateRef, StateStream};
+use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// The capacity of the channels between a session and its link, which has buffers of its own.
+const MESSAGES_MAX: usize = 2;
+
+/// The first frame of the link. Nodes before 0.4.0 can't parse the frame, and close the link.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ResumeRequest {
+    resume: StateRef,
+    env: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum ResumeReply {
+    Started(StateContent),
+    Failed(String),
+}
+
+/// Starts the server at the first active peer that can run it. Holders are asked first, since they have the data.
+pub(super) async fn resume(launcher: &Launcher, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
+    let holders = launcher.states.holder().head(state.id).map(|head| head.holders).unwrap_or_default();
+    let mut peers = launcher.states.network().others();
+    peers.retain(|peer| peer.is_active);
+    peers.sort_by_key(|peer| {
+        let rank = xxhash_rust::xxh3::xxh3_64_with_seed(&state.id.0, peer.node.tag.0.into());
+        (!holders.contains(&peer.name), rank)
+    });
+
+    for peer in &peers {
+        if let Some(server) = resume_at(launcher, peer, launch, state).await {
+            return Some(server);
+        }
+    }
+    None
+}
+
+async fn resume_at(
+    launcher: &Launcher,
+    peer: &StatePeer,
+    launch: &LaunchSpec,
+    state: &StateRef,
+) -> Option<Server> {
+    let stream = StateStream::Server(RouteId::from_path(&launch.route));
+    let mut link = launcher.states.network().connect(peer.node, stream);
+    link.send_json(&ResumeRequest { resume: state.clone(), env: launch.env.clone() }).await.ok()?;
+    let reply = timeout(launch.command.start_timeout, link.from.recv()).await.ok()??;
+    let content = match serde_json::from_slice(&reply).ok()? {
+        ResumeReply::Started(content) => content,
+        ResumeReply::Failed(error) => {
+            tracing::warn!(state = %state.id, node = %peer.name, error, "another node can't run a session's server");
+            return None;
+        }
+    };
+
+    tracing::info!(state = %state.id, node = %peer.name, "a session's server runs at another node");
+    let (to, input) = mpsc::channel(MESSAGES_MAX);
+    let (output, from) = mpsc::channel(MESSAGES_MAX);
+    ringway_runtime::spawn(async move {
+        let requests = pipe(input, link.to, |message: ServerBoundMessage| message.json);
+        let mut responses = std::pin::pin!(pipe(link.from, output, Bytes::from));
+        tokio::select! {
+            () = requests => responses.await,
+            () = &mut responses => {}
+        }
+    });
+    Some(Server { channel: Channel { to, from }, state: ServerState::Durable(state.id, content) })
+}
+
+/// Runs the server that a peer has requested, until the server exits or the link closes.
+pub(super) async fn serve(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
+    let Some(command) = launcher.command(&route) else { return };
+    let launch = LaunchSpec { route, command, env: request.env };
+    let (channel, content) = match launcher.resume_locally(&launch, &request.resume).await {
+        Ok(Server { channel, state: ServerState::Durable(_, content) }) => (channel, content),
+        Ok(Server { state: ServerState::IfOffered(_), .. }) => return,
+        Err(error) => {
+            let _ = link.send_json(&ResumeReply::Failed(error.to_string())).await;
+            return;
+        }
+    };
+
+    if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
+        tokio::select! {
+            () = pipe(link.from, channel.to, ServerBoundMessage::from) => {}
+            () = pipe(channel.from, link.to, Bytes::from) => {}
+        }
+    }
+}
+
+/// Forwards messages until either channel closes.
+async fn pipe<In, Out>(mut from: mpsc::Receiver<In>, to: mpsc::Sender<Out>, convert: fn(In) -> Out) {
+    loop {
+        let message = tokio::select! {
+            message = from.recv() => message,
+            () = to.closed() => None,
+        };
+        let Some(message) = message else { return };
+        if to.send(convert(message)).await.is_err() {
+            return;
+        }
+    }
+}
