@@ -63,10 +63,6 @@ impl Network for StateNetwork {
     }
 
     fn seeds(&self) -> Seeds {
-        if self.cluster.join_status().borrow().seeds.is_empty() {
-            return Seeds::None;
-        }
-
         // Seeds are addresses and can't be matched to forgotten nodes, so only their numbers are compared.
         let missing = self.cluster.join_status().borrow().count_missing();
         match missing {

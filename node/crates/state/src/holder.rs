@@ -298,6 +298,7 @@ impl Holder {
             Vec::new()
         };
         let may_miss_states = standing.may_miss_states();
+        let is_pristine = !standing.has_lost_peer();
         drop(standing);
 
         let report = |id| {
@@ -318,6 +319,7 @@ impl Holder {
                 is_leaving: self.network.is_draining(),
                 is_informed,
                 may_miss_states,
+                is_pristine,
                 later: status.later_head().map(Box::new),
                 is_unstored: status.has_unstored_pointer(),
                 drained: if status.is_behind() { Vec::new() } else { drained.clone() },

@@ -28,8 +28,6 @@ pub struct StatePeer {
 /// Whether a node has found live peers at its seed addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seeds {
-    /// The node has no seed but itself, so it can't know whether other nodes exist.
-    None,
     Reached,
     Missing,
     /// An operator has forgotten the nodes of the missing seeds.

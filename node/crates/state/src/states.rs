@@ -42,10 +42,11 @@ pub fn random_state_id() -> StateId {
     StateId(random().expect("the system's random source works after start-up"))
 }
 
-/// Numbers a history whose creator could not check that the state is new, such as the only seed after the loss of its disk.
-/// The number is below any term, and falls with time, so that an existing state wins when its holders return.
+/// Numbers a history that begins in a [pristine](StateSurvey::is_cluster_pristine) cluster. The number is below any
+/// term, and falls with time, so that an existing state wins when its holders return.
 ///
-/// Other histories must rise with time, or else an earlier creation that was never acknowledged would win.
+/// Once a node has been lost, histories must rise with time. That node may return with an earlier creation that was
+/// never acknowledged.
 fn unverified_history(term: u64) -> u64 {
     const YEAR_2001_MS: u64 = 1_000_000_000_000;
     YEAR_2001_MS.saturating_sub(term / 10).max(1)
@@ -400,17 +401,11 @@ impl States {
         }
         let is_first_use =
             matches!(mode, OpenMode::OrCreate(_)) && survey.newest().is_none() && !may_have_lost;
-        if is_first_use && head.label.session.is_none() && self.knows_no_other_node() {
+        if is_first_use && head.label.session.is_none() && survey.is_cluster_pristine() {
             head.version.history = unverified_history(term);
         }
         head.is_incomplete |= may_have_lost;
         Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, ..head })
-    }
-
-    fn knows_no_other_node(&self) -> bool {
-        self.network().seeds() == Seeds::None
-            && self.network().others().is_empty()
-            && self.holder().standing().expected_nodes().is_empty()
     }
 
     fn empty_head(&self, label: &StateLabel) -> StateHead {

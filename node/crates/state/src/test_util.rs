@@ -37,7 +37,6 @@ pub struct NetworkState {
     pub(crate) unannounced: String,
     pub(crate) forgotten: String,
     pub(crate) misses_seeds: bool,
-    pub(crate) has_no_seeds: bool,
     /// The settings of the nodes that start next.
     pub(crate) limits: crate::StateLimits,
     /// The zone of the nodes that start next.
@@ -99,9 +98,6 @@ impl Network for FakeNetwork {
     }
 
     fn seeds(&self) -> crate::Seeds {
-        if self.state.locked().has_no_seeds {
-            return crate::Seeds::None;
-        }
         if self.state.locked().misses_seeds { crate::Seeds::Missing } else { crate::Seeds::Reached }
     }
 

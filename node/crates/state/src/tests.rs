@@ -288,7 +288,7 @@ async fn state_never_starts_empty_while_holders_are_down() {
     cluster.write('f', "other").await;
     cluster.start("a");
     cluster.maintain("afg").await;
-    assert_eq!(cluster.read('f').await, "other, incomplete");
+    assert_eq!(cluster.read('f').await, "one, incomplete");
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,6 +43,9 @@ pub(crate) struct Roster {
     /// Whether the node had not reached its cluster yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_blank: bool,
+    /// See [`Standing::has_lost_peer`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_lost_peer: bool,
 }
 
 /// The membership and the lease as a node sees them at one moment.
@@ -76,6 +79,7 @@ pub(crate) struct Standing {
     /// The awaited nodes that were forgotten before any node had read their lists.
     forgotten_unread: BTreeSet<NodeName>,
     has_skipped_seeds: bool,
+    has_lost_peer: bool,
     /// The peers that have left since this node last had all its pointers on disk.
     departed: BTreeMap<NodeName, NodeRef>,
     /// The peers whose lists this node has read in this tenure, and whether each was informed.
@@ -98,6 +102,7 @@ impl Standing {
         let has_saved_roster = !roster.ended.is_empty() && !roster.is_blank;
         Self {
             knows_cluster: has_states && has_saved_roster,
+            has_lost_peer: roster.has_lost_peer || !roster.peers.is_empty(),
             awaited: roster.peers.iter().cloned().collect(),
             expected: roster.expected.iter().cloned().collect(),
             drained: roster.drained.iter().map(|name| (name.clone(), Duration::ZERO)).collect(),
@@ -154,6 +159,7 @@ impl Standing {
         let has_watched =
             current.me.is_active && current.is_leased && current.lease_lapses == last.lease_lapses;
         for peer in last.others.iter().filter(|peer| !current.has_peer(peer.node)) {
+            self.has_lost_peer = true;
             self.departed.insert(peer.name.clone(), peer.node);
             // A node resigns at the end of its drain, and exits as a later incarnation.
             let has_finished =
@@ -293,6 +299,11 @@ impl Standing {
         self.forgotten_unread.len() > 1 || self.has_skipped_seeds
     }
 
+    /// Returns whether this node has ever been separated from a peer, by that peer's departure or by its own restart.
+    pub(crate) fn has_lost_peer(&self) -> bool {
+        self.has_lost_peer
+    }
+
     pub(crate) fn is_leased(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.is_leased)
     }
@@ -342,6 +353,7 @@ impl Standing {
             peers: self.awaited_nodes().into_iter().chain(self.departed.clone()).collect(),
             ended: Vec::new(),
             is_blank: self.has_never_joined(),
+            has_lost_peer: self.has_lost_peer,
             expected: self.expected_nodes(),
             drained: self.drained.keys().cloned().collect(),
             interrupted: self.interrupted.keys().cloned().collect(),

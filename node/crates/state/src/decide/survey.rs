@@ -95,6 +95,9 @@ pub struct HolderReport {
     /// Forgotten nodes may have had states that the node has never heard of.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_miss_states: bool,
+    /// The node has never lost a peer since its disk was empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pristine: bool,
     /// A later version that the node has heard of, while it keeps the data of `stored`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later: Option<Box<StateHead>>,
@@ -211,6 +214,12 @@ impl StateSurvey {
     /// Returns whether no node has the state, and none can know yet which states exist.
     pub(crate) fn is_existence_unknown(&self) -> bool {
         self.newest().is_none() && self.reports.iter().all(|report| report.is_blank)
+    }
+
+    /// Returns whether the nodes may be the wiped seeds of an older cluster, whose other nodes are down. Nothing tells
+    /// such nodes from a new cluster.
+    pub(crate) fn is_cluster_pristine(&self) -> bool {
+        self.silent.is_empty() && self.reports.iter().all(|report| report.is_pristine)
     }
 
     pub fn owner(&self) -> Option<&HolderReport> {

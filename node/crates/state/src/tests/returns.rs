@@ -65,16 +65,34 @@ async fn unconfirmed_tombstone_outlasts_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_seed_with_an_empty_disk_replaces_no_state() {
+async fn seeds_with_empty_disks_replace_no_state() {
+    for (seeds, holders) in [("a", "bc"), ("abc", "def")] {
+        let mut cluster = Cluster::new(holders);
+        cluster.write(holders.chars().next().expect("a node"), "real").await;
+        cluster.kill(holders).await;
+        cluster.start(seeds);
+        cluster.write('a', "meanwhile").await;
+        cluster.start(holders);
+        cluster.maintain(&format!("{seeds}{holders}")).await;
+        assert_eq!(cluster.read('a').await, "real, incomplete");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unacknowledged_creation_replaces_no_state() {
     let mut cluster = Cluster::new("abc");
-    cluster.network_state().has_no_seeds = true;
-    cluster.write('a', "real").await;
-    cluster.kill("abc").await;
-    cluster.restart_empty('a');
-    cluster.write('a', "meanwhile").await;
-    cluster.start("bc");
     cluster.maintain("abc").await;
-    assert_eq!(cluster.read('a').await, "real, incomplete");
+    cluster.network_state().refusing.push_str("bc");
+    let mut checkout = cluster.check_out('a').await.expect("open");
+    assert!(matches!(write(&mut checkout, "unacknowledged").await, Err(StateError::Unconfirmed(_))));
+    drop(checkout);
+    cluster.kill("a").await;
+    cluster.network_state().refusing.clear();
+
+    cluster.write('b', "real").await;
+    cluster.start("a");
+    cluster.maintain("abc").await;
+    assert!(cluster.read('a').await.starts_with("real"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ fn empty(node: &str) -> HolderReport {
         is_leaving: false,
         is_informed: false,
         may_miss_states: false,
+        is_pristine: false,
         later: None,
         is_unstored: false,
         drained: Vec::new(),
