@@ -329,7 +329,8 @@ impl PendingPost {
     }
 
     fn reject_post(&mut self, failure: &RouteError) {
-        // Not 200: this client never takes a POST's response as the reply, so it would keep waiting.
+        // Respond with an error status. An HTTP+SSE client ignores the body of a successful POST, and would keep
+        // waiting for the reply.
         let (response, outcome) = match failure {
             RouteError::Refused(Refusal::Gone(_)) => errors::failure(failure, &self.calls, &self.metrics),
             RouteError::Refused(Refusal::Undelivered { .. }) | RouteError::NotHere(_) => {

@@ -39,7 +39,7 @@ pub(crate) struct KeySnapshot {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum KeyMiss {
     UnknownKey,
-    /// Some issuers replace a key under the same id, or use no ids.
+    /// The signature did not match a cached key. Some issuers replace a key under the same id, or use no ids.
     Signature,
 }
 

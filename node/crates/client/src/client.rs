@@ -21,7 +21,7 @@ const PAGES_MAX: usize = 1_000;
 /// A family of protocol revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Era {
-    /// Up to 2025-11-25, with `initialize`.
+    /// The revisions up to 2025-11-25, which open a session with `initialize`.
     Session,
     /// From 2026-07-28, without sessions.
     Modern,

@@ -13,11 +13,11 @@ use ringway_mcp::value_at;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long lists are used before a session opens their member to check them. For a stdio member, each check starts a
-/// process.
+/// How long cached lists are used before a session opens the member to revalidate them. For a stdio member, each
+/// revalidation starts a process.
 const STDIO_AGE_MAX: Duration = Duration::from_secs(3_600);
 const HTTP_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long caller-independent information about a member is cached. A stdio route caches for the same time that its
+/// How long caller-independent information about a member is cached. A stdio route remembers for equally long that its
 /// server needs sessions.
 const FACT_AGE_MAX: Duration = Duration::from_secs(600);
 
@@ -91,7 +91,8 @@ pub fn can_prepare(route: &Route) -> bool {
     !(may_know_caller(route) || route.keeps_state() || (route.auth.is_some() && route.tools.is_some()))
 }
 
-/// Returns `false` only for a command that starts in the same way for all callers, under the same rules.
+/// Returns whether a member's lists may depend on the caller. Only a stdio command that starts in the same way and
+/// under the same rules for all callers is independent of the caller.
 fn may_know_caller(route: &Route) -> bool {
     let Some(command) = route.command() else { return true };
     let mut references = command.env.values().flat_map(|value| value.split("${").skip(1));

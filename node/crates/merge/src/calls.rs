@@ -21,10 +21,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long `logging/setLevel` waits for the members. Slower ones still get it.
+/// How long `logging/setLevel` waits for the members. Slower members still receive the request.
 const SET_LEVEL_WAIT: Duration = Duration::from_secs(1);
 const SET_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Ringway's own errors are shorter, so longer responses are not parsed.
+/// The maximum length of an error that Ringway generates. Longer responses can't be such errors, and are not parsed.
 const OWN_ERROR_LEN_MAX: usize = 2_048;
 
 /// A client's request in flight.
@@ -33,13 +33,14 @@ pub(crate) struct Call {
     pub(crate) request: Message,
     pub(crate) mounts: Arc<[Mount]>,
     pub(crate) context: Arc<Context>,
-    /// The member that has the request, for its cancellation.
+    /// The member to which the request was sent, and to which a cancellation must go.
     pub(crate) member: Mutex<Option<Arc<Member>>>,
-    /// The path of the member whose question the request answers. No other member may get the request.
+    /// If the request answers a member's request for input, the path of that member. No other member may get the
+    /// request.
     pub(crate) asked_by: Option<String>,
-    /// Only set in a session, where all members share the stream to the client.
+    /// The request's progress token. Set only in a session, where all members share one stream to the client.
     pub(crate) progress_token: Option<Id>,
-    /// Set for a client without a session.
+    /// The channel for notifications to the client. Set only for a client without a session.
     pub(crate) exchange: Option<Arc<Exchange>>,
 }
 
@@ -77,7 +78,7 @@ impl Call {
         Ok(self.mark_result(mount, response).await)
     }
 
-    /// Continues the call of a [ticket](tickets).
+    /// Resumes a call that an earlier merger has started, from the position in the request's [ticket](tickets).
     async fn resume(&self) -> Result<Bytes, ErrorResponse> {
         let fingerprint = Some(self.param(&["params", "session"])?);
         let after = self.param(&["params", "after"])?.parse().ok();
@@ -111,7 +112,7 @@ impl Call {
     /// from that name.
     async fn resolve_name(&self, kind: ListKind, path: &[&str]) -> Result<(&Mount, Bytes), ErrorResponse> {
         let name = self.param(path)?;
-        // The merged route's rules know a tool only by its prefixed name.
+        // Tool rules match only the prefixed name, so an unprefixed name from an MCP App would bypass them.
         let allows_app_names = self.context.client.current_route().tools.is_none();
         let resolved = match resolve::member_reserving_name(self.mounts.iter(), kind, &name) {
             Some(mount) if self.asked_by.as_ref().is_some_and(|path| *path != mount.member.path) => {
@@ -183,7 +184,8 @@ impl Call {
         capability: u32,
         json: Bytes,
     ) -> Result<Option<Bytes>, ErrorResponse> {
-        // The member's route times only the request, but its `call_timeout` includes the server's start.
+        // Apply the member's `call_timeout` here while the member is not open, so that the timeout includes the
+        // server's start. The member's route times only the request itself.
         if mount.member.session().is_none()
             && let Some(route) = self.context.client.gateway.route(RouteId::from_path(&mount.member.path))
             && let Some(limit) = route.call_timeout

@@ -64,7 +64,7 @@ impl Entry {
         self.offer.borrow().checked.elapsed()
     }
 
-    /// Makes the next session ask the member for a list.
+    /// Marks a cached list as stale, so that the next session fetches it from the member.
     pub(crate) fn mark_stale(&self, kind: ListKind) {
         self.edit_without_notifying(|offer| offer.is_doubtful[kind as usize] = true);
     }

@@ -1,4 +1,5 @@
-//! A member's refusal of the client's own token. Clients renew a token only if they get the HTTP status.
+//! Passes a member's authentication challenge on to the client. Clients renew a token only if they get the challenge's
+//! HTTP status.
 
 use crate::gateway::Client;
 use bytes::Bytes;

@@ -42,12 +42,14 @@ pub(crate) struct Context {
     pub(crate) absent: Mutex<AbsentMembers>,
     /// The progress tokens of running calls.
     pub(crate) token_owners: Owners<Id>,
-    /// The hashes of the unmarked URIs that the client has got or subscribed to.
+    /// The member that owns each URI that the client has received or subscribed to without a member's mark. Keys are
+    /// hashes of the URIs.
     pub(crate) uri_owners: Owners<blake3::Hash>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
     output: mpsc::WeakSender<Bytes>,
     latest_headers: Mutex<Arc<Headers>>,
-    /// Starts at random, since the requests of an earlier merger may still be running at a member.
+    /// The id of the merger's next request. Starts at a random value, since an earlier merger's requests may still be
+    /// running at a member.
     next_id: AtomicU64,
 }
 

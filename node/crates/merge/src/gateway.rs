@@ -64,7 +64,7 @@ pub struct MemberRequest {
     pub member: String,
     pub principal: Principal,
     pub address: Option<IpAddr>,
-    /// All of the client's headers, to identify the caller. Not for the member.
+    /// All of the client's headers, used to identify the caller. They are not sent to the member.
     pub client_headers: Arc<Headers>,
     pub method: Method,
     pub headers: Headers,

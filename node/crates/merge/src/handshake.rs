@@ -36,7 +36,8 @@ pub(crate) fn revision(initialize: &[u8]) -> &'static str {
     requested.and_then(|name| mcp::Revision::from_name(&name)).map_or(LATEST_REVISION, mcp::Revision::name)
 }
 
-/// Waits for the members, and returns the response. A resumed session's client is already waiting with a request.
+/// Waits for the members, and returns the merged response to `initialize`. `is_resumed` means that the session has been
+/// taken over, so its client is already waiting for another response.
 pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, is_resumed: bool) -> Bytes {
     if !is_resumed {
         // Compute all timeouts first, since waiting for a member marks that member as stalled.
@@ -111,7 +112,7 @@ async fn await_member(member: &Member, wait: Duration) {
         return;
     }
 
-    // The member's own lists are worth waiting for, since they may depend on the client's capabilities.
+    // Prefer the member's own lists to the prefetched ones, since lists may depend on the client's capabilities.
     if opening(wait).await.is_ok() || member.use_prepared_lists(Duration::ZERO) {
         return;
     }

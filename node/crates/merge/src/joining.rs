@@ -13,10 +13,10 @@ use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Several model APIs reject longer tool names.
+/// Limit on the length of a tool's name. Several model APIs reject longer names.
 const NAME_LEN_MAX: usize = 64;
 const TASK_SUPPORT: &[&str] = &["execution", "taskSupport"];
-/// Where a tool names the resource of its app.
+/// The JSON paths at which a tool's definition can name the URI of its MCP App.
 const APP_URIS: [&[&str]; 3] =
     [&["_meta", "ui", "resourceUri"], &["_meta", "ui/resourceUri"], &["_meta", "openai/outputTemplate"]];
 
@@ -46,7 +46,7 @@ fn items<'a>((mount, items): &'a MountList<'a>) -> impl Iterator<Item = (&'a Mou
     items.filter_map(move |item| Some((*mount, &*item.key, item.json.clone()?)))
 }
 
-/// A name that several members list belongs to the one with the longest prefix.
+/// Joins lists of tools or prompts. If several members list a name, the member with the longest prefix owns it.
 fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     let mut owners = HashMap::new();
     for (mount, key, _) in lists.iter().flat_map(items) {

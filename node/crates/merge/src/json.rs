@@ -59,8 +59,10 @@ pub(crate) fn prepend(json: Bytes, path: &[&str], text: &str) -> Bytes {
     replace(json, path, |_| Value::from(format!("{text}{old}")).to_string())
 }
 
-/// Makes a member's request id, task id, request state or progress token unique: it becomes a string of the member's path and the original
-/// JSON. Paths have no spaces.
+/// Makes the value at `path` unique across members, by replacing it with a string of the member's path and the original
+/// JSON. Member paths have no spaces.
+///
+/// Used for request ids, task ids, request states and progress tokens.
 pub(crate) fn wrap(json: Bytes, path: &[&str], member: &str) -> Bytes {
     replace(json, path, |original| Value::from(format!("{member} {original}")).to_string())
 }
@@ -69,7 +71,7 @@ pub(crate) fn wrap(json: Bytes, path: &[&str], member: &str) -> Bytes {
 pub(crate) fn unwrap(json: Bytes, path: &[&str]) -> Option<(String, Bytes)> {
     let wrapped = string_at(&json, path)?;
     let (member, original) = wrapped.split_once(' ')?;
-    // Anything but a single value would let the client add keys to the message.
+    // Accept only a single string or number. Other text would let the client inject keys into the message.
     serde_json::from_str::<Value>(original).ok().filter(|value| value.is_string() || value.is_number())?;
     Some((member.to_owned(), replace(json, path, |_| original.to_owned())))
 }

@@ -9,8 +9,8 @@ use ringway_runtime::MutexExt;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// The prefix of the path in the entry of a member that has not been opened. A node of 0.3.0 keeps such an entry as
-/// that of an unknown member, and opens the member.
+/// The prefix that marks the record entry of a member that has not been opened. A node of 0.3.0 treats the prefixed
+/// path as an unknown member, keeps the entry, and opens the real member.
 const IDLE: &str = "idle ";
 
 type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;

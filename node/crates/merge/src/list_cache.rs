@@ -106,7 +106,7 @@ pub(crate) struct ListCache {
     pub(crate) is_stale: bool,
     /// Counts the announced changes, to detect one during a fetch.
     pub(crate) changes: u64,
-    /// While the list is being fetched: until when requests wait for it.
+    /// The time until which requests wait for the running fetch. `None` if no fetch is running.
     pub(crate) deadline: Option<Instant>,
     /// Whether the latest fetch was slow, so that requests don't wait for the next.
     pub(crate) was_slow: bool,

@@ -17,13 +17,13 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const FIRST_WAIT: Duration = Duration::from_secs(8);
 /// How long requests wait for a refreshed list before they use the previous one.
 const LATER_WAIT: Duration = Duration::from_secs(2);
-/// How long a request waits for starting members, if one of them may own its name or URI. Most clients give up after 60
-/// s.
+/// How long a request waits for starting members, if one of them may own its name or URI. Most clients give up after a
+/// minute.
 pub(crate) const START_WAIT: Duration = Duration::from_secs(30);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often a list is fetched if it keeps changing meanwhile.
+/// Limit on consecutive fetches of a list that keeps changing while it is fetched.
 const ROUNDS_MAX: usize = 3;
-/// A failed list is fetched again after 2 s, 4 s and so on, this many times. Each fetch may wake or restart a server.
+/// Limit on retries of a failed fetch, which follow after 2 s, 4 s and so on. Each fetch may wake or restart a server.
 const RETRIES_MAX: u32 = 9;
 
 /// Whether a cached list may be used, or the list must be fetched again.
@@ -83,7 +83,8 @@ pub(crate) async fn await_start(member: &Arc<Member>, kind: ListKind, headers: &
     }
 }
 
-/// Starts to fetch a list, unless that is unnecessary or under way. Returns until when to wait for it.
+/// Starts to fetch a list, unless the fetch is unnecessary or already running. Returns the deadline for waiting for the
+/// list.
 pub(crate) fn start_fetch(
     member: &Arc<Member>,
     kind: ListKind,

@@ -27,9 +27,9 @@ use tokio::sync::{RwLock, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Limit on queued notifications and responses: as many as the client may have requests to answer.
+/// Limit on queued notifications and responses. Equals the limit on requests that may await the client's response.
 const OUTBOX_LEN: usize = 1_024;
-/// How long a log level that a member has missed may delay its calls and notifications.
+/// How long a member's calls and notifications may be delayed while the client's log level is sent to that member.
 pub(crate) const LOG_LEVEL_WAIT: Duration = Duration::from_secs(5);
 /// Limit on a member's omitted items that one session reports.
 const OMISSIONS_MAX: usize = 20;
@@ -80,7 +80,7 @@ pub(crate) struct Member {
     pub(crate) challenge: LastChallenge,
     /// The subscribed URIs, as the client names them.
     pub(crate) subscriptions: Mutex<BTreeSet<String>>,
-    /// The names that the member has listed, also to earlier mergers.
+    /// A Bloom filter of the names that the member has listed in this session, including before a takeover.
     pub(crate) names: Mutex<NameFilter>,
     /// Whether the client's log level has yet to be sent to the member.
     pub(crate) lacks_log_level: AtomicBool,
@@ -121,7 +121,7 @@ impl Mount {
 }
 
 impl Member {
-    /// Also returns the receiver of the messages passed to [`Self::enqueue`].
+    /// Creates a member, and returns it with the receiver of the messages passed to [`Self::enqueue`].
     pub(crate) fn new(
         context: &Arc<Context>,
         path: &str,
@@ -187,7 +187,7 @@ impl Member {
         }
     }
 
-    /// Returns `None` while the capabilities are unknown.
+    /// Returns the member's capability bits, or `None` while they are unknown.
     pub(crate) fn capabilities(&self) -> Option<u32> {
         self.session().map(|session| session.capabilities).or_else(|| *self.expected_capabilities.locked())
     }
@@ -215,7 +215,7 @@ impl Member {
         self.reopen_if(|state| matches!(state, SessionState::Failed(_)) && !self.removed.is_cancelled());
     }
 
-    /// Records that the member's route no longer knows `lost`.
+    /// Records that the member's route no longer knows the session `lost`.
     pub(crate) fn mark_lost(&self, lost: &Arc<MemberSession>) {
         self.reopen_if(|state| matches!(state, SessionState::Open(session) if Arc::ptr_eq(session, lost)));
     }

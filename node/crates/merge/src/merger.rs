@@ -75,8 +75,8 @@ impl Merger {
         self.context.stop.cancelled().await;
     }
 
-    /// Handles a client's message without waiting. The first must be `initialize`. `origin` is the HTTP
-    /// request that carried the message, if any did.
+    /// Handles a client's message without blocking. The first message must be `initialize`. `origin` is the HTTP
+    /// request that carried the message, if any.
     pub fn handle(&mut self, json: &Bytes, origin: Option<ClientRequestInfo>) {
         let (headers, refusal) = origin.map(|origin| (origin.headers, origin.auth_failure)).unzip();
         let Ok(rpc) = Rpc::read(json) else { return };

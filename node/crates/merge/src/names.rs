@@ -5,10 +5,11 @@ use crate::list_cache::{ListItem, ListKind, template_start};
 
 /// The size of one filter in bytes. With 30 names, the false positive rate is 1 in 500.
 const FILTER_LEN: usize = 64;
-/// Only this many characters of a template count.
+/// Only this many leading characters of a URI template are added to the filter.
 const START_LEN_MAX: usize = 32;
 
-/// The filter of tools and prompts, followed by that of resources and templates, which a node of 0.3.0 drops.
+/// Two Bloom filters: one for tools and prompts, then one for resources and templates. A node of 0.3.0 drops the
+/// second.
 #[derive(Clone, Default)]
 pub(crate) struct NameFilter(pub(crate) Vec<u8>);
 
@@ -39,12 +40,12 @@ impl NameFilter {
             .then(|| bloom_filter_bits(kind, name).into_iter().all(is_set))
     }
 
-    /// Returns whether the member has sent this kind of list, and nothing in it fitted `uri`.
+    /// Returns whether the member has sent this kind of list, and no item in it matched `uri`.
     pub(crate) fn excludes(&self, kind: ListKind, uri: &str) -> bool {
         self.may_contain(kind, "").is_some() && self.matched_uri_len(kind, uri).is_none()
     }
 
-    /// Returns how much of `uri` a listed resource or template may have matched.
+    /// Returns the length of the prefix of `uri` that a listed resource or template may have matched.
     pub(crate) fn matched_uri_len(&self, kind: ListKind, uri: &str) -> Option<usize> {
         let has = |key: &str| self.may_contain(kind, key) == Some(true);
         if kind == ListKind::Templates {

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 /// Limit on recorded keys. Further keys are ignored.
 const KEYS_MAX: usize = 4_096;
 
-/// Maps each key to the path of its member.
+/// Maps each progress token or URI to the path of the member that owns it.
 pub(crate) struct Owners<K>(Mutex<HashMap<K, String>>);
 
 impl<K: Clone + Eq + Hash> Owners<K> {

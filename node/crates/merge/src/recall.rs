@@ -51,7 +51,7 @@ impl Member {
         client.gateway.catalog().get(Audience::for_prepared_lists(client, &self.path, probe)?)
     }
 
-    /// Gives a new audience the prepared lists, if the member would list the same for this client.
+    /// Copies the prefetched lists to a new audience, if the member would list the same items for this client.
     fn copy_prepared_lists(&self, audience: Audience) -> Option<Entry> {
         let minimal = self.prepared_entry(Probe::Minimal)?.offer.borrow().clone();
         let full = self.prepared_entry(Probe::Full)?.offer.borrow().clone();
@@ -132,7 +132,8 @@ impl Member {
         !offer.is_doubtful[kind as usize]
     }
 
-    /// Makes the next session ask the member for a list, unless `seen` is the list in the catalog.
+    /// Marks the catalog's list as stale, so that the next session fetches it. Does nothing if the catalog's list
+    /// equals `seen`.
     pub(crate) fn mark_shared_list_stale(&self, kind: ListKind, seen: Option<&ListItems>) {
         let Some(entry) = &*self.entry.locked() else { return };
         let offer = entry.offer.borrow();
@@ -148,7 +149,7 @@ impl Member {
         }
     }
 
-    /// Makes new audiences ask the member for a list, which may have changed since its preparation.
+    /// Marks a prefetched list as stale, so that new audiences fetch the list from the member.
     pub(crate) fn mark_prepared_list_stale(&self, kind: ListKind) {
         if let Some(prepared) = self.prepared_entry(Probe::Minimal) {
             prepared.mark_stale(kind);

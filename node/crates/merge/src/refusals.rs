@@ -26,7 +26,8 @@ impl Call {
 
         let blamed = json::string_at(response, &["error", "data", "member"]);
         let status = value_at(response, &["error", "data", "status"]).and_then(|status| status.parse().ok());
-        // A request that no member got may have failed because a challenge has kept a member from opening or listing.
+        // If the request reached no member, the cause may be an authentication challenge that kept a member from
+        // opening or listing. Otherwise only an explicit status counts.
         if status.is_none() && self.member.locked().is_some() {
             return None;
         }

@@ -24,7 +24,8 @@ impl Member {
                 return;
             }
             Ok(Rpc::Notification { method, .. }) if method == "notifications/message" => {
-                // Warnings from the member's route say "this session", so they need the member's name.
+                // Add the member's name to Ringway's own warnings from the member's route, which only say "this
+                // session".
                 let is_own =
                     json::string_at(&json, &["params", "logger"]).is_some_and(|name| name == "ringway");
                 let text = format!("Member {}: ", self.path);
@@ -47,7 +48,7 @@ impl Member {
                 }
                 &[]
             }
-            // A stray response could answer a call of another member.
+            // Drop unexpected responses, which the client could mistake for the response to another member's call.
             Ok(Rpc::Response { .. }) | Err(_) => return,
         };
 

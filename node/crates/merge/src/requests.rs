@@ -23,11 +23,12 @@ const RESUME_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RESUME_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A call is given up after this many resumed streams in a row without a new event.
 const EMPTY_RESUMES_MAX: usize = 60;
-/// A call that sends only its response, and does so within this time, gets no ticket for resuming it.
+/// How long a call may stay silent before it gets a ticket for resuming it. Faster calls need no ticket.
 const SILENT_AFTER: Duration = Duration::from_millis(50);
 
 impl Member {
-    /// Sends a request, and returns its response. If the member has lost its session, the request goes to the next one.
+    /// Sends a request, and returns its response. If the member has lost its session, the request is resent in the
+    /// member's next session.
     pub(crate) async fn request(&self, request: &Message) -> Result<Bytes, Failure> {
         for _ in 0..2 {
             let session = self.wait_until_open().await?;

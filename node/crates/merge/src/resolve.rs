@@ -20,9 +20,10 @@ pub(crate) enum Unresolved<'a> {
     Ambiguous(Vec<String>),
 }
 
-/// Returns the member of a tool or prompt that is not [reserved](member_reserving_name), and its own name for it.
+/// Returns the member that owns a tool or prompt, and the name without the member's prefix. The name must not be
+/// [reserved](member_reserving_name).
 ///
-/// An MCP App calls its server's tools by their own names, so those count too if `allows_app_names`.
+/// An MCP App calls its server's tools without the prefix, so unprefixed names also match if `allows_app_names`.
 pub(crate) async fn by_name<'a, 'n>(
     mounts: &'a [Mount],
     kind: ListKind,
@@ -140,8 +141,8 @@ async fn by_own_name<'a>(
     }
 }
 
-/// Returns the member whose prefix reserves a tool's name. Prefixes do so if the merged route has rules, so that a rule
-/// for `web_*` permits no other member's `web_search`.
+/// Returns the member whose prefix reserves a tool's name. Prefixes reserve names only if the merged route has tool
+/// rules, so that a rule for `web_*` does not allow another member's `web_search`.
 pub(crate) fn member_reserving_name<'a>(
     mounts: impl Iterator<Item = &'a Mount>,
     kind: ListKind,
@@ -153,11 +154,12 @@ pub(crate) fn member_reserving_name<'a>(
         .then_some(longest)
 }
 
-/// Returns the member of a name that begins with a prefix. Of the members that list the name, the one with the longest
-/// prefix wins, and so does the longest prefix if none lists it. Returns `None` if a member without a prefix wins.
+/// Returns the member that owns a name which begins with a member's prefix. Among the members that list the name, the
+/// longest prefix wins. If no member lists the name, the longest matching prefix wins. Returns `None` if a member
+/// without a prefix wins.
 ///
-/// Fails if the name could belong to a longer prefix whose list is unknown, since the client may have the name from
-/// another node or an earlier session.
+/// Fails if a member with a longer prefix has an unknown list, since the client may have learned the name from another
+/// node or an earlier session.
 async fn by_prefix<'a>(
     mounts: &'a [Mount],
     kind: ListKind,

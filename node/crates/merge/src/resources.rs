@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const RESOURCE_NOT_FOUND: i64 = -32002;
-/// How long a member may hold up the search for a URI that it does not claim. Most clients give up after 60 s.
+/// How long a search waits for a member whose lists don't match the URI. Most clients give up after 60 s.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member and its result, or else the first error that a member returned, if any.

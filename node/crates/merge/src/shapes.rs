@@ -101,7 +101,7 @@ impl From<serde_json::Error> for InvalidField {
 
 /// Returns the item in a form that clients accept.
 pub(crate) fn conform(kind: ListKind, item: &str, has_session: bool) -> Result<String, InvalidField> {
-    // Like Python's parser, this one refuses deep nesting and halves of surrogate pairs.
+    // Parse the whole item. Like Python's parser, serde_json rejects deep nesting and unpaired surrogates.
     serde_json::from_str::<Value>(item)?;
     let shape = match kind {
         ListKind::Tools => TOOL,
@@ -177,6 +177,6 @@ fn is_timestamp(value: &Value) -> bool {
     let Some(text) = value.as_str().filter(|text| !text.contains(":60")) else { return false };
     let is_utc = |text: &str| text.ends_with('Z') && humantime::parse_rfc3339(text).is_ok();
     let Some((local, offset)) = text.rsplit_once(['+', '-']) else { return false };
-    // An offset has the form of a time of day.
+    // Validate the zone offset by parsing it as a time of day, which has the same form.
     is_utc(text) || (is_utc(&format!("{local}Z")) && is_utc(&format!("2000-01-01T{offset}:00Z")))
 }

@@ -1,4 +1,4 @@
-//! Remembers which members keep sessions waiting, so that the node's other sessions don't wait too.
+//! Remembers which members have been slow to respond, so that the node's other sessions don't wait for them too.
 
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;

@@ -1,7 +1,8 @@
 //! The steps between opening a member and its first use: prefetching its lists for the [catalog](crate::catalog), and
 //! waiting until it has the client's roots.
 //!
-//! Once a member has had a call or an answer from the client, its lists may reveal these. Such lists are never shared.
+//! Once a member has received a call or a response from the client, its lists may reveal the client's data. Such lists
+//! are never shared.
 
 use crate::catalog::{Audience, Entry};
 use crate::list_cache::ListKind;
@@ -38,7 +39,8 @@ impl Member {
             let is_stored = entry.offer.borrow().lists[kind as usize].is_some();
             if is_first || is_stored || self.list(kind).borrow().deadline.is_some() {
                 self.startup.send_modify(|startup| startup.prefetches += 1);
-                // Outlives the merger, so that a slow member becomes known although its clients leave early.
+                // The prefetch outlives the merger, so that a slow member's lists are cached even if its clients
+                // disconnect early.
                 ringway_runtime::spawn(self.clone().prefetch(entry.clone(), kind, headers.clone()));
             }
         }
@@ -94,7 +96,7 @@ impl Member {
         let _ = timeout(wait, self.startup.subscribe().wait_for(|startup| startup.prefetches == 0)).await;
     }
 
-    /// Must complete before any message of the client goes to the member.
+    /// Waits until the member may receive the client's messages. Must complete before any such message is sent.
     pub(crate) async fn prepare_for_use(&self) {
         if !self.startup.borrow().is_used {
             self.await_prefetch(PREFETCH_WAIT).await;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A member's tasks are left out of a list after this time.
+/// How long `tasks/list` waits for a member before it omits that member's tasks.
 const LIST_WAIT: Duration = Duration::from_secs(8);
 
 impl Call {

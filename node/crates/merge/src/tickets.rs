@@ -4,7 +4,7 @@
 //! and the bridge appends the ticket to the client's event ids. A bridge that gets another bridge's event id passes the
 //! ticket to its own merger, which resumes the member's stream. No node stores a ticket.
 //!
-//! A ticket needs no seal, because it leads only to streams of the client's own member sessions.
+//! A ticket needs no encryption or signature, because it can resume only streams of the client's own member sessions.
 
 use crate::json;
 use bytes::Bytes;

@@ -38,7 +38,8 @@ const PING_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// How long the running calls of a removed member may take.
 const REMOVAL_WAIT: Duration = Duration::from_secs(600);
 
-/// Adds a member, which continues in `resumed` or else opens a session, at once or when a request needs it.
+/// Creates a member and starts its background task. The member continues the session `resumed`, or else opens a new
+/// session, either at once or when a request needs it.
 pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSession>) -> Arc<Member> {
     let resumed = resumed.map(Arc::new);
     let (member, outbox) =
@@ -214,7 +215,7 @@ async fn adopt(
     let lacks_level = session.offers(MemberSession::LOGGING) && level != *context.log_level.locked();
     member.lacks_log_level.store(lacks_level, Ordering::SeqCst);
     if is_late {
-        // The prefetch compares the lists that were expected.
+        // Announce only the lists whose capability was unexpected. The prefetch detects changes in the other lists.
         let mut changed = session.capabilities ^ expected.unwrap_or_default();
         for kind in ListKind::ALL {
             if member.list(kind).borrow().hides_names {

@@ -101,7 +101,7 @@ pub(crate) async fn candidates<'a>(
     let mut best_earlier = None;
     let mut fits = vec![None; candidates.len()];
     for kind in kinds {
-        // One at a time, so that no member delays the URIs that an earlier one lists.
+        // Query the members one at a time, so that a slow member does not delay a URI that an earlier member lists.
         for (index, fit) in fits.iter_mut().enumerate() {
             let mount = candidates[index].mount;
             if is_excluded(mount, kind) {
@@ -112,7 +112,8 @@ pub(crate) async fn candidates<'a>(
                 Some(_) => None,
                 None => mount.member.names.locked().matched_uri_len(kind, uri),
             };
-            // An earlier member whose template fits as well comes first anyway.
+            // Wait for a starting member only if its former templates matched better than any earlier member's. On a
+            // tie, the earlier member wins anyway.
             if former_fit > best_earlier {
                 await_start(&mount.member, kind, headers).await;
             }

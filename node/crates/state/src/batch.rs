@@ -1,4 +1,5 @@
-//! Applies a batch of [steps](Step) to this node's copies. A step fails unless the copy is as its sender expects.
+//! Applies a batch of [steps](Step) to this node's copies. A step fails if the copy is not in the state that the sender
+//! expects.
 
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
@@ -13,7 +14,7 @@ use tokio::task::JoinSet;
 
 /// Concurrent disk operations per batch. The file system merges their syncs.
 const LANES: usize = 8;
-/// The fewest operations that are worth a blocking task of their own.
+/// The minimum number of operations per blocking task. Fewer don't justify the cost of a task.
 const LANE_LEN_MIN: usize = 4;
 
 /// Receives a batch's chunks, applies its steps, and returns whether each step has succeeded.
@@ -40,7 +41,8 @@ pub(super) async fn serve(
     let items = items.into_iter().map(|item| (item.id, item)).collect();
     run_on_copies(holder, items, |holder, copy, item| {
         let has_succeeded = apply(holder, copy, item).unwrap_or(false);
-        // Failing steps are retried, and must not pause this node's maintenance.
+        // Only a successful step pauses this node's maintenance. Otherwise retries of a failing step would prolong the
+        // pause.
         if has_succeeded {
             holder.record_relocation_step();
         }

@@ -148,7 +148,7 @@ impl Checkout {
         !self.states.network().me().is_active
     }
 
-    /// Records, for operators, since when changes have been unsaved.
+    /// Records the time of the oldest unsaved change, which is reported to operators.
     pub fn set_unsaved_since(&self, since: Option<Instant>) {
         *self.volume.ownership.unsaved_since.locked() = since;
     }
@@ -299,7 +299,7 @@ impl PendingSave<'_> {
             || text.is_some_and(|text| self.checkout.text.as_ref() != Some(text))
     }
 
-    /// Records that the client knows of the last replacement.
+    /// Records that the client has been told that an operator replaced the state's content.
     pub fn mark_replacement_reported(&mut self) {
         self.draft.head.is_replaced = false;
     }

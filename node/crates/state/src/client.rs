@@ -104,7 +104,7 @@ impl HolderClient {
         }
     }
 
-    /// Sends `request` to each of `nodes` until it has answered or is gone. Fails at the deadline.
+    /// Sends `request` to each of `nodes`, and retries until that node has responded or is gone. Fails at the deadline.
     pub(super) async fn notify(
         &self,
         nodes: &[NodeRef],
@@ -156,7 +156,7 @@ impl HolderClient {
         answers
     }
 
-    /// Sends `request` to all `peers` and merges their reports. Fails if one rejects a claim.
+    /// Sends `request` to all `peers` and merges their reports. Fails if a peer rejects a claim.
     pub(super) async fn collect_reports(
         &self,
         peers: Vec<StatePeer>,

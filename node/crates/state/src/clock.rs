@@ -1,4 +1,4 @@
-//! A node's wall clock, and what it knows of the other nodes' clocks. Timeouts use tokio's monotonic clock instead.
+//! A node's wall clock, and its readings of the other nodes' clocks. Timeouts use tokio's monotonic clock instead.
 
 use crate::decide::aging::AgingTime;
 use crate::network::StatePeer;
@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 /// The difference between two nodes' clocks above which a warning is logged.
 const SKEW_MAX_S: u64 = 600;
-/// Readings have whole seconds and arrive late, so a smaller difference is no evidence of a wrong clock.
+/// The error of a clock reading, which is rounded to seconds and delayed by the network. Smaller differences between
+/// clocks are ignored.
 const READING_ERROR_S: u64 = 5;
 /// A node without peers trusts its clock once it has run this long without a jump.
 const STEADY_MIN: Duration = Duration::from_secs(24 * 3_600);
@@ -79,7 +80,8 @@ impl PeerClocks {
         peers.iter().filter_map(|peer| Some(readings.get(&peer.name)?.now_s())).collect()
     }
 
-    /// Returns the time on this node's clock, or the median of all clocks if the `peers` outvote it.
+    /// Returns the time on this node's clock, or the median of all clocks if there are at least three and this node's
+    /// clock differs from the median.
     pub(crate) fn likely_time_ms(&self, peers: &[StatePeer]) -> u64 {
         let own = self.own.now();
         let mut times_s = self.times_s(peers);
@@ -90,7 +92,8 @@ impl PeerClocks {
         if is_outvoted { median_s.saturating_mul(1_000) } else { own.as_millis() as u64 }
     }
 
-    /// Returns the time by which earlier versions age. One fast clock does not advance it.
+    /// Returns the time used to compute the ages of earlier versions. The slowest clock counts, so that one fast clock
+    /// can't expire a version.
     pub(crate) fn aging_time(&self, peers: &[StatePeer]) -> AgingTime {
         let own_s = self.own.now().as_secs();
         let times_s = self.times_s(peers);

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Compares with each peer that this node has not compared with yet. Never returns.
+/// Compares this node's list of states with that of each peer not yet compared in this tenure. Never returns.
 pub(super) async fn run(client: &HolderClient) {
     let holder = &client.holder;
     loop {
@@ -42,7 +42,8 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
     let me = client.network().me();
     let nodes = client.live_nodes();
     let mut after = None;
-    // The nodes that the peer awaited when it answered the first page. Later answers are ignored.
+    // The nodes whose lists the peer was still waiting for, as reported with the first page. Later pages don't update
+    // this value.
     let mut awaited = None;
     loop {
         let copies = holder.copies_after(after, PAGE_SIZE);
@@ -112,7 +113,8 @@ pub(super) fn needs_pointers(head: &StateHead) -> bool {
     head.label.session.is_none()
 }
 
-/// Answers one page. The requester must be a known peer, or it would miss later announcements.
+/// Compares one page of a peer's list of states with this node's copies. The requester must be a known peer, or it
+/// would miss later announcements of new states.
 pub(super) fn compare_page(holder: &Holder, page: ListPage) -> Result<Differences> {
     let requester = holder.network.others().into_iter().find(|peer| peer.node == page.by);
     let requester = requester.ok_or(StateError::Fenced)?;

@@ -33,7 +33,7 @@ pub(super) struct CopyStatus {
     pub(super) is_damaged: bool,
     /// A newer head that this node has heard of, and not stored yet.
     pub(super) pointer: Option<StateHead>,
-    /// The tenure in which this node became a holder.
+    /// The tenure in which this node became a holder. The copy is current only during that tenure.
     pub(super) current_in: Option<Tenure>,
     agreement: VersionAgreement,
     /// The last version for which this node was a holder.
@@ -46,7 +46,7 @@ pub(super) struct CopyStatus {
 }
 
 impl CopyStatus {
-    /// Returns the stored metadata, with a newer pointer if there is no data.
+    /// Returns the stored metadata. If this node has no data, the head is the newest one that it has heard of.
     pub(super) fn known_metadata(&self) -> StoredMetadata {
         let is_newer =
             |head: &&StateHead| self.stored.head.as_ref().is_none_or(|own| own.version < head.version);
@@ -61,7 +61,7 @@ impl CopyStatus {
         self.pointer.as_ref().map(|head| head.version) > self.stored.head.as_ref().map(|head| head.version)
     }
 
-    /// Returns the newer head that [`Self::known_metadata`] leaves out.
+    /// Returns the head of a newer version that this node has heard of, if this node has the data of an older version.
     pub(super) fn later_head(&self) -> Option<StateHead> {
         self.pointer.clone().filter(|_| self.is_behind() && self.stored.has_data)
     }
@@ -157,7 +157,8 @@ impl LocalCopy {
         self.status.locked().confirmation = confirmation;
     }
 
-    /// Remembers a head that another node has, for [`Self::store_pointer`]. A node with data keeps its own head.
+    /// Remembers a newer head that another node has reported, for [`Self::store_pointer`] to write. A node with data
+    /// does not replace its stored head.
     pub(super) fn record_pointer(&self, head: StateHead) {
         let mut status = self.status.locked();
         if status.later_head().or(status.known_metadata().head).is_none_or(|own| own.version < head.version) {
@@ -271,7 +272,7 @@ impl LocalCopy {
         Ok(pack)
     }
 
-    /// Accepts a claim, unless another one has arrived since the claimant saw `seen_term`.
+    /// Accepts a claim to own the state, unless another claim has arrived since the claimant saw `seen_term`.
     pub(super) fn accept_claim(&self, claim: OwnershipClaim, seen_term: u64) -> Result<()> {
         let mut pack = self.pack.locked();
         let stored = self.status().stored;
@@ -299,7 +300,8 @@ impl LocalCopy {
         (!has_data).then(|| self.accept_claim_in_memory(claim.clone(), seen_term))
     }
 
-    /// Accepts a claim in memory only. This node then stops being current, so that the claimant does not rely on it.
+    /// Accepts a claim without writing it to disk. The copy then stops being current, so that the claimant does not
+    /// rely on this node.
     pub(super) fn accept_claim_in_memory(&self, claim: OwnershipClaim, seen_term: u64) -> Result<()> {
         let mut status = self.status.locked();
         if status.stored.term() > seen_term {
@@ -355,7 +357,7 @@ impl LocalCopy {
             }
             let pinned =
                 history::archiver::record_commit(&self.store, self.id, pack, &before, &stored, &holder_nodes);
-            // This node may have missed a deletion, whose data must not stay in the file.
+            // A new timeline means that this node has missed a deletion. The deleted data must not stay in the file.
             let is_recreated =
                 before.timeline_id().is_some_and(|former| Some(former) != stored.timeline_id());
 

@@ -67,7 +67,8 @@ impl StateError {
         Refusal::not_run(Reason::StateUnavailable(self.to_failure()))
     }
 
-    /// Returns the cause of the error that `message` quotes. The owner of a caller's state reports errors only as text.
+    /// Recovers the cause of an error from a `message` that quotes the error. The owner of a caller's state reports
+    /// errors only as text.
     pub fn failure_quoted_in(message: &str) -> StateFailure {
         if message.contains(AWAITING_NODES) {
             return StateFailure::AbsentNodes;

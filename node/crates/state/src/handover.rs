@@ -33,7 +33,7 @@ pub async fn finish(states: &States) {
     states.stopping.cancel();
     let _ = roster::persist(states).await;
 
-    // Each poll passes over all confirmed states, so a long handover is polled less often.
+    // Each poll iterates over all states, including confirmed ones, so poll less often as the handover goes on.
     let began = Instant::now();
     while !states.holder().ownerships().is_empty()
         || (has_heir(states) && unconfirmed_copies(states).next().is_some())
@@ -143,7 +143,7 @@ async fn confirm_idle(states: &States, relocation: &mut Relocation<'_>) -> Vec<S
     still_unconfirmed
 }
 
-/// Has a remaining node confirm the copy, after transferring the copy if necessary.
+/// Gets a remaining node to confirm that it has this copy, and transfers the copy first if necessary.
 async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -> Result<()> {
     let mut holders = remaining_nodes(&states);
     if head.root.is_none() {
@@ -153,7 +153,7 @@ async fn hand_over(states: Arc<States>, copy: Arc<LocalCopy>, head: StateHead) -
         return if is_confirmed { Ok(()) } else { Err(StateError::NotFound) };
     }
 
-    // After a claim, the state may have other holders already.
+    // Ask only the listed holders, unless a later claim may have changed the holders.
     if copy.term() == head.version.term {
         holders.retain(|peer| head.holders.contains(&peer.name));
     }
@@ -208,7 +208,8 @@ fn unconfirmed_copies(states: &States) -> impl Iterator<Item = (Arc<LocalCopy>, 
             }
 
             let Confirmation { version, by } = &status.confirmation;
-            // The owner that wrote a later version has it too, and hands it over in its own drain.
+            // A later version needs a new confirmation only if this node wrote it. Any other writer has that version
+            // too, and hands it over in its own drain.
             let is_covered = head.version <= *version || head.holders.first() != Some(&me);
             let is_confirmed =
                 is_covered && !is_unsaved && remaining.iter().any(|peer| by.contains(&peer.node));

@@ -60,7 +60,7 @@ pub struct Holder {
     pub(super) clocks: PeerClocks,
     started: Instant,
     allows_one_copy: bool,
-    /// Each transfer that creates a new copy on this node holds a clone, so the reference count shows whether any runs.
+    /// Counts the running transfers that create a new copy on this node. Each transfer holds a clone of this `Arc`.
     pub(super) fills: Arc<()>,
     last_batch: Mutex<Option<Instant>>,
 }
@@ -172,7 +172,8 @@ impl Holder {
         *self.in_use.locked() = ids;
     }
 
-    /// Returns this node's standing, updated with the current membership and lease.
+    /// Returns what this node knows about its peers and their states, after updating it from the current membership and
+    /// lease.
     pub(super) fn standing(&self) -> MutexGuard<'_, Standing> {
         let network = &self.network;
         let mut standing = self.standing.locked();
@@ -201,7 +202,8 @@ impl Holder {
         Some(standing.tenure()).filter(|_| standing.is_leased() && !self.store.is_down())
     }
 
-    /// Returns the peers that forbid saving with one copy. While there are any, each change needs a backup.
+    /// Returns the other nodes that this node expects in its cluster. Unless the result is empty, each change must be
+    /// stored by a second node.
     pub(super) fn required_peers(&self) -> Vec<NodeName> {
         if self.allows_one_copy { Vec::new() } else { self.standing().expected_nodes() }
     }
@@ -257,7 +259,8 @@ impl Holder {
             let next = head.clone();
             if copy.run(move |copy| copy.set_aside_if_diverged(&next)).await? {
                 self.count_outcome("lost");
-                // A forgotten node's earlier changes were reported as lost when the new history began.
+                // Don't report a loss twice: a forgotten node's earlier changes were reported as lost when the new
+                // history began.
                 if head.origin == Default::default() || own.saved_s * 1_000 > head.version.history {
                     self.notify_owner_of_loss(id, head).await?;
                 }
@@ -344,7 +347,8 @@ impl Holder {
         }
     }
 
-    /// Returns this node's tenure, unless the request that makes it a holder may be from an earlier one.
+    /// Returns the tenure in which a received version makes this node's copy current. Returns `None` if the request may
+    /// be outdated, because `holder_nodes` lacks the present incarnation of this node or of the owner.
     pub(super) fn tenure_as_holder(&self, head: &StateHead, holder_nodes: &[NodeRef]) -> Option<Tenure> {
         let tenure = self.tenure();
         let is_owner =

@@ -26,13 +26,14 @@ const TICK: Duration = Duration::from_millis(500);
 /// How often copies are checked while membership is stable and no work is due.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// An old pointer is checked this rarely, since it is removed only to free space.
+/// The longest interval between checks of an old pointer. Removing a pointer only frees space, so it is not urgent.
 const POINTER_RETRY_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// A pack unchanged for this long is closed, or removed if it has no version.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long repairs wait for the comparison of lists, which makes most of them unnecessary after a restart.
 const COMPARISON_WAIT: Duration = Duration::from_secs(5);
-/// How long a pointer stays in memory only, since the data often follows.
+/// How long to wait before writing a pointer to disk, since the state's data often arrives soon and replaces the
+/// pointer.
 const POINTER_DELAY: Duration = Duration::from_secs(2);
 
 /// A copy's last observed version and its maintenance schedule.
@@ -214,7 +215,8 @@ impl Maintenance {
         self.schedules.values().filter_map(|schedule| Some(schedule.next_attempt?.due_at)).min()
     }
 
-    /// Returns this node's rank among the active holders. Ranks stagger their claims on a state.
+    /// Returns this node's position among the state's active holders. Later holders wait longer before they claim the
+    /// state, so that claims rarely collide.
     fn rank(&self, status: &CopyStatus, head: &StateHead) -> u32 {
         // A node with a current copy knows which holders have restarted, and so may have lost their copies.
         let is_current = status.current_in == Some(self.tenure);

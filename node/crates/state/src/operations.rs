@@ -143,7 +143,8 @@ impl Export {
         Self::from_pack(pack, head)
     }
 
-    /// Verifies all chunks first, because an error during the download could no longer name its cause.
+    /// Creates an export of the version `head` in `pack`. Verifies all chunks first, because the cause of an error
+    /// can't be reported once the download has begun.
     pub(super) fn from_pack(mut pack: Pack, head: StateHead) -> Result<Self> {
         let root = head.root.ok_or(StateError::NotFound)?;
         let VersionLookup::Complete(CompleteVersion { manifest, .. }) =
@@ -177,7 +178,8 @@ impl Export {
         let Self { pack: mut source, files, len, metadata } = self;
         let add_chunks = move |copy: &LocalCopy| {
             for hash in files.iter().flat_map(|entry| entry.chunks()) {
-                // The pack may still have the chunk, but nothing verifies unused chunks.
+                // Read the chunk instead of checking its presence: unused chunks are never verified, so the pack's copy
+                // may be damaged.
                 if copy.with_pack(|pack| pack.read(&hash)).is_err() {
                     let data = source.read(&hash)?;
                     copy.with_pack(|pack| pack.add(&data))?;
@@ -330,7 +332,7 @@ pub(super) async fn replace_content(
         NewContent::Version(version) => version.save_as(draft, record).await,
     };
     if saved.is_err() && draft.head.root == before.root {
-        // A waiting server may continue with this draft.
+        // Undo the changes to the head, since a waiting server may continue with this draft.
         let StateHead { len, is_incomplete, is_replaced, moved_from, .. } = before;
         draft.head = StateHead { len, is_incomplete, is_replaced, moved_from, ..draft.head.clone() };
         draft.unload();

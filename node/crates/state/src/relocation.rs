@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// States per batch. Their callers wait until the batch has ended.
+/// The number of states per batch. Requests for these states wait until the batch has ended.
 pub(super) const BATCH_LEN: usize = 64;
 /// A node gets no further batches after it has left this many unanswered.
 const UNANSWERED_MAX: u32 = 2;

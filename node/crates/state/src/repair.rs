@@ -52,7 +52,7 @@ pub(super) async fn maintain_due(states: &Arc<States>, mut due: Vec<DueCopy>) {
             tasks.join_next().await;
         }
         let (states, copy) = (states.clone(), states.holder().copy(id));
-        // Don't store a pointer during a relocation, which may bring the data.
+        // Don't write a pointer during a relocation, which may soon deliver the state's data.
         let is_pointer = copy.read_status(CopyStatus::has_unstored_pointer);
         if !(is_pointer && states.holder().is_relocating()) {
             tasks.spawn(async move { maintain_copy(&states, copy, unused_for).await });
@@ -133,7 +133,8 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
     draft.replenish_backups(Duration::ZERO).await
 }
 
-/// Has the owner of an idle server make this holder's copy current again. The owner can't see that a tenure has ended.
+/// Asks the owner to save the state again, which makes this holder's copy current. The owner of an idle server can't
+/// detect that this node's tenure has ended.
 async fn request_refresh(states: &States, copy: &LocalCopy, owner: &HolderReport) {
     let is_holder = owner.holder_nodes.contains(&states.network().me().node);
     if is_holder && owner.is_current && !copy.is_current_in(states.holder().tenure()) {

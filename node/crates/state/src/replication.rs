@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long a failed node is not chosen as a backup, provided another backup works.
+/// How long a node that has failed to store a version is not chosen as a backup, provided another backup works.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// The content of a version. `complete` is `None` for a deletion.
@@ -242,8 +242,8 @@ impl Replication {
             (self.failed.get(&peer.node).copied(), placement::rank(self.copy.id, head, peer))
         });
 
-        // A backup in a new zone replaces a present one once it is filled. Without any backup, a node that works
-        // matters more than its zone.
+        // A backup in a new zone replaces an existing backup once it has received its copy. While the state has no
+        // backup, prefer a working node to a failed node in another zone.
         let candidates = staying.iter().chain(&filling).chain(&others).map(|peer| {
             let is_last_resort = !has_backup && self.failed.contains_key(&peer.node);
             (peer, if is_last_resort { own_zone.as_ref() } else { peer.zone.as_ref() })
@@ -407,7 +407,8 @@ impl Replication {
         }
     }
 
-    /// Waits until only the `staying` nodes can believe that their copy is current.
+    /// Notifies all other possibly current nodes, except `staying`, that they are no longer holders. Waits until each
+    /// has responded or is gone.
     async fn release_all_but(&mut self, staying: &[NodeRef], head: &mut StateHead) -> Result<()> {
         let dropped: Vec<_> = self.current.iter().copied().filter(|node| !staying.contains(node)).collect();
         if dropped.is_empty() {

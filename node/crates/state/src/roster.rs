@@ -19,7 +19,8 @@ pub(super) async fn run(states: &States) {
     }
 }
 
-/// Sends the incarnations that ended before the restart to all peers, since a verdict needs their agreement.
+/// Tells all peers which incarnations ended before the restart. The peers must agree on such an end before the
+/// incarnation's sessions get an heir.
 pub(super) fn broadcast_ended(states: &States) {
     let ended = states.store().former_roster.ended.clone();
     let client = states.client.clone();

@@ -54,7 +54,7 @@ async fn scrub(states: &States, copy: &Arc<LocalCopy>) -> Result<()> {
 }
 
 async fn repair(states: &States, copy: &Arc<LocalCopy>, root: ChunkHash) -> Result<()> {
-    // A damaged manifest hides damage in the files, which only a second round finds.
+    // Repair twice: damaged file chunks can be found only after a damaged manifest has been repaired.
     for _ in 0..2 {
         states.client.fetch(copy, root).await?;
         copy.run(|copy| copy.with_pack(|pack| pack.commit(pack.stored().clone()))).await?;

@@ -42,11 +42,12 @@ pub fn random_state_id() -> StateId {
     StateId(random().expect("the system's random source works after start-up"))
 }
 
-/// Numbers a history that begins in a [pristine](StateSurvey::is_cluster_pristine) cluster. The number is below any
-/// term, and falls with time, so that an existing state wins when its holders return.
+/// Returns the history number of a state that is created in a cluster that [looks
+/// new](StateSurvey::is_cluster_pristine). The number is below any term, and decreases with time, so that an older copy
+/// of the state wins when its holders return.
 ///
-/// Once a node has been lost, histories must rise with time. That node may return with an earlier creation that was
-/// never acknowledged.
+/// Use this only until a node has been lost. From then on, history numbers must increase with time, because the lost
+/// node may return with an earlier creation that was never acknowledged.
 fn unverified_history(term: u64) -> u64 {
     const YEAR_2001_MS: u64 = 1_000_000_000_000;
     YEAR_2001_MS.saturating_sub(term / 10).max(1)
@@ -62,13 +63,14 @@ pub enum OpenMode<'a> {
     /// The given node has stored the state. If it is gone, it is recreated and marked incomplete.
     StoredAt(&'a StateLabel, &'a NodeName),
     Existing,
-    /// The content is about to be replaced, so damage does not matter. Absent nodes do, since they may still be writing.
+    /// Opens the state to replace its content. Damaged copies are ignored, but absent nodes are awaited, since they may
+    /// still be writing.
     Overwrite(&'a StateLabel),
 }
 
 type VolumeSlot = Arc<tokio::sync::Mutex<Weak<Volume>>>;
 
-/// Keeps all nodes from opening a state.
+/// A guard that prevents every node from opening a state.
 pub(super) struct Reservation {
     _ownership: Arc<Ownership>,
     _slot: tokio::sync::OwnedMutexGuard<Weak<Volume>>,
@@ -217,7 +219,8 @@ impl States {
         is_free.then(|| Reservation { _ownership: self.holder().take_ownership(id), _slot: slot })
     }
 
-    /// Returns a term above `seen_term`. Wall-clock terms also order two histories that started independently.
+    /// Returns a term above `seen_term`. Terms follow the wall clock, so they also order two histories that started
+    /// independently.
     pub(super) fn next_term(&self, seen_term: u64) -> u64 {
         (seen_term + 1).max(self.store().clock.now().as_millis() as u64)
     }

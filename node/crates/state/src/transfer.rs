@@ -124,7 +124,8 @@ pub(super) enum Step {
     Check,
 }
 
-/// One page of the requester's list: the states after `after`, up to the last entry or else to the end.
+/// One page of the requester's list of states. It covers the ids from `after` (exclusive) to the last entry, or to the
+/// end if `is_last`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ListPage {
     pub(super) by: NodeRef,
@@ -138,7 +139,7 @@ pub(super) struct ListPage {
 pub(super) struct ListEntry {
     pub(super) id: StateId,
     pub(super) version: StateVersion,
-    /// Whether the requester wants its copy of this version to count as current.
+    /// Whether the requester asks to be counted as a current holder of this version.
     pub(super) is_wanted: bool,
 }
 

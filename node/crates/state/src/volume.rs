@@ -44,8 +44,8 @@ impl Volume {
         })
     }
 
-    /// Makes later opens wait until all handles are dropped, and then claim the state again. Otherwise each server
-    /// would pass a lost claim on to the next.
+    /// Prevents reuse of this volume: later opens wait until all handles are dropped, and then claim the state again.
+    /// Otherwise a new server would inherit a claim that another node has superseded.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Relaxed);
     }
@@ -208,7 +208,7 @@ impl Draft {
         self.delete_with_notice(false).await
     }
 
-    /// If `is_replaced`, a client that starts the state anew is notified.
+    /// Deletes the state. If `is_replaced`, the next client that uses the state is told of the deletion.
     pub(super) async fn delete_with_notice(&mut self, is_replaced: bool) -> Result<()> {
         if self.is_deleted() && self.is_saved() {
             return Ok(());
@@ -293,8 +293,10 @@ impl Draft {
         Ok(())
     }
 
-    /// Announces the state to non-holders, so that they know that it exists even if all holders are down. Waits for all
-    /// peers, unless they know an earlier version.
+    /// Tells the nodes without a copy that the state exists, so that it is not recreated empty while all holders are
+    /// down.
+    ///
+    /// The first announcement waits for all peers. Later announcements are sent in the background.
     async fn announce(&mut self) -> Result<()> {
         let client = self.client.clone();
         let mut others = client.network().others();

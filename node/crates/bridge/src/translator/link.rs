@@ -81,7 +81,7 @@ pub(super) fn result_of(response: &[u8]) -> Result<RawObject<'_>, CallError> {
     })
 }
 
-/// The messages for the client.
+/// The channel that carries the translator's messages to the client.
 #[derive(Clone)]
 pub(super) struct Output(pub(super) mpsc::Sender<Bytes>);
 

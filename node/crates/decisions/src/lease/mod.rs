@@ -38,7 +38,8 @@ const UNRESPONSIVE_AFTER: Ms = 5 * BEAT_INTERVAL;
 const PROBE_DURATION: Ms = 3_000;
 /// How long a refusal stays valid. Refusals are reported at least this often while they last.
 const REFUSAL_TTL: Ms = 2_500;
-/// Proposal delay per rank, so that proposers rarely compete. The first-ranked witness proposes immediately.
+/// How much later each successive witness proposes a verdict, so that proposals rarely compete. The first witness
+/// proposes immediately.
 const RANK_STEP_PROOF: Ms = 40;
 const RANK_STEP_SILENCE: Ms = 350;
 

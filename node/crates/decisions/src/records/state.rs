@@ -86,7 +86,7 @@ impl OwnedRecord {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
     pub(super) claims: VecDeque<PendingInheritance>,
-    /// Records of earlier incarnations that have yet to be moved to `past`.
+    /// Records of this node's earlier incarnations that have yet to be moved to the `past` records.
     pub(super) former: Vec<FormerRecords>,
     /// The cursor of a scan over handed-over sessions, whose recipient may have ended.
     pub(super) recheck_handovers_from: Option<Nonce>,

@@ -30,7 +30,7 @@ impl Envelope {
             request.body = add_fields(request.body.clone(), "params", &format!(r#""_meta":{}"#, self.0));
         }
         MirroredParams::default().write_headers(&request.body, &mut request.headers);
-        // These headers hold arguments, so only the call's own member gets them.
+        // These headers contain the call's arguments, so send them only to the member that serves the call.
         let arguments =
             request.client_headers.iter().filter(|(name, _)| name.as_str().starts_with(PARAM_HEADER));
         for (name, value) in arguments.filter(|_| !is_own) {

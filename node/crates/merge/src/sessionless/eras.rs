@@ -68,7 +68,7 @@ impl KnownEra {
     }
 }
 
-/// Returns why the settings of a member's route call for a session, if they do.
+/// Returns the reason why the settings of a member's route require a session, or `None` if they don't.
 pub(super) fn session_requirement(
     client: &Client,
     member: &MergedMember,

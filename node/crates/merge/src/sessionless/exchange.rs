@@ -56,7 +56,7 @@ impl Exchange {
     }
 }
 
-/// Names the task or event of a notification as the client knows it.
+/// Rewrites the task id or event name in a member's notification to the form that the client knows.
 pub(super) fn for_client(mount: &Mount, method: &str, json: Bytes) -> Bytes {
     if method.starts_with("notifications/tasks") {
         json::wrap(json, task_ids::IN_PARAMS, &mount.member.path)

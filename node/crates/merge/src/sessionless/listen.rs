@@ -1,4 +1,5 @@
-//! Serves `subscriptions/listen` from one subscription at each member. A member hears only of its own URIs and tasks.
+//! Serves `subscriptions/listen` with one subscription at each member. Each member receives only its own URIs and
+//! tasks.
 
 use super::exchange::for_client;
 use super::request::Request;
@@ -155,7 +156,7 @@ impl Request {
                     unplaced.push(uri);
                     continue;
                 }
-                // The acknowledgement shows the client which URIs have no member.
+                // Skip a URI that no member has. The client sees that the acknowledgement omits the URI.
                 Err(_) => continue,
             };
 
@@ -215,7 +216,7 @@ impl Request {
         Attempt::Failed
     }
 
-    /// Relays a member's notifications, and subscribes again when its route gives up.
+    /// Relays a member's notifications, and subscribes again when the member's stream ends.
     async fn follow(
         &self,
         part: &MemberFilter<'_>,

@@ -27,9 +27,10 @@ pub(super) const EVENTS: u32 = 1 << 31;
 pub(super) const AGE_MAX: Duration = Duration::from_secs(60);
 /// How long a request waits for a repeated `server/discover` of a known member.
 pub(super) const RECHECK_WAIT: Duration = Duration::from_millis(500);
-/// The member's `start_timeout` usually ends an attempt sooner.
+/// Timeout for one `server/discover`. The member's `start_timeout` usually ends an attempt sooner.
 const DISCOVER_TIMEOUT: Duration = Duration::from_secs(600);
-/// A route refuses after 8 s, so this many attempts cover the default `start_timeout` of 60 s.
+/// Limit on retries while a server starts. A stdio route refuses a request after 8 s, so these cover the default
+/// `start_timeout` of 60 s.
 const LATE_REFUSALS_MAX: usize = 8;
 
 /// One caller's knowledge of a member.
@@ -81,7 +82,8 @@ impl Discovery {
         self.answer.locked().era.or_else(|| self.known_era.get())
     }
 
-    /// Asks the member unless it has answered recently, and waits as long as one member may delay the others.
+    /// Sends `server/discover` unless the member has answered recently. Waits only a limited time, so that a slow
+    /// member does not delay the others.
     pub(super) async fn ask(self: &Arc<Self>) {
         let member = &self.member;
         let state = member.state.borrow().clone();

@@ -1,6 +1,7 @@
 //! Serves lists, and the requests that concern one member.
 //!
-//! The client may have its names and URIs from another node, so a request first opens the members that may have them.
+//! The client may have learned its names and URIs from another node, so a request first opens the members that may own
+//! them.
 
 use super::envelope::add_fields;
 use super::eras::Era;
@@ -201,7 +202,7 @@ impl Request {
         };
         let is_listed = || async {
             if !fitting.iter().any(lists_name) {
-                // The name may be newer than the lists.
+                // Fetch the lists again, since the member may have added the name after they were cached.
                 gather(fitting.clone(), kind, Freshness::Fetched, headers).await;
             }
             fitting.iter().any(lists_name)
@@ -229,14 +230,14 @@ impl Request {
 
         self.open(&mounts, &kinds).await;
         if !is_claimed().await {
-            // The URI may be newer than the lists.
+            // Fetch the lists again, since the member may have added the URI after they were cached.
             join_all(kinds.map(|kind| gather(mounts.clone(), kind, Freshness::Fetched, headers))).await;
             self.await_members(&mounts, &kinds, is_claimed).await;
         }
     }
 }
 
-/// Explains why a member adds nothing to a list.
+/// Returns the failure that explains why a member in `state` is missing from a list.
 fn failure_from_state(state: &SessionState) -> Failure {
     match state {
         SessionState::Failed(failure) => failure.clone(),

@@ -1,4 +1,5 @@
-//! Puts a member's path into the `requestState` of its question, so that no other member gets the client's answer.
+//! Adds a member's path to the `requestState` of its request for input, so that the client's answer reaches only that
+//! member.
 
 use crate::json;
 use bytes::Bytes;

@@ -15,7 +15,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// After this time the response becomes a stream, whose comments keep proxies from closing the connection.
+/// How long to wait for a JSON result. After this time the response becomes an event stream, whose comments keep
+/// proxies from closing the connection.
 const JSON_WAIT: Duration = Duration::from_secs(15);
 
 /// The messages of a request in progress. Dropping them cancels the request.
@@ -33,7 +34,8 @@ pub(super) enum Start {
 }
 
 impl Output {
-    /// `serving` returns `None` for a stream that ends without a response.
+    /// Creates the output of a request. The future `serving` yields the response, or `None` if the stream ends without
+    /// one.
     pub(super) fn new(serving: BoxFuture<Option<Bytes>>, notifications: mpsc::Receiver<Bytes>) -> Self {
         Self { serving: Some(serving), notifications, response: None }
     }

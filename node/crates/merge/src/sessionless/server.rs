@@ -33,7 +33,7 @@ use tokio::time::sleep;
 const CACHE_LEN_MAX: usize = 64 << 20;
 /// Notifications queued for the client before members have to wait.
 const OUTPUT_LEN: usize = 16;
-/// How often a subscription looks for a reload.
+/// How often a subscription checks whether the configuration has been reloaded.
 const RELOAD_POLL: Duration = Duration::from_secs(5);
 
 /// The server of a node's merged routes for clients without sessions.

@@ -30,7 +30,7 @@ const CHANGES_LEN: usize = 16;
 pub(super) struct CallerView {
     pub(super) context: Arc<Context>,
     pub(super) mounts: Arc<[Mount]>,
-    /// In the order of `mounts`.
+    /// The discovery state of each member, in the order of `mounts`.
     pub(super) discoveries: Vec<Arc<Discovery>>,
     /// Announces the lists that arrived too late for their request.
     pub(super) changes: broadcast::Sender<ListKind>,

@@ -83,7 +83,7 @@ async fn mcp_app_is_announced_and_can_call_unprefixed_tools() {
     assert_eq!(session.call("zoom").await["result"]["member"], "/b");
     assert_eq!(session.call("plain").await["error"]["code"], -32602);
 
-    // The rule could not see that `zoom` is `map_zoom`.
+    // With tool rules, unprefixed names are refused. Otherwise `zoom` would bypass the rule for `map_zoom`.
     world.configure(&["/a", "/b"], "tools = [{ name = 'map_zoom', deny = true }, { name = '*' }]");
     assert_eq!(session.call("zoom").await["error"]["code"], -32602);
 }

@@ -1,4 +1,4 @@
-//! URIs and tasks lead back to the member that they came from.
+//! Tests that requests for URIs and tasks reach the member that returned them.
 
 use crate::world::{Server, World, app_tool, result};
 use serde_json::json;

@@ -5,24 +5,25 @@ use proto::wire::PastVersion;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// How long the version that an operator has replaced is kept at least.
+/// The minimum time for which a version is kept after an operator has replaced it.
 const REPLACED_KEEP_S: u64 = 7 * 24 * 3_600;
 /// Limit on the versions of one state. Thinning leaves about half as many, unless a clock is wrong.
 pub(crate) const VERSIONS_MAX: usize = 2_000;
 
-/// The present time, as far as a node can be sure of it.
+/// A conservative estimate of the present time, used to compute the ages of versions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AgingTime {
     /// The time on the cluster's slowest clock.
     pub(crate) now_ms: u64,
-    /// Caps all ages while no second clock confirms `now_ms`.
+    /// An upper bound for all ages, which applies while no second clock confirms `now_ms`.
     pub(crate) age_max_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Aging {
     pub(crate) time: AgingTime,
-    /// The route's `state_history`. Without it, versions keep their own limit, since a removal may be accidental.
+    /// The route's `state_history`. If the setting is removed, which may be accidental, each version keeps the
+    /// retention that it was saved with.
     pub(crate) window: Option<Duration>,
 }
 
@@ -40,7 +41,8 @@ impl Aging {
         self.age_ms(version) >= self.keep_ms(version)
     }
 
-    /// Returns whether a version must leave the disk. The delay of a tenth lets one rewrite drop many versions.
+    /// Returns whether a version has exceeded its retention by a tenth, and must be removed from the disk. The extra
+    /// tenth lets one rewrite of the file drop many versions.
     pub(crate) fn is_overdue(&self, version: &PastVersion) -> bool {
         self.age_ms(version) / 11 >= self.keep_ms(version) / 10
     }
@@ -53,7 +55,7 @@ impl Aging {
     }
 }
 
-/// Identifies a version. An owner that retries a save may report its end twice.
+/// Returns the key that identifies a version. An owner that retries a save may record the same replaced version twice.
 pub(crate) fn version_key(version: &PastVersion) -> (u64, proto::wire::ChunkHash) {
     (version.saved_ms, version.root)
 }
@@ -73,7 +75,8 @@ pub(crate) fn thin(versions: &mut Vec<PastVersion>, count_max: usize, age_ms: im
     sort_by_priority(versions);
 }
 
-/// Puts the versions that an operator has replaced first, and then the newest. Without space, the last are dropped.
+/// Sorts the versions that an operator has replaced first, followed by the newest. When space runs out, versions are
+/// dropped from the end.
 fn sort_by_priority(versions: &mut [PastVersion]) {
     versions.sort_by_key(|version| Reverse((version.is_replaced, version.saved_ms)));
 }

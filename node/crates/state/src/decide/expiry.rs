@@ -28,7 +28,8 @@ pub(crate) fn is_expired(
     })
 }
 
-/// A state never expires if its route or `state` setting was removed, which may be accidental.
+/// Returns a state's retention, or `None` if the state never expires. A state never expires if its route or `state`
+/// setting was removed, since the removal may be accidental.
 fn retention_s(head: &StateHead, policy: Option<StatePolicy>) -> Option<u64> {
     if head.label.content == StateContent::RecordOnly {
         return Some(MONTH_S);
@@ -47,8 +48,9 @@ fn retention_s(head: &StateHead, policy: Option<StatePolicy>) -> Option<u64> {
 
 /// Returns whether a tombstone or pointer is old enough to remove.
 ///
-/// They are never removed for a caller's state: its id is reused, and a node may return with an old copy at any time.
-/// A session's tombstone outlasts its retention, so that a copy which returns even later has expired.
+/// Tombstones and pointers of a caller's state are never removed: the state's id is reused, and a node may return with
+/// an old copy at any time. A session's tombstone is kept longer than the state's retention, so any copy that returns
+/// after its removal has expired.
 pub(crate) fn is_outdated(head: &StateHead, now_s: u64) -> bool {
     let is_tombstone = head.root.is_none();
     if head.label.session.is_none() && (!is_tombstone || Rule::KeepTombstones.is_enabled()) {

@@ -6,13 +6,14 @@ use proto::wire::{StateHead, StateId};
 use ringway_decisions::records::BACKUPS;
 use ringway_decisions::zones;
 
-/// Orders the candidates for a copy. Former holders need the fewest chunks, and rendezvous hashing spreads the rest.
+/// Returns the sort key of a candidate for holding a copy. Former holders come first, since they lack the fewest
+/// chunks. Rendezvous hashing orders the other nodes.
 pub(crate) fn rank(id: StateId, head: &StateHead, peer: &StatePeer) -> (bool, u64) {
     (!head.holders.contains(&peer.name), xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, peer.node.tag.0.into()))
 }
 
-/// Returns the holders that should follow the `present` ones. `nodes` and the result begin with this node, which does
-/// not count as a copy while it drains.
+/// Chooses a state's next holders, preferring the `present` ones. `nodes` and the result begin with this node, which
+/// does not count as a copy while it drains.
 pub(crate) fn next_holders<'a>(
     id: StateId,
     head: &StateHead,

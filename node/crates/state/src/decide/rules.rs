@@ -6,7 +6,7 @@ pub(crate) enum Rule {
     LapseEndsTenure,
     /// A holder is dropped only after it has been notified, or has ended.
     AwaitRelease,
-    /// A new holder becomes current only after the other holders know of it.
+    /// A new holder's copy becomes current only after the other holders know of the new holder.
     ConfirmLater,
     /// A new caller's state is acknowledged only once all live nodes know that it exists.
     AwaitAnnouncement,
@@ -14,13 +14,13 @@ pub(crate) enum Rule {
     CompareLists,
     /// Nodes with empty disks create no state while a seed is missing.
     AwaitSeeds,
-    /// A holder with only a pointer has lost its copy.
+    /// A holder that has only the state's head, without the data, counts as having lost its copy.
     PointerIsNoCopy,
-    /// A claimant that has lost its disk may have lost changes, like a holder.
+    /// A claimant that has lost its disk counts as a possible loss of changes, just as a holder does.
     ClaimantIsHolder,
     /// A node claims a state only once the current holders know its incarnation.
     ClaimantIsKnown,
-    /// A drained node that has returned gets no state until the return is on disk.
+    /// A node that returns after a drain gets no state until its peer has recorded the return on disk.
     SaveReturns,
     /// A claim counts only if a holder has it on disk.
     StoreClaim,

@@ -29,7 +29,7 @@ pub(crate) struct Tenure(u64);
 pub(crate) struct Roster {
     #[serde(rename = "members")]
     pub(crate) peers: Vec<(NodeName, NodeRef)>,
-    /// The homes of stored sessions that have ended, or end with this process.
+    /// The incarnations that created this node's stored sessions, and that have ended or will end with this process.
     pub(crate) ended: Vec<NodeRef>,
     /// The other nodes that have neither drained nor been replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -176,7 +176,8 @@ impl Standing {
             departures.retain(|name, since| is_absent(name) && current.uptime < *since + DRAINED_MEMORY);
         }
 
-        // A handover counts until its node restarts, or may have restarted unobserved.
+        // Forget a peer's finished handover once that peer has restarted, or may have restarted without this node
+        // noticing.
         self.handed_over.retain(|node| match current.others.iter().find(|peer| peer.node.tag == node.tag) {
             Some(peer) => has_watched && (peer.node == *node || peer.is_draining),
             None => has_watched && !self.drained.is_empty(),
@@ -231,7 +232,7 @@ impl Standing {
             && current.me.is_active
             && (has_read_all && is_complete || !Rule::CompareLists.is_enabled())
         {
-            // Once a peer that knows all states was read, that peer's own reports say whether states may be missing.
+            // If an informed peer's list was read, rely on that peer to report whether states may be missing.
             if self.compared.values().any(|was_informed| *was_informed) {
                 self.forgotten_unread.clear();
                 self.has_skipped_seeds = false;
@@ -258,7 +259,7 @@ impl Standing {
         self.awaited.extend(awaited.into_iter().flatten().filter(is_unread).filter(|_| !self.is_informed));
     }
 
-    /// Records that a peer has read this node's list, so that the copies that it still has are known.
+    /// Records that a peer has read this node's list, which shows which copies that peer still has.
     pub(crate) fn record_return(&mut self, name: &NodeName) {
         self.forgotten_unread.remove(name);
         // A peer that was not restarting can replace the stopped holders, so repairs need not wait.
@@ -272,7 +273,8 @@ impl Standing {
         self.handed_over.insert(node);
     }
 
-    /// Records that a restart would lose no pointer, and so need not await the peers that have left.
+    /// Records that all pointers are on disk. After a restart, this node then need not wait for the peers that have
+    /// left.
     pub(crate) fn record_pointers_stored(&mut self) {
         self.departed.clear();
     }
@@ -322,8 +324,8 @@ impl Standing {
         self.awaited.keys().filter(|name| !self.is_live_peer(name)).cloned().collect()
     }
 
-    /// Returns the absent nodes that may have all copies of a session's state. Other nodes have no pointer to
-    /// such a state, but a single dead node can't have had both copies.
+    /// Returns the absent nodes that may have all copies of a session's state, to which other nodes have no pointer.
+    /// Dead nodes count only if there are several, since a state has at least two copies.
     pub(crate) fn absent_holders(&self) -> Vec<NodeName> {
         Some(self.dead_nodes()).filter(|dead| dead.len() > 1).unwrap_or_else(|| self.absent_nodes())
     }

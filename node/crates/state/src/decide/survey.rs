@@ -22,7 +22,7 @@ pub(crate) const LOST_STORE: u64 = u64::MAX;
 pub struct OwnershipClaim {
     pub term: u64,
     pub by: NodeName,
-    /// The claimant's store. Since 0.4.0, and only until the claimant's first version arrives.
+    /// The id of the claimant's store. Set since 0.4.0, and cleared when the claimant's first version arrives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_id: Option<u64>,
 }
@@ -50,7 +50,7 @@ impl StoredMetadata {
             || self.head.as_ref().is_some_and(|own| version.history < own.version.history)
     }
 
-    /// Returns the timeline whose earlier versions the node may keep.
+    /// Returns the timeline (the state's life from creation to deletion) whose earlier versions the node may keep.
     pub(crate) fn timeline_id(&self) -> Option<TimelineId> {
         self.head.as_ref().filter(|_| self.has_data)?.timeline_id()
     }
@@ -113,7 +113,7 @@ pub struct HolderReport {
     /// The node's wall clock.
     #[serde(default)]
     pub now_s: Option<u64>,
-    /// Changes when the node starts with an empty disk.
+    /// The id of the node's store, which changes when the node starts with an empty disk.
     #[serde(default)]
     pub store_id: Option<u64>,
     /// The node's disk hangs or fails, so that a restart would lose the claim in `stored`.
@@ -131,9 +131,10 @@ impl HolderReport {
     /// Returns whether a draining node may discard its copy of `head`: this node stays, and has that content, a later
     /// version or a later deletion.
     ///
-    /// Two nodes that begin to drain at once can't rely on each other, because each asks only after it has begun.
+    /// Two nodes that drain at the same time can't confirm each other's copies, because a node is marked as draining
+    /// before it requests a confirmation.
     pub fn confirms_handover_of(&self, head: &StateHead) -> bool {
-        // The first transfer to a new backup has a version number of its own, which no other node stores.
+        // Compare the content too: the first transfer to a new backup gets a version number that no other node stores.
         let content = |head: &StateHead| (head.version.history, head.root, head.is_incomplete);
         let is_enough = |own: &StateHead| {
             (own.version >= head.version || (head.root.is_some() && content(own) == content(head)))
@@ -168,8 +169,11 @@ impl StateSurvey {
         self.reports.iter().map(|report| report.stored.term()).chain(later).max().unwrap_or(0)
     }
 
-    /// Counts as silent the live nodes that only the reporting nodes know of. Gossip takes a moment to spread a new
-    /// incarnation, which may already own the state, or rely on being told of a new state.
+    /// Adds to `silent` the live nodes that appear in the reports, but that this node has not heard of and so did not
+    /// ask.
+    ///
+    /// Gossip takes a moment to spread a new incarnation. That incarnation may already own the state, or may need to be
+    /// notified of a new state.
     pub(crate) fn add_unasked_peers(&mut self, is_gone: impl Fn(NodeRef) -> bool) {
         for (name, node) in self.reports.iter().flat_map(|report| &report.peers) {
             let was_asked = self.silent.contains(name) || self.report_of(name).is_some();
@@ -179,8 +183,9 @@ impl StateSurvey {
         }
     }
 
-    /// Returns the current holders that have not heard of the incarnation `me`. They would not name it to a later
-    /// claimant, which would then become a second owner.
+    /// Returns the current holders that have not heard of this node's incarnation `me`.
+    ///
+    /// Such a holder would not tell a later claimant to ask this node, so the state could get two owners.
     pub(crate) fn holders_unaware_of(&self, name: &NodeName, me: NodeRef) -> Vec<NodeName> {
         let is_unaware = |report: &&HolderReport| {
             let reports_peers = report.store_id.is_some() && Rule::ClaimantIsKnown.is_enabled();
@@ -190,7 +195,8 @@ impl StateSurvey {
         current.filter(is_unaware).map(|report| report.node.clone()).collect()
     }
 
-    /// Returns whether no holder of `head` could store a claim. After a restart, the holders would not await the claimant.
+    /// Returns whether the disks of all reporting holders of `head` are down, so that none could store a claim. After a
+    /// restart, these holders would not wait for the claimant.
     pub(crate) fn is_claim_unstored(&self, head: &StateHead) -> bool {
         let mut holders = head.holders.iter().filter_map(|name| self.report_of(name)).peekable();
         holders.peek().is_some() && holders.all(|report| report.is_disk_down) && Rule::StoreClaim.is_enabled()
@@ -216,8 +222,10 @@ impl StateSurvey {
         self.newest().is_none() && self.reports.iter().all(|report| report.is_blank)
     }
 
-    /// Returns whether the nodes may be the wiped seeds of an older cluster, whose other nodes are down. Nothing tells
-    /// such nodes from a new cluster.
+    /// Returns whether the cluster looks new: all nodes have responded, and none has lost a peer since its disk was
+    /// empty.
+    ///
+    /// The seeds of an older cluster look the same if their disks were wiped while the other nodes are down.
     pub(crate) fn is_cluster_pristine(&self) -> bool {
         self.silent.is_empty() && self.reports.iter().all(|report| report.is_pristine)
     }
@@ -310,7 +318,8 @@ impl StateSurvey {
         let mut absent: Vec<_> = match newest {
             // A silent claimant may still be serving.
             Some(_) if is_certain => claimant.into_iter().filter(|name| self.silent.contains(name)).collect(),
-            // A holder that has lost its copy may have passed the state on to any node before that.
+            // Wait for all holders and the claimant. If a holder has lost its copy, also wait for all awaited nodes,
+            // since that holder may have transferred the state to any of them.
             Some(newest) => newest
                 .holders
                 .iter()

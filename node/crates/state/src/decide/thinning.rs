@@ -11,14 +11,15 @@ const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// Each age limit with its step. Thirty days of constant writes leave 600 + 110 + 132 + 144 + 23 versions.
+/// Pairs of an age limit and the interval between the versions kept up to that age. Thirty days of constant writes
+/// leave 600 + 110 + 132 + 144 + 23 versions.
 const STEPS: [(u64, u64); 4] =
     [(10 * MINUTE, SECOND), (2 * HOUR, MINUTE), (DAY, 10 * MINUTE), (7 * DAY, HOUR)];
 
 /// The number of most recent versions that are exempt from thinning.
 pub(crate) const RECENT_VERSIONS: usize = 16;
 
-/// Returns whether a version stays that was current during `current_ms`, which ended `age_ms` ago.
+/// Returns whether to keep a version that was current during `current_ms` and was replaced `age_ms` ago.
 pub(crate) fn spans_step(current_ms: Range<u64>, age_ms: u64) -> bool {
     let step = STEPS.iter().find(|(age_max, _)| age_ms < *age_max).map_or(DAY, |(_, step)| *step);
     current_ms.start.div_ceil(step) != current_ms.end.div_ceil(step)

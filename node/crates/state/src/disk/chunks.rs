@@ -80,7 +80,7 @@ pub(crate) fn load_version(pack: &mut Pack, root: ChunkHash) -> Result<VersionLo
     }
 
     let Some((pages, trailer)) = pages::decode(&segments) else {
-        // The bytes of a former page may also occur inside an entry.
+        // A cached page may have matched bytes in the middle of an entry, so retry without the cached pages.
         pack.pages()?.clear();
         return if former.is_empty() { Err(StateError::Damaged) } else { load_version(pack, root) };
     };

@@ -101,7 +101,7 @@ impl DiskFile for Vec<u8> {
 pub(crate) struct FileSystem {
     /// The start times of the unfinished operations, by sequence number.
     unfinished: Arc<Mutex<BTreeMap<u64, Instant>>>,
-    /// All renames are in one directory, the store.
+    /// Shares directory syncs between renames. One is enough, since all renames are in the store's directory.
     renames: Arc<GroupSync>,
 }
 

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A disk hangs if one operation takes longer. Syncing a large state on a slow disk takes a few seconds.
+/// A disk counts as hung if one operation takes longer than this. Syncing a large state on a slow disk takes a few
+/// seconds.
 const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -65,7 +66,7 @@ fn is_hanging(disk: &dyn Disk) -> bool {
     disk.stalled_for() > HANG_TIMEOUT
 }
 
-/// A lack of space, memory or file descriptors is no fault of the disk.
+/// Returns whether an error suggests a failing disk. A lack of space, memory or file descriptors does not.
 fn is_disk_fault(error: &StateError) -> bool {
     let StateError::Io(cause) = error else { return false };
     !error.is_disk_full() && !matches!(cause.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))

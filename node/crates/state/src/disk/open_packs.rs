@@ -17,7 +17,7 @@ pub(crate) struct OpenPacks {
 }
 
 impl Default for OpenPacks {
-    /// Allows an eighth of the process's open files.
+    /// Limits the open packs to an eighth of the process's limit on open files.
     fn default() -> Self {
         let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1_024, |(soft, _)| soft);
         Self { queue: Mutex::default(), len_max: (files / 8).clamp(16, 4_096) as usize }

@@ -28,7 +28,7 @@ pub(crate) const CHUNKS_START: u64 = 2 * HEADER_LEN as u64;
 pub(crate) const PREFIX_LEN: usize = 4 + size_of::<ChunkHash>();
 /// The file is rewritten when its unused chunks exceed both this and the used ones.
 const GARBAGE_MIN: u64 = 1024 * 1024;
-/// A new pack gets its file once it exceeds this size, even before its first commit.
+/// A new pack is kept in memory until its first commit, or until it exceeds this size.
 const STAGED_LEN_MAX: u64 = 256 * 1024;
 
 pub(crate) fn hash(bytes: &[u8]) -> ChunkHash {
@@ -376,7 +376,7 @@ impl Pack {
         Ok(())
     }
 
-    /// Makes the next compaction measure the used chunks again, after versions have ceased to be pinned.
+    /// Makes the next compaction measure the used chunks again. Call after versions have been unpinned.
     pub(crate) fn unpin(&mut self) {
         if let Some(open) = &mut self.open {
             open.presence.len_min = 0;
@@ -417,7 +417,7 @@ impl Pack {
     fn index(&mut self, mut open: OpenPack) -> Result<()> {
         open.index_up_to(self.header.end)?;
         if let Some(path) = self.path.as_ref().filter(|_| open.end != self.header.end) {
-            // A history must not outlast the deletion of its state.
+            // Don't set a history file aside: the `.kept` file would survive the deletion of its state.
             if self.header.history.is_none() {
                 path.set_aside("it is damaged")?;
             }

@@ -27,12 +27,14 @@ impl Page {
     }
 }
 
-/// Returns the pages that consist only of entries. The first page also has their number, and the last one the trailer.
+/// Returns the pages that contain only entries. This excludes the first page, which has the entry count, and the last
+/// page, which has the trailer.
 fn reusable_pages(pages: &[Arc<Page>]) -> &[Arc<Page>] {
     pages.get(1..pages.len().saturating_sub(1)).unwrap_or_default()
 }
 
-/// Page boundaries depend only on paths, so an added or removed entry moves no other boundary.
+/// Returns whether a page ends after `entry`. Boundaries depend only on paths, so adding or removing an entry moves no
+/// other boundary.
 fn ends_page(entry: &Arc<FileEntry>) -> bool {
     xxhash_rust::xxh3::xxh3_64(&entry.path).is_multiple_of(ENTRIES_AVERAGE)
 }

@@ -1,4 +1,4 @@
-//! Checks that a pack has the chunks of a version, with lookups only for those that differ from the previous version.
+//! Checks that a pack has all chunks of a version. Only the chunks that differ from the previous version are looked up.
 
 use super::pages::Page;
 use foldhash::HashSet;
@@ -19,7 +19,8 @@ pub(super) struct PresenceCache {
 }
 
 impl PresenceCache {
-    /// Returns the chunks for which `len_of` has no length. If there are none, remembers `chunks`.
+    /// Returns the chunks that the pack lacks, for which `len_of` returns `None`. If none is missing, caches `chunks`
+    /// as complete.
     pub(super) fn missing_chunks(
         &mut self,
         chunks: &ChunkList,
@@ -49,7 +50,8 @@ pub(crate) fn added_chunks<'a>(
     differing_chunks(list, other).filter(move |hash| skipped.insert(*hash)).copied()
 }
 
-/// Returns the chunks of `list` that are not at the same distance from either end of `other`.
+/// Returns the chunks of `list` that `other` does not have at the same position, counted from the start or from the
+/// end.
 fn differing_chunks<'a>(
     list: &'a [ChunkHash],
     other: &'a [ChunkHash],

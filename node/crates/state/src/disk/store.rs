@@ -69,7 +69,7 @@ pub struct Store {
     /// The roster that the previous process saved.
     pub(crate) former_roster: Roster,
     identity: Mutex<StoreIdentity>,
-    /// The drained nodes of the saved roster. Unlike `identity`, this is not locked during a write.
+    /// The drained nodes in the saved roster. A separate copy, because `identity` stays locked during disk writes.
     saved_drained: Mutex<Vec<NodeName>>,
     /// Created when the first state is saved.
     dir: OnceLock<StoreDir>,
@@ -308,7 +308,7 @@ impl Store {
         self.disk.list(&dir.path)
     }
 
-    /// Returns the disk for writes that take precedence over the history.
+    /// Returns a handle to the disk that deletes earlier versions if a write needs their space.
     pub(crate) fn reclaiming_disk(&self) -> Reclaiming<Arc<dyn Disk>> {
         Reclaiming { inner: self.disk.clone(), histories: self.histories.clone() }
     }

@@ -14,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub(crate) struct Snapshot {
     pub(crate) files: Arc<[Arc<FileEntry>]>,
     pub(crate) len: u64,
-    /// One for each of `files`, or empty if the folder has not been scanned.
+    /// The scan metadata for each entry of `files`. Empty if the folder has not been scanned.
     pub(super) scanned: Vec<ScannedEntry>,
     pub(super) root: Option<ScannedEntry>,
 }

@@ -89,7 +89,8 @@ impl FileStamp {
         self.may_have_changed_since(SystemTime::now())
     }
 
-    /// A change in the future does not count, since the clock must have been set back.
+    /// Returns whether the file may have changed since `time`. A timestamp in the future is ignored, since the clock
+    /// must have been set back.
     pub(super) fn may_have_changed_since(self, time: SystemTime) -> bool {
         let (changed, granularity) = self.change_time();
         let unix_time = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -31,7 +31,7 @@ pub(super) struct ScannedEntry {
     pub(super) stamp: FileStamp,
     /// Whether the entry was read so soon after a change that an equal stamp does not prove equal content.
     pub(super) is_racy: bool,
-    /// Whether the file can change without a new stamp.
+    /// Whether the file is memory-mapped, so that its content can change while its stamp stays the same.
     is_mapped: bool,
     /// The epoch in which [`CurrentStamps`] had the stamp, or 0.
     pub(super) found_in: u64,
@@ -265,7 +265,7 @@ impl<'a> FolderWalk<'a> {
         }
     }
 
-    /// Returns whether an entry of the earlier snapshot is known to be still right.
+    /// Returns whether an entry of the earlier snapshot is known to be up to date.
     fn is_current(&self, FormerEntry { entry, scanned, .. }: FormerEntry<'_>) -> bool {
         let inode = scanned.stamp.inode;
         // Renaming a directory can change which of a file's links comes first.

@@ -18,7 +18,8 @@ use ringway_os::sys::{self, FileWatcher, WatchId, WatchKind};
 use std::fs::File;
 use std::io;
 
-/// Smaller folders are cheap to scan, and get none of the kernel's few watchers.
+/// The minimum number of entries in a watched folder. Smaller folders are cheap to scan, and the kernel allows only few
+/// watchers.
 const ENTRIES_MIN: usize = 1_000;
 /// Limit on the watches that one call of [`FolderWatch::maintain`] adds, since saves wait meanwhile.
 const BATCH_LEN: usize = 4_096;

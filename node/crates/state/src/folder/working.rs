@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How long to wait for the previous server to exit. A killed node's children exit within a second; a frozen node's
 /// never do.
 const PREVIOUS_SERVER_WAIT: Duration = Duration::from_millis(1_500);
-/// With less free disk space, the server's own writes may have failed halfway.
+/// The free space below which the disk counts as full, since the server's own writes may have failed halfway.
 const FREE_SPACE_MIN: u64 = 16 * 1024;
 
 /// A server's working directory, deleted on drop.
@@ -20,7 +20,7 @@ const FREE_SPACE_MIN: u64 = 16 * 1024;
 pub(crate) struct WorkingFolder {
     path: PathBuf,
     scratch: PathBuf,
-    /// The directory with a shared lock, which the server's warden also takes.
+    /// The directory, held with a shared lock. The server's supervisor process (the warden) takes the same lock.
     pub(crate) dir: Flock<File>,
 }
 

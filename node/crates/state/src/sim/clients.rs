@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The other states are created during the faults.
+/// The number of states created before the faults begin. The other states are created during the faults.
 const INITIAL_STATES: usize = 3;
 
 pub(super) fn parse(text: Option<&str>) -> Vec<u64> {

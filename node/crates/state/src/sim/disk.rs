@@ -26,7 +26,7 @@ pub(super) type Snapshot = BTreeMap<PathBuf, Vec<u8>>;
 pub(super) struct Drive {
     files: Directory,
     synced_files: Directory,
-    /// Counts the ends of processes. The handles of an ended process fail.
+    /// Incremented whenever a process ends, which makes that process's handles fail.
     generation: u64,
     pub(super) latency: Duration,
     pub(super) hangs_since: Option<Instant>,

@@ -126,7 +126,7 @@ fn apply_to_processes(world: &Arc<World>, fault: Fault, target: usize, present: 
     match fault {
         Fault::Crash => world.stop(target, false),
         Fault::CrashMany => {
-            // The oldest machines, or all that a cut hides from this one, or any.
+            // Crash the oldest machines, the machines that are cut off from the target, or a random set.
             let (oldest, choice) = (rng.below(present.len() + 1), rng.below(3));
             let is_hit = |other: &&usize| match choice {
                 0 => **other < oldest,

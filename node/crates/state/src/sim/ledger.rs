@@ -25,7 +25,7 @@ pub(super) enum Destruction {
     Wipe,
     Rollback,
     Forget,
-    /// The disk of a node whose drain succeeded. That excuses no loss.
+    /// The disk of a successfully drained node was discarded. Data lost in this way violates the invariant.
     Discard,
 }
 
@@ -129,7 +129,7 @@ impl Ledger {
         let write = self.histories[state].writes.get_mut(&number).expect("a write");
         write.ack = Some(Ack { time: Instant::now(), version: head.version });
 
-        // Nodes with later names may have replaced the other peers.
+        // Check only the peer with the last name, since newer nodes may have replaced the other peers.
         let view = machines.view(machine);
         let is_dead = |peer: &KnownPeer| {
             peer.phase == Phase::Active

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-/// How long a stream outlasts a cut.
+/// How long a stream stays open while its link is cut.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One process's access to the world. After the process has ended, its remaining tasks reach nothing.

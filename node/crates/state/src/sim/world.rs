@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3_600);
-/// Longer than any world lasts, so that no state may expire.
+/// A retention longer than any simulation, so that every expiry is a bug.
 pub(super) const RETENTION: Duration = DAY.saturating_mul(365);
 
 static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new()));

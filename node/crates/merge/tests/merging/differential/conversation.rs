@@ -265,7 +265,8 @@ impl<'a> Conversation<'a> {
         let rule = format!("1: {method} is complete");
         for (member, item) in self.own_items(kind).collect::<Vec<_>>() {
             let is_listed = self.lists[kind].iter().any(|one| one.member == member && one.alone == item[key]);
-            // A name under a longer prefix is due once that member has shown that it lacks the name.
+            // A name that matches a longer prefix must be listed only after the member with that prefix has shown that
+            // it lacks the name.
             let plan = self.scenario.members[member];
             let is_shared = item[key].as_str() == plan.shared_name;
             let longer = self.scenario.longer_prefixes(member, &item[key]);

@@ -45,7 +45,7 @@ pub(super) struct Model {
     habit: Habit,
     /// The server's own form of [`SHARED_NAME`].
     shared_name: Option<&'static str>,
-    /// All that the server knows of its client.
+    /// Everything that the server knows about its client.
     client: String,
     /// What calls have added to the lists.
     notes: Vec<String>,

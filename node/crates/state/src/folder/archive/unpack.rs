@@ -16,7 +16,7 @@ use tar::{Entry, EntryType};
 const BLOCK_LEN: u64 = 512;
 /// Limit on the headers of one entry, which the tar crate holds in memory: long names, pax records and sparse maps.
 const HEADERS_LEN_MAX: u64 = 16 * 1024 * 1024;
-/// A server's message, and so its exported text, has at most 64 MiB.
+/// Limit on a state's exported text. It equals the limit on the server's message that carries the text.
 const TEXT_LEN_MAX: u64 = 64 * 1024 * 1024;
 /// JSON needs up to six bytes for each byte of text.
 const ESCAPE_FACTOR: u64 = 6;
@@ -25,7 +25,8 @@ const LABEL_LEN_MAX: u64 = 64 * 1024;
 /// The unit in which file systems leave holes.
 const PAGE_LEN: usize = 4_096;
 const COPY_LEN: u64 = 64 * PAGE_LEN as u64;
-/// An import leaves this much space to other states, or a twentieth of a small disk.
+/// The disk space that an import leaves free for other states. On a small disk, a twentieth of the disk is left
+/// instead.
 const DISK_RESERVE_MAX: u64 = 64 * 1024 * 1024;
 /// Free space is checked after this many pages or entries.
 const DISK_CHECK_INTERVAL: u64 = 32;
@@ -200,7 +201,8 @@ fn checked_path(entry: &mut Entry<'_, impl Read>) -> Result<PathBuf> {
     Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
 }
 
-/// Checks what follows the first empty block, at which the entries end. That block may be a damaged header.
+/// Checks the rest of the archive after the first empty block. The tar crate stops at that block, which may be a
+/// damaged header rather than the end.
 fn check_end(rest: BufReader<impl Read>) -> Result<()> {
     let mut len = 0;
     for byte in rest.bytes() {

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A save waits for running calls up to this age, so that it sees the folder between two calls.
+/// How long a call may have been running for a save to still wait for it. Waiting lets the save scan the folder between
+/// two calls.
 const SHORT_CALL: Duration = Duration::from_millis(250);
 /// How long to wait for a shrunken file to be rewritten.
 const REWRITE_TIME: Duration = Duration::from_secs(2);
@@ -48,7 +49,8 @@ pub(super) async fn scan(
             return Ok((ScanOutcome::Consistent, held_count));
         }
 
-        // The disk may have had room again by the time of the scan.
+        // A call has reported a full disk, so its write may have truncated the file, even if the disk has space again
+        // now.
         if holds_full_disk_error(gate) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }

@@ -17,7 +17,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum GatedCallKind {
     /// Forwarded even before the state is loaded.
     Handshake,
-    /// Its result acknowledges no change, so it is not held.
+    /// A request whose result acknowledges no change, and is therefore forwarded without waiting for a save.
     Unheld,
     Tool,
     Other,

@@ -20,7 +20,7 @@ pub(super) const REVISION: &str = "io.modelcontextprotocol/protocolVersion";
 /// many servers are serial.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a server did not save or load its state text.
+/// Why a server failed to export its state as text, or to load that text.
 #[derive(Debug)]
 pub(super) enum TextStateError {
     MissingState,
@@ -112,7 +112,8 @@ impl<'a> TextState<'a> {
         if self.command.state_tools.is_none()
             && self.gate.read(|state| state.modern_revision.is_some() && !state.offers_state)
         {
-            // The gate reads the capability from the response. Some servers advertise it only in `initialize`.
+            // Send `server/discover`, so that the gate can read the capability from the response. Some servers
+            // advertise the capability only in `initialize`, so also try a save.
             let is_unknown = self.request("server/discover", &[]).await.is_err() || self.inherited.is_some();
             if is_unknown && !self.gate.read(|state| state.offers_state) && self.save().await.is_ok() {
                 self.gate.update(|state| state.offers_state = true);
