@@ -40,7 +40,7 @@ async fn dead_replicas_sessions_move_to_another_replica() {
 }
 
 #[tokio::test]
-async fn dead_replicas_sessions_end_with_on_loss_expire() {
+async fn on_loss_expire_ends_the_sessions_of_a_dead_replica() {
     let mut replicas = Upstream::replicas(2, Upstream::fixture).await.unwrap();
     let route = Route::upstreams(&urls(&replicas)).text("on_loss", "expire");
     let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();

@@ -209,7 +209,7 @@ mod tests {
     const GOLDEN: &str = "rwt1.GFqOwmIFAzJ4xY4biDRbARj1WIeTTCjywxxu4TCHiENYUg71oFafRLra8Gg_do5eMAI4iUWNL-r0DR2BA9Dxk1IwGZgfAcB5-hIbcUytwWDm6riOZg";
 
     #[test]
-    fn any_value_round_trips() {
+    fn any_value_survives_wrapping_and_unwrapping() {
         for value in ["", "t", "ä \"\n\\", &"s".repeat(300_000)] {
             let wrapped = wrapped(value);
             let text = keys(&[1]).wrap(WrapKind::State, ROUTE, ANYONE, &wrapped);

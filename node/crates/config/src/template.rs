@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn shell_syntax_is_kept() {
+    fn shell_variable_syntax_is_not_expanded() {
         let texts = "${HOME}|$${A}|${A:-${B}}|${|${env:A|${env}|${env:}|${env:-a}|${file:=a}|${file:?a}|${file:+a}|\
                      ${file:2}|${header:0:3}|${file: -4}|${file:$n}|${file%.txt}";
         for text in texts.split('|') {

@@ -112,7 +112,7 @@ async fn await_member(member: &Member, wait: Duration) {
         return;
     }
 
-    // Prefer the member's own lists to the prefetched ones, since lists may depend on the client's capabilities.
+    // Prefer the member's own lists to the prepared ones, since lists may depend on the client's capabilities.
     if opening(wait).await.is_ok() || member.use_prepared_lists(Duration::ZERO) {
         return;
     }

@@ -10,7 +10,7 @@
 //! | [`handshake`] | answers `initialize` |
 //! | [`calls`] | forwards a request to the member that [`resolve`] finds |
 //! | [`resources`] | asks the members that [`uris`] finds for a resource |
-//! | [`links`], [`tasks`] | lead URIs and task ids back to their member |
+//! | [`links`], [`tasks`] | route URIs and task ids back to their member |
 //! | [`lists`], [`joining`] | fetch and join the members' lists |
 //! | [`recall`] | answers for a member that is not open yet, from the node's [`catalog`] |
 //! | [`preparation`] | lists stdio members before any client connects, as two [`probes`] |

@@ -246,7 +246,7 @@ impl Member {
     /// Queues a message whose response does not matter. Queued messages are sent in order.
     pub(crate) fn enqueue(&self, message: Message) {
         if self.outbox.try_send(message).is_err() {
-            tracing::debug!(member = self.path, "dropped a message: the member does not accept any");
+            tracing::debug!(member = self.path, "dropped a message: the member's queue is full or closed");
         }
     }
 

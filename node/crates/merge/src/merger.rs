@@ -259,7 +259,7 @@ async fn serve_until_cancelled(
         match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => {
                 let response = joining::respond(&call.mounts, kind, &call.id, &call.request.headers).await;
-                call.context.ledger.save().await; // the names of recalled lists
+                call.context.ledger.save().await; // saves the name filters of lists taken from the catalog
                 response
             }
             None if method == "initialize" => {

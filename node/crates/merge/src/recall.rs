@@ -51,7 +51,7 @@ impl Member {
         client.gateway.catalog().get(Audience::for_prepared_lists(client, &self.path, probe)?)
     }
 
-    /// Copies the prefetched lists to a new audience, if the member would list the same items for this client.
+    /// Copies the prepared lists to a new audience, if the member would list the same items for this client.
     fn copy_prepared_lists(&self, audience: Audience) -> Option<Entry> {
         let minimal = self.prepared_entry(Probe::Minimal)?.offer.borrow().clone();
         let full = self.prepared_entry(Probe::Full)?.offer.borrow().clone();
@@ -149,7 +149,7 @@ impl Member {
         }
     }
 
-    /// Marks a prefetched list as stale, so that new audiences fetch the list from the member.
+    /// Marks a prepared list as stale, so that new audiences fetch the list from the member.
     pub(crate) fn mark_prepared_list_stale(&self, kind: ListKind) {
         if let Some(prepared) = self.prepared_entry(Probe::Minimal) {
             prepared.mark_stale(kind);

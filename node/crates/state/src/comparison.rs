@@ -70,7 +70,7 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
             holder.copy(id).record_pointer(head);
         }
         if client.live_nodes() != nodes {
-            return Ok(()); // the next poll begins again
+            return Ok(()); // the next poll restarts the comparison
         }
 
         for id in differences.same {

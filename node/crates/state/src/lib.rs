@@ -11,7 +11,7 @@
 //! | [`checkout`] | lends a state to one server |
 //! | [`server`] | runs that server, and holds its results until the state is saved |
 //! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
-//! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; tell whose a state is; give a state another route or caller |
+//! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; name the caller of a state; give a state another route or caller |
 //! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
 //! | [`offsite`] | reads and restores versions for the backup in object storage |
 //!
@@ -28,7 +28,7 @@
 //! | survey | the reports of all live nodes about one state |
 //! | tenure | a period in which a node can't have missed a notification; see [`decide::standing`] |
 //! | current | a holder in the present tenure, whose copy therefore has every acknowledged change |
-//! | informed | knowing of every caller's state |
+//! | informed | said of a node that knows which callers have a state |
 //! | blank | started with an empty disk, and not in contact with its cluster yet |
 
 mod batch;

@@ -122,7 +122,7 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         && survey.silent.is_empty()
     {
         if Arc::strong_count(&volume) == 1 && !survey.reports.iter().any(|report| report.is_wanted) {
-            tracing::info!(state = %copy.id, route = draft.head.label.route, "deleting a state after state_retention");
+            tracing::info!(state = %copy.id, route = draft.head.label.route, "deleting a state that was unused for state_retention");
             return draft.delete().await;
         }
         draft.touch();

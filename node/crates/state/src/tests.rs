@@ -392,7 +392,7 @@ async fn stale_disk_does_not_resurrect_deleted_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn used_or_reconfigured_states_do_not_expire() {
+async fn state_does_not_expire_while_in_use_or_unconfigured() {
     let cluster = Cluster::new("ab");
     cluster.write('a', "one").await;
     let scope = Some(ringway_config::StateScope::Caller);
@@ -464,7 +464,7 @@ async fn old_versions_are_compacted_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lowered_limit_applies_once_state_fits() {
+async fn lowered_size_limit_applies_only_after_state_shrinks() {
     let cluster = Cluster::new("a");
     let mut checkout = cluster.check_out('a').await.expect("open");
     write(&mut checkout, noise(50_000, 0)).await.expect("saved");

@@ -495,7 +495,7 @@ async fn retry_picks_up_abandoned_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unclaimed_abandoned_server_is_stopped() {
+async fn server_is_stopped_if_no_client_retries_its_initialize() {
     for is_stopped in [false, true] {
         let client = TestClient::new();
         let (pipe, mut server) = pipe(8);

@@ -123,7 +123,7 @@ impl LocalCluster {
             ensure!(active == self.nodes.len(), "{name} knows {active} active nodes");
             views.insert(list["view"].to_string());
         }
-        ensure!(views.len() == 1, "the nodes' views differ");
+        ensure!(views.len() == 1, "the nodes disagree on the cluster's membership");
         Ok(())
     }
 

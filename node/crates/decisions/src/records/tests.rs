@@ -157,7 +157,7 @@ fn end_notice_ends_session_at_its_owner() {
 }
 
 #[test]
-fn copy_of_ended_owner_is_listed_under_next_owner() {
+fn backup_lists_a_dead_owners_session_under_its_heir() {
     let mut backup = records(2, &[1, 3]);
     backup.store_item(node(1), node(2), &RecordUpdate::Live(record(NONCE, node(1)).into()), 0);
     let listed = |records: &RecordStore| records.list(MIN_NONCE, 9);

@@ -9,7 +9,7 @@
 //! | [`request`], [`discover`], [`events`], [`listen`] | serve the methods |
 //! | [`member_discovery`], [`eras`] | learn whether a member works without a session, and what it offers |
 //! | [`envelope`], [`exchange`] | complete a request to a member, and read its response |
-//! | [`request_state`] | leads the answer to a question back to its member |
+//! | [`request_state`] | routes the client's input to the member that requested it |
 //! | [`response`] | builds the HTTP response |
 
 mod discover;

@@ -265,7 +265,7 @@ async fn error_message_names_the_failing_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ticket_of_another_member_session_resumes_nothing() {
+async fn call_is_not_resumed_with_another_sessions_ticket() {
     let world = World::new([Server::with_tools("", &[])]);
     let mut session = world.connect().await;
     session.request("ringway/resume", json!({ "session": "0123456789ab", "after": "7" })).await;

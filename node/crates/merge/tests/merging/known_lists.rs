@@ -82,7 +82,7 @@ async fn reload_affects_only_changed_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn different_list_is_announced_to_all_sessions() {
+async fn changed_list_is_announced_to_all_sessions() {
     for is_aged in [false, true] {
         let world = known([stdio("old").delay("initialize", 1)]).await;
         let bystander = world.connect_anew().await;

@@ -130,7 +130,7 @@ async fn oversized_response_names_the_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn list_that_recovers_is_announced() {
+async fn client_is_notified_when_a_failed_list_recovers() {
     let failing = Server::with_tools("", &["t"])
         .script(|request| (request.method == "tools/list").then(|| status(500)));
     let world = World::new([failing]);
@@ -257,7 +257,7 @@ async fn tool_matching_a_slow_members_prefix_is_listed_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_members_names_reach_no_other_member() {
+async fn call_for_removed_member_is_not_sent_to_another() {
     let world = World::new(
         [("", "kept"), ("", "gone"), ("c_", "gone")]
             .map(|(prefix, name)| Server::with_tools(prefix, &[name])),

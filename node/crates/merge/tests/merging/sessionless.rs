@@ -252,7 +252,7 @@ async fn copied_discovery_result_avoids_a_second_probe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn absent_members_names_reach_no_other_member() {
+async fn call_for_absent_member_is_not_sent_to_another() {
     for (absent, members) in [(modern("", "y"), &["/a"][..]), (refusing(404), &["/a", "/b"])] {
         let node = Node::new(World::new([modern("", "x"), absent]));
         node.request("tools/list", json!({})).await;

@@ -187,7 +187,7 @@ async fn lost_member_session_is_replaced_with_a_warning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_loss_ends_merged_session_with_on_loss_expire() {
+async fn on_loss_expire_ends_merged_session_when_member_is_lost() {
     let world = World::new([Server::with_tools("", &["t"])]);
     world.configure(&["/a"], "on_loss = 'expire'");
     let mut session = world.connect().await;

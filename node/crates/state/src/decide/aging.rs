@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_largest_files_shrink() {
+    fn fair_share_shrinks_only_the_largest_files() {
         assert_eq!(fair_share(&[900, 500, 60, 40], 700), 300);
     }
 
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn burst_does_not_displace_the_version_before_it() {
+    fn thinning_keeps_the_version_before_a_burst_of_writes() {
         let version = |saved_ms, ended_ms| PastVersion { saved_ms, ended_ms, ..PastVersion::default() };
         let mut versions: Vec<_> =
             (100..300).map(|second| version(second * 1_000, (second + 1) * 1_000)).collect();

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn tombstone_of_a_session_outlasts_every_stray_copy() {
+    fn session_tombstone_is_kept_until_old_copies_expire() {
         let home = NodeRef { tag: Tag(1), inc: Incarnation(1) };
         let mut head = StateHead { has_strays: true, retention_s: Some(90 * DAY_S), ..StateHead::default() };
         head.label.session = Some((Nonce([0; 12]), home));

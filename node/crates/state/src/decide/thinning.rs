@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_minutes_stay_fine_grained() {
+    fn recent_versions_are_thinned_least() {
         let saved: Vec<_> = (0..2 * DAY).step_by(1_700).collect();
         let kept = kept(&saved, 2 * DAY, 30 * DAY);
         assert!(kept.ends_with(&saved[saved.len() - 350..]));
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn quiet_versions_and_the_windows_start_stay() {
+    fn keeps_long_lived_versions_and_the_version_at_window_start() {
         let saved: Vec<_> =
             [1, 2, 3 * DAY + 1, 3 * DAY + 2].into_iter().chain(4 * DAY..4 * DAY + 20).collect();
         assert_eq!(kept(&saved, 5 * DAY, 3 * DAY)[..3], [2, 3 * DAY + 2, 4 * DAY]);

@@ -118,7 +118,7 @@ impl Store {
         if let [(path, former)] = &stores[..]
             && let Ok(lock) = lock(path)
         {
-            tracing::info!(former = %former.name, "adopted the saved state of a node with another name");
+            tracing::info!(former = %former.name, "using the only store in state_dir, which was saved under another node name");
             let identity = former.clone().renamed(name);
             write_identity(&*store.disk, path, &identity)?;
             return Ok(store.adopt(path, Some(lock), identity));

@@ -97,7 +97,7 @@ impl FolderWatch {
             && !snapshot.matches(folder)
             && self.matches(snapshot, folder)
         {
-            tracing::warn!("a state folder has changed without a notification from the kernel");
+            tracing::warn!("a full scan found a change in a state folder that the kernel had not reported");
             self.watches = None;
         }
         if self.maintenances.is_multiple_of(RETRY_PERIOD)

@@ -73,7 +73,7 @@ async fn export_of_a_sparse_file_can_be_imported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn export_fetches_what_the_node_lacks() {
+async fn export_fetches_missing_chunks_from_other_nodes() {
     let mut cluster = limited_cluster("ab").await;
     let expected = cluster.export('a').await;
     let pack = fs::read(cluster.pack('a')).expect("a file");

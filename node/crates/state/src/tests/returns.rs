@@ -11,7 +11,7 @@ fn session_label(content: StateContent) -> StateLabel {
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_resumes_after_an_operators_delete_but_not_after_its_clients() {
+async fn deleted_state_reopens_unless_the_client_ended_its_session() {
     for is_session_deleted in [false, true] {
         let mut cluster = Cluster::new("abc");
         let label = session_label(StateContent::Folder);
@@ -33,7 +33,7 @@ async fn session_resumes_after_an_operators_delete_but_not_after_its_clients() {
 }
 
 #[test]
-fn record_stored_anew_is_no_loss() {
+fn recreated_record_only_state_reports_no_loss() {
     let version = |history| StateVersion { history, term: history, seq: 1 };
     let head =
         |content| StateHead { version: version(2), label: session_label(content), ..StateHead::default() };
@@ -65,7 +65,7 @@ async fn unconfirmed_tombstone_outlasts_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seeds_with_empty_disks_replace_no_state() {
+async fn seeds_with_empty_disks_do_not_overwrite_existing_state() {
     for (seeds, holders) in [("a", "bc"), ("abc", "def")] {
         let mut cluster = Cluster::new(holders);
         cluster.write(holders.chars().next().expect("a node"), "real").await;
@@ -79,7 +79,7 @@ async fn seeds_with_empty_disks_replace_no_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unacknowledged_creation_replaces_no_state() {
+async fn unacknowledged_creation_does_not_overwrite_existing_state() {
     let mut cluster = Cluster::new("abc");
     cluster.maintain("abc").await;
     cluster.network_state().refusing.push_str("bc");

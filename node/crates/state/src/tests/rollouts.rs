@@ -222,7 +222,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn drains_alone_preserve_every_write(
+    fn rollout_without_readiness_waits_keeps_every_write(
         names in proptest::sample::select(vec!["ab", "abc", "abcde"]),
         steps in proptest::collection::vec((0..5usize, prop_oneof![Just(0), 0..1_500u64], 3..6u8), 3..8),
     ) {

@@ -84,7 +84,7 @@ fn peer_that_dies_while_joining_is_awaited() {
 }
 
 #[test]
-fn handover_outlasts_a_resignation_but_not_a_restart() {
+fn finished_handover_counts_until_the_peer_restarts() {
     for (phases, is_drained) in [("B", true), ("bB", false)] {
         let mut standing = Standing::default();
         standing.see("B");

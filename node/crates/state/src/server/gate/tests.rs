@@ -88,7 +88,7 @@ async fn start_with_saved_file(policy: StatePolicy) -> (Cluster, GateHarness) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn results_need_backup_only_after_change() {
+async fn result_waits_for_backup_only_if_state_changed() {
     let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
     cluster.network_state().silent.push('b');
     assert_eq!(harness.run(1, None).await, "ok");
@@ -264,7 +264,7 @@ async fn calls_fail_until_server_loads_its_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn next_server_does_not_inherit_a_lost_claim() {
+async fn next_server_reclaims_the_state_after_fencing() {
     let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
     let states = cluster.node('a');
     let copy = states.holder().copies().next().expect("a copy");
