@@ -51,7 +51,7 @@ impl Node {
         let may_lack_state =
             has_secret && store.is_new() && config.routes.iter().any(|route| route.keeps_state());
         if config.secrets.is_empty() {
-            // Not the development secret: it is public, so anyone could forge session ids.
+            // Use the store's own secret. The development secret is public, so anyone could forge session ids with it.
             config.secrets.push(store.fallback_secret()?);
             tracing::info!(
                 "without a cluster secret no other node can join, and sessions without saved state end with this process"

@@ -37,7 +37,7 @@ const END_HOPS_MAX: usize = FORWARDS_MAX;
 
 #[derive(Debug)]
 pub(crate) struct SessionPage {
-    /// Sorted by nonce, each with its owner.
+    /// The sessions with their owners, sorted by nonce.
     pub(crate) sessions: Vec<(NodeRef, SessionReport)>,
     /// Whether more sessions follow this page.
     pub(crate) more: bool,

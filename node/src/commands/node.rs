@@ -75,7 +75,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
 }
 
 async fn serve(config: Config, file: Option<WatchedFiles>, flags: Flags) -> anyhow::Result<()> {
-    // First, so that an early signal is not lost.
+    // Install the signal handlers first, so that an early signal is not lost.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let source = ConfigSource { file, flags, hangups: signal(SignalKind::hangup())? };

@@ -84,7 +84,7 @@ impl CoreQueue {
 #[derive(Debug, Default)]
 struct Round {
     started: usize,
-    /// Oldest first. Empty unless the round is full.
+    /// The waiting requests, oldest first. Empty unless the round is full.
     waiting: VecDeque<Waiter>,
 }
 

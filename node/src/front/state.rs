@@ -111,7 +111,7 @@ impl Front {
     ) {
         let front = Arc::new(current.load().reconfigured(config, routes.clone(), auth));
         current.store(front.clone());
-        // After the store, so that a notified client lists its tools under the new rules.
+        // Notify clients only after the new `Front` is in place, so that they list their tools under the new rules.
         front.latest_routes.send_replace(routes);
     }
 

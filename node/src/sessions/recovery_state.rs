@@ -64,7 +64,7 @@ pub(super) struct RecoveryState {
     pub(super) is_changed: AtomicBool,
     /// Whether the session is about to be handed over, so that new calls wait for its next owner.
     pub(super) is_leaving: AtomicBool,
-    /// Until when a client may come back for a call whose stream was cut short.
+    /// The deadline for a client to resume a call whose stream was cut short.
     pub(super) resume_by: AtomicU64,
     /// The session's tasks, if its server is a sidecar.
     pub(super) sidecar_work: OnceLock<Arc<SidecarWork>>,

@@ -150,7 +150,7 @@ pub struct SessionId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenError {
-    /// Not in the format of a session id.
+    /// The text does not have the format of a session id.
     Malformed,
     /// In the right format, but not sealed with a secret of this cluster, or altered.
     Forged,

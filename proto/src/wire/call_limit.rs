@@ -26,7 +26,7 @@ pub struct StoreCallCounts {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallCount {
-    /// As in [`AcquireCall`].
+    /// The same key as in [`AcquireCall`].
     pub key: u64,
     /// The time until the whole allowance is available again, in microseconds.
     pub refill_us: u32,

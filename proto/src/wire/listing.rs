@@ -137,7 +137,7 @@ pub struct EndSessionResponse {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndOutcome {
-    /// This request ended the session.
+    /// The session was live, and the request has ended it.
     Ended,
     /// The session had already ended.
     Gone(GoneReason),

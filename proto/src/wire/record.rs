@@ -118,7 +118,8 @@ pub struct HandOverSession {
     /// Ignored if the receiver is another incarnation by now.
     pub to: NodeRef,
     pub record: Arc<Record>,
-    /// The verdicts that the sender and the draining nodes before it will get. Empty from nodes before 0.4.0.
+    /// The verdicts expected at the end of the drains of the sender and of the nodes that drain before it. Empty if the
+    /// sender is older than 0.4.0.
     #[serde(skip)]
     pub expected: Vec<Verdict>,
 }

@@ -68,7 +68,7 @@ pub struct GetStderr {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StderrListed {
-    /// Oldest first.
+    /// The lines that the server has written to stderr, oldest first.
     pub lines: Vec<StderrLine>,
 }
 

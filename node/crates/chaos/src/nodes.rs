@@ -34,7 +34,7 @@ pub async fn inject(nodes: &mut impl Nodes, fault: &Fault, rollout: DrainBy) -> 
             FaultKind::Freeze | FaultKind::Glitch(Glitch::Pause) => nodes.freeze(name)?,
             FaultKind::Drain => nodes.drain(name, DrainBy::AdminApi).await?,
             FaultKind::Restart => nodes.drain(name, DrainBy::Signal).await?,
-            // As docs/guides/upgrades.md#rolling-restart describes.
+            // Restart the nodes one by one, as in docs/guides/upgrades.md#rolling-restart.
             FaultKind::Rollout => {
                 nodes.drain(name, rollout).await?;
                 nodes.start(name).await?;

@@ -78,7 +78,7 @@ impl ChildProcess {
         self.ready.last().cloned().context("the ready line is empty")
     }
 
-    /// Returns `None` once the process has been reaped. Until then, no other process can get its pid.
+    /// Returns the process id, or `None` once the process has been reaped and the id may be reused.
     pub(super) fn pid(&self) -> Option<u32> {
         self.child.id()
     }

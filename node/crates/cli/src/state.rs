@@ -117,9 +117,9 @@ pub(super) fn run(args: StateArgs) -> Result<(), CliError> {
             let archive = archive.ok_or_else(|| {
                 CliError::Usage(format!("ringway: {} is not a readable file", file.display()))
             })?;
-            replace(&target, Some(archive), yes)
+            replace_or_delete(&target, Some(archive), yes)
         }
-        StateAction::Delete { target, yes } => replace(&target, None, yes),
+        StateAction::Delete { target, yes } => replace_or_delete(&target, None, yes),
     }
 }
 
@@ -231,7 +231,7 @@ fn export(target: &Target, path: &Path, is_forced: bool, at: Option<Moment>) -> 
 }
 
 /// Replaces a state with `archive`, or deletes it if there is none.
-fn replace(target: &Target, archive: Option<File>, yes: bool) -> Result<(), CliError> {
+fn replace_or_delete(target: &Target, archive: Option<File>, yes: bool) -> Result<(), CliError> {
     let admin = AdminClient::new(&target.admin)?;
     let (method, command, effect, done) = match archive {
         Some(_) => (Method::PUT, "state import", "replaces its state", "imported"),

@@ -23,7 +23,7 @@ const PAGES_MAX: usize = 1_000;
 pub enum Era {
     /// The revisions up to 2025-11-25, which open a session with `initialize`.
     Session,
-    /// From 2026-07-28, without sessions.
+    /// The revisions from 2026-07-28 on, which have no sessions.
     Modern,
 }
 

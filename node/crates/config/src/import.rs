@@ -128,7 +128,8 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
 fn parse(text: &str) -> Result<Value, ImportError> {
     // Editors end a comment at a lone CR, and the parser does not.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // Extended escapes would silently drop the backslashes of unescaped paths.
+    // Disable the parser's extended string escapes, which would silently drop the backslashes of unescaped Windows
+    // paths.
     let options = ParseOptions { allow_extended_string_escapes: false, ..ParseOptions::default() };
     let file: Value = jsonc_parser::parse_to_serde_value(&text, &options).map_err(|error| {
         let line = text.lines().nth(error.line_display() - 1).unwrap_or_default();

@@ -49,7 +49,7 @@ pub enum HttpVersion {
     /// HTTP/2 if the server offers it in the TLS handshake, otherwise HTTP/1.1.
     Auto,
     Http1,
-    /// Without TLS this is HTTP/2 with prior knowledge (h2c).
+    /// HTTP/2. Without TLS, the connection uses prior knowledge (h2c).
     Http2,
 }
 

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_overrides_the_default_within_bounds() {
+    fn takeover_after_overrides_the_default_within_bounds() {
         assert_eq!(patience_s("takeover_after = '1500ms'", "command = ['cat']", OWN_HOST), None);
         assert_eq!(
             patience_s("takeover_after = '1m'", "upstream = 'http://mcp.example'", OWN_HOST),

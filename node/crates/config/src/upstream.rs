@@ -178,7 +178,7 @@ impl fmt::Display for Upstream {
         match self {
             Self::Http(server) => server.url.fmt(f),
             Self::HttpSse(server) => write!(f, "{} (HTTP+SSE)", server.url),
-            // Without the arguments, which may hold secrets.
+            // Omit the arguments, which may contain secrets.
             Self::Stdio(command) => write!(f, "{} (stdio)", command.display_program()),
             Self::Merged => f.write_str("merged"),
         }

@@ -29,7 +29,7 @@ pub enum RoutingTarget<'a> {
 pub enum Hop {
     /// From a client: this is the entry node, the only one that may forward it.
     Entry,
-    /// From another node; `same_view` if that node has the same view as this one.
+    /// Another node has forwarded the request. `same_view` says whether that node has the same view as this one.
     Forwarded { same_view: bool },
 }
 

@@ -36,7 +36,7 @@ impl AuditTrail {
         let options =
             WriterOptions { notice, dropped, batch_window: BATCH_WINDOW, chunk_len: PIPE_CHUNK_LEN };
         let writer = match target {
-            // Not `io::stdout()` itself, which takes a lock.
+            // Duplicate the descriptor, since writing through `io::stdout()` takes a lock.
             AuditTarget::Stdout => {
                 LogWriter::start(File::from(io::stdout().as_fd().try_clone_to_owned()?), options)
             }

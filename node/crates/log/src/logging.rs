@@ -102,7 +102,7 @@ fn log_writer() -> io::Result<LogWriter> {
         batch_window,
         chunk_len,
     };
-    // Not `io::stderr()` itself, which takes a lock.
+    // Duplicate the descriptor, since writing through `io::stderr()` takes a lock.
     let log = LogWriter::start(File::from(io::stderr().as_fd().try_clone_to_owned()?), options)?;
     Ok(LOG.get_or_init(|| log).clone())
 }

@@ -20,7 +20,7 @@ pub struct RecentCalls(Mutex<BTreeMap<RouteId, RouteHistory>>);
 #[derive(Debug)]
 struct RouteHistory {
     totals: Arc<RouteTotals>,
-    /// Oldest first, and never empty.
+    /// The sampled call counts, oldest first. Never empty.
     samples: VecDeque<RouteCalls>,
 }
 

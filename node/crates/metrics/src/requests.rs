@@ -14,13 +14,13 @@ use std::time::Duration;
 /// How a request was served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServedBy {
-    /// By this node.
+    /// This node served the request.
     Local,
-    /// By another node.
+    /// Another node served the request.
     Forwarded,
     /// By this node or another, after the session's owner was lost and the request had to wait.
     Takeover,
-    /// By Ringway itself, without an upstream.
+    /// Ringway answered the request itself, without an upstream.
     Refused,
 }
 
@@ -44,7 +44,7 @@ const HOPS: [&str; 2] = ["0", "1"];
 /// Cached handles of the per-request metrics.
 pub struct RequestCounters {
     metrics: Arc<Metrics>,
-    /// In configuration order.
+    /// The counters of each route, in configuration order.
     routes: Vec<RouteCounters>,
     seconds: [Histogram; 4],
 }

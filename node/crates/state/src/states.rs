@@ -299,7 +299,7 @@ impl States {
     /// Returns the other nodes that may believe that their copy is current, whether they have responded or not.
     fn possibly_current_nodes(&self, survey: &StateSurvey, head: &StateHead) -> Vec<NodeRef> {
         let current = || survey.reports.iter().filter(|report| report.is_current);
-        // Nodes before 0.4.0 report no incarnations.
+        // Match holders by name too, since nodes before 0.4.0 don't report the holders' incarnations.
         let is_named = |name: &NodeName| {
             current().any(|report| {
                 report.node == *name || report.holder_nodes.is_empty() && head.holders.contains(name)

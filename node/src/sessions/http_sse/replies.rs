@@ -62,7 +62,7 @@ impl ResponseRelay {
             () = outbox.closed() => Err(BodyError::Moved),
         };
         if result.is_ok() {
-            // In the background, so that the call completes at once.
+            // Continue in the background, so that the call completes at once.
             ringway_runtime::spawn(async move {
                 tokio::time::sleep(IN_TRANSIT_GRACE).await;
                 drop(session_guard);

@@ -214,7 +214,7 @@ impl LiveSession {
     /// Returns whether the session has a call in flight or about to be resumed, or its bridged server or sidecar has a
     /// task or a pending question.
     pub(in crate::sessions) fn has_work(&self) -> bool {
-        // In this order: a call ends only after the work that it has created is recorded.
+        // Check the calls before the open work: a call ends only after the work that it has created is recorded.
         self.calls.load(Ordering::Acquire) > 0 || self.awaits_resume() || self.has_open_work()
     }
 

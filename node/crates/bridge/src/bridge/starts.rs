@@ -42,7 +42,7 @@ struct StartsState {
     /// Set at shutdown, after which abandoned starts are aborted.
     is_shut_down: bool,
     last_number: u64,
-    /// Oldest first.
+    /// The server starts that their clients have abandoned, oldest first.
     abandoned: Vec<AbandonedStart>,
 }
 

@@ -164,7 +164,7 @@ pub(super) struct BridgedStream {
     pub(super) has_unsent_ticket: bool,
     /// For a resumed call, the last event that the client received from the previous owner.
     pub(super) continues: Option<EventId>,
-    /// Sorted by sequence number, possibly with gaps.
+    /// The buffered events, sorted by sequence number. The numbers may have gaps.
     events: VecDeque<BufferedEvent>,
     /// The sequence numbers of the last event added and the last event read.
     last_seq: u64,

@@ -39,7 +39,7 @@ pub(crate) struct LocalCluster {
 
 pub(crate) struct LocalNode {
     pub(crate) process: ChildProcess,
-    /// In the order of [`LISTENERS`].
+    /// The node's ports, in the order of [`LISTENERS`].
     ports: [u16; 3],
     own_flags: Vec<String>,
 }

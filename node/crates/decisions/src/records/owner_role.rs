@@ -89,7 +89,8 @@ impl RecordStore {
         let merged = three_way_merge(record, &merge_base.record, copy);
         merge_base.record = Arc::new(Record { epoch: merge_base.record.epoch, ..copy.clone() });
         if merged != **record {
-            // Not a client's change, so the revision grows by 1: another copy may hold the client's next change.
+            // Raise the revision only by 1, since this is not a client's change. Another copy may hold the client's
+            // next change.
             let rev = copy.rev.max(record.rev) + 1;
             self.replace(nonce, Record { rev, ..merged }, now);
         }
