@@ -18,7 +18,7 @@ pub enum ServedBy {
     Local,
     /// Another node served the request.
     Forwarded,
-    /// By this node or another, after the session's owner was lost and the request had to wait.
+    /// This node or another served the request, after it had waited for the takeover of its session.
     Takeover,
     /// Ringway answered the request itself, without an upstream.
     Refused,

@@ -89,7 +89,7 @@ impl Credentials {
         let settings = server.settings.clone();
         let is_tls = matches!(server.url.server(), ServerAddress::Tcp { is_tls: true, .. });
         let current = LoadedCredentials::read(&settings, is_tls).unwrap_or_else(|error| {
-            tracing::error!(upstream = %server.url, %error, "can't load the upstream's credentials");
+            tracing::error!(upstream = %server.url, %error, "the upstream's settings can't be read");
             LoadedCredentials::default()
         });
 
