@@ -1,27 +1,31 @@
 //! Runs a session's server at another node, while the disk of the session's owner is down.
 //!
 //! The session stays with its owner. The other node opens the state, and runs the gate and the child until the link
-//! between the two nodes closes.
+//! between the two nodes closes or the session's owner ends.
 
 use super::launcher::{Launcher, Server, ServerState};
 use super::process::LaunchSpec;
 use crate::{FrameLink, StatePeer};
 use bytes::Bytes;
-use proto::id::RouteId;
+use proto::id::{NodeRef, RouteId};
 use proto::wire::{StateContent, StateRef, StateStream};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The capacity of the channels between a session and its link, which has buffers of its own.
 const MESSAGES_MAX: usize = 2;
+/// How often the session's owner is checked. The link to a dead node closes too late for the session's next owner.
+const OWNER_POLL: Duration = Duration::from_millis(250);
 
 /// The first frame of the link. Nodes before 0.4.0 can't parse the frame, and close the link.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ResumeRequest {
     resume: StateRef,
+    session_owner: NodeRef,
     env: BTreeMap<String, String>,
 }
 
@@ -56,8 +60,11 @@ async fn resume_at(
     state: &StateRef,
 ) -> Option<Server> {
     let stream = StateStream::Server(RouteId::from_path(&launch.route));
-    let mut link = launcher.states.network().connect(peer.node, stream);
-    link.send_json(&ResumeRequest { resume: state.clone(), env: launch.env.clone() }).await.ok()?;
+    let network = launcher.states.network();
+    let mut link = network.connect(peer.node, stream);
+    let request =
+        ResumeRequest { resume: state.clone(), session_owner: network.me().node, env: launch.env.clone() };
+    link.send_json(&request).await.ok()?;
     let reply = timeout(launch.command.start_timeout, link.from.recv()).await.ok()??;
     let content = match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => content,
@@ -81,7 +88,7 @@ async fn resume_at(
     Some(Server { channel: Channel { to, from }, state: ServerState::Durable(state.id, content) })
 }
 
-/// Runs the server that a peer has requested, until the server exits or the link closes.
+/// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
 pub(super) async fn serve(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
     let Some(command) = launcher.command(&route) else { return };
     let launch = LaunchSpec { route, command, env: request.env };
@@ -94,10 +101,16 @@ pub(super) async fn serve(launcher: &Launcher, route: String, request: ResumeReq
         }
     };
 
+    let owner_ended = async {
+        while !launcher.states.network().is_gone(request.session_owner) {
+            sleep(OWNER_POLL).await;
+        }
+    };
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
         tokio::select! {
             () = pipe(link.from, channel.to, ServerBoundMessage::from) => {}
             () = pipe(channel.from, link.to, Bytes::from) => {}
+            () = owner_ended => {}
         }
     }
 }
