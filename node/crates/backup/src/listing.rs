@@ -2,12 +2,10 @@
 
 use crate::catalog::Catalog;
 use crate::error::{BackupError, Result};
-use crate::format::{ObjectId, STATES_FOLDER};
 use crate::repository::{COMMIT_LIFETIME_MIN, Repository};
 use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId, StateLabel};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 const READS_MAX: usize = 32;
 
@@ -46,16 +44,7 @@ pub struct ListedSnapshot {
 impl Repository {
     pub async fn list(&self) -> Result<Listing> {
         self.check().await?;
-        let mut tips = BTreeMap::<String, u64>::new();
-        let mut visit = |name: &str, _| {
-            if let Some((folder, name)) = name.split_once('/')
-                && let Some(ObjectId { commit, bundle: None }) = ObjectId::parse(name)
-            {
-                let tip = tips.entry(format!("{STATES_FOLDER}/{folder}")).or_default();
-                *tip = commit.max(*tip);
-            }
-        };
-        self.bucket.list(STATES_FOLDER, &mut visit).await?;
+        let tips = self.list_tips().await?;
 
         let mut listing = Listing::default();
         let reads = stream::iter(tips).map(|(folder, commit)| self.read_recent_catalog(folder, commit));

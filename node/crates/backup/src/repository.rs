@@ -9,7 +9,7 @@ use proto::id::ClusterSecret;
 use proto::wire::StateId;
 use ringway_config::BackupSettings;
 use ringway_runtime::MutexExt;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -118,17 +118,7 @@ impl Repository {
 
     /// Checks the key without the [`FORMAT_OBJECT`], which a lifecycle rule may have removed.
     async fn check_key_of_commits(&self) -> Result<()> {
-        let mut found = None;
-        let mut visit = |name: &str, _| {
-            if let Some((folder, name)) = name.split_once('/')
-                && let Some(ObjectId { commit, bundle: None }) = ObjectId::parse(name)
-            {
-                found = Some((format!("{STATES_FOLDER}/{folder}"), commit));
-            }
-        };
-        self.bucket.list(STATES_FOLDER, &mut visit).await?;
-
-        let Some((folder, commit)) = found else { return Ok(()) };
+        let Some((folder, commit)) = self.list_tips().await?.pop_last() else { return Ok(()) };
         match self.read_catalog(&folder, commit).await {
             Err(BackupError::Damaged(_)) => Err(BackupError::WrongKey),
             read => read.map(drop),
@@ -191,6 +181,21 @@ impl Repository {
         }
         tip.garbage.retain(|object| !is_due(object));
         Ok(())
+    }
+
+    /// Returns the number of the last commit in each state's folder.
+    pub(crate) async fn list_tips(&self) -> Result<BTreeMap<String, u64>> {
+        let mut tips = BTreeMap::<String, u64>::new();
+        let mut visit = |name: &str, _| {
+            if let Some((folder, name)) = name.split_once('/')
+                && let Some(ObjectId { commit, bundle: None }) = ObjectId::parse(name)
+            {
+                let tip = tips.entry(format!("{STATES_FOLDER}/{folder}")).or_default();
+                *tip = commit.max(*tip);
+            }
+        };
+        self.bucket.list(STATES_FOLDER, &mut visit).await?;
+        Ok(tips)
     }
 
     pub(crate) async fn find_last_commit(&self, folder: &str) -> Result<u64> {
