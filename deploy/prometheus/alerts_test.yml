@@ -300,7 +300,7 @@ tests:
           - exp_labels: { severity: warning, job: ringway, cluster: c, part: keys }
             exp_annotations:
               summary: "Nodes differ in their keys"
-              description: "Clients get different answers from different nodes, and a revoked key may still work. ringway members names the nodes."
+              description: "Clients may get different answers from different nodes, a revoked key may still work, or the backup may lack states. ringway members names the nodes."
 
   - name: the backup is behind, or is not restored
     interval: 1m

@@ -90,6 +90,7 @@ pub(super) struct Components {
     pub(super) queries: Arc<ClusterQueries>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) offsite: Offsite,
+    pub(super) backup_fingerprint: ringway_gossip::Fingerprints,
     pub(super) drain_signal: Arc<DrainSignal>,
 }
 
@@ -157,6 +158,7 @@ impl Components {
             queries,
             catalog: Arc::default(),
             offsite,
+            backup_fingerprint: crate::config_drift::of_backup(config.backup.as_ref()),
             drain_signal,
         })
     }

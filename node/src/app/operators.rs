@@ -45,8 +45,15 @@ impl AdminService {
         );
 
         let (comparison_tx, comparison) = watch::channel(Default::default());
-        let comparing =
-            config_drift::run(front.clone(), cluster.clone(), gossip.clone(), metrics.clone(), comparison_tx);
+        let backup = components.backup_fingerprint.clone();
+        let comparing = config_drift::run(
+            front.clone(),
+            cluster.clone(),
+            gossip.clone(),
+            metrics.clone(),
+            backup,
+            comparison_tx,
+        );
         tasks.spawn_essential("the configuration comparison stopped", comparing);
 
         let (drain_tx, drain_rx) = mpsc::channel(1);

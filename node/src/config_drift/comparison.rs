@@ -1,6 +1,6 @@
 //! Groups the nodes by their fingerprints, and tracks how long they have differed.
 
-use super::fingerprint::{KEYS, PARTS};
+use super::fingerprint::{BACKUPS, KEYS, PARTS};
 use proto::id::NodeName;
 use ringway_gossip::Fingerprints;
 use ringway_text::join_list;
@@ -57,10 +57,10 @@ impl Comparison {
 
 impl Difference {
     pub(crate) fn remedy(&self) -> &'static str {
-        if self.part == KEYS {
-            "give every node the same api_keys and jwks files"
-        } else {
-            "give every node the same configuration, and check the logs for a rejected reload"
+        match self.part {
+            KEYS => "give every node the same api_keys and jwks files",
+            BACKUPS => "restart every node with the same [backup], or else the backup lacks some states",
+            _ => "give every node the same configuration, and check the logs for a rejected reload",
         }
     }
 }

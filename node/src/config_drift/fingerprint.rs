@@ -1,17 +1,18 @@
-//! One-way digests of a node's routes, rules and keys. Only the cluster's own nodes get them, since a digest would let
-//! its reader test guesses at a password that is written in the configuration.
+//! One-way digests of a node's routes, rules, keys and backup. Only the cluster's own nodes get them, since a digest
+//! would let its reader test guesses at a password that is written in the configuration.
 
 use crate::authenticator::Authenticator;
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
-use ringway_config::{Route, SharedSettings};
+use ringway_config::{BackupSettings, BackupTarget, Route, SharedSettings};
 use ringway_gossip::Fingerprints;
 use std::sync::Arc;
 
 const ROUTES: &str = "routes";
 const RULES: &str = "rules";
 pub(super) const KEYS: &str = "keys";
-pub(super) const PARTS: [&str; 3] = [ROUTES, RULES, KEYS];
+pub(super) const BACKUPS: &str = "backups";
+pub(super) const PARTS: [&str; 4] = [ROUTES, RULES, KEYS, BACKUPS];
 
 pub(super) fn of_settings(routes: &[Arc<Route>]) -> Fingerprints {
     let SharedSettings { routes, rules } = SharedSettings::new(routes);
@@ -30,6 +31,16 @@ pub(super) fn of_keys(routes: &[Arc<Route>], auth: &Authenticator) -> Fingerprin
         }
     }
     [entry(KEYS, &sets.join(" "))].into()
+}
+
+/// Nodes may mount one folder at different paths.
+pub(crate) fn of_backup(backup: Option<&BackupSettings>) -> Fingerprints {
+    let describe = |backup: &BackupSettings| {
+        let is_folder = matches!(backup.target, BackupTarget::Folder(_));
+        let url = if is_folder { String::new() } else { backup.target.to_string() };
+        format!("{url} {} {}", backup.key.fingerprint(), backup.is_read_only)
+    };
+    [entry(BACKUPS, &backup.map(describe).unwrap_or_default())].into()
 }
 
 fn entry(part: &str, canonical: &str) -> (String, String) {
@@ -92,7 +103,8 @@ mod tests {
             ("11qY", "22qY", KEYS),
         ] {
             let changed = fingerprints(old, new);
-            let parts: Vec<_> = PARTS.into_iter().filter(|part| changed[*part] != original[*part]).collect();
+            let parts: Vec<_> =
+                PARTS.into_iter().filter(|part| changed.get(*part) != original.get(*part)).collect();
             assert_eq!(parts, [part], "{new}");
         }
     }

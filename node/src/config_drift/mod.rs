@@ -1,10 +1,11 @@
-//! Detects nodes whose routes, rules or keys differ. Each node gossips a [`fingerprint`] of each part, and makes its own
-//! [`comparison`].
+//! Detects nodes whose routes, rules, keys or backups differ. Each node gossips a [`fingerprint`] of each part, and makes
+//! its own [`comparison`].
 
 mod comparison;
 mod fingerprint;
 
 pub(crate) use comparison::Comparison;
+pub(crate) use fingerprint::of_backup;
 
 use crate::cluster::Cluster;
 use crate::front::Front;
@@ -29,6 +30,7 @@ pub(crate) async fn run(
     cluster: Arc<Cluster>,
     gossip: Arc<Gossip>,
     metrics: Arc<Metrics>,
+    backup: Fingerprints,
     published: watch::Sender<Comparison>,
 ) {
     let mut routes = front.load().routes().clone();
@@ -41,6 +43,7 @@ pub(crate) async fn run(
         }
         // Key files change without a reload.
         own.extend(fingerprint::of_keys(routes.configured(), current.auth()));
+        own.extend(backup.clone());
         gossip.announce_fingerprints(&own).await;
 
         let nodes = node_fingerprints(&gossip, &cluster.topology().view).await;

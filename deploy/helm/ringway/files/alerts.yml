@@ -166,7 +166,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Nodes differ in their {{ $labels.part }}"
-          description: "Clients get different answers from different nodes, and a revoked key may still work. ringway members names the nodes."
+          description: "Clients may get different answers from different nodes, a revoked key may still work, or the backup may lack states. ringway members names the nodes."
 
       - alert: RingwayOverloaded
         expr: avg_over_time(ringway_overloaded[5m]) > 0.5

@@ -104,7 +104,7 @@ pub(super) const CATALOG: [MetricInfo; 63] = [
     ),
     gauge(
         "ringway_config_differs",
-        "part = routes, rules, keys",
+        "part = routes, rules, keys, backups",
         "1 while nodes have differed in this part of their configuration for 5 s or longer",
     ),
     gauge("ringway_lease_held", "", "1 while this node holds its lease and may serve sessions, else 0"),
