@@ -16,6 +16,10 @@ use cluster_tests::real::{binaries, places, wait};
 const WITH: &str = "with history and backup";
 const WITHOUT: &str = "with neither";
 const UPLOADED: &str = "ringway_backup_uploaded_bytes_total";
+/// At 2 ms each, a round includes two of the passes in which holders add versions to the history.
+const WRITES_PER_ROUND: usize = 1_000;
+/// One pass adds the last versions to the history, and the next one closes the file.
+const ARCHIVING_TIME: Duration = Duration::from_millis(2_500);
 
 /// Compares `plain`, a session at `route`, with a session in a cluster that has history and a backup.
 pub(super) async fn measure(
@@ -32,21 +36,7 @@ pub(super) async fn measure(
         Plan::nodes(3).config(format!("{}{table}", route.text("state_history", "30d"))).start().await?;
     let mut caller = Caller::open(&cluster, "/mcp").await?;
 
-    let (mut with, mut without) = (Vec::new(), Vec::new());
-    for _ in 0..bench.size.rounds {
-        with.push(caller.median_ms("write").await?);
-        without.push(plain.median_ms("write").await?);
-    }
-    let figure = Figure::new(CASE, "saved write, small folder", "p50", "ms");
-    report.row(figure.clone(), WITH, Spread::new(with));
-    report.row(figure.clone(), WITHOUT, Spread::new(without));
-    let added = report.difference(&figure, WITH, WITHOUT);
-    report.goal(
-        format!("{CASE}: p50 that history and backup add to a write"),
-        Goal::AtMost(1.0),
-        "ms",
-        added.as_ref(),
-    );
+    measure_writes(bench, report, &cluster, &mut caller, plain).await?;
 
     caller.call("fill", json!({"bytes": FOLDER_BYTES})).await?;
     let mut total = wait_for_upload(&cluster, FOLDER_BYTES as f64).await?;
@@ -73,6 +63,50 @@ pub(super) async fn measure(
     drop(cluster);
     let _ = std::fs::remove_dir_all(folder);
     Ok(())
+}
+
+/// Alternates between the two clusters. Both servers get the same calls, and so hold the same data.
+async fn measure_writes(
+    bench: &Bench,
+    report: &mut Report,
+    cluster: &Cluster,
+    caller: &mut Caller,
+    plain: &mut Caller,
+) -> anyhow::Result<()> {
+    let (mut with, mut without) = (Vec::new(), Vec::new());
+    // The first round only warms up.
+    for _ in 0..=bench.size.rounds {
+        let before = cluster.metric_total(UPLOADED, &[]).await?;
+        with.push(median_write_ms(caller).await?);
+        // The clusters share a disk, so this one's background work must not slow down the other.
+        wait_for_upload(cluster, before).await?;
+        tokio::time::sleep(ARCHIVING_TIME).await;
+        without.push(median_write_ms(plain).await?);
+    }
+    let state = cluster.admin_json("a", "/v1/state").await?["states"][0]["id"].clone();
+    let history =
+        cluster.admin_json("a", &format!("/v1/state-history/{}", state.as_str().unwrap_or_default())).await?;
+    ensure!(history["versions"][1].is_object(), "the history has no earlier version: {history}");
+
+    let figure = Figure::new(CASE, "saved write, small folder", "p50", "ms");
+    report.row(figure.clone(), WITH, Spread::new(with.split_off(1)));
+    report.row(figure.clone(), WITHOUT, Spread::new(without.split_off(1)));
+    let added = report.difference(&figure, WITH, WITHOUT);
+    report.goal(
+        format!("{CASE}: p50 that history and backup add to a write"),
+        Goal::AtMost(1.0),
+        "ms",
+        added.as_ref(),
+    );
+    Ok(())
+}
+
+async fn median_write_ms(caller: &mut Caller) -> anyhow::Result<f64> {
+    let mut times = Vec::new();
+    for _ in 0..WRITES_PER_ROUND {
+        times.push(caller.call("write", json!({"n": caller.calls})).await?);
+    }
+    Ok(Spread::new(times).median())
 }
 
 /// Waits until more than `bytes` are uploaded and nothing is pending. Returns the total.
