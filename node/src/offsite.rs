@@ -40,7 +40,7 @@ impl Offsite {
             return Ok(Self { repository: Some(repository), uploader: None });
         }
 
-        offsite::keep_tombstones(states);
+        offsite::enable(states);
         let source = Arc::new(LocalStates(states.clone()));
         let uploader =
             Uploader::new(repository.clone(), source, metrics.clone(), settings.interval, settings.history);

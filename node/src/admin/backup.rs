@@ -14,6 +14,7 @@ use ringway_http::response::Response;
 use ringway_runtime::boxed;
 use ringway_state::States;
 use ringway_state::offsite::{self, Download, DownloadedVersion};
+use ringway_state::operations::Undo;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -79,7 +80,7 @@ async fn execute(
         if query.verifies
             && let Some(coverage) = admin.offsite.coverage(admin.backends.states())
         {
-            listing.problems.extend(coverage.find_gaps().await);
+            coverage.compare(&mut listing).await;
         }
         return Ok(json_response(StatusCode::OK, &json!(listing)));
     }
@@ -149,13 +150,14 @@ async fn restore(
         progress.send(format!("{}\n", json!({ "downloaded": len })).into()).await?;
     }
 
-    let (root, len, lineage_id) = (selection.root(), selection.len(), selection.lineage_id());
-    let version = DownloadedVersion { label: &selection.label, root, len, lineage_id };
-    let Some(replaced) = download.restore(states, version, is_kept).await? else {
+    let len = selection.len();
+    let version = DownloadedVersion { label: &selection.label, root: selection.root(), len };
+    let mark = |after| selection.restore_mark(after);
+    let Some(Undo { kept_ms, not_kept }) = download.restore(states, version, is_kept, mark).await? else {
         return Ok(json!({ "outcome": "present" }));
     };
     tracing::info!(state = %id, "an operator has restored a state from the backup");
     Ok(
-        json!({ "outcome": "restored", "bytes": len, "time_s": selection.time_s(), "kept_ms": replaced.kept_ms }),
+        json!({ "outcome": "restored", "bytes": len, "time_s": selection.time_s(), "kept_ms": kept_ms, "not_kept": not_kept }),
     )
 }

@@ -119,7 +119,9 @@ pub(super) fn failure_response(failure: &StateError) -> Response {
         | StateError::MayBeOld(_)
         | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
         StateError::Io(_) if failure.is_disk_full() => StatusCode::INSUFFICIENT_STORAGE,
-        StateError::Damaged | StateError::FolderGone | StateError::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        StateError::Damaged | StateError::HistoryDamaged | StateError::FolderGone | StateError::Io(_) => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
     };
     if let StateError::Unconfirmed(_) = failure {
         return error_response(
@@ -156,10 +158,10 @@ async fn execute(
     let (done, mut result) = match *method {
         Method::DELETE => operations::delete(states, id).await.map(|()| ("deleted", json!({})))?,
         Method::PUT => {
-            let Replaced { kept_ms, foreign_label } = import(states, id, label, body).await?;
+            let Replaced { undo, foreign_label } = import(states, id, label, body).await?;
             (
                 "imported",
-                json!({ "kept_ms": kept_ms, "archive_of": foreign_label.as_ref().map(display_name) }),
+                json!({ "kept_ms": undo.kept_ms, "not_kept": undo.not_kept, "archive_of": foreign_label.as_ref().map(display_name) }),
             )
         }
         _ => {

@@ -2,9 +2,10 @@
 
 use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId};
-use ringway_backup::Repository;
+use ringway_backup::{Listing, Progress, Repository};
 use ringway_state::names::{display_name, live_label};
 use ringway_state::{Result, StateError, States, offsite, operations};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,8 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The time that an upload gets before its absence is reported.
 const UPLOAD_TIME: Duration = Duration::from_secs(30);
-/// A change that is due later than this is not checked.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const READS_MAX: usize = 32;
 
@@ -25,11 +24,11 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
-    /// Waits until the backup has the present version of a move's target.
+    /// Waits until the backup has the present version of a move's target, with the source's snapshots.
     pub(crate) async fn wait_for_upload(&self, id: StateId) -> Result<()> {
         let head = offsite::newest_head(&self.states, id).await?.ok_or(StateError::NotFound)?;
         let polling = async {
-            while !matches!(self.repository.has_version(id, &head).await, Ok(true)) {
+            while !matches!(self.repository.progress(id, &head).await, Ok(Progress::Uploaded)) {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -37,41 +36,52 @@ impl Coverage {
         Ok(timeout(UPLOAD_TIME, polling).await.map_err(|_| io::Error::other(late))?)
     }
 
-    /// Returns a message for each state whose present version does not reach the backup in time. Waits for the upload
-    /// of recent changes, because a busy state always has one.
-    pub(crate) async fn find_gaps(&self) -> Vec<String> {
+    /// Adds a problem for each state whose present version does not reach the backup in time, and names the states that
+    /// only the backup has. Waits for the uploads that are due, because a busy state usually has one.
+    pub(crate) async fn compare(&self, listing: &mut Listing) {
         let (surveys, silent) = operations::list(&self.states).await;
         let missing = operations::missing_nodes(&self.states, surveys.values(), silent);
         let mut problems: Vec<_> =
             missing.iter().map(|name| format!("node {name} has not listed its states")).collect();
         problems.extend(operations::incomplete_list_reason(&self.states).map(|reason| reason.to_string()));
+        if problems.is_empty() {
+            let ids: BTreeSet<_> = listing.states.iter().map(|row| &row.id).collect();
+            let is_unknown = |id: &&String| id.parse().is_ok_and(|id: StateId| !surveys.contains_key(&id));
+            listing.only_in_backup = ids.into_iter().filter(is_unknown).cloned().collect();
+        }
 
+        let (listed_at, now) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default());
         let mut checks = Vec::new();
         for (id, survey) in &surveys {
             let Some(head) = survey.newest().filter(|head| live_label(head).is_some()) else { continue };
-            let age =
-                UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_secs(head.saved_s));
-            let time_left = (self.interval + UPLOAD_TIME).saturating_sub(age);
-            if time_left <= WAIT_MAX {
-                checks.push((*id, head.clone(), Instant::now() + time_left));
-            }
+            let age = now.saturating_sub(Duration::from_secs(head.saved_s));
+            checks.push(self.find_gap(*id, head.clone(), age, listed_at));
         }
-
-        let checks = stream::iter(checks).map(|(id, head, deadline)| self.find_gap(id, head, deadline));
-        let gaps: Vec<_> = checks.buffered(READS_MAX).boxed().collect().await;
-        gaps.into_iter().flatten().chain(problems).collect()
+        let gaps: Vec<_> = stream::iter(checks).buffered(READS_MAX).boxed().collect().await;
+        listing.problems.extend(gaps.into_iter().flatten().chain(problems));
     }
 
-    async fn find_gap(&self, id: StateId, head: StateHead, deadline: Instant) -> Option<String> {
+    /// `age` is that of the last change, as of `listed_at`.
+    async fn find_gap(
+        &self,
+        id: StateId,
+        head: StateHead,
+        age: Duration,
+        listed_at: Instant,
+    ) -> Option<String> {
         let name = display_name(&head.label);
         loop {
-            match self.repository.has_version(id, &head).await {
-                Ok(true) => return None,
-                Ok(false) if self.is_deleted(id).await => return None,
-                Ok(false) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                Ok(false) => return Some(format!("{name} ({id}): the backup lacks the present version")),
+            let overdue = match self.repository.progress(id, &head).await {
+                Ok(progress) => progress.overdue(age + listed_at.elapsed(), self.interval)?,
                 Err(error) => return Some(format!("{name} ({id}): {error}")),
+            };
+            if self.is_deleted(id).await {
+                return None;
             }
+            if overdue >= UPLOAD_TIME {
+                return Some(format!("{name} ({id}): the backup lacks the present version"));
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 

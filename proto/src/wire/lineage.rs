@@ -1,7 +1,10 @@
 //! What a backup must know about a state's past, even if it has missed versions (docs/backup.md).
 
-use super::{StateHead, StateVersion};
+use super::{ChunkHash, StateHead, StateId, StateVersion};
 use serde::{Deserialize, Serialize};
+
+/// Each takes about 110 bytes of every head.
+const RESUMPTIONS_MAX: usize = 3;
 
 /// Each version of a state inherits these facts, also across a deletion. Nodes before 0.4.0 drop them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,6 +14,8 @@ pub struct Lineage {
     /// The last version before the latest deletion.
     pub deleted_after: Option<StateVersion>,
     pub restored: Option<RestoreMark>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved: Option<MoveMark>,
 }
 
 /// The latest restore from a backup.
@@ -18,8 +23,43 @@ pub struct Lineage {
 pub struct RestoreMark {
     /// The [`StateHead::lineage_id`] of the restored content.
     pub from: u64,
+    /// The index of the content's generation in the backup. A lineage has several after a [`Resumption`] from old disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u32>,
     /// The last version before the restore.
     pub after: StateVersion,
+}
+
+/// The latest move of another state's content to this state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveMark {
+    pub source: StateId,
+    /// The source's [`StateHead::histories`].
+    pub histories: [u64; 3],
+    /// The last version before the move.
+    pub after: StateVersion,
+}
+
+/// Records that a state has continued from its holders' disks after a restart. A backup with a version between `from`
+/// and `term` proves that those disks were old.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumption {
+    pub from: StateVersion,
+    /// The beginning of the root of `from`. `None` for a deletion.
+    root_prefix: Option<u64>,
+    pub term: u64,
+}
+
+impl Resumption {
+    /// Returns whether the state has continued without the content of `version`.
+    pub fn skips(&self, version: StateVersion, root: Option<ChunkHash>) -> bool {
+        let is_unchanged = version.history == self.from.history && root.map(prefix) == self.root_prefix;
+        version > self.from && version.term < self.term && !is_unchanged
+    }
+}
+
+fn prefix(root: ChunkHash) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|index| root[index]))
 }
 
 impl Lineage {
@@ -33,6 +73,22 @@ impl StateHead {
     /// comparable.
     pub fn lineage_id(&self) -> u64 {
         self.lineage.first_history.unwrap_or(self.version.history)
+    }
+
+    /// Returns the first, the previous and the present history. The last two remain if a node before 0.4.0 has dropped
+    /// the lineage.
+    pub fn histories(&self) -> [u64; 3] {
+        let previous = if self.origin.history == 0 { self.version.history } else { self.origin.history };
+        [self.lineage_id(), previous, self.version.history]
+    }
+
+    /// Records that this version's term has continued from `stored`.
+    pub fn record_resumption(&mut self, stored: &Self) {
+        if self.resumptions.len() >= RESUMPTIONS_MAX {
+            self.resumptions.remove(0);
+        }
+        let root_prefix = stored.root.map(prefix);
+        self.resumptions.push(Resumption { from: stored.version, root_prefix, term: self.version.term });
     }
 
     /// Returns the lineage for a new history that follows this version.

@@ -1,7 +1,8 @@
 //! Durable state of stdio servers: its identifiers, and the head that describes one version (docs/state.md).
 
 use super::{
-    Field, FrameKind, Lineage, Record, RecordFetched, RecordUpdate, WireMessage, WireVersion, codec,
+    Field, FrameKind, Lineage, Record, RecordFetched, RecordUpdate, Resumption, WireMessage, WireVersion,
+    codec,
 };
 use crate::id::{Fingerprint, NodeName, NodeRef, Nonce, Principal, RouteId};
 use data_encoding::HEXLOWER_PERMISSIVE as HEX;
@@ -104,6 +105,9 @@ pub struct StateHead {
     pub origin: StateVersion,
     #[serde(default, skip_serializing_if = "Lineage::is_empty")]
     pub lineage: Lineage,
+    /// The latest resumptions, the oldest first. Only nodes with a backup record them. Since 0.4.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resumptions: Vec<Resumption>,
     /// Acknowledged changes may be missing. The next owner must notify the client.
     pub is_incomplete: bool,
     /// An operator has replaced the content, and the client has not been notified yet. Since 0.4.0.

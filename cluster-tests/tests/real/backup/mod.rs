@@ -1,9 +1,11 @@
 //! Tests `[backup]` and `ringway backup` with a folder. The backup crate's simulator covers races.
 
-mod s3;
+mod destruction;
+mod store;
 
 use std::fs;
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -95,6 +97,8 @@ async fn new_cluster_restores_and_continues_a_backup() {
     // Neither a write nor a deletion before the restore affects the old data.
     let new = start_named(&format!("{routes}{table}interval = '100ms'"), &["x"]).await;
     let node = new.listen("x");
+    let verified = command(&new, "backup verify").await.assert_code(0);
+    assert!(verified.stderr.contains("would create 2 states"), "{verified:?}");
     ann.write(node, 7).await.unwrap();
     bob.write(node, 7).await.unwrap();
     wait_for_listing(&new, &["ann 1", "ann 2", "bob 1", "bob 2"]).await;
@@ -164,6 +168,72 @@ async fn move_keeps_its_source_until_the_target_is_uploaded() {
 }
 
 #[tokio::test]
+async fn move_keeps_the_earlier_snapshots() {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
+    let cluster = start_named(&(routes + &backup_table(folder.to_str().unwrap(), 1)), &["a"]).await;
+    let ann = Client::new(Server::File, Some(&key));
+    let snapshots = async |name| {
+        let listing = cluster.admin_json("a", &format!("/v1/backup/%2Ffile-caller:{name}")).await?;
+        anyhow::Ok(listing["states"][0]["snapshots"].as_array().cloned().unwrap_or_default())
+    };
+    let mut before = Vec::new();
+    for number in [1, 2] {
+        ann.write(cluster.listen("a"), number).await.unwrap();
+        before = wait_for("a snapshot", TIMEOUT, async || {
+            let listed = snapshots("ann").await?;
+            ensure!(listed.len() > before.len());
+            Ok(listed)
+        })
+        .await;
+    }
+    command(&cluster, "state move /file-caller:ann /file-caller:bob --yes").await.assert_code(0);
+    wait_for_listing(&cluster, &["bob 1"]).await;
+    assert!(snapshots("bob").await.unwrap().starts_with(&before));
+    command(&cluster, "backup verify").await.assert_code(0);
+}
+
+#[tokio::test]
+async fn node_on_an_old_disk_writes_aside() {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
+    let table = backup_table(folder.to_str().unwrap(), 1);
+    let mut cluster = start_named(&format!("{routes}{table}interval = '100ms'"), &["a"]).await;
+    let ann = Client::new(Server::File, Some(&key));
+    let (disk, old_disk) = (cluster.state_home("a"), cluster.dir().join("old disk"));
+    ann.write(cluster.listen("a"), 1).await.unwrap();
+    cluster.terminate("a", TIMEOUT).await.unwrap();
+    assert!(Command::new("cp").arg("-R").args([&disk, &old_disk]).status().unwrap().success());
+
+    cluster.join("a").await.unwrap();
+    ann.write(cluster.listen("a"), 2).await.unwrap();
+    cluster.terminate("a", TIMEOUT).await.unwrap();
+    fs::remove_dir_all(&disk).unwrap();
+    fs::rename(old_disk, disk).unwrap();
+
+    cluster.join("a").await.unwrap();
+    ann.write(cluster.listen("a"), 7).await.unwrap();
+    wait_for_listing(&cluster, &["ann 1", "ann 2"]).await;
+    command(&cluster, "backup restore --all --yes").await.assert_code(0);
+    assert_eq!(read_restored(&ann, cluster.listen("a")).await, [1, 2]);
+    wait_for_listing(&cluster, &["ann 2"]).await;
+}
+
+#[tokio::test]
+async fn node_without_the_backup_is_reported() {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, _) = caller_routes(&[Server::File]).await;
+    let mut cluster = start_named(&routes, &["b"]).await;
+    cluster.write_config(&(routes + &backup_table(folder.to_str().unwrap(), 1))).unwrap();
+    cluster.add("a", &[]).await.unwrap();
+    wait_for("the difference", TIMEOUT, async || {
+        ensure!(cluster.metric("b", "ringway_config_differs", &[("part", "backups")]).await? == 1.0);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
 #[ignore = "takes half a minute"]
 async fn verify_reports_a_recent_change_that_no_node_uploads() {
     let folder = places::scratch("backup").unwrap();
@@ -171,7 +241,7 @@ async fn verify_reports_a_recent_change_that_no_node_uploads() {
     let mut cluster = start_named(&routes, &["b"]).await;
     let ann = Client::new(Server::File, Some(&key));
     ann.write(cluster.listen("b"), 1).await.unwrap();
-    cluster.write_config(&(routes + &backup_table(folder.to_str().unwrap(), 1))).unwrap();
+    cluster.write_config(&(routes + &backup_table(folder.to_str().unwrap(), 1) + "interval = '1h'")).unwrap();
     cluster.add("a", &[]).await.unwrap();
     cluster.settled().await.unwrap();
 

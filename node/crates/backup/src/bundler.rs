@@ -1,6 +1,6 @@
 //! Uploads the chunks of a version that the repository lacks, and builds the version's table.
 
-use crate::catalog::{Generation, ObjectUse, Snapshot};
+use crate::catalog::{CARRIED, Generation, ObjectUse, Snapshot};
 use crate::download::Index;
 use crate::error::{BackupError, Result};
 use crate::format::{self, BlockRef, Keys, Location, ObjectId};
@@ -10,7 +10,7 @@ use crate::writer::Context;
 use proto::wire::{ChunkHash, Lineage};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-const BUNDLE_LEN: usize = 4 * 1024 * 1024;
+pub(crate) const BUNDLE_LEN: usize = 4 * 1024 * 1024;
 /// Up to this much data goes into the commit itself. Every reader of the catalog downloads it.
 const INLINE_LEN_MAX: usize = 128 * 1024;
 /// At most 2 MiB.
@@ -40,13 +40,13 @@ pub(crate) struct KnownBlocks {
 
 /// The blocks of an object that is not written yet.
 #[derive(Default)]
-struct Buffer {
-    bytes: Vec<u8>,
+pub(crate) struct Buffer {
+    pub(crate) bytes: Vec<u8>,
     blocks: Vec<BlockRef>,
 }
 
 impl Buffer {
-    fn add(&mut self, keys: &Keys, object: ObjectId, hash: ChunkHash, data: &[u8]) -> Location {
+    pub(crate) fn add(&mut self, keys: &Keys, object: ObjectId, hash: ChunkHash, data: &[u8]) -> Location {
         let offset = self.bytes.len() as u64;
         keys.seal(&hash, data, &mut self.bytes);
         let location = Location { object, offset, len: self.bytes.len() as u64 - offset };
@@ -84,7 +84,12 @@ impl KnownBlocks {
             tip.catalog.snapshots().map(|other| other.time_s).fold(context.repository.now_s(), u64::max);
         let mut seen = HashSet::new();
         let chunks: Vec<_> = version.chunks().iter().copied().filter(|hash| seen.insert(*hash)).collect();
-        self.locations.retain(|_, location| !tip.missing.contains(&location.object));
+        // The objects of carried snapshots expire with those snapshots.
+        let is_carried = |object: &ObjectId| {
+            generation.objects.get(object).is_some_and(|used| used.last_commit == CARRIED)
+        };
+        self.locations
+            .retain(|_, Location { object, .. }| !tip.missing.contains(&*object) && !is_carried(object));
         self.forget_scattered(&chunks, generation);
         let mut buffer = self.upload_chunks(context, tip, version, &chunks).await?;
 
@@ -143,11 +148,8 @@ impl KnownBlocks {
             let len_max = if batches.peek().is_some() { BUNDLE_LEN } else { INLINE_LEN_MAX };
             if buffer.bytes.len() > len_max {
                 let Buffer { bytes, blocks } = std::mem::take(&mut buffer);
-                let object = ObjectId { bundle: Some(u64::from_le_bytes(format::random())), ..commit };
-                let len = bytes.len() as u64;
-                context.repository.bucket.put(&object.name_in(&tip.folder), bytes.into()).await?;
-                context.metrics.backup_uploaded.inc_by(len);
-                self.new_bundles.insert(object, len);
+                let object = ObjectId::new_bundle(commit.commit);
+                self.new_bundles.insert(object, context.put_bundle(tip, object, bytes).await?);
                 self.locations
                     .extend(blocks.iter().map(|block| (block.hash, Location { object, ..block.location })));
                 permit = None;

@@ -1,9 +1,13 @@
 //! The list of one state's snapshots, and the rules for changing it. Part of [format 1](crate::format). No IO.
 
-use crate::format::{Location, ObjectId};
-use proto::wire::{ChunkHash, StateHead, StateId, StateVersion};
+use crate::format::{BlockRef, Location, ObjectId, table_hash};
+use proto::wire::{ChunkHash, MoveMark, RestoreMark, Resumption, StateHead, StateId, StateVersion};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Stands for the commit of the snapshots that a move has brought along. No real commit has this number, so their objects
+/// expire with them.
+pub(crate) const CARRIED: u64 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Catalog {
@@ -21,7 +25,7 @@ pub(crate) struct Generation {
     pub(crate) version: StateVersion,
     /// The state's label as JSON, which can gain fields.
     pub(crate) label: String,
-    /// Ordered by commit.
+    /// Ordered by time, and then by commit.
     pub(crate) snapshots: Vec<Snapshot>,
     pub(crate) objects: BTreeMap<ObjectId, ObjectUse>,
 }
@@ -38,7 +42,7 @@ pub(crate) struct Snapshot {
     pub(crate) is_pinned: bool,
 }
 
-/// Snapshots from the object's own commit up to `last_commit` may need the object.
+/// Snapshots from the object's own commit up to `last_commit` may need the object, or else only [`CARRIED`] ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectUse {
     pub(crate) len: u64,
@@ -50,6 +54,10 @@ pub(crate) struct Placement {
     pub(crate) generation: usize,
     /// The snapshot that probably shares the most chunks with the version.
     pub(crate) base: Option<Snapshot>,
+    /// The move whose snapshots the caller must add.
+    pub(crate) moved: Option<MoveMark>,
+    /// Whether a node before 0.4.0 may have deleted the content of the generation's earlier snapshots.
+    pub(crate) may_follow_deletion: bool,
 }
 
 impl Catalog {
@@ -60,25 +68,26 @@ impl Catalog {
     /// Records a version, with the deletion and the restore that have led to it. The caller adds its snapshot. Returns
     /// `None` if the catalog has a later version.
     pub(crate) fn advance(&mut self, head: &StateHead) -> Option<Placement> {
-        let own = self.generations.iter().position(|generation| generation.has_lineage_of(head));
-        let own = own.unwrap_or_else(|| {
-            self.generations.push(Generation { lineage_id: head.lineage_id(), ..Generation::default() });
-            self.generations.len() - 1
-        });
-        let known = self.generations[own].version;
+        let own = self.find_own(head).unwrap_or_else(|| self.add_generation(head));
+        let generation = &mut self.generations[own];
+        let known = generation.version;
         if known > head.version {
             return None;
         }
-        if known.history != head.version.history {
-            self.generations[own].pin_last();
+        let has_new_history = known.history != head.version.history;
+        if has_new_history || head.resumptions.iter().any(|resumption| resumption.term > known.term) {
+            generation.pin_last();
         }
+        let may_follow_deletion =
+            has_new_history && head.lineage.is_empty() && !generation.snapshots.is_empty();
 
         let deleted = head.lineage.deleted_after.filter(|version| *version >= known);
         let restored = head.lineage.restored.filter(|mark| mark.after >= known);
         if deleted.is_some() {
             self.generations[own].erase();
         }
-        let mut adopted = restored.and_then(|mark| self.adopt(own, mark.from));
+        let mut adopted = restored.and_then(|mark| self.adopt(own, mark));
+        let moved = head.lineage.moved.filter(|mark| mark.after >= known && deleted <= Some(mark.after));
         if head.root.is_none() || deleted > restored.map(|mark| mark.after) {
             self.generations[own].erase();
             adopted = None;
@@ -93,12 +102,54 @@ impl Catalog {
         self.generations[own].version = head.version;
         let snapshots = &self.generations[own].snapshots;
         let same = snapshots.iter().rfind(|snapshot| Some(snapshot.root) == head.root);
-        Some(Placement { generation: own, base: same.or(adopted.as_ref()).or(snapshots.last()).copied() })
+        let base = same.or(adopted.as_ref()).or(snapshots.last()).copied();
+        Some(Placement { generation: own, base, moved, may_follow_deletion })
     }
 
-    /// Makes `own` the main generation, and moves the snapshots of a restored lineage into it. Returns the last of them.
-    fn adopt(&mut self, own: usize, lineage_id: u64) -> Option<Snapshot> {
-        let source = self.generations.iter().position(|generation| generation.lineage_id == lineage_id)?;
+    /// Returns the generation to which `head` belongs. A lineage has one more for each return of old disks.
+    pub(crate) fn find_own(&self, head: &StateHead) -> Option<usize> {
+        self.find_latest(|generation| {
+            generation.has_any_of(head.histories()) && generation.skipped_by(head).is_none()
+        })
+    }
+
+    pub(crate) fn find_latest(&self, is_wanted: impl Fn(&Generation) -> bool) -> Option<usize> {
+        let wanted = self.generations.iter().enumerate().filter(|(_, generation)| is_wanted(generation));
+        wanted.max_by_key(|(_, generation)| generation.version.term).map(|(index, _)| index)
+    }
+
+    fn add_generation(&mut self, head: &StateHead) -> usize {
+        // The restores and moves from before a return of old disks belong to the generation that was left.
+        let left = self.generations.iter().filter(|generation| generation.has_any_of(head.histories()));
+        let version =
+            left.filter_map(|generation| Some(generation.skipped_by(head)?.from)).max().unwrap_or_default();
+        self.generations.push(Generation { lineage_id: head.lineage_id(), version, ..Generation::default() });
+        self.generations.len() - 1
+    }
+
+    /// Returns whether `head` belongs to a generation, or has restored it.
+    pub(crate) fn is_continued_by(&self, index: usize, head: &StateHead) -> bool {
+        let is_restored = |mark: RestoreMark| {
+            let generation = &self.generations[index];
+            // An old disk may remember a restore that the generation has moved on from.
+            !generation.has_any_of(head.histories()) || mark.after.term > generation.version.term
+        };
+        self.find_own(head) == Some(index)
+            || head
+                .lineage
+                .restored
+                .is_some_and(|mark| self.find_restored(mark) == Some(index) && is_restored(mark))
+    }
+
+    fn find_restored(&self, mark: RestoreMark) -> Option<usize> {
+        self.generations.iter().zip(0..).position(|(generation, index)| {
+            generation.lineage_id == mark.from && mark.generation.is_none_or(|marked| marked == index)
+        })
+    }
+
+    /// Makes `own` the main generation, and moves the snapshots of a restored one into it. Returns the last of them.
+    fn adopt(&mut self, own: usize, mark: RestoreMark) -> Option<Snapshot> {
+        let source = self.find_restored(mark)?;
         self.generations[own].pin_last();
         self.generations[source].pin_last();
 
@@ -108,7 +159,7 @@ impl Catalog {
         let own = &mut self.generations[own];
         own.objects.extend(objects);
         own.snapshots.extend(&snapshots);
-        own.snapshots.sort_by_key(|snapshot| snapshot.commit);
+        own.snapshots.sort_by_key(|snapshot| (snapshot.time_s, snapshot.commit));
         snapshots.last().copied()
     }
 
@@ -121,15 +172,35 @@ impl Catalog {
     }
 }
 
+impl Snapshot {
+    pub(crate) fn table_block(&self) -> BlockRef {
+        BlockRef { location: self.table, hash: table_hash(&self.root) }
+    }
+}
+
 impl Generation {
-    /// The history decides if a node before 0.4.0 has dropped the head's lineage.
-    fn has_lineage_of(&self, head: &StateHead) -> bool {
-        self.lineage_id == head.lineage_id() || self.version.history == head.version.history
+    /// Returns whether the generation has begun or ended in one of a head's [histories](StateHead::histories).
+    pub(crate) fn has_any_of(&self, histories: [u64; 3]) -> bool {
+        histories.contains(&self.lineage_id) || histories.contains(&self.version.history)
     }
 
-    /// Returns whether `head` descends from this generation, directly or through a restore.
-    pub(crate) fn is_continued_by(&self, head: &StateHead) -> bool {
-        self.has_lineage_of(head) || head.lineage.restored.is_some_and(|mark| mark.from == self.lineage_id)
+    fn skipped_by<'a>(&self, head: &'a StateHead) -> Option<&'a Resumption> {
+        head.resumptions.iter().find(|resumption| resumption.skips(self.version, self.last_root()))
+    }
+
+    pub(crate) fn last_root(&self) -> Option<ChunkHash> {
+        self.snapshots.last().map(|last| last.root)
+    }
+
+    /// Adds the snapshots of a move's source before the last snapshot, which stays the last.
+    pub(crate) fn add_carried(&mut self, carried: Vec<Snapshot>) {
+        let Some(last) = self.snapshots.pop() else { return };
+        self.pin_last();
+        let redate = |snapshot: Snapshot| Snapshot { time_s: snapshot.time_s.min(last.time_s), ..snapshot };
+        self.snapshots.extend(carried.into_iter().map(redate));
+        self.pin_last();
+        self.snapshots.sort_by_key(|snapshot| (snapshot.time_s, snapshot.commit));
+        self.snapshots.push(last);
     }
 
     fn pin_last(&mut self) {
@@ -161,10 +232,9 @@ impl Generation {
                 .is_none_or(|(stays, replaced_s)| (stays || snapshot.is_pinned) && *replaced_s > expired_s)
         });
 
-        let snapshots = &self.snapshots;
+        let commits: BTreeSet<_> = self.snapshots.iter().map(|snapshot| snapshot.commit).collect();
         self.objects.retain(|object, used| {
-            let first = snapshots.partition_point(|snapshot| snapshot.commit < object.commit);
-            snapshots.get(first).is_some_and(|snapshot| snapshot.commit <= used.last_commit)
+            commits.range(object.commit.min(used.last_commit)..=used.last_commit).next().is_some()
         });
     }
 }

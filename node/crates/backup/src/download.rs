@@ -1,12 +1,12 @@
 //! Reads snapshots, to restore or to verify them.
 
-use crate::catalog::{Catalog, Generation, Snapshot};
+use crate::catalog::{Catalog, Snapshot};
 use crate::error::{BackupError, Result};
 use crate::format::{self, BlockRef};
 use crate::repository::Repository;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use proto::wire::{ChunkHash, StateHead, StateId, StateLabel};
+use proto::wire::{ChunkHash, RestoreMark, StateHead, StateId, StateLabel, StateVersion};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -15,11 +15,15 @@ const READS_MAX: usize = 4;
 /// A running cluster may thin the snapshots while they are verified.
 const VERIFY_ATTEMPTS: usize = 5;
 
+/// A block with its data.
+type ReadBlock = (BlockRef, Vec<u8>);
+
 /// The snapshot that a restore has chosen.
 pub struct Selection {
     pub label: StateLabel,
     folder: String,
-    generation: Generation,
+    catalog: Catalog,
+    generation: usize,
     snapshot: Snapshot,
 }
 
@@ -50,13 +54,17 @@ impl Selection {
         self.snapshot.time_s
     }
 
-    pub fn lineage_id(&self) -> u64 {
-        self.generation.lineage_id
+    /// Returns the mark for a restore that replaces the version `after`.
+    pub fn restore_mark(&self, after: StateVersion) -> RestoreMark {
+        let from = self.catalog.generations[self.generation].lineage_id;
+        RestoreMark { from, generation: self.generation.try_into().ok(), after }
     }
 
     /// Returns whether a cluster with this head has written the snapshot, or has restored its generation.
     pub fn is_continued_by(&self, head: &StateHead) -> bool {
-        self.generation.is_continued_by(head)
+        let is_behind = self.catalog.find_own(head) == Some(self.generation)
+            && self.catalog.generations[self.generation].version > head.version;
+        !is_behind && self.catalog.is_continued_by(self.generation, head)
     }
 }
 
@@ -70,14 +78,14 @@ impl Repository {
     ) -> Result<Selection> {
         let tip = self.read_tip(id).await?;
         let index = generation.map_or(tip.catalog.main, |number| number.wrapping_sub(1));
-        let generation = tip.catalog.generations.into_iter().nth(index);
+        let generation = tip.catalog.generations.get(index);
         let generation =
             generation.filter(|found| !found.snapshots.is_empty()).ok_or(BackupError::NoSuchState)?;
         let snapshot =
             generation.snapshots.iter().rfind(|snapshot| at_s.is_none_or(|at_s| snapshot.time_s <= at_s));
         let snapshot = *snapshot.ok_or(BackupError::NoSnapshot)?;
         let label = serde_json::from_str(&generation.label).map_err(|_| BackupError::LaterFormat)?;
-        Ok(Selection { label, folder: tip.folder, generation, snapshot })
+        Ok(Selection { label, folder: tip.folder, catalog: tip.catalog, generation: index, snapshot })
     }
 
     /// Returns the snapshot's chunks, in batches of a few megabytes.
@@ -127,11 +135,7 @@ impl Repository {
     }
 
     pub(crate) async fn read_index(&self, folder: &str, snapshots: &[Snapshot]) -> Result<Index> {
-        let table = |snapshot: &Snapshot| BlockRef {
-            location: snapshot.table,
-            hash: format::table_hash(&snapshot.root),
-        };
-        let tables = snapshots.iter().map(table).collect();
+        let tables = snapshots.iter().map(Snapshot::table_block).collect();
         let pages = self.read_entries(folder, &tables).await?;
         Ok(Index { chunks: self.read_entries(folder, &pages).await?, pages })
     }
@@ -153,10 +157,22 @@ impl Repository {
         folder: &'a str,
         blocks: &BTreeSet<BlockRef>,
     ) -> BoxStream<'a, Result<Vec<Vec<u8>>>> {
-        let blocks: Vec<_> = blocks.iter().copied().collect();
-        let by_object = blocks.chunk_by(|one, other| one.location.object == other.location.object);
-        let by_object: Vec<_> = by_object.map(<[_]>::to_vec).collect();
-        stream::iter(by_object).map(|blocks| self.read_object(folder, blocks)).buffered(READS_MAX).boxed()
+        let reads = stream::iter(group_by_object(blocks)).map(|blocks| self.read_object(folder, blocks));
+        reads.buffered(READS_MAX).boxed()
+    }
+
+    /// Like [`Self::read_blocks`], but leaves out the blocks of missing and damaged objects.
+    pub(crate) fn read_intact_blocks<'a>(
+        &'a self,
+        folder: &'a str,
+        blocks: &BTreeSet<BlockRef>,
+    ) -> BoxStream<'a, Result<Vec<ReadBlock>>> {
+        let batches = self.read_blocks(folder, blocks).zip(stream::iter(group_by_object(blocks)));
+        let intact = batches.map(|(batch, blocks)| match batch {
+            Err(BackupError::Missing(_) | BackupError::Damaged(_)) => Ok(Vec::new()),
+            batch => Ok(blocks.into_iter().zip(batch?).collect()),
+        });
+        intact.boxed()
     }
 
     async fn read_object(&self, folder: &str, blocks: Vec<BlockRef>) -> Result<Vec<Vec<u8>>> {
@@ -169,4 +185,9 @@ impl Repository {
         };
         blocks.into_iter().map(open).collect::<Option<_>>().ok_or(BackupError::Damaged(name))
     }
+}
+
+fn group_by_object(blocks: &BTreeSet<BlockRef>) -> Vec<Vec<BlockRef>> {
+    let blocks: Vec<_> = blocks.iter().copied().collect();
+    blocks.chunk_by(|one, other| one.location.object == other.location.object).map(<[_]>::to_vec).collect()
 }

@@ -46,6 +46,10 @@ impl ObjectId {
         Self { commit, bundle: None }
     }
 
+    pub(crate) fn new_bundle(commit: u64) -> Self {
+        Self { commit, bundle: Some(u64::from_le_bytes(random())) }
+    }
+
     pub(crate) fn name_in(self, folder: &str) -> String {
         match self.bundle {
             Some(bundle) => format!("{folder}/{:012}-{bundle:016x}.bundle", self.commit),

@@ -7,12 +7,13 @@
 //! | [`mod@format`], [`catalog`] | the content of those objects |
 //! | [`repository`], [`download`], [`listing`] | read and verify a repository |
 //! | [`bundler`], [`writer`] | add one state's version, and remove its garbage |
+//! | [`carrier`] | copies the snapshots of a moved state |
 //! | [`uploader`] | decides when a node writes which state |
 //!
 //! | term | meaning |
 //! |---|---|
 //! | snapshot | one uploaded version of a state |
-//! | generation | the snapshots of one [lineage](proto::wire::StateHead::lineage_id) |
+//! | generation | the snapshots of one [lineage](proto::wire::StateHead::lineage_id), up to a [return of old disks](proto::wire::Resumption) |
 //! | catalog | the list of one state's generations |
 //! | commit | a numbered object with a catalog, and with the chunks of a small change |
 //! | tip | the commit with the highest number; only its catalog counts |
@@ -29,9 +30,11 @@
 //! 2. **A generation's version never decreases.** A former owner finds its commit's name taken, reads the tip, and stops.
 //! 3. **Deleted stays deleted.** A deletion drops the snapshots and keeps the version, so 2 applies.
 //! 4. **A cluster changes only its own generation**, until an operator restores or deletes another one.
+//! 5. **An old disk supersedes no snapshot.** A version that has skipped a generation's last content begins another one.
 
 mod bucket;
 mod bundler;
+mod carrier;
 mod catalog;
 mod download;
 mod error;
@@ -46,7 +49,7 @@ mod writer;
 
 pub use download::{Selection, Verified};
 pub use error::{BackupError, Result};
-pub use listing::{ListedGeneration, ListedSnapshot, Listing};
+pub use listing::{ListedGeneration, ListedSnapshot, Listing, Progress};
 pub use repository::Repository;
 pub use source::{Duty, Source, SourceVersion};
 pub use uploader::Uploader;

@@ -6,6 +6,7 @@ use crate::repository::{COMMIT_LIFETIME_MIN, Repository};
 use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId, StateLabel};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 const READS_MAX: usize = 32;
 
@@ -15,6 +16,9 @@ pub struct Listing {
     pub states: Vec<ListedGeneration>,
     /// One message for each state whose catalog is unreadable.
     pub problems: Vec<String>,
+    /// The ids of the states that the cluster lacks. Only a verification through a node looks for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only_in_backup: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,6 +43,28 @@ pub struct ListedGeneration {
 pub struct ListedSnapshot {
     pub time_s: u64,
     pub bytes: u64,
+}
+
+/// How far the repository has followed a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The repository has the state's content or a later version, and the snapshots that a move has brought along.
+    Uploaded,
+    Behind {
+        snapshot_age: Duration,
+    },
+    NoSnapshot,
+}
+
+impl Progress {
+    /// Returns for how long the upload of a change has been due. `None` if no upload is due.
+    pub fn overdue(self, change_age: Duration, interval: Duration) -> Option<Duration> {
+        match self {
+            Self::Uploaded => None,
+            Self::Behind { snapshot_age } => Some(snapshot_age.checked_sub(interval)?.min(change_age)),
+            Self::NoSnapshot => Some(change_age),
+        }
+    }
 }
 
 impl Repository {
@@ -68,19 +94,22 @@ impl Repository {
         if states.is_empty() {
             Err(BackupError::NoSuchState)
         } else {
-            Ok(Listing { states, problems: Vec::new() })
+            Ok(Listing { states, ..Listing::default() })
         }
     }
 
-    /// Returns whether the repository has the content of `head`, or a later version.
-    pub async fn has_version(&self, id: StateId, head: &StateHead) -> Result<bool> {
-        let generations = self.read_tip(id).await?.catalog.generations;
-        Ok(generations.iter().filter(|generation| generation.is_continued_by(head)).any(|generation| {
-            generation
-                .snapshots
-                .last()
-                .is_some_and(|last| Some(last.root) == head.root || generation.version > head.version)
-        }))
+    /// Compares the repository with a state's present version.
+    pub async fn progress(&self, id: StateId, head: &StateHead) -> Result<Progress> {
+        let catalog = self.read_tip(id).await?.catalog;
+        let Some(own) = catalog.find_own(head).map(|index| &catalog.generations[index]) else {
+            return Ok(Progress::NoSnapshot);
+        };
+        let Some(last) = own.snapshots.last() else { return Ok(Progress::NoSnapshot) };
+        let knows_move = head.lineage.moved.is_none_or(|mark| own.version > mark.after);
+        if knows_move && (Some(last.root) == head.root || own.version > head.version) {
+            return Ok(Progress::Uploaded);
+        }
+        Ok(Progress::Behind { snapshot_age: Duration::from_secs(self.now_s().saturating_sub(last.time_s)) })
     }
 
     /// Deletes a generation, unless the cluster's `present` version continues it. Takes half a minute.
@@ -92,13 +121,13 @@ impl Repository {
     ) -> Result<()> {
         let mut tip = self.read_tip(id).await?;
         let mut catalog = tip.catalog.clone();
-        let generation =
-            catalog.generations.get_mut(number.wrapping_sub(1)).ok_or(BackupError::NoSuchState)?;
-        if present.is_some_and(|head| head.root.is_some() && generation.is_continued_by(head)) {
+        let index = number.checked_sub(1).filter(|index| *index < catalog.generations.len());
+        let index = index.ok_or(BackupError::NoSuchState)?;
+        if present.is_some_and(|head| head.root.is_some() && catalog.is_continued_by(index, head)) {
             return Err(BackupError::InUse);
         }
-        generation.erase();
-        if catalog.main == number - 1 {
+        catalog.generations[index].erase();
+        if catalog.main == index {
             let remaining = catalog.generations.iter().rposition(|other| !other.snapshots.is_empty());
             catalog.main = remaining.unwrap_or(catalog.main);
         }

@@ -199,9 +199,13 @@ impl Uploader {
         let Finished { id, writer, began, result } = finished;
         let entry = schedule.entries.get_mut(&id).expect("an entry stays during its upload");
         if writer.is_unrestored && !entry.is_unrestored {
-            tracing::warn!(state = %id, "a restore would use other data than this state has, as in a new cluster; see `ringway backup`");
+            tracing::warn!(state = %id, "a restore would use other data than this state has, as in a new cluster or on an old disk; see `ringway backup`");
         }
         entry.is_unrestored = writer.is_unrestored;
+        if !writer.has_added_snapshot {
+            // Only a snapshot starts an interval, so that the repository shows when the next one is due.
+            entry.not_before = entry.not_before.min(began + SCAN_INTERVAL);
+        }
         entry.writer = Some(writer);
 
         match result {

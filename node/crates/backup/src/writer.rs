@@ -1,8 +1,10 @@
 //! Brings one state's catalog up to date, and removes its garbage.
 
 use crate::bundler::{Basis, KnownBlocks};
+use crate::carrier::carry;
 use crate::catalog::Placement;
 use crate::error::{BackupError, Result};
+use crate::format::ObjectId;
 use crate::repository::{COMMIT_LIFETIME_MIN, Repository, Tip};
 use crate::source::{Source, SourceVersion};
 use proto::wire::{StateHead, StateId};
@@ -28,6 +30,16 @@ pub(crate) struct Context {
     pub(crate) bundle_permits: Semaphore,
 }
 
+impl Context {
+    /// Uploads a bundle for the commit that follows `tip`, and returns its size.
+    pub(crate) async fn put_bundle(&self, tip: &Tip, bundle: ObjectId, bytes: Vec<u8>) -> Result<u64> {
+        let len = bytes.len() as u64;
+        self.repository.bucket.put(&bundle.name_in(&tip.folder), bytes.into()).await?;
+        self.metrics.backup_uploaded.inc_by(len);
+        Ok(len)
+    }
+}
+
 /// The writer of one state. `tip` and `blocks` are caches, which an idle state does not keep.
 #[derive(Default)]
 pub(crate) struct Writer {
@@ -36,8 +48,10 @@ pub(crate) struct Writer {
     /// When the commits before this number may be deleted.
     sweep: Option<(Instant, u64)>,
     next_check: Option<Instant>,
-    /// Whether another lineage has the main generation.
+    /// Whether the state does not continue the main generation.
     pub(crate) is_unrestored: bool,
+    /// Whether the last run has added a snapshot.
+    pub(crate) has_added_snapshot: bool,
 }
 
 impl Writer {
@@ -49,6 +63,7 @@ impl Writer {
 
     /// Backs up the stored version, and returns its head. The repository then has that version or a later one.
     pub(crate) async fn run(&mut self, context: &Context, id: StateId) -> Result<StateHead> {
+        self.has_added_snapshot = false;
         for _ in 0..CONFLICTS_MAX {
             match self.attempt(context, id).await {
                 Err(BackupError::Conflict) => {}
@@ -90,8 +105,11 @@ impl Writer {
     async fn update(&mut self, context: &Context, tip: &mut Tip, version: &dyn SourceVersion) -> Result<()> {
         let head = version.head();
         let mut catalog = tip.catalog.clone();
-        let Some(Placement { generation, base }) = catalog.advance(head) else {
-            self.next_check = None;
+        let Some(Placement { generation, base, moved, may_follow_deletion }) = catalog.advance(head) else {
+            // No other node can have continued from the version of a sole holder, so the holder's disk is old.
+            self.is_unrestored = head.holders.len() == 1
+                && head.root.is_some_and(|root| catalog.generations[catalog.main].last_root() != Some(root));
+            self.next_check = self.is_unrestored.then(|| Instant::now() + UNRESTORED_CHECK_INTERVAL);
             return Ok(());
         };
         self.is_unrestored = head.root.is_some() && generation != catalog.main;
@@ -107,6 +125,9 @@ impl Writer {
             let added =
                 self.blocks.insert(blocks).add_snapshot(context, tip, generation, version, root).await?;
             (inline, next_blocks) = (added.0, Some(Box::new(added.1)));
+        }
+        if let Some(mark) = moved.filter(|_| head.root.is_some()) {
+            Box::pin(carry(context, tip, generation, mark)).await?;
         }
 
         // One wrong clock must not expire snapshots.
@@ -125,7 +146,11 @@ impl Writer {
         if catalog != tip.catalog {
             let len = context.repository.commit(tip, catalog, inline).await?;
             context.metrics.backup_uploaded.inc_by(len);
+            self.has_added_snapshot = next_blocks.is_some();
             self.blocks = next_blocks;
+        }
+        if may_follow_deletion && head.root.is_some() {
+            tracing::warn!(state = %tip.catalog.id, "an older version of Ringway may have deleted this state before its present use; its earlier snapshots stay until they expire");
         }
         let wait = expiry.into_iter().chain(self.is_unrestored.then_some(UNRESTORED_CHECK_INTERVAL)).min();
         self.next_check = wait.and_then(|wait| Instant::now().checked_add(wait));

@@ -36,6 +36,8 @@ pub enum StateError {
     MayBeOld(String),
     /// No version of the requested time or earlier is kept.
     NoVersion,
+    /// The requested version is damaged on all holders, or their lists of versions are.
+    HistoryDamaged,
     /// The target of a move has data of its own.
     TargetHasData,
     /// A version does not fit in the history's share of the disk.
@@ -96,6 +98,7 @@ impl StateError {
             | Self::NodeFull
             | Self::MayBeOld(_)
             | Self::NoVersion
+            | Self::HistoryDamaged
             | Self::TargetHasData
             | Self::NoRoomForHistory
             | Self::Io(_) => StateFailure::Other,
@@ -131,6 +134,7 @@ impl fmt::Display for StateError {
             Self::DiskDown => f.write_str("this node's disk hangs or fails"),
             Self::MayBeOld(reason) => write!(f, "the reachable copy may be old ({reason}); --force exports it anyway"),
             Self::NoVersion => f.write_str("no version of that time is kept; see `ringway state history`, and the route's state_history"),
+            Self::HistoryDamaged => f.write_str("the history of that time is damaged on all reachable nodes; try another time, or `ringway backup restore`"),
             Self::TargetHasData => f.write_str("the target has data of its own; --replace overwrites it, and keeps it in the history"),
             Self::NoRoomForHistory => f.write_str("this node's state_dir has no room for the state's history"),
             Self::Io(error) => error.fmt(f),

@@ -80,8 +80,8 @@ impl Holder {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if let Some(Ok(id)) = name.strip_suffix(".state").map(str::parse) {
                 copies.insert(id, Arc::new(LocalCopy::load(id, &store, &path)));
-            } else if let Some(Ok(id)) = name.strip_suffix(HISTORY_SUFFIX).map(str::parse) {
-                histories.push(id);
+            } else if let Some(stem) = name.strip_suffix(HISTORY_SUFFIX) {
+                histories.push(stem.to_owned());
             } else if name.ends_with(".tmp") || name.ends_with(".new") {
                 store.disk.remove(&path).unwrap_or_else(|_| working::remove(&path));
             }

@@ -9,7 +9,9 @@ use crate::operations::{self, Export, NewContent};
 use crate::transfer::StoreRequest;
 use crate::volume::Draft;
 use crate::{OpenMode, Result, StateError, States, caller_state_id};
-use proto::wire::{PastVersion, StateContent, StateHead, StateId, StateLabel, StateTimeline, TimelineId};
+use proto::wire::{
+    MoveMark, PastVersion, StateContent, StateHead, StateId, StateLabel, StateTimeline, TimelineId,
+};
 use ringway_runtime::boxed;
 
 /// How far [`move_state`] goes.
@@ -20,20 +22,28 @@ pub enum MoveExtent {
     Complete,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Moved {
+    /// When the target's replaced version was saved, if the history keeps it.
+    pub kept_ms: Option<u64>,
+    /// Whether some of the source's earlier versions did not fit in the target's history.
+    pub is_history_cut: bool,
+}
+
 /// Moves the state `from` to the route and caller of `label`. A target with data is replaced only if `may_replace`.
 ///
-/// Returns when the target's replaced version was saved, if the history keeps it. The future must not be cancelled,
-/// because a server that waits for the target would then save a head that claims the move.
+/// The future must not be cancelled, because a server that waits for the target would then save a head that claims the
+/// move.
 pub async fn move_state(
     states: &States,
     from: StateId,
     label: &StateLabel,
     may_replace: bool,
     extent: MoveExtent,
-) -> Result<Option<u64>> {
+) -> Result<Moved> {
     let to = caller_state_id(&label.route, label.caller.ok_or(StateError::NotFound)?);
     if to == from {
-        return Ok(None);
+        return Ok(Moved::default());
     }
     let survey = states.client.survey(from).await?;
     let is_movable = |head: &&StateHead| head.root.is_some() && head.label.session.is_none();
@@ -57,15 +67,16 @@ pub async fn move_state(
     } else {
         boxed(copy_content(states, &source, &mut target, label, may_replace)).await?
     };
-    boxed(copy_history(states, &mut source, &mut target)).await?;
+    let is_history_cut = boxed(copy_history(states, &mut source, &mut target)).await?;
+    let moved = Moved { kept_ms, is_history_cut };
     if extent == MoveExtent::CopyOnly {
-        return Ok(kept_ms);
+        return Ok(moved);
     }
 
     source.head.retention_s = None;
     // Sessions on a removed route stay open, and would otherwise find an empty state without an explanation.
     source.delete_with_notice(true).await?;
-    Ok(kept_ms)
+    Ok(moved)
 }
 
 fn version_digest(id: StateId, head: &StateHead) -> u64 {
@@ -97,6 +108,8 @@ async fn copy_content(
     }
     let adjust = |head: &mut StateHead| {
         head.moved_from = Some(version_digest(source.copy.id, &source.head));
+        let histories = source.head.histories();
+        head.lineage.moved = Some(MoveMark { source: source.copy.id, histories, after: head.version });
         head.is_incomplete = source.head.is_incomplete;
         // A client that has never used the target sees no change.
         head.is_replaced = head.root.is_some() || source.head.is_replaced;
@@ -105,7 +118,9 @@ async fn copy_content(
             head.label.content = label.content;
         }
     };
-    operations::replace_content(states, target, NewContent::Version(Box::new(export)), adjust).await
+    Ok(operations::replace_content(states, target, NewContent::Version(Box::new(export)), adjust)
+        .await?
+        .kept_ms)
 }
 
 /// Describes a draft's version as ended now, if a history would keep it.
@@ -130,7 +145,8 @@ async fn keep(
     sharing::receive(states.holder(), &mut link, target.copy.id, timeline, vec![version]).await
 }
 
-async fn copy_history(states: &States, source: &mut Draft, target: &mut Draft) -> Result<()> {
+/// Returns [`Moved::is_history_cut`].
+async fn copy_history(states: &States, source: &mut Draft, target: &mut Draft) -> Result<bool> {
     let (from, to) = (source.copy.id, target.copy.id);
     source.recorder.window = states.policy(&target.head.label.route).and_then(|policy| policy.history);
     source.recorder.is_replacing = false;
@@ -139,12 +155,14 @@ async fn copy_history(states: &States, source: &mut Draft, target: &mut Draft) -
         keep(states, from, end_version(states, source), target).await?;
         versions.copy_to(states, to, target.head.timeline_id().ok_or(StateError::NotFound)?).await
     };
-    match copying.await {
+    let is_cut = match copying.await {
         // As with any write, a lack of space shortens the history.
         Err(StateError::NoRoomForHistory) => {
-            tracing::warn!(state = %to, "no room for the whole history of a moved state")
+            tracing::warn!(state = %to, "no room for the whole history of a moved state");
+            true
         }
-        copied => copied?,
-    }
-    sharing::share_with_holders(states, to, &states.client.survey(to).await?).await
+        copied => copied.map(|()| false)?,
+    };
+    sharing::share_with_holders(states, to, &states.client.survey(to).await?).await?;
+    Ok(is_cut)
 }

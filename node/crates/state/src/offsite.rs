@@ -1,13 +1,13 @@
 //! Reads and restores versions for the backup in object storage (docs/backup.md).
 
 use super::copy::LocalCopy;
-use super::decide::survey::{StartingPoint, StoredMetadata};
+use super::decide::survey::{StartingPoint, StateSurvey, StoredMetadata};
 use super::disk::chunks::{self, VersionLookup};
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
-use super::operations::{Export, NewContent, Replaced, replace_content};
+use super::operations::{Export, NewContent, Undo, replace_content};
 use super::states::{OpenMode, States};
-use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel};
+use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel, StateVersion};
 use ringway_runtime::MutexExt;
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -25,8 +25,31 @@ impl UploadedDeletions {
 }
 
 /// Keeps each tombstone until [`confirm_deletion`], so that a deletion outlasts an outage of the backup and a restart.
-pub fn keep_tombstones(states: &States) {
+/// Also makes heads record their [resumptions](proto::wire::Resumption).
+pub fn enable(states: &States) {
     states.uploaded_deletions.0.locked().get_or_insert_default();
+    states.backup_since_term.get_or_init(|| states.next_term(0));
+}
+
+/// Returns whether the backup must learn that a new term continues from `head`.
+pub(super) fn predates_start(states: &States, head: &StateHead) -> bool {
+    states.backup_since_term.get().is_some_and(|since| head.version.term <= *since)
+}
+
+/// Returns the newest head if it predates this process, and only old disks can hide a later one. After an ordinary
+/// takeover, the backup may have a later version that the former owner has never acknowledged.
+pub(super) fn resumed_head(states: &States, survey: &StateSurvey) -> Option<StateHead> {
+    let head = survey.newest().filter(|head| predates_start(states, head) && has_content(head))?;
+    let has_copy =
+        |stored: &StoredMetadata| stored.has_data || (stored.head.is_some() && head.root.is_none());
+    let has_all_holders = head
+        .holders
+        .iter()
+        .all(|name| survey.reports.iter().any(|report| report.node == *name && has_copy(&report.stored)));
+    let is_unclaimed = survey.latest_claim().is_none_or(|claim| {
+        claim.term == head.version.term || head.holders.iter().all(|name| *name == claim.by)
+    });
+    (has_all_holders && is_unclaimed).then(|| head.clone())
 }
 
 pub fn confirm_deletion(states: &States, id: StateId) {
@@ -111,7 +134,6 @@ pub struct DownloadedVersion<'a> {
     pub label: &'a StateLabel,
     pub root: ChunkHash,
     pub len: u64,
-    pub lineage_id: u64,
 }
 
 impl Download {
@@ -130,7 +152,8 @@ impl Download {
         states: &States,
         version: DownloadedVersion<'_>,
         is_kept: impl FnOnce(&StateHead) -> bool,
-    ) -> Result<Option<Replaced>> {
+        mark: impl FnOnce(StateVersion) -> RestoreMark,
+    ) -> Result<Option<Undo>> {
         let head = StateHead { root: Some(version.root), len: version.len, ..StateHead::default() };
         let content = self.0.run(move |copy| Export::from_pack(copy.take_pack()?, head)).await?;
         let volume = states.open(self.0.id, OpenMode::Overwrite(version.label)).await?;
@@ -140,16 +163,9 @@ impl Download {
             return Ok(None);
         }
 
-        let StateHead { root, lineage, .. } = draft.head;
-        let mark = |head: &mut StateHead| {
-            head.lineage.restored = Some(RestoreMark { from: version.lineage_id, after: head.version });
-        };
-        let saved = replace_content(states, &mut draft, NewContent::Version(content.into()), mark).await;
-        if saved.is_err() && draft.head.root == root {
-            // With the mark, the present content would count as restored.
-            draft.head.lineage = lineage;
-        }
-        Ok(Some(Replaced { kept_ms: saved?, foreign_label: None }))
+        let adjust = |head: &mut StateHead| head.lineage.restored = Some(mark(head.version));
+        let undo = replace_content(states, &mut draft, NewContent::Version(content.into()), adjust).await?;
+        Ok(Some(undo))
     }
 }
 
@@ -179,6 +195,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn head_records_a_restart_but_no_takeover() {
+        for (names, killed, restarted, count) in
+            [("b", "b", "b", 1), ("abc", "abc", "abc", 1), ("abc", "a", "", 0)]
+        {
+            let mut cluster = Cluster::new(names);
+            let stored = save(cluster.node(names.chars().next().expect("a name")), "stored").await;
+            cluster.kill(killed).await;
+            cluster.start(restarted);
+            let states = cluster.node('b');
+            states.backup_since_term.set(stored.version.term).expect("not enabled yet");
+            save(states, "first").await;
+            let resumptions = save(states, "second").await.resumptions;
+            assert_eq!(resumptions.len(), count, "{names} without {killed}");
+            assert!(resumptions.iter().all(|resumption| resumption.from == stored.version));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn head_is_unknown_while_its_holders_are_down() {
         let mut cluster = Cluster::new("ab");
         assert_eq!(newest_head(cluster.node('a'), id()).await.expect("no fault"), None);
@@ -200,7 +234,7 @@ mod tests {
     async fn tombstone_stays_until_it_is_uploaded() {
         let cluster = Cluster::new("a");
         let states = cluster.node('a');
-        keep_tombstones(states);
+        enable(states);
         save(states, "text").await;
         operations::delete(states, id()).await.expect("no fault");
         for stays in [true, false] {

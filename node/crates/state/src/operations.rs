@@ -272,10 +272,18 @@ pub async fn import(
 /// The result of an import.
 #[derive(Debug)]
 pub struct Replaced {
-    /// When the replaced version was saved, if the history keeps it.
-    pub kept_ms: Option<u64>,
+    pub undo: Undo,
     /// The archive's label, if it names another route or caller.
     pub foreign_label: Option<StateLabel>,
+}
+
+/// What has become of the version that an operator has replaced.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Undo {
+    /// When the version was saved, if the history keeps it.
+    pub kept_ms: Option<u64>,
+    /// Whether the version had other data, and the history does not keep it.
+    pub not_kept: bool,
 }
 
 pub(super) enum NewContent {
@@ -304,17 +312,17 @@ pub async fn replace(
     let volume = states.open(id, OpenMode::Overwrite(label)).await?;
     let _exclusive = volume.evict().await;
     let content = NewContent::Archive(Box::new(unpacked));
-    let kept_ms = replace_content(states, &mut *volume.draft().await, content, set_name).await?;
-    Ok(Replaced { kept_ms, foreign_label })
+    let undo = replace_content(states, &mut *volume.draft().await, content, set_name).await?;
+    Ok(Replaced { undo, foreign_label })
 }
 
-/// Saves `content`, with a head that `adjust` has changed. Returns [`Replaced::kept_ms`].
+/// Saves `content`, with a head that `adjust` has changed.
 pub(super) async fn replace_content(
     states: &States,
     draft: &mut Draft,
     content: NewContent,
     adjust: impl FnOnce(&mut StateHead),
-) -> Result<Option<u64>> {
+) -> Result<Undo> {
     let policy = states.policy(&draft.head.label.route).unwrap_or_default();
     let record = draft.manifest().await.ok().and_then(|manifest| manifest.record);
     let before = draft.head.clone();
@@ -331,15 +339,23 @@ pub(super) async fn replace_content(
     };
     if saved.is_err() && draft.head.root == before.root {
         // A waiting server may continue with this draft.
-        let StateHead { len, is_incomplete, is_replaced, moved_from, .. } = before;
-        draft.head = StateHead { len, is_incomplete, is_replaced, moved_from, ..draft.head.clone() };
+        let StateHead { len, is_incomplete, is_replaced, moved_from, lineage, .. } = before;
+        draft.head = StateHead { len, is_incomplete, is_replaced, moved_from, lineage, ..draft.head.clone() };
         draft.unload();
     }
     saved?;
 
     let timeline = draft.head.timeline.as_ref().filter(|_| draft.head.timeline != before.timeline);
-    let Some(replaced) = timeline.and_then(|timeline| timeline.previous) else { return Ok(None) };
-    Ok(archiver::is_kept(states.holder(), draft.copy.id, &replaced).await.then_some(replaced.saved_ms))
+    if let Some(replaced) = timeline.and_then(|timeline| timeline.previous)
+        && archiver::is_kept(states.holder(), draft.copy.id, &replaced).await
+    {
+        return Ok(Undo { kept_ms: Some(replaced.saved_ms), not_kept: false });
+    }
+    let not_kept = before.changes > 0 && before.root.is_some() && before.changes != draft.head.changes;
+    if not_kept {
+        tracing::warn!(state = %draft.copy.id, "the history can't keep the version that an operator has replaced");
+    }
+    Ok(Undo { kept_ms: None, not_kept })
 }
 
 pub async fn delete(states: &States, id: StateId) -> Result<()> {

@@ -147,8 +147,11 @@ impl<'a> Relocation<'a> {
 
         let version =
             StateVersion { term: self.states.next_term(before.version.term), seq: 1, ..before.version };
-        let after =
+        let mut after =
             StateHead { version, holders, has_strays: before.has_strays || drops_holder, ..before.clone() };
+        if from.len() == before.holders.len() && crate::offsite::predates_start(self.states, before) {
+            after.record_resumption(before);
+        }
         Some(Move { id, before: before.clone().into(), after: after.into(), from, to, chunks: Vec::new() })
     }
 

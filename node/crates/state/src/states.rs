@@ -6,7 +6,7 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, Ownership};
 use super::names::NameSource;
 use super::network::{Network, Seeds};
-use super::offsite::UploadedDeletions;
+use super::offsite::{self, UploadedDeletions};
 use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
@@ -110,6 +110,8 @@ pub struct States {
     /// The number of folders with unsaved changes that a drain left on disk.
     pub(super) kept_folders: AtomicUsize,
     pub(super) uploaded_deletions: UploadedDeletions,
+    /// No term from before this process is above this one. Set only with a backup.
+    pub(super) backup_since_term: OnceLock<u64>,
     pub(super) names: OnceLock<Box<dyn NameSource>>,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, VolumeSlot>>,
@@ -130,6 +132,7 @@ impl States {
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
             uploaded_deletions: UploadedDeletions::default(),
+            backup_since_term: OnceLock::new(),
             names: OnceLock::new(),
             policies: Mutex::default(),
             slots: Mutex::default(),
@@ -255,6 +258,7 @@ impl States {
             if is_new { StateSurvey::default() } else { self.survey_unowned(id, survey).await? };
         let term = self.next_term(survey.term());
         let mut head = self.initial_head(&survey, mode, term)?;
+        let resumed = offsite::resumed_head(self, &survey);
 
         let ownership = self.holder().take_ownership(id);
         if !is_new {
@@ -265,6 +269,11 @@ impl States {
             head = self.initial_head(&survey, mode, term)?; // the former owner may have written in the meantime
         }
 
+        if let Some(resumed) =
+            resumed.filter(|old| survey.newest().is_some_and(|new| new.version == old.version))
+        {
+            head.record_resumption(&resumed);
+        }
         if survey.is_claim_unstored(&head) {
             let holders = ringway_text::join_list(&head.holders);
             return Err(StateError::Unconfirmed(format!("the disks of its holders hang or fail: {holders}")));
@@ -394,6 +403,7 @@ impl States {
         if may_have_lost || found.is_none() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
             head.lineage = found.or(deletion).map(StateHead::continued_lineage).unwrap_or_default();
+            head.resumptions.extend(deletion.iter().flat_map(|deletion| &deletion.resumptions));
             head.is_replaced |= deletion.is_some_and(|deletion| deletion.is_replaced);
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;

@@ -25,10 +25,10 @@ pub(in crate::admin) async fn handle(
     let is_exact = has_flag(query, "exact");
 
     if method == Method::POST {
-        let Restored { saved_ms, has_changed, kept_ms } =
+        let Restored { saved_ms, has_changed, undo } =
             history::restore(states, id, at_ms.ok_or_else(bad_time)?, is_exact).await?;
         tracing::info!(state = %id, saved_ms, has_changed, "an operator has restored a state");
-        let result = json!({ "id": id.to_string(), "restored": has_changed, "saved_ms": saved_ms, "kept_ms": kept_ms });
+        let result = json!({ "id": id.to_string(), "restored": has_changed, "saved_ms": saved_ms, "kept_ms": undo.kept_ms, "not_kept": undo.not_kept });
         return Ok(json_response(StatusCode::OK, &result));
     }
     if has_flag(query, "export") {
@@ -44,6 +44,7 @@ pub(in crate::admin) async fn handle(
         Err(StateError::MayBeOld(reason)) => (Versions::list(states, id, true).await?, Some(reason)),
         versions => (versions?, None),
     };
+    let problem = problem.or(versions.is_damaged.then(|| "a history file is damaged".to_owned()));
     let listed = match at_ms {
         Some(at_ms) => vec![versions.at(at_ms)?],
         None => [None].into_iter().chain(versions.past.iter().copied().map(Some)).collect(),

@@ -9,7 +9,7 @@ use proto::wire::{StateId, StateLabel};
 use ringway_auth::named::{has_two_methods, is_principal_of};
 use ringway_config::ServedRoutes;
 use ringway_http::response::Response;
-use ringway_state::moving::{MoveExtent, move_state};
+use ringway_state::moving::{MoveExtent, Moved, move_state};
 use ringway_state::names::{display_name, find_label};
 use ringway_state::{Result, SHARED_CALLER};
 use serde_json::{Value, json};
@@ -97,15 +97,15 @@ async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool
         let mut kept_ms = None;
         // Deleting the source deletes its backup too.
         if let Some(coverage) = coverage {
-            kept_ms = run(MoveExtent::CopyOnly).await?;
+            kept_ms = run(MoveExtent::CopyOnly).await?.kept_ms;
             coverage.wait_for_upload(id).await?;
         }
-        kept_ms = kept_ms.or(run(MoveExtent::Complete).await?);
+        let moved = run(MoveExtent::Complete).await?;
         tracing::info!(%from, state = %id, "an operator has moved a state");
-        Result::Ok(kept_ms)
+        Result::Ok(Moved { kept_ms: kept_ms.or(moved.kept_ms), ..moved })
     });
-    let kept_ms = moving.await.map_err(std::io::Error::other)??;
-    Ok(json!({ "id": id.to_string(), "moved": true, "kept_ms": kept_ms }))
+    let Moved { kept_ms, is_history_cut } = moving.await.map_err(std::io::Error::other)??;
+    Ok(json!({ "id": id.to_string(), "moved": true, "kept_ms": kept_ms, "history_cut": is_history_cut }))
 }
 
 impl Destination {

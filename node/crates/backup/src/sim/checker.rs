@@ -23,6 +23,8 @@ pub(super) struct Ledger {
     pub(super) written: BTreeMap<ChunkHash, (u64, BTreeSet<ChunkHash>)>,
     /// Each tombstone, with the roots that it erases.
     pub(super) deletions: Vec<(StateHead, Vec<ChunkHash>)>,
+    /// The roots that the cluster has lost by returning to an old disk.
+    pub(super) abandoned: BTreeSet<ChunkHash>,
     pub(super) is_restored: bool,
     last_catalog: Option<Catalog>,
 }
@@ -79,6 +81,11 @@ impl Ledger {
             let is_foreign = new_root.is_some_and(|root| self.written[&root].0 != new.lineage_id);
             if is_foreign || (new.version == old.version && new_root != old_root) {
                 return Err("another cluster has changed a generation");
+            }
+            let is_abandoned =
+                |root: Option<ChunkHash>| root.is_some_and(|root| self.abandoned.contains(&root));
+            if is_abandoned(old_root) && !is_abandoned(new_root) {
+                return Err("an old disk has superseded a newer snapshot");
             }
             if index == before.main && index != catalog.main && new_root.is_some() {
                 return Err("another cluster has shadowed the main generation");

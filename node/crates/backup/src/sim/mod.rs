@@ -2,6 +2,7 @@
 
 mod bucket;
 mod checker;
+mod pasts;
 mod seeds;
 mod tests;
 mod world;

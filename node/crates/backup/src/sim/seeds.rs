@@ -3,9 +3,10 @@
 use super::world::{HISTORY, Node, Version, World, pass};
 use crate::SourceVersion;
 use futures_util::TryStreamExt;
-use proto::wire::{RestoreMark, StateId};
+use proto::wire::StateId;
 use ringway_chaos::dice::SeededRng;
 use ringway_runtime::MutexExt;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const ID: StateId = StateId([1; 16]);
@@ -17,6 +18,7 @@ struct Run {
     /// The first node is the owner. The others may still have an earlier version, and upload it.
     nodes: Vec<Node>,
     state: Version,
+    deletes: bool,
 }
 
 #[test]
@@ -25,17 +27,14 @@ fn invariants_hold_under_faults() {
     for seed in 0..seeds {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        runtime.expect("a runtime").block_on(run_seed(seed));
+        let runtime = runtime.expect("a runtime");
+        runtime.block_on(run_seed(seed));
+        runtime.block_on(run_with_old_disk(seed));
     }
 }
 
 async fn run_seed(seed: u64) {
-    let mut run = Run {
-        world: World::new(seed),
-        rng: SeededRng::new(!seed),
-        nodes: Vec::new(),
-        state: Version::default(),
-    };
+    let mut run = Run::new(seed);
     run.start_cluster(2_000);
     run.inject_faults(120).await;
     if seed.is_multiple_of(2) {
@@ -63,7 +62,41 @@ async fn run_seed(seed: u64) {
     }
 }
 
+/// The cluster returns to an earlier version of its disks, and an operator restores the newer data.
+async fn run_with_old_disk(seed: u64) {
+    let mut run = Run { deletes: false, ..Run::new(seed) };
+    run.start_cluster(1_000);
+    run.inject_faults(10).await;
+    let old_disk = run.state.clone();
+    let roots = |run: &Run| run.world.bucket.checker.ledgers.locked()[&ID].written.keys().copied().collect();
+    let old_roots: BTreeSet<_> = roots(&run);
+    run.write();
+    run.inject_faults(10).await;
+    run.heal().await;
+    let (newest, abandoned) = (run.state.head.root, &roots(&run) - &old_roots);
+    run.world.bucket.checker.ledgers.locked().entry(ID).or_default().abandoned = abandoned;
+
+    run.state = old_disk;
+    for term in [2_000, 3_000] {
+        run.nodes = [0, 0].map(|skew_s| run.world.start_node(skew_s)).into();
+        run.state.resume(term);
+        run.inject_faults(10).await;
+    }
+    run.heal().await;
+    assert!(run.restore().await);
+    assert_eq!(run.state.head.root, newest);
+    run.inject_faults(10).await;
+    run.heal().await;
+    assert!(!run.restore().await);
+    assert_eq!(run.world.repository().list().await.expect("a list").states.len(), 1);
+}
+
 impl Run {
+    fn new(seed: u64) -> Self {
+        let (world, rng) = (World::new(seed), SeededRng::new(!seed));
+        Self { world, rng, nodes: Vec::new(), state: Version::default(), deletes: true }
+    }
+
     fn start_cluster(&mut self, term: u64) {
         self.nodes = [0, YEAR_S, -YEAR_S].map(|skew_s| self.world.start_node(skew_s)).into();
         self.state = Version::new(term);
@@ -75,7 +108,7 @@ impl Run {
         for _ in 0..steps {
             let node = self.rng.below(self.nodes.len());
             match self.rng.below(40) {
-                0 => self.delete(),
+                0 if self.deletes => self.delete(),
                 1 => self.world.network().is_down = true,
                 2..=6 => self.world.network().is_down = false,
                 7..=12 => self.take_over(node),
@@ -141,8 +174,7 @@ impl Run {
         };
         let chunks =
             repository.download(&selection).await.expect("an index").try_concat().await.expect("chunks");
-        let mark = RestoreMark { from: selection.lineage_id(), after: self.state.head.version };
-        self.state.head.lineage.restored = Some(mark);
+        self.state.head.lineage.restored = Some(selection.restore_mark(self.state.head.version));
         self.state.replace(Some(selection.root()), chunks);
 
         let mut ledgers = self.world.bucket.checker.ledgers.locked();
@@ -169,7 +201,7 @@ impl Run {
         let generations = self.world.repository().read_tip(ID).await.expect("a tip").catalog.generations;
         let own = generations
             .iter()
-            .find(|generation| generation.lineage_id == head.lineage_id())
+            .rfind(|generation| generation.lineage_id == head.lineage_id())
             .expect("uploaded");
         assert_eq!((own.version, own.snapshots.last().map(|last| last.root)), (head.version, head.root));
     }

@@ -2,16 +2,17 @@
 
 use super::world::{HISTORY, Node, Version, World, pass};
 use crate::uploader::IDENTITY_INTERVAL;
-use crate::{BackupError, Repository};
+use crate::{BackupError, Progress, Repository};
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
 use ringway_runtime::MutexExt;
+use std::time::Duration;
 
-const ID: StateId = StateId([1; 16]);
-const CHUNK_LEN: usize = 16 * 1024;
+pub(super) const ID: StateId = StateId([1; 16]);
+pub(super) const CHUNK_LEN: usize = 16 * 1024;
 
 /// Returns a world in which one node has uploaded a state of `chunks` chunks.
-async fn uploaded(chunks: usize) -> (World, Node, Version) {
+pub(super) async fn uploaded(chunks: usize) -> (World, Node, Version) {
     let world = World::new(0);
     let node = world.start_node(0);
     let mut state = Version::new(1);
@@ -29,11 +30,11 @@ fn take_requests(world: &World) -> usize {
     std::mem::take(&mut world.network().requests)
 }
 
-fn stored_len(world: &World) -> usize {
+pub(super) fn stored_len(world: &World) -> usize {
     world.bucket.memory.objects.locked().values().map(|(data, _)| data.len()).sum()
 }
 
-async fn restorable_root(world: &World) -> Option<[u8; 32]> {
+pub(super) async fn restorable_root(world: &World) -> Option<[u8; 32]> {
     world.repository().select(ID, None, None).await.ok().map(|selection| selection.root())
 }
 
@@ -61,7 +62,7 @@ async fn interrupted_upload_continues() {
     }
     node.store(ID, &state);
     while stored_len(&world) < 8_000_000 {
-        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     world.network().is_down = true;
     pass(5).await;
@@ -92,13 +93,39 @@ async fn tells_whether_a_version_is_uploaded() {
     let first = state.head.clone();
     node.store(ID, state.write(1, 1));
     let repository = world.repository();
-    assert!(!repository.has_version(ID, &state.head).await.expect("readable"));
+    assert!(matches!(repository.progress(ID, &state.head).await, Ok(Progress::Behind { .. })));
     pass(4).await;
     for head in [&first, &state.head] {
-        assert!(repository.has_version(ID, head).await.expect("readable"));
+        assert_eq!(repository.progress(ID, head).await.expect("readable"), Progress::Uploaded);
     }
     world.bucket.memory.objects.locked().clear();
-    assert!(!repository.has_version(ID, &first).await.expect("readable"));
+    assert_eq!(repository.progress(ID, &first).await.expect("readable"), Progress::NoSnapshot);
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_is_due_one_interval_after_the_last_snapshot() {
+    let (world, interval) = (World::new(0), Duration::from_secs(100));
+    let (node, mut state) = (world.start_node_with_interval(0, interval), Version::new(1));
+    let overdue = async |state: &Version| {
+        let progress = world.repository().progress(ID, &state.head).await.expect("readable");
+        progress.overdue(Duration::from_secs(1), interval).is_some()
+    };
+    node.store(ID, state.write(0, 1));
+    assert!(overdue(&state).await);
+
+    // The sweep after the first interval does not start another one.
+    pass(110).await;
+    node.store(ID, state.write(0, 1));
+    pass(4).await;
+    assert_eq!(restorable_root(&world).await, state.head.root);
+
+    world.network().is_down = true;
+    for (seconds, is_overdue) in [(90, false), (20, true)] {
+        pass(seconds).await;
+        node.store(ID, state.write(0, 1));
+        world.repository().prepare_for_writing().await.expect("no fault");
+        assert_eq!(overdue(&state).await, is_overdue);
+    }
 }
 
 #[tokio::test(start_paused = true)]

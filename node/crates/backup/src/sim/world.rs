@@ -76,9 +76,12 @@ impl World {
     }
 
     pub(super) fn start_node(&self, skew_s: i64) -> Node {
+        self.start_node_with_interval(skew_s, Duration::from_secs(2))
+    }
+
+    pub(super) fn start_node_with_interval(&self, skew_s: i64, interval: Duration) -> Node {
         let disk = Arc::new(Disk { states: Mutex::default(), clock: self.bucket.memory.clone(), skew_s });
         let repository = Arc::new(Repository::with_bucket(self.bucket.clone(), &key()));
-        let interval = Duration::from_secs(2);
         let uploader =
             Arc::new(Uploader::new(repository, disk.clone(), self.metrics.clone(), interval, HISTORY));
         let running = uploader.clone();
@@ -118,6 +121,14 @@ impl Version {
         }
         self.data.insert(hash, data.into());
         self.head.root = Some(hash);
+        self
+    }
+
+    /// Continues in `term` after a restart.
+    pub(super) fn resume(&mut self, term: u64) -> &Self {
+        let stored = self.head.clone();
+        self.head.version = StateVersion { term, seq: 1, ..stored.version };
+        self.head.record_resumption(&stored);
         self
     }
 

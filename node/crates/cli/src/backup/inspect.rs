@@ -19,6 +19,9 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+/// A new cluster lacks all states. `--json` has the whole list.
+const NOTES_MAX: usize = 20;
+
 #[derive(Debug, Args)]
 pub(super) struct InspectArgs {
     /// Only this state: an id from the list, or ROUTE:CALLER such as /memory:ann
@@ -108,7 +111,7 @@ pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
     table::print(&rows);
     if listing.states.iter().any(|row| !row.main) {
         table::print_line(
-            "aside: began independently, as in a new cluster; a restore uses it only with --generation",
+            "aside: began independently, as in a new cluster or on an old disk; a restore uses it only with --generation",
         );
     }
     report_problems(&listing.problems)
@@ -116,8 +119,18 @@ pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
 
 pub(super) async fn verify(args: &InspectArgs) -> Result<(), CliError> {
     let access = Access::new(args)?;
-    let Listing { states, mut problems } = access.list_with_gaps(args.state.as_deref()).await?;
+    let Listing { states, mut problems, only_in_backup } =
+        access.list_with_gaps(args.state.as_deref()).await?;
     let states: BTreeMap<_, _> = states.iter().map(|row| (&row.id, row)).collect();
+    for row in only_in_backup.iter().filter_map(|id| states.get(id)).take(NOTES_MAX) {
+        eprintln!("note: only the backup has {}", describe(row));
+    }
+    if !only_in_backup.is_empty() {
+        eprintln!(
+            "note: `ringway backup restore --all` would create {}; use `ringway backup delete` for any that were deleted while no backup ran",
+            count(only_in_backup.len(), "state")
+        );
+    }
 
     let bar = ProgressBar::new(states.values().map(|row| row.latest.bytes));
     let verify_one = async |row: &ListedGeneration| {
@@ -142,7 +155,7 @@ pub(super) async fn verify(args: &InspectArgs) -> Result<(), CliError> {
     }
     if args.admin.json {
         print_json(
-            &json!({ "states": intact, "snapshots": snapshots, "bytes": bytes, "problems": problems }),
+            &json!({ "states": intact, "snapshots": snapshots, "bytes": bytes, "only_in_backup": only_in_backup, "problems": problems }),
         )?;
     } else {
         let (snapshots, intact) = (count(snapshots, "snapshot"), count(intact, "state"));

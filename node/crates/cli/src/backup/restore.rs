@@ -26,7 +26,7 @@ pub(super) struct RestoreArgs {
     /// The state to replace or create: an id from the list, or ROUTE:CALLER such as /memory:ann
     #[arg(required_unless_present = "all", conflicts_with_all = ["all", "overwrite"])]
     state: Option<String>,
-    /// Restore every state that the cluster lacks, or that began empty in it
+    /// Restore every state that the cluster lacks, or that began empty or on an old disk in it
     #[arg(long)]
     all: bool,
     /// With --all, also replace the states that this cluster has backed up or restored
@@ -49,7 +49,7 @@ pub(super) struct RestoreArgs {
 #[derive(Deserialize, Serialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 enum Outcome {
-    Restored { bytes: u64, time_s: u64, kept_ms: Option<u64> },
+    Restored { bytes: u64, time_s: u64, kept_ms: Option<u64>, not_kept: bool },
     Present,
     NoSnapshot,
     Failed { error: String },
@@ -57,7 +57,7 @@ enum Outcome {
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let admin = AdminClient::new(&args.admin)?;
-    let Listing { states, mut problems } = fetch_listing(&admin, args.state.as_deref()).await?;
+    let Listing { states, mut problems, .. } = fetch_listing(&admin, args.state.as_deref()).await?;
     let (chosen, others): (Vec<_>, Vec<_>) =
         states.iter().partition(|row| args.generation.map_or(row.main, |number| number == row.generation));
     if args.generation.is_none() && !others.is_empty() {
@@ -72,8 +72,11 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
     }
     if !args.yes {
         let states = count(chosen.len(), "state");
-        let effect =
-            if args.all && !args.overwrite { "those that began empty here" } else { "the present data" };
+        let effect = if args.all && !args.overwrite {
+            "those that began empty or on an old disk"
+        } else {
+            "the present data"
+        };
         confirm(
             "backup restore",
             &format!("This restores up to {states}, and replaces {effect}. Continue?"),
@@ -106,8 +109,11 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
         print_json(&json!({ "states": states, "problems": problems }))?;
     } else {
         print_summary(outcomes.iter().map(|(_, outcome)| outcome));
-        if let [(row, Outcome::Restored { kept_ms, .. })] = &outcomes[..] {
-            print_undo(&json!({ "id": row.id, "kept_ms": kept_ms }));
+        for (row, outcome) in &outcomes {
+            if let Outcome::Restored { kept_ms, not_kept, .. } = outcome {
+                let kept_ms = kept_ms.filter(|_| outcomes.len() == 1);
+                print_undo(&json!({ "id": row.id, "kept_ms": kept_ms, "not_kept": not_kept }));
+            }
         }
     }
     report_problems(&problems)

@@ -99,8 +99,14 @@ pub(super) fn restore(target: &Target, at: Moment, yes: bool) -> Result<(), CliE
     Ok(())
 }
 
-/// Prints the command that brings back the version that an operation has replaced.
+/// Prints the command that brings back the version that an operation has replaced, or warns that none does.
 pub(crate) fn print_undo(response: &Value) {
+    if response["not_kept"] == true {
+        eprintln!(
+            "warning: `ringway state restore` can't undo this for {}: the replaced version was damaged, or the history had no room for it",
+            format_cell(&response["id"])
+        );
+    }
     if let Some(kept) = response["kept_ms"].as_u64().map(Moment) {
         table::print_line(&format!(
             "to undo: ringway state restore {} --at {kept}",

@@ -54,7 +54,7 @@ pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
     if count > 0 && !args.yes {
         let noun = if count == 1 { "state" } else { "states" };
         let question = format!(
-            "This moves {count} {noun} from {} to {}, and stops the servers of both.\nThe history moves too, but a [backup] loses the earlier snapshots. Continue?",
+            "This moves {count} {noun} from {} to {}, and stops the servers of both.\nThe history and the snapshots in a [backup] move too. Continue?",
             args.from, args.to
         );
         confirm("state move", &question)?;
@@ -63,12 +63,21 @@ pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
     for row in &mut moves {
         if row["problem"].is_null() {
             match request(Method::POST, &format_cell(&row["id"])) {
-                Ok(response) => row["kept_ms"] = response["kept_ms"].clone(),
+                Ok(response) => {
+                    row["kept_ms"] = response["kept_ms"].clone();
+                    row["history_cut"] = response["history_cut"].clone();
+                }
                 Err(error) => row["problem"] = format!("{error:#}").into(),
             }
         }
         if !args.admin.json {
             print_line(&describe(row));
+        }
+        if row["history_cut"] == true {
+            eprintln!(
+                "warning: state_dir had no room for all earlier versions of {}",
+                format_cell(&row["to"])
+            );
         }
     }
 

@@ -1,11 +1,11 @@
 //! Copies ended versions into history files, and drops versions for their age or for lack of space.
 
-use super::file::{HistoryFile, history_path};
-use crate::copy::LocalCopy;
+use super::file::{HistoryFile, UNREADABLE_SUFFIX, VersionList, history_path};
+use crate::copy::{CopyStatus, LocalCopy};
 use crate::decide::aging::{self, Aging, AgingTime, version_key};
 use crate::decide::survey::StoredMetadata;
 use crate::disk::chunks::{self, VersionLookup};
-use crate::disk::pack::Pack;
+use crate::disk::pack::{Pack, PackPath};
 use crate::holder::Holder;
 use crate::transfer::ROUNDS_MAX;
 use crate::{Result, StateError, Store};
@@ -30,27 +30,12 @@ fn previous_version(stored: &StoredMetadata) -> Option<PastVersion> {
     stored.head.as_ref().filter(|_| stored.has_data)?.timeline.as_ref()?.previous
 }
 
-/// Reads the headers of the history files `ids`, and finishes what the previous process has left undone.
-pub(crate) fn load(store: &Arc<Store>, ids: Vec<StateId>, copies: &BTreeMap<StateId, Arc<LocalCopy>>) {
-    for id in ids {
-        let Ok(path) = history_path(store, id) else { continue };
-        if copies.get(&id).is_some_and(|copy| copy.status().is_damaged) {
-            store.histories.keep_unloaded(id, path);
-            continue;
-        }
-        let adopt = || {
-            let stored = copies.get(&id)?.status().stored;
-            let pack = Pack::load(&path)
-                .inspect_err(|error| tracing::warn!(state = %id, %error, "removing an unreadable history"))
-                .ok()?;
-            let is_same_timeline = pack.history()?.timeline == stored.timeline_id()?;
-            store
-                .histories
-                .get_or_create(store, id, &stored.head.filter(|_| is_same_timeline)?)?
-                .adopt(store, pack);
-            Some(())
-        };
-        if adopt().is_none() {
+/// Reads the headers of the history files, and finishes what the previous process has left undone. `stems` are the
+/// files' names without [their suffix](super::file::HISTORY_SUFFIX).
+pub(crate) fn load(store: &Arc<Store>, stems: Vec<String>, copies: &BTreeMap<StateId, Arc<LocalCopy>>) {
+    for stem in stems {
+        let Ok(path) = history_path(store, &stem) else { continue };
+        if load_file(store, &stem, &path, copies).is_none() {
             let _ = store.disk.remove(&path.path);
         }
     }
@@ -68,6 +53,44 @@ pub(crate) fn load(store: &Arc<Store>, ids: Vec<StateId>, copies: &BTreeMap<Stat
     }
 }
 
+/// Returns `None` if the file belongs to no present state.
+fn load_file(
+    store: &Arc<Store>,
+    stem: &str,
+    path: &PackPath,
+    copies: &BTreeMap<StateId, Arc<LocalCopy>>,
+) -> Option<()> {
+    let id = stem.trim_end_matches(UNREADABLE_SUFFIX).parse().ok()?;
+    let CopyStatus { stored, is_damaged, .. } = copies.get(&id)?.status();
+    if is_damaged {
+        store.histories.keep_unloaded(id, path.clone(), None);
+        return Some(());
+    }
+    let timeline = stored.timeline_id()?;
+    if stem.ends_with(UNREADABLE_SUFFIX) {
+        store.histories.keep_unloaded(id, path.clone(), Some(timeline));
+        return Some(());
+    }
+
+    match Pack::load(path) {
+        Ok(pack) => {
+            pack.history().filter(|summary| summary.timeline == timeline)?;
+            store.histories.get_or_create(store, id, &stored.head?)?.adopt(store, pack);
+        }
+        // The next version would replace the file.
+        Err(error) => {
+            let aside = history_path(store, format_args!("{id}{UNREADABLE_SUFFIX}")).ok()?;
+            let (kept, timeline) = match store.disk.replace(&path.path, &aside.path) {
+                Ok(()) => (aside, Some(timeline)),
+                Err(_) => (path.clone(), None),
+            };
+            tracing::error!(state = %id, file = %kept.path.display(), %error, "can't read the history of a state; keeping the file");
+            store.histories.keep_unloaded(id, kept, timeline);
+        }
+    }
+    Some(())
+}
+
 /// Follows a commit to a state's `pack`. Returns the roots that a compaction must keep for the archiver.
 pub(crate) fn record_commit(
     store: &Arc<Store>,
@@ -78,7 +101,7 @@ pub(crate) fn record_commit(
     holder_nodes: &[NodeRef],
 ) -> Vec<ChunkHash> {
     let histories = &store.histories;
-    histories.remove_unloaded(id);
+    histories.remove_unloaded(id, after.timeline_id());
     if histories.get(id).is_some_and(|file| Some(file.timeline) != after.timeline_id()) {
         histories.erase(id);
     }
@@ -230,7 +253,9 @@ pub(super) async fn archive_pending(holder: &Holder, file: &Arc<HistoryFile>) ->
                 continue;
             }
             match copy_version(copy, &history, version.root) {
-                Err(StateError::Damaged) => {}
+                Err(StateError::Damaged) => {
+                    tracing::warn!(state = %history.id, "can't add a damaged version to this node's history");
+                }
                 result => result.map(|()| copied.push(*version))?,
             }
         }
@@ -257,7 +282,7 @@ fn copy_version(copy: &LocalCopy, file: &HistoryFile, root: ChunkHash) -> Result
 }
 
 /// Archives the pending versions, and lists all versions of a file.
-pub(super) async fn flush(holder: &Holder, file: &Arc<HistoryFile>) -> Result<Vec<PastVersion>> {
+pub(super) async fn flush(holder: &Holder, file: &Arc<HistoryFile>) -> Result<VersionList> {
     let _writer = file.writer.lock().await;
     let _ = archive_pending(holder, file).await; // the list shows what is missing
     file.versions(aging_of(holder, file)).await
@@ -266,7 +291,8 @@ pub(super) async fn flush(holder: &Holder, file: &Arc<HistoryFile>) -> Result<Ve
 /// Returns whether `version` is safe in this node's history of a state.
 pub(crate) async fn is_kept(holder: &Holder, id: StateId, version: &PastVersion) -> bool {
     let Some(file) = holder.store.histories.get(id) else { return false };
-    flush(holder, &file).await.iter().flatten().any(|kept| version_key(kept) == version_key(version))
+    let list = flush(holder, &file).await.unwrap_or_default();
+    list.versions.iter().any(|kept| version_key(kept) == version_key(version))
 }
 
 /// Shrinks the largest files until all fit the budget. Returns whether that was necessary.

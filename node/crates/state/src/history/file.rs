@@ -11,13 +11,17 @@ use proto::wire::{ChunkHash, PastVersion, StateId, TimelineId};
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use tokio::time::Instant;
 
 /// Version 0.3.0 removes `.tmp` files when it starts. Otherwise a history would outlast a deletion after a rollback.
 pub(crate) const HISTORY_SUFFIX: &str = ".history.tmp";
+/// Comes before [`HISTORY_SUFFIX`] in the name of a file that was unreadable at a start.
+pub(crate) const UNREADABLE_SUFFIX: &str = ".unreadable";
 /// A file is thinned whenever it has doubled, and exceeds this size.
 const THINNED_LEN_MIN: u64 = 1024 * 1024;
 
@@ -75,6 +79,13 @@ impl Summary {
 }
 
 #[derive(Debug, Default)]
+pub(super) struct VersionList {
+    pub(super) versions: Vec<PastVersion>,
+    /// Whether damage may hide further versions.
+    pub(super) is_damaged: bool,
+}
+
+#[derive(Debug, Default)]
 pub(super) struct FileStatus {
     /// The versions that are only in the state's own file so far.
     pub(super) pending: Vec<PastVersion>,
@@ -89,8 +100,18 @@ pub(super) struct FileStatus {
 pub(super) struct Share {
     /// The digest of the history that the holder has last accepted.
     pub(super) digest: Option<u64>,
-    /// The number of failed attempts since then.
-    pub(super) failures: u32,
+    /// The failed attempts since then.
+    pub(super) failures: Option<Failures>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Failures {
+    pub(super) since: Instant,
+    pub(super) count: u32,
+    /// A drain does not rely on the failures from before it.
+    pub(super) is_draining: bool,
+    /// Whether drains and readiness have stopped waiting for the holder.
+    pub(super) is_lasting: bool,
 }
 
 impl FileStatus {
@@ -114,8 +135,8 @@ pub(crate) struct HistoryFile {
     pub(super) writer: tokio::sync::Mutex<()>,
 }
 
-pub(super) fn history_path(store: &Store, id: StateId) -> io::Result<PackPath> {
-    Ok(PackPath { disk: store.disk.clone(), path: store.dir()?.join(format!("{id}{HISTORY_SUFFIX}")) })
+pub(super) fn history_path(store: &Store, stem: impl Display) -> io::Result<PackPath> {
+    Ok(PackPath { disk: store.disk.clone(), path: store.dir()?.join(format!("{stem}{HISTORY_SUFFIX}")) })
 }
 
 impl ChunkFile for HistoryFile {
@@ -192,8 +213,9 @@ impl HistoryFile {
     }
 
     /// Returns the versions that `aging` keeps.
-    pub(super) async fn versions(self: &Arc<Self>, aging: Aging) -> Result<Vec<PastVersion>> {
-        self.run_on_pack(move |pack| Ok(aging.retain(read_list(pack)?))).await
+    pub(super) async fn versions(self: &Arc<Self>, aging: Aging) -> Result<VersionList> {
+        let list = self.run_on_pack(read_list).await?;
+        Ok(VersionList { versions: aging.retain(list.versions), ..list })
     }
 
     /// Makes versions durable whose chunks have been added.
@@ -222,8 +244,15 @@ impl HistoryFile {
     pub(super) fn prune(&self, aging: &Aging, len_max: u64) -> Result<()> {
         let has_versions = self.with_pack(|pack| {
             let mut selection = Selection { len: CHUNKS_START, ..Selection::default() };
-            for version in aging.retain(read_list(pack)?) {
-                selection.add_if_fitting(pack, version, len_max)?;
+            let VersionList { versions, mut is_damaged } = read_list(pack)?;
+            for version in aging.retain(versions) {
+                match selection.add_if_fitting(pack, version, len_max) {
+                    Err(StateError::Damaged) => is_damaged = true,
+                    added => added?,
+                }
+            }
+            if is_damaged {
+                tracing::warn!(state = %self.id, "dropping damaged versions from this node's history of a state");
             }
             let Selection { versions, mut chunks, len, .. } = selection;
             if versions.is_empty() {
@@ -275,7 +304,7 @@ impl HistoryFile {
 }
 
 /// Reads the list of versions, back to the first damaged segment.
-fn read_list(pack: &mut Pack) -> Result<Vec<PastVersion>> {
+fn read_list(pack: &mut Pack) -> Result<VersionList> {
     let mut versions = Vec::new();
     let mut next = pack.history().and_then(|summary| summary.last_segment);
     while let Some(hash) = next {
@@ -286,7 +315,7 @@ fn read_list(pack: &mut Pack) -> Result<Vec<PastVersion>> {
         versions.extend(segment.versions);
         next = segment.previous;
     }
-    Ok(versions)
+    Ok(VersionList { versions, is_damaged: next.is_some() })
 }
 
 /// The content of a rewritten file.
@@ -302,10 +331,10 @@ impl Selection {
     /// An upper bound for the size of a version's entry in a segment.
     const ENTRY_LEN: u64 = 320;
 
-    /// Adds a version, unless it is damaged or would exceed `len_max`.
+    /// Adds a version, unless it would exceed `len_max`.
     fn add_if_fitting(&mut self, pack: &mut Pack, version: PastVersion, len_max: u64) -> Result<()> {
         let VersionLookup::Complete(content) = chunks::load_version(pack, version.root)? else {
-            return Ok(());
+            return Err(StateError::Damaged);
         };
         let mut seen = HashSet::default();
         let is_new = |hash: &ChunkHash| !self.known.contains(hash) && seen.insert(*hash);
@@ -313,10 +342,10 @@ impl Selection {
 
         let mut len = self.len + Self::ENTRY_LEN;
         for hash in &added {
-            match pack.read(hash) {
-                Ok(data) if len <= len_max => len += (PREFIX_LEN + data.len()) as u64,
-                _ => return Ok(()),
+            if len > len_max {
+                return Ok(());
             }
+            len += (PREFIX_LEN + pack.read(hash)?.len()) as u64;
         }
         if len <= len_max {
             self.len = len;

@@ -4,7 +4,7 @@ use super::file::HistoryFile;
 use crate::Store;
 use crate::decide::aging::{Aging, AgingTime, space_budget};
 use crate::disk::pack::PackPath;
-use proto::wire::{StateHead, StateId};
+use proto::wire::{StateHead, StateId, TimelineId};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(crate) struct HistoryFiles {
     files: Mutex<BTreeMap<StateId, Arc<HistoryFile>>>,
-    /// The files whose state was unreadable at startup.
-    unloaded: Mutex<BTreeMap<StateId, PackPath>>,
+    /// The files that were unreadable at startup, or whose state was.
+    unloaded: Mutex<BTreeMap<StateId, Vec<UnloadedFile>>>,
     created: Notify,
     /// The files that were used since the archiver's last pass.
     active: Mutex<BTreeSet<StateId>>,
@@ -28,6 +28,13 @@ pub(crate) struct HistoryFiles {
     len: AtomicU64,
     len_max: AtomicU64,
     state_len_max: AtomicU64,
+}
+
+#[derive(Debug)]
+struct UnloadedFile {
+    path: PackPath,
+    /// `None` if the state is unreadable.
+    timeline: Option<TimelineId>,
 }
 
 impl HistoryFiles {
@@ -95,20 +102,35 @@ impl HistoryFiles {
         }
     }
 
-    /// Keeps a file until its unreadable state is replaced, because the next start may be able to read the state.
-    pub(super) fn keep_unloaded(&self, id: StateId, path: PackPath) {
-        self.unloaded.locked().insert(id, path);
+    /// Keeps a file for as long as its state stays in `timeline`. Without one, keeps the file until its unreadable state
+    /// is replaced, because the next start may be able to read the state.
+    pub(super) fn keep_unloaded(&self, id: StateId, path: PackPath, timeline: Option<TimelineId>) {
+        self.unloaded.locked().entry(id).or_default().push(UnloadedFile { path, timeline });
     }
 
-    /// Blocks on the disk.
-    pub(super) fn remove_unloaded(&self, id: StateId) {
-        let Some(PackPath { disk, path }) = self.unloaded.locked().remove(&id) else { return };
-        let _ = disk.remove(&path); // the next start checks the file again
+    pub(super) fn has_unloaded(&self, id: StateId) -> bool {
+        self.unloaded.locked().contains_key(&id)
+    }
+
+    pub(super) fn first_unloaded(&self) -> Option<StateId> {
+        self.unloaded.locked().keys().next().copied()
+    }
+
+    /// Removes a state's unloaded files, except those of the `present` timeline. Blocks on the disk.
+    pub(super) fn remove_unloaded(&self, id: StateId, present: Option<TimelineId>) {
+        let Some(files) = self.unloaded.locked().remove(&id) else { return };
+        for UnloadedFile { path, timeline } in files {
+            if present.is_some() && timeline == present {
+                self.keep_unloaded(id, path, timeline);
+            } else {
+                let _ = path.disk.remove(&path.path); // the next start checks the file again
+            }
+        }
     }
 
     /// Erases a state's history. Blocks on the disk. After a failure, the archiver tries again.
     pub(crate) fn erase(&self, id: StateId) {
-        self.remove_unloaded(id);
+        self.remove_unloaded(id, None);
         if let Some(file) = self.get(id) {
             self.erase_file(&file);
         }

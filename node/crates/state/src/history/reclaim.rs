@@ -22,10 +22,14 @@ impl HistoryFiles {
                 Err(error)
                     if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
                 {
-                    let file = candidates
-                        .get_or_insert_with(|| self.largest_first().into_iter())
-                        .next()
-                        .ok_or(error)?;
+                    let Some(file) =
+                        candidates.get_or_insert_with(|| self.largest_first().into_iter()).next()
+                    else {
+                        let id = self.first_unloaded().ok_or(error)?;
+                        self.remove_unloaded(id, None);
+                        tracing::warn!(state = %id, "the disk is full; dropped an unreadable history");
+                        continue;
+                    };
                     if self.erase_file(&file) {
                         tracing::warn!(state = %file.id, "the disk is full; dropped this node's history of a state");
                     }

@@ -3,7 +3,7 @@
 //! Each holder offers its versions once to every other holder's incarnation, and again before it gives up its copy.
 
 use super::archiver::{self, REVIEW_INTERVAL};
-use super::file::{HistoryFile, Share};
+use super::file::{Failures, HistoryFile, Share, VersionList};
 use crate::client::HolderClient;
 use crate::decide::aging::version_key;
 use crate::decide::survey::StateSurvey;
@@ -20,15 +20,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(500);
-/// After this many failures, nothing waits for a holder, which may run 0.3.0 or have a full disk.
+/// Nothing waits for a holder that has failed this often and for [`WAIT_MAX`], because the holder may run 0.3.0 or have
+/// a full disk. Further attempts follow once per [`REVIEW_INTERVAL`].
 const ATTEMPTS_AWAITED: u32 = 3;
-/// Further attempts follow once per [`REVIEW_INTERVAL`].
-const ATTEMPTS_MAX: u32 = 10;
+const WAIT_MAX: Duration = Duration::from_secs(10);
 const CONCURRENT_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum HistoryRequest {
-    /// The receiver lists its versions.
+    /// The receiver lists its versions, and then tells whether damage may hide others.
     List,
     /// Like [`StoreRequest::Fetch`].
     Fetch,
@@ -46,11 +46,12 @@ pub(crate) async fn serve(
     let file = holder.store.histories.get(id).filter(|file| file.timeline == timeline && !file.is_erased());
     match request {
         HistoryRequest::List => {
-            let versions = match file {
+            let list = match file {
                 Some(file) => archiver::flush(holder, &file).await?,
-                None => Vec::new(),
+                None => VersionList::default(),
             };
-            Ok(link.send_json(&versions).await?)
+            link.send_json(&list.versions).await?;
+            Ok(link.send_json(&(list.is_damaged || holder.store.histories.has_unloaded(id))).await?)
         }
         HistoryRequest::Fetch => transfer::serve_chunks(link, &file.ok_or(StateError::NoVersion)?).await,
         HistoryRequest::Offer { digest } => {
@@ -59,7 +60,10 @@ pub(crate) async fn serve(
                 link.send_json(&Reply::Need).await?;
                 let offered = link.receive_json().await?;
                 match receive(holder, link, id, timeline, offered).await {
-                    Err(StateError::NoRoomForHistory | StateError::Damaged) => {} // a retry would not help
+                    // A retry would not help.
+                    Err(error @ (StateError::NoRoomForHistory | StateError::Damaged)) => {
+                        tracing::warn!(state = %id, %error, "can't store the whole history that another node has sent");
+                    }
                     received => received?,
                 }
             }
@@ -81,7 +85,7 @@ pub(crate) async fn receive(
     let _writer = file.writer.lock().await;
     let _ = archiver::archive_pending(holder, &file).await;
     let aging = archiver::aging_of(holder, &file);
-    let own = file.versions(aging).await?;
+    let own = file.versions(aging).await?.versions;
     let known: HashSet<_> = own.iter().map(version_key).collect();
     let mut wanted = aging.retain([own, offered].concat());
     wanted.retain(|version| !known.contains(&version_key(version)));
@@ -130,19 +134,19 @@ pub(super) async fn run(client: &HolderClient) {
         sleep(if is_draining { TICK / 5 } else { TICK }).await;
         let mut files: Vec<_> =
             histories.take_unshared().into_iter().filter_map(|id| histories.get(id)).collect();
-        let mut attempts_max = ATTEMPTS_AWAITED;
+        let mut is_review = false;
         if is_draining {
             files = histories.all();
         } else if reviewed_at.elapsed() >= REVIEW_INTERVAL {
             reviewed_at = Instant::now();
             files = histories.all();
-            attempts_max = ATTEMPTS_MAX;
+            is_review = true;
         }
 
         let mut offers = JoinSet::new();
         for file in files {
             tokio::task::coop::consume_budget().await;
-            for peer in due_peers(holder, &file, &recipients(holder, file.id), attempts_max) {
+            for peer in due_peers(holder, &file, &recipients(holder, file.id), is_review) {
                 while offers.len() >= CONCURRENT_MAX {
                     offers.join_next().await;
                 }
@@ -159,8 +163,8 @@ fn recipients(holder: &Holder, id: StateId) -> Vec<NodeRef> {
     holder.copy(id).read_status(|status| [&status.holder_nodes[..], &status.confirmation.by].concat())
 }
 
-/// Returns those of `nodes` that may lack versions of the file.
-fn due_peers(holder: &Holder, file: &HistoryFile, nodes: &[NodeRef], attempts_max: u32) -> Vec<StatePeer> {
+/// Returns those of `nodes` that may lack versions of the file. Only a review includes holders with lasting failures.
+fn due_peers(holder: &Holder, file: &HistoryFile, nodes: &[NodeRef], is_review: bool) -> Vec<StatePeer> {
     let is_draining = holder.network.is_draining();
     let mut peers = holder.network.others();
     let digest = file.digest();
@@ -168,10 +172,12 @@ fn due_peers(holder: &Holder, file: &HistoryFile, nodes: &[NodeRef], attempts_ma
     peers.retain(|peer| {
         let share = status.shares.get(&peer.node).copied().unwrap_or_default();
         let is_due = share.digest.is_none() || (is_draining && share.digest != digest);
+        let is_awaited =
+            share.failures.is_none_or(|failures| !failures.is_lasting || failures.is_draining != is_draining);
         peer.is_active
             && nodes.contains(&peer.node)
             && is_due
-            && share.failures < attempts_max
+            && (is_awaited || is_review)
             && !status.is_empty()
     });
     peers
@@ -180,8 +186,7 @@ fn due_peers(holder: &Holder, file: &HistoryFile, nodes: &[NodeRef], attempts_ma
 /// Returns whether one of a state's holders has yet to get this node's history, and schedules the transfer.
 pub(crate) fn is_due(holder: &Holder, id: StateId, holder_nodes: &[NodeRef]) -> bool {
     let file = holder.store.histories.get(id);
-    let is_due =
-        file.is_some_and(|file| !due_peers(holder, &file, holder_nodes, ATTEMPTS_AWAITED).is_empty());
+    let is_due = file.is_some_and(|file| !due_peers(holder, &file, holder_nodes, false).is_empty());
     if is_due {
         holder.store.histories.mark_unshared(id);
     }
@@ -195,7 +200,7 @@ pub(crate) fn is_handed_over(holder: &Holder) -> bool {
         // Other holders get new versions from the owner, which may keep writing.
         let is_alone = holder.network.others().iter().all(|peer| !peer.is_active);
         let is_unarchived = is_alone && !file.status().pending.is_empty();
-        !is_unarchived && due_peers(holder, file, &nodes, ATTEMPTS_AWAITED).is_empty()
+        !is_unarchived && due_peers(holder, file, &nodes, false).is_empty()
     };
     holder.store.histories.all().iter().all(is_safe)
 }
@@ -206,10 +211,7 @@ pub(crate) async fn share_with_holders(states: &States, id: StateId, survey: &St
     for peer in states.network().others() {
         let mut reports =
             survey.reports.iter().filter(|report| report.node == peer.name && !report.is_leaving);
-        let failures = file.status().shares.get(&peer.node).map_or(0, |share| share.failures);
-        if failures < ATTEMPTS_AWAITED
-            && reports.any(|report| report.is_current && report.stored.timeline_id() == Some(file.timeline))
-        {
+        if reports.any(|report| report.is_current && report.stored.timeline_id() == Some(file.timeline)) {
             share(&states.client, &file, &peer).await?;
         }
     }
@@ -222,13 +224,24 @@ async fn share(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer)
         let _ = archiver::close_if_many_are_open(&client.holder, file).await;
     }
 
+    let is_draining = client.holder.network.is_draining();
     let mut status = file.status();
     let share = status.shares.entry(peer.node).or_default();
     match &offered {
-        Ok(digest) => *share = Share { digest: *digest, failures: 0 },
+        Ok(digest) => *share = Share { digest: *digest, failures: None },
         Err(error) => {
-            tracing::debug!(state = %file.id, peer = %peer.name, %error, "can't send the history of a state");
-            share.failures += 1;
+            let first = Failures { since: Instant::now(), count: 0, is_draining, is_lasting: false };
+            share.failures.take_if(|failures| failures.is_draining != is_draining);
+            let failures = share.failures.get_or_insert(first);
+            failures.count += 1;
+            if !failures.is_lasting
+                && failures.count >= ATTEMPTS_AWAITED
+                && failures.since.elapsed() >= WAIT_MAX
+            {
+                failures.is_lasting = true;
+                let outlook = if is_draining { "the drain continues" } else { "trying again every minute" };
+                tracing::warn!(state = %file.id, peer = %peer.name, %error, "can't send the history of a state; {outlook}");
+            }
             client.holder.store.histories.mark_unshared(file.id);
         }
     }
@@ -250,7 +263,7 @@ async fn offer(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer)
     let mut link = client.start_request(peer, &request).await?;
     let reply: Reply = link.receive_json().await?;
     if let Reply::Need = reply {
-        link.send_json(&file.versions(archiver::aging_of(&client.holder, file)).await?).await?;
+        link.send_json(&file.versions(archiver::aging_of(&client.holder, file)).await?.versions).await?;
         transfer::serve_chunks(&mut link, file).await?;
     } else {
         reply.into_reports()?;

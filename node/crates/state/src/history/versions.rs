@@ -1,9 +1,10 @@
 //! Lists, exports and restores the earlier versions that a state's holders keep.
 
+use super::file::VersionList;
 use super::sharing::{self, HistoryRequest};
 use crate::copy::LocalCopy;
 use crate::decide::aging::version_key;
-use crate::operations::{self, EXPORT_ATTEMPTS, Export, NewContent};
+use crate::operations::{self, EXPORT_ATTEMPTS, Export, NewContent, Undo};
 use crate::transfer::{self, StoreRequest};
 use crate::{FrameLink, OpenMode, Result, StateError, StatePeer, States};
 use proto::id::NodeName;
@@ -20,6 +21,8 @@ pub struct Versions {
     pub past: Vec<PastVersion>,
     /// The holders that have not listed their versions.
     pub unreachable: Vec<NodeName>,
+    /// Whether each holder that has responded may lack versions because of damage.
+    pub is_damaged: bool,
     by_holder: Vec<(StatePeer, Vec<PastVersion>)>,
 }
 
@@ -29,8 +32,7 @@ pub struct Restored {
     pub saved_ms: u64,
     /// False if the chosen version is the current one.
     pub has_changed: bool,
-    /// The replaced version, if it is kept.
-    pub kept_ms: Option<u64>,
+    pub undo: Undo,
 }
 
 impl Versions {
@@ -40,7 +42,8 @@ impl Versions {
         let current = operations::head_to_export(states, &survey, is_forced)?;
         let unreachable =
             current.holders.iter().filter(|name| survey.silent.contains(name)).cloned().collect();
-        let mut versions = Self { id, current, past: Vec::new(), unreachable, by_holder: Vec::new() };
+        let mut versions =
+            Self { id, current, past: Vec::new(), unreachable, is_damaged: false, by_holder: Vec::new() };
         let Some(timeline) = versions.current.timeline_id() else { return Ok(versions) };
 
         for peer in states.client.live_nodes() {
@@ -48,7 +51,11 @@ impl Versions {
             if reports.any(|report| report.node == peer.name && report.stored.timeline_id() == Some(timeline))
             {
                 match versions.list_at(states, &peer).await {
-                    Ok(list) => versions.by_holder.push((peer, list)),
+                    Ok(VersionList { versions: list, is_damaged }) => {
+                        versions.is_damaged =
+                            is_damaged && (versions.is_damaged || versions.by_holder.is_empty());
+                        versions.by_holder.push((peer, list));
+                    }
                     Err(_) => versions.unreachable.push(peer.name),
                 }
             }
@@ -68,8 +75,9 @@ impl Versions {
         states.client.start_request(peer, &StoreRequest::History { id: self.id, timeline, request }).await
     }
 
-    async fn list_at(&self, states: &States, peer: &StatePeer) -> Result<Vec<PastVersion>> {
-        Ok(self.connect(states, peer, HistoryRequest::List).await?.receive_json().await?)
+    async fn list_at(&self, states: &States, peer: &StatePeer) -> Result<VersionList> {
+        let mut link = self.connect(states, peer, HistoryRequest::List).await?;
+        Ok(VersionList { versions: link.receive_json().await?, is_damaged: link.receive_json().await? })
     }
 
     /// Returns the last version that was saved at or before `time_ms`. `None` stands for the current version.
@@ -81,13 +89,13 @@ impl Versions {
         if !self.unreachable.is_empty() && past.is_none_or(|past| past.ended_ms <= time_ms) {
             return Err(StateError::AwaitingNodes(self.unreachable.clone()));
         }
-        past.map(Some).ok_or(StateError::NoVersion)
+        past.map(Some).ok_or(if self.is_damaged { StateError::HistoryDamaged } else { StateError::NoVersion })
     }
 
     async fn export(&self, states: &States, version: PastVersion) -> Result<Export> {
         let (id, store) = (self.id, states.store().clone());
         let copy = Arc::new(states.store().run(move || LocalCopy::new_temporary(id, &store)).await?);
-        let mut failure = StateError::NoVersion;
+        let mut failure = StateError::HistoryDamaged;
         for (peer, _) in &self.by_holder {
             let pulling = async {
                 transfer::pull(
@@ -158,7 +166,11 @@ pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool)
         return Err(StateError::NoVersion);
     }
     let Some(version) = chosen else {
-        return Ok(Restored { saved_ms: versions.current.saved_ms(), has_changed: false, kept_ms: None });
+        return Ok(Restored {
+            saved_ms: versions.current.saved_ms(),
+            has_changed: false,
+            undo: Undo::default(),
+        });
     };
     let export = versions.export(states, version).await?;
 
@@ -169,6 +181,6 @@ pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool)
         return Err(StateError::NotFound); // deleted meanwhile
     }
     let content = NewContent::Version(Box::new(export));
-    let kept_ms = operations::replace_content(states, &mut draft, content, |_| {}).await?;
-    Ok(Restored { saved_ms: version.saved_ms, has_changed: true, kept_ms })
+    let undo = operations::replace_content(states, &mut draft, content, |_| {}).await?;
+    Ok(Restored { saved_ms: version.saved_ms, has_changed: true, undo })
 }

@@ -3,6 +3,7 @@
 //! An export for a time fails, or gives a version that was saved at or before that time, with the time of its save. A
 //! restore brings back the same version. No version outlasts the deletion of its state.
 
+mod failures;
 mod tests;
 
 use super::STORE_DIR;

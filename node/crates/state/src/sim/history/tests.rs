@@ -17,24 +17,24 @@ use tokio::time::{advance, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Two states that a world does not create by itself.
-const ANN: usize = 3;
+pub(super) const ANN: usize = 3;
 const BOB: usize = 4;
 
-struct Script {
-    world: Arc<World>,
+pub(super) struct Script {
+    pub(super) world: Arc<World>,
     _membership: AbortOnDropHandle<()>,
 }
 
-async fn pause(seconds: u64) {
+pub(super) async fn pause(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-fn noise(len: usize, seed: u8) -> String {
+pub(super) fn noise(len: usize, seed: u8) -> String {
     crate::tests::noise(len, seed).into_iter().map(|byte| char::from(b'a' + byte % 26)).collect()
 }
 
 impl Script {
-    async fn new(nodes: usize, history: Duration) -> Self {
+    pub(super) async fn new(nodes: usize, history: Duration) -> Self {
         let world = World::new(Rng::new(0), false);
         world.machines().all.clear();
         world.machines().history = Some(history);
@@ -44,16 +44,16 @@ impl Script {
         Self { _membership: world.boot().await, world }
     }
 
-    fn node(&self) -> Arc<States> {
+    pub(super) fn node(&self) -> Arc<States> {
         let first = self.world.machines().running()[0];
         self.world.node(first).expect("a node").1
     }
 
-    fn drive(&self, machine: usize) -> Arc<Mutex<Drive>> {
+    pub(super) fn drive(&self, machine: usize) -> Arc<Mutex<Drive>> {
         self.world.machines().all[machine].drive.clone()
     }
 
-    fn history_len(&self, machine: usize, state: usize) -> usize {
+    pub(super) fn history_len(&self, machine: usize, state: usize) -> usize {
         self.drive(machine)
             .locked()
             .content(&format!("{}{HISTORY_SUFFIX}", state_id(state)))
@@ -70,7 +70,7 @@ impl Script {
         .expect("no fault")
     }
 
-    async fn write(&self, state: usize, texts: &[&str]) {
+    pub(super) async fn write(&self, state: usize, texts: &[&str]) {
         let mut checkout = self.check_out(state).await;
         for text in texts {
             checkout.begin_save().await.commit(Some((*text).into()), false).await.expect("saved");
@@ -78,7 +78,7 @@ impl Script {
     }
 
     /// Returns the texts of all versions, the current one first.
-    async fn texts(&self, state: usize) -> Vec<String> {
+    pub(super) async fn texts(&self, state: usize) -> Vec<String> {
         let (node, id) = (self.node(), state_id(state));
         let versions = Versions::list(&node, id, false).await.expect("readable");
         let mut texts = Vec::new();
@@ -91,7 +91,7 @@ impl Script {
         texts
     }
 
-    async fn drain_and_wipe(&self, machine: usize) {
+    pub(super) async fn drain_and_wipe(&self, machine: usize) {
         self.world.machines().view_mut(machine).phase = Phase::Draining;
         handover::finish(&self.world.node(machine).expect("a node").1).await;
         self.world.stop(machine, false);
@@ -99,7 +99,9 @@ impl Script {
     }
 
     async fn move_ann_to_bob(&self, may_replace: bool) -> Result<Option<u64>> {
-        move_state(&self.node(), state_id(ANN), &label(BOB), may_replace, MoveExtent::Complete).await
+        Ok(move_state(&self.node(), state_id(ANN), &label(BOB), may_replace, MoveExtent::Complete)
+            .await?
+            .kept_ms)
     }
 }
 
@@ -229,6 +231,7 @@ async fn replaced_version_stays_for_a_week_without_state_history() {
     let kept_ms = operations::replace(&node, id, &label(ANN), archive)
         .await
         .expect("no fault")
+        .undo
         .kept_ms
         .expect("present");
     assert!(script.check_out(ANN).await.is_replaced);

@@ -1,4 +1,4 @@
-//! Destroys a cluster whose real servers are being written to, and restores it from a real S3 server.
+//! Destroys a cluster whose real servers are being written to, and restores it from a real [store](super::store).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,16 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use cluster_tests::chaos::state::{Client, Server};
-use cluster_tests::real::seaweedfs::{ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, SeaweedFs};
 use cluster_tests::real::{Cluster, Cost, wait_for};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::{
-    LAG, TIMEOUT, backup_table, caller_routes, command, read_restored, start_named, verify_without_node,
-};
+use super::store::Store;
+use super::{LAG, TIMEOUT, caller_routes, command, read_restored, start_named, verify_without_node};
 
 const LOSS_MAX: Duration = Duration::from_secs(10);
 const SERVERS: [Server; 2] = [Server::Memory, Server::Sqlite];
@@ -24,15 +22,11 @@ const SERVERS: [Server; 2] = [Server::Memory, Server::Sqlite];
 #[ignore = "needs SeaweedFS and server-memory"]
 async fn restores_a_destroyed_cluster() {
     let _cpu = Cost::QuarterCore.reserve().await;
-    let store = SeaweedFs::start().await.unwrap();
-    let table = s3_table(store.s3);
+    let store = Store::start().await;
+    let table = store.table(store.address);
     Scenario::start(&table).await.destroy_and_restore().await;
 
-    for (right, wrong, part) in [
-        (SECRET_ACCESS_KEY, "wrong", "rejects the credentials"),
-        (BUCKET, "absent", "does not exist"),
-        ("/ringway", "/other", "no backup at this url"),
-    ] {
+    for (right, wrong, part) in store.mistakes() {
         let output = verify_without_node(&table.replace(right, wrong)).await.assert_code(1);
         assert!(output.stderr.contains(part), "{output:?}");
     }
@@ -42,8 +36,8 @@ async fn restores_a_destroyed_cluster() {
 #[ignore = "needs SeaweedFS and server-memory"]
 async fn restores_after_a_minute_without_the_store() {
     let _cpu = Cost::QuarterCore.reserve().await;
-    let store = SeaweedFs::start().await.unwrap();
-    let scenario = Scenario::start(&s3_table(store.s3)).await;
+    let store = Store::start().await;
+    let scenario = Scenario::start(&store.table(store.address)).await;
     store.process.freeze().unwrap();
     sleep(Duration::from_secs(60)).await;
     scenario.wait_for_writes().await;
@@ -56,9 +50,9 @@ async fn restores_after_a_minute_without_the_store() {
 #[ignore = "needs SeaweedFS and server-memory"]
 async fn restores_after_a_takeover_during_an_upload() {
     let _cpu = Cost::QuarterCore.reserve().await;
-    let store = SeaweedFs::start().await.unwrap();
-    let (holding, proxy) = start_proxy(store.s3).await;
-    let mut scenario = Scenario::start(&s3_table(proxy)).await;
+    let store = Store::start().await;
+    let (holding, proxy) = start_proxy(store.address).await;
+    let mut scenario = Scenario::start(&store.table(proxy)).await;
 
     // A state has one upload at a time, so this holds a commit of each.
     let (sender, mut commits) = mpsc::channel(8);
@@ -75,12 +69,6 @@ async fn restores_after_a_takeover_during_an_upload() {
     scenario.wait_for_uploads().await;
     drop(held); // the dead owner's commit arrives after those of its successor
     scenario.destroy_and_restore().await;
-}
-
-fn s3_table(endpoint: SocketAddr) -> String {
-    let credentials = format!("access_key_id = '{ACCESS_KEY_ID}', secret_access_key = '{SECRET_ACCESS_KEY}'");
-    let table = backup_table(&format!("s3://{BUCKET}/ringway"), 1);
-    format!("{table}options = {{ endpoint = 'http://{endpoint}', {credentials} }}\n")
 }
 
 /// Receives a handle for each commit, which is delayed until the handle is dropped.
