@@ -4,8 +4,6 @@ use proto::id::NodeName;
 use proto::wire::{GoneReason, Reason, Refusal, StateFailure};
 use std::{fmt, io};
 
-const AWAITING_NODES: &str = "absent nodes may have a newer copy";
-
 #[derive(Debug)]
 pub enum StateError {
     OwnedBy(NodeName),
@@ -69,16 +67,6 @@ impl StateError {
         Refusal::not_run(Reason::StateUnavailable(self.to_failure()))
     }
 
-    /// Returns the cause of the error that `message` quotes. The owner of a caller's state reports errors only as text.
-    pub fn failure_quoted_in(message: &str) -> StateFailure {
-        if message.contains(AWAITING_NODES) {
-            return StateFailure::AbsentNodes;
-        }
-        let mut errors = [Self::MissingSeeds, Self::Damaged, Self::DiskDown].into_iter();
-        let quoted = errors.find(|error| message.contains(&error.to_string()));
-        quoted.map_or(StateFailure::Other, |error| error.to_failure())
-    }
-
     /// Returns the cause that is reported to a session's client.
     pub fn to_failure(&self) -> StateFailure {
         match self {
@@ -117,7 +105,7 @@ impl fmt::Display for StateError {
             Self::OwnedBy(node) => write!(f, "node {node} is using the state"),
             Self::AwaitingNodes(nodes) => write!(
                 f,
-                "{AWAITING_NODES}: {}; start them, or run `ringway forget NAME` if they are gone for good",
+                "absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good",
                 nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
             ),
             Self::MissingSeeds => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"),

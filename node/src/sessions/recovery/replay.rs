@@ -17,7 +17,6 @@ use ringway_decisions::link::Observation;
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_mcp as mcp;
-use ringway_state::StateError;
 use ringway_upstream::Replica;
 use ringway_upstream::request::MergerStart;
 use serde_json::{Value, json};
@@ -135,7 +134,8 @@ impl<'a> HandshakeReplay<'a> {
         if let Some(Err(error)) = &outcome
             && error["data"]["reason"] == Reason::StateUnavailable(StateFailure::Other).word()
         {
-            let cause = StateError::failure_quoted_in(error["message"].as_str().unwrap_or_default());
+            let cause =
+                serde_json::from_value(error["data"]["stateFailure"].clone()).unwrap_or(StateFailure::Other);
             return Err(inconclusive_failure(Refusal::not_run(Reason::StateUnavailable(cause))));
         }
 

@@ -6,7 +6,7 @@ use super::process::{LaunchSpec, Spawner};
 use super::profile::Profile;
 use crate::{FrameLink, Network, OpenMode, SHARED_CALLER, StateError, caller_state_id};
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{StateId, StateLabel, StateStream};
+use proto::wire::{StateFailure, StateId, StateLabel, StateStream};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a session retries finding the owner while the cluster changes, unless a takeover can take longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(250);
 
 /// The first frame of a link to a server.
@@ -44,18 +45,34 @@ enum JoinFrame<J> {
 enum JoinError {
     /// The session must join at this node instead.
     Ask(NodeName),
-    Retry(String),
-    Failed(String),
+    Retry(Explanation),
+    Failed(Explanation),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Explanation {
+    text: String,
+    /// Follows in a frame of its own, which nodes before 0.4.0 neither send nor read.
+    #[serde(skip)]
+    cause: Option<StateFailure>,
+}
+
+impl From<&str> for Explanation {
+    fn from(text: &str) -> Self {
+        Self { text: text.to_owned(), cause: None }
+    }
 }
 
 impl From<StateError> for JoinError {
     fn from(error: StateError) -> Self {
+        let explanation = Explanation { text: error.to_string(), cause: Some(error.to_failure()) };
         if let StateError::OwnedBy(owner) = error {
             Self::Ask(owner)
         } else if error.is_transient() {
-            Self::Retry(error.to_string())
+            Self::Retry(explanation)
         } else {
-            Self::Failed(error.to_string())
+            Self::Failed(explanation)
         }
     }
 }
@@ -65,18 +82,30 @@ impl From<StateError> for JoinError {
 pub(super) enum ConnectError {
     Busy,
     /// The owner's explanation, from a [`JoinError`].
-    Refused(String),
+    Refused(Explanation),
     OwnedBy(NodeName),
     OwnerSilent,
     InitializeUnanswered,
     InitializeRefused,
 }
 
+impl ConnectError {
+    async fn refused(explanation: Explanation, link: &mut FrameLink) -> Self {
+        let cause = timeout(CAUSE_TIMEOUT, link.receive_json()).await.ok().and_then(Result::ok).flatten();
+        Self::Refused(Explanation { cause, ..explanation })
+    }
+
+    /// Returns why the owner can't open the state, if the owner has said so.
+    pub(super) fn cause(&self) -> Option<StateFailure> {
+        if let Self::Refused(explanation) = self { explanation.cause } else { None }
+    }
+}
+
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Busy => f.write_str("another client of this caller keeps the server busy"),
-            Self::Refused(explanation) => f.write_str(explanation),
+            Self::Refused(explanation) => f.write_str(&explanation.text),
             Self::OwnedBy(node) => StateError::OwnedBy(node.clone()).fmt(f),
             Self::OwnerSilent => f.write_str("the node that runs the server does not respond"),
             Self::InitializeUnanswered => f.write_str("the server did not respond to initialize"),
@@ -144,8 +173,10 @@ impl Hubs {
             owner = None;
             let error = match reply.and_then(|reply| serde_json::from_slice(&reply).ok()) {
                 Some(Ok(())) => return Ok(link),
-                Some(Err(JoinError::Failed(error))) => return Err(ConnectError::Refused(error)),
-                Some(Err(JoinError::Retry(error))) => ConnectError::Refused(error),
+                Some(Err(JoinError::Failed(error))) => {
+                    return Err(ConnectError::refused(error, &mut link).await);
+                }
+                Some(Err(JoinError::Retry(error))) => ConnectError::refused(error, &mut link).await,
                 Some(Err(JoinError::Ask(node))) => ConnectError::OwnedBy(owner.insert(node).clone()),
                 None => ConnectError::OwnerSilent,
             };
@@ -169,7 +200,7 @@ impl Hubs {
                     JoinRequest { caller: SHARED_CALLER, profile: Profile::default(), ..shared },
                 ),
                 (JoinFrame::PerCaller(_), true) | (JoinFrame::Shared { .. }, false) => {
-                    let error = JoinError::Retry("the route's `state` differs between nodes".to_owned());
+                    let error = JoinError::Retry("the route's `state` differs between nodes".into());
                     let _ = link.send_json(&Err::<(), _>(error)).await;
                     return;
                 }
@@ -185,12 +216,15 @@ impl Hubs {
             let started = match &*running {
                 Some(running) if running.profile == join.profile => Ok(()),
                 Some(_) if join.is_passive => {
-                    Err(JoinError::Failed("the server is in use by an incompatible client".to_owned()))
+                    Err(JoinError::Failed("the server is in use by an incompatible client".into()))
                 }
                 _ if link.to.is_closed() => return,
                 _ => self.start(&launch, join, &slot, &mut running).await,
             };
             let _ = link.send_json(&started).await;
+            if let Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) = &started {
+                let _ = link.send_json(&explanation.cause).await;
+            }
             if let (Ok(()), Some(running)) = (started, &*running)
                 && let Err(mpsc::error::SendError(session)) = running.joins.send(NewSession { link, caller })
             {
@@ -298,4 +332,24 @@ fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
     }
     (running.state.is_shared() || configured.state.is_shared())
         && start_settings(running) != start_settings(configured)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn cause_follows_a_refusal_that_older_nodes_can_read() {
+        let frame = serde_json::json!(JoinError::from(StateError::DiskDown));
+        assert_eq!(frame, serde_json::json!({ "Failed": StateError::DiskDown.to_string() }));
+
+        for cause in [Some(StateFailure::Disk), None] {
+            let (mut link, owner) = FrameLink::pair();
+            if cause.is_some() {
+                owner.send_json(&cause).await.expect("an open link");
+            }
+            drop(owner);
+            assert_eq!(ConnectError::refused("any text".into(), &mut link).await.cause(), cause);
+        }
+    }
 }

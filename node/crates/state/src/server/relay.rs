@@ -95,9 +95,9 @@ impl Relay {
                 Err(_) if self.join.is_passive => {}
                 Err(error @ ConnectError::InitializeRefused) if self.launch.command.state.is_shared() => {
                     // The server no longer has sessions. Ending the relay reopens the session with a translator.
-                    return self.fail_all(&error.to_string(), began).await;
+                    return self.fail_all(&error, began).await;
                 }
-                Err(error) => self.fail_all(&error.to_string(), began).await?,
+                Err(error) => self.fail_all(&error, began).await?,
             }
         }
     }
@@ -263,8 +263,8 @@ impl Relay {
     }
 
     /// Fails the pending requests after an attempt to connect, which started at `began`.
-    async fn fail_all(&mut self, why: &str, began: Instant) -> Option<()> {
-        tracing::warn!(route = self.launch.route, caller = %self.join.caller, why, "can't reach the server of a caller");
+    async fn fail_all(&mut self, why: &ConnectError, began: Instant) -> Option<()> {
+        tracing::warn!(route = self.launch.route, caller = %self.join.caller, %why, "can't reach the server of a caller");
         let (text, reason) = match self.hubs.spawner().start_failure_since(&self.launch, began) {
             Some(cause) => {
                 (format!("the server did not start; it {cause}"), Reason::UpstreamUnreachable.word())
@@ -273,7 +273,10 @@ impl Relay {
         };
 
         let text = format!("The request was not run, because {text}");
-        let data = json!({ "reason": reason, "mayHaveRun": false });
+        let mut data = json!({ "reason": reason, "mayHaveRun": false });
+        if let Some(cause) = why.cause() {
+            data["stateFailure"] = json!(cause);
+        }
         for request in std::mem::take(&mut self.pending) {
             self.output
                 .send(mcp::error_body(&Calls::One(request.id), NOT_SERVED, &text, Some(&data)))

@@ -41,15 +41,6 @@ fn record_stored_anew_is_no_loss() {
     assert!(!head(StateContent::RecordOnly).lacks_changes_of(version(1)));
 }
 
-#[test]
-fn cause_is_recovered_from_an_errors_text() {
-    use StateError::{AwaitingNodes, Damaged, DiskDown, Fenced, MissingSeeds};
-    for error in [AwaitingNodes(vec!["a".parse().expect("a name")]), MissingSeeds, Damaged, DiskDown, Fenced]
-    {
-        assert_eq!(StateError::failure_quoted_in(&format!("Unavailable: {error}.")), error.to_failure());
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_tombstone_outlasts_an_outage() {
     let mut cluster = Cluster::new("ab");
