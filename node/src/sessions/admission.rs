@@ -107,7 +107,7 @@ pub(super) struct Opener {
 impl Opener {
     /// Returns the key under which the client queues for the rate limit.
     pub(super) fn queue_key(self) -> QueueKey {
-        // An `initialize` always has a client; any without one would share a queue.
+        // An `initialize` always identifies its client. Requests without one would all share a queue.
         let client = self.caller.limit_key().unwrap_or(Principal::ANYONE);
         QueueKey { group: self.address_group.unwrap_or(client), client }
     }
@@ -161,7 +161,7 @@ impl RouteUsage {
         let address_sessions_max = sessions_per_client_max.max(sessions_max - sessions_max / 4);
         if address_group.is_some_and(|address_group| clients.get(&address_group) >= address_sessions_max) {
             tracing::info!(
-                "one address has three quarters of the route's sessions: if it is a proxy, add it to trusted_proxies"
+                "one client address holds three quarters of the route's max_sessions: if it is a proxy, add it to trusted_proxies"
             );
             return limit_error(Limit::ClientSessions);
         }

@@ -61,7 +61,8 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// A number that increases with every start of a node, and every rebirth within one process.
+/// A number that increases with every start of a node, and whenever a running process continues after being declared
+/// dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn start_exceeds_earlier_rebirths_despite_clock_reset() {
+    fn new_incarnation_exceeds_earlier_ones_despite_clock_reset() {
         let first = Incarnation::at_start(5_000_000, None);
         assert_eq!(first, Incarnation(5_000_000));
         let unheard = first.reborn().reborn();

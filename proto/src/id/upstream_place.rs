@@ -1,5 +1,5 @@
-//! Locates the server of a session behind an upstream URL: its resolved address, and the sticky cookies of a balancer
-//! in front of it.
+//! Identifies the server that holds a session when several share one upstream URL: by its resolved address, and by the
+//! sticky cookies of a load balancer.
 
 use super::UpstreamBirth;
 use crate::encoding::{ExtensionFields, Field};
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn place_is_bound_to_one_upstream_session() {
+    fn address_and_cookies_apply_to_one_upstream_session() {
         let session = |session: &str| UpstreamBirth { url: "http://mcp/".into(), session: session.into() };
         let place = UpstreamPlace {
             address: Some(SocketAddr::from(([10, 0, 0, 7], 80))),

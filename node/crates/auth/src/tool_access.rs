@@ -41,7 +41,8 @@ fn applies_to(rule: &ToolRule, caller: Option<&CallerIdentity>) -> bool {
     let has_claim = |name: &String, value: &String| {
         caller.is_some_and(|caller| match caller.claims.get(name.as_str()) {
             Some(claim) => claim_matches(claim, value),
-            // The claim's value is unknown, so it may be anything. Callers without a token have no claims.
+            // An unknown claim may have any value, so assume that it matches a deny rule. Callers without a token have
+            // no claims.
             None => rule.denies && caller.issuer.is_some(),
         })
     };
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_claim_is_denied() {
+    fn caller_with_unknown_claim_value_is_denied() {
         let claims = [("groups".to_owned(), "guests".to_owned())].into();
         let rules = [ToolRule { denies: true, claims, ..rule("*") }, rule("*")];
         let mut caller = CallerIdentity { issuer: Some("issuer".into()), ..CallerIdentity::default() };
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn deny_rule_ends_the_search() {
+    fn deny_rule_overrides_later_rules() {
         let rules = [
             ToolRule { callers: Some(Vec::new()), ..rule("*") },
             ToolRule { callers: Some(vec![WildMatch::new("admin")]), ..rule("delete_*") },

@@ -1,4 +1,4 @@
-//! Makes the URIs in a member's result lead back to that member.
+//! Marks the URIs in a member's result with the member's path, so that requests for them reach the same member.
 
 use crate::calls::Call;
 use crate::list_cache::ListKind;
@@ -12,11 +12,12 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a result waits for the lists that may show that its links need no mark.
+/// How long a result waits for the members' resource lists, which may show that its links need no mark.
 const LISTS_WAIT: Duration = Duration::from_millis(250);
 
 impl Call {
-    /// Marks the links and embedded resources of a tool or prompt, unless they are known to lead to `mount`.
+    /// Adds the member's path to the links and embedded resources in a tool's or prompt's result, unless they already
+    /// resolve to `mount`.
     pub(crate) async fn mark_links(&self, mount: &Mount, response: Bytes) -> Bytes {
         let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
         let mounts = uris::members_with_resources(&self.mounts);
@@ -40,7 +41,7 @@ impl Call {
 
         let fetching = async { tokio::join!(fetch(ListKind::Resources), fetch(ListKind::Templates)) };
         let _ = timeout(LISTS_WAIT, fetching).await;
-        mark(text, uris, mount, |uri| {
+        mark_uris(text, uris, mount, |uri| {
             let needs_mark = !uris::uri_resolves_to(&mounts, uri, mount);
             if !needs_mark {
                 self.context.pin_uri(uri, &mount.member.path);
@@ -50,15 +51,15 @@ impl Call {
     }
 }
 
-/// Marks the contents that were read by a marked URI.
+/// Adds the member's path to the URIs in a read result, if the client used a marked URI.
 pub(crate) fn mark_contents(mount: &Mount, response: Bytes) -> Bytes {
     let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
     let contents = json::elements(&response, &["result", "contents"]).into_iter();
     let uris = contents.filter_map(|content| value_at(content.as_bytes(), &["uri"]));
-    mark(text, uris.collect(), mount, |_| true)
+    mark_uris(text, uris.collect(), mount, |_| true)
 }
 
-fn mark(response: &str, uris: Vec<&str>, mount: &Mount, needs_mark: impl Fn(&str) -> bool) -> Bytes {
+fn mark_uris(response: &str, uris: Vec<&str>, mount: &Mount, needs_mark: impl Fn(&str) -> bool) -> Bytes {
     let edits = uris.into_iter().filter_map(|quoted| {
         let uri = serde_json::from_str::<String>(quoted).ok().filter(|uri| needs_mark(uri))?;
         Some((quoted, Value::from(marks::add(&uri, &mount.member.path)).to_string()))

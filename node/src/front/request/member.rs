@@ -23,7 +23,7 @@ impl Front {
         request: MemberRequest,
         record: &mut RequestRecord,
     ) -> Result<ParsedRequest, Rejection> {
-        let index = record.route_index.filter(|index| may_serve(&self.routes[*index], &request));
+        let index = record.route_index.filter(|index| is_valid_member_route(&self.routes[*index], &request));
         let index = index.ok_or_else(|| Rejection::denied("The route is not open to this session"))?;
         let route = &self.routes[index];
         let MemberRequest { merged, principal, address, client_headers, mut headers, body, .. } = request;
@@ -31,7 +31,8 @@ impl Front {
         if body.len() > route.body_len_max {
             return Err(Rejection::TooLarge { len_max: route.body_len_max });
         }
-        // A subscription is renewed long after the merged route has checked its caller.
+        // Identify the caller again for a subscription, which may be renewed long after the merged route checked the
+        // caller.
         let may_be_renewal = merged.auth.is_some()
             && headers.get(modern::METHOD).is_some_and(|method| method == "subscriptions/listen");
         let identity = if route.tools.is_some() || self.audit.is_some() || may_be_renewal {
@@ -69,7 +70,7 @@ impl Front {
 }
 
 /// Repeats the checks of the configuration, which don't cover a merged route that a reload has removed.
-fn may_serve(route: &Route, request: &MemberRequest) -> bool {
+fn is_valid_member_route(route: &Route, request: &MemberRequest) -> bool {
     let MemberRequest { merged, principal, .. } = request;
     let is_member = merged.members.iter().any(|member| member.route == route.path) && !route.is_merged();
     let is_admitted =

@@ -89,7 +89,8 @@ impl StateSaver {
         draft.touch();
 
         let mut manifest = draft.manifest().await?;
-        // A takeover changes no content, so that a node without peers can still serve reads.
+        // Skip the write if the stored record is equivalent. A takeover then changes nothing, so a node without peers
+        // can still serve reads.
         let is_up_to_date = |stored: Record| {
             stored.settings_digest() == record.settings_digest()
                 && stored.initialize == record.initialize
@@ -159,12 +160,15 @@ impl StateSaver {
             self.legacy.is_due(record)
                 || record.state().is_some_and(|state| state.settings != record.settings_digest())
         };
-        let mut syncing: JoinSet<_> =
-            records.into_iter().filter(is_due).map(|record| self.clone().sync_one(record.nonce)).collect();
+        let mut syncing: JoinSet<_> = records
+            .into_iter()
+            .filter(is_due)
+            .map(|record| self.clone().sync_session_record(record.nonce))
+            .collect();
         while syncing.join_next().await.is_some() {}
     }
 
-    async fn sync_one(self: Arc<Self>, nonce: Nonce) -> Result<()> {
+    async fn sync_session_record(self: Arc<Self>, nonce: Nonce) -> Result<()> {
         let _permit = self.permits.acquire().await;
         let record = self.legacy.import(nonce).await?;
         let settings = record.settings_digest();
@@ -185,7 +189,7 @@ impl StateSaver {
     /// Deletes the state of a session that has ended. After a failure, [`Self::finish_ended`] keeps trying.
     pub(in crate::sessions) async fn delete(&self, state: &StateRef) -> std::result::Result<(), Refusal> {
         self.close(state, GoneReason::Deleted).await.map_err(|error| {
-            tracing::warn!(state = %state.id, %error, "the deletion of a session's state is not confirmed");
+            tracing::warn!(state = %state.id, %error, "can't confirm that an ended session's saved state was deleted");
             Refusal::maybe_run(Reason::StateUnavailable(error.to_failure()))
         })
     }
@@ -245,7 +249,7 @@ impl StateSaver {
             self.table.end(live.nonce, GoneReason::LostOwner);
             return;
         }
-        let _ = self.sync_one(live.nonce).await;
+        let _ = self.sync_session_record(live.nonce).await;
         detached.recovery().is_settled.store(true, Ordering::Relaxed);
     }
 
@@ -275,7 +279,8 @@ async fn close_state(volume: &Volume, why: GoneReason) -> Result<()> {
 
 fn check_record_stored(state: &StateRef, stored: Result<()>) -> std::result::Result<(), Refusal> {
     match stored {
-        // The caller's state is at another node, and the record matters only if all nodes restart.
+        // Ignore a failed disk here: the caller's state is at another node, and this record matters only if all nodes
+        // restart.
         Err(StateError::DiskDown) if state.content == StateContent::RecordOnly => Ok(()),
         stored => stored.map_err(|error| state_unavailable(&error)),
     }

@@ -1,4 +1,5 @@
-//! The node's side of the guardian: starts it, requests children, and receives the wardens' reports.
+//! The node's interface to the guardian process: starts the guardian, asks it to spawn children, and receives their
+//! status from the warden processes.
 
 use super::guardian::{END_SESSION, SpawnRequest, WardenReport, send_descriptors};
 use super::processes::ProcessTree;
@@ -64,9 +65,11 @@ impl GuardianHandle {
         ringway_runtime::spawn(async move {
             match process.wait().await {
                 Ok(status) if status.success() => {}
-                Ok(status) => tracing::error!(%status, "the guardian process of the children has exited"),
+                Ok(status) => {
+                    tracing::error!(%status, "the guardian process that supervises stdio servers has exited")
+                }
                 Err(error) => {
-                    tracing::error!(%error, "the guardian process of the children can't be watched")
+                    tracing::error!(%error, "can't wait for the guardian process that supervises stdio servers")
                 }
             }
         });
@@ -198,7 +201,7 @@ impl WardenLink {
 async fn log_guardian(stderr: ChildStderr) {
     let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        tracing::error!("the guardian process of the children: {line}");
+        tracing::error!("error in the guardian process that supervises stdio servers: {line}");
     }
 }
 

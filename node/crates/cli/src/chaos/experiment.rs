@@ -60,7 +60,7 @@ impl ServerExperiment<'_> {
             ..Timing::default()
         };
         Box::pin(runner::run(timing, schedule, self)).await;
-        self.await_round().await
+        self.wait_for_round_of_calls().await
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -85,10 +85,13 @@ impl ServerExperiment<'_> {
     }
 
     /// Waits until every session has made a new round of calls.
-    async fn await_round(&mut self) -> anyhow::Result<()> {
+    async fn wait_for_round_of_calls(&mut self) -> anyhow::Result<()> {
         self.since = Instant::now();
         while self.awaiting_service() > 0 {
-            ensure!(self.since.elapsed() < self.recovery_timeout(), "some sessions are not served");
+            ensure!(
+                self.since.elapsed() < self.recovery_timeout(),
+                "timed out waiting for all sessions to complete a round of calls"
+            );
             sleep(POLL_EVERY).await;
         }
         Ok(())
@@ -115,10 +118,10 @@ impl ServerExperiment<'_> {
         self.load.renew_snapshots().await;
         // A new session writes in its first round, and reads in the second.
         if !self.args.read.is_empty() {
-            self.await_round().await?;
+            self.wait_for_round_of_calls().await?;
         }
 
-        self.await_round().await?;
+        self.wait_for_round_of_calls().await?;
         // A round has just ended, so wait for the next one. The fault should hit running calls.
         sleep(self.args.interval + POLL_EVERY).await;
         Ok(())
@@ -135,8 +138,9 @@ impl Experiment for ServerExperiment<'_> {
 
     async fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
         nodes::inject(self.testbed, fault, DrainBy::Signal).await?;
-        // The others must serve the sessions without the node and its disk.
-        self.await_round().await
+        // Wait for a full round of calls, so that the other nodes must serve the sessions without this node and its
+        // disk.
+        self.wait_for_round_of_calls().await
     }
 
     async fn revert(&mut self, fault: &Fault) -> anyhow::Result<()> {

@@ -148,7 +148,7 @@ impl Repair {
         match self.step {
             RepairStep::FirstProbe => self.on_probe(observed, RepairOutcome::Intact),
             RepairStep::Probing => self.on_probe(observed, RepairOutcome::Restored),
-            RepairStep::Searching => self.on_search(observed, now),
+            RepairStep::Searching => self.on_search_result(observed, now),
             RepairStep::OpeningHere => self.on_open(observed, None, now),
             RepairStep::Opening(evidence) => self.on_open(observed, Some(evidence), now),
         }
@@ -172,7 +172,8 @@ impl Repair {
         }
         let trusts_not_found =
             observed == Observation::NotFound && !self.rules.enforces(LinkRule::DoubtNotFound);
-        // A brief probe times out before the address can be reported as still down.
+        // Keep the state `Down` if a brief probe times out: such a probe is too short to show that the address is still
+        // down.
         if (self.own, observed) != (Observation::Down, Observation::Silent) {
             self.own = if trusts_not_found { Observation::SessionUnknown } else { observed };
         }
@@ -184,7 +185,7 @@ impl Repair {
         RepairAction::TryOthers
     }
 
-    fn on_search(&mut self, others: Observation, now: Ms) -> RepairAction {
+    fn on_search_result(&mut self, others: Observation, now: Ms) -> RepairAction {
         if others == Observation::Answered && self.rules.enforces(LinkRule::TryOthers) {
             return RepairAction::Move;
         }
@@ -243,7 +244,7 @@ impl Repair {
         if matches!(observed, Observation::Answered | Observation::Incompatible) {
             let is_compatible = observed == Observation::Answered;
             self.control = Some(ControlSession { at_own_address: evidence.is_none(), is_compatible });
-            // The outage may have ended just before the new session opened.
+            // Probe the old session once more, since the outage may have ended just before the new session opened.
             let rechecks = !self.is_loss_certain() && self.rules.enforces(LinkRule::Recheck);
             return if rechecks {
                 self.resume()
