@@ -1,5 +1,6 @@
 //! Checks that the backup has the versions that the cluster has.
 
+use crate::cluster::seconds_since_epoch;
 use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId};
 use ringway_backup::{Listing, Progress, Repository};
@@ -28,7 +29,10 @@ impl Coverage {
     pub(crate) async fn wait_for_upload(&self, id: StateId) -> Result<()> {
         let head = offsite::newest_head(&self.states, id).await?.ok_or(StateError::NotFound)?;
         let polling = async {
-            while !matches!(self.repository.progress(id, &head).await, Ok(Progress::Uploaded)) {
+            while !matches!(
+                self.repository.progress(id, &head, seconds_since_epoch().into()).await,
+                Ok(Progress::Uploaded)
+            ) {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -71,7 +75,7 @@ impl Coverage {
     ) -> Option<String> {
         let name = display_name(&head.label);
         loop {
-            let overdue = match self.repository.progress(id, &head).await {
+            let overdue = match self.repository.progress(id, &head, seconds_since_epoch().into()).await {
                 Ok(progress) => progress.overdue(age + listed_at.elapsed(), self.interval)?,
                 Err(error) => return Some(format!("{name} ({id}): {error}")),
             };

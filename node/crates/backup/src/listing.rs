@@ -98,8 +98,9 @@ impl Repository {
         }
     }
 
-    /// Compares the repository with a state's present version.
-    pub async fn progress(&self, id: StateId, head: &StateHead) -> Result<Progress> {
+    /// Compares the repository with a state's present version. The node's clock `now_s` counts too, because a node that
+    /// can't write to the store can't read the store's clock.
+    pub async fn progress(&self, id: StateId, head: &StateHead, now_s: u64) -> Result<Progress> {
         let catalog = self.read_tip(id).await?.catalog;
         let Some(own) = catalog.find_own(head).map(|index| &catalog.generations[index]) else {
             return Ok(Progress::NoSnapshot);
@@ -109,7 +110,9 @@ impl Repository {
         if knows_move && (Some(last.root) == head.root || own.version > head.version) {
             return Ok(Progress::Uploaded);
         }
-        Ok(Progress::Behind { snapshot_age: Duration::from_secs(self.now_s().saturating_sub(last.time_s)) })
+        Ok(Progress::Behind {
+            snapshot_age: Duration::from_secs(self.now_s().max(now_s).saturating_sub(last.time_s)),
+        })
     }
 
     /// Deletes a generation, unless the cluster's `present` version continues it. Takes half a minute.

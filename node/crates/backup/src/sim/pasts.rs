@@ -99,7 +99,7 @@ async fn move_carries_the_snapshots_until_they_expire() {
 
     let target = start_move(&node, &source);
     let repository = world.repository();
-    while repository.progress(TARGET, &target.head).await.expect("readable") != Progress::Uploaded {
+    while repository.progress(TARGET, &target.head, 0).await.expect("readable") != Progress::Uploaded {
         pass(1).await;
     }
     node.store(ID, source.delete());

@@ -93,13 +93,13 @@ async fn tells_whether_a_version_is_uploaded() {
     let first = state.head.clone();
     node.store(ID, state.write(1, 1));
     let repository = world.repository();
-    assert!(matches!(repository.progress(ID, &state.head).await, Ok(Progress::Behind { .. })));
+    assert!(matches!(repository.progress(ID, &state.head, 0).await, Ok(Progress::Behind { .. })));
     pass(4).await;
     for head in [&first, &state.head] {
-        assert_eq!(repository.progress(ID, head).await.expect("readable"), Progress::Uploaded);
+        assert_eq!(repository.progress(ID, head, 0).await.expect("readable"), Progress::Uploaded);
     }
     world.bucket.memory.objects.locked().clear();
-    assert_eq!(repository.progress(ID, &first).await.expect("readable"), Progress::NoSnapshot);
+    assert_eq!(repository.progress(ID, &first, 0).await.expect("readable"), Progress::NoSnapshot);
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +107,11 @@ async fn change_is_due_one_interval_after_the_last_snapshot() {
     let (world, interval) = (World::new(0), Duration::from_secs(100));
     let (node, mut state) = (world.start_node_with_interval(0, interval), Version::new(1));
     let overdue = async |state: &Version| {
-        let progress = world.repository().progress(ID, &state.head).await.expect("readable");
+        let progress = world
+            .repository()
+            .progress(ID, &state.head, world.bucket.memory.now_s())
+            .await
+            .expect("readable");
         progress.overdue(Duration::from_secs(1), interval).is_some()
     };
     node.store(ID, state.write(0, 1));
@@ -123,7 +127,6 @@ async fn change_is_due_one_interval_after_the_last_snapshot() {
     for (seconds, is_overdue) in [(90, false), (20, true)] {
         pass(seconds).await;
         node.store(ID, state.write(0, 1));
-        world.repository().prepare_for_writing().await.expect("no fault");
         assert_eq!(overdue(&state).await, is_overdue);
     }
 }

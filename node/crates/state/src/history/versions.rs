@@ -96,7 +96,7 @@ impl Versions {
         let (id, store) = (self.id, states.store().clone());
         let copy = Arc::new(states.store().run(move || LocalCopy::new_temporary(id, &store)).await?);
         let mut failure = StateError::HistoryDamaged;
-        for (peer, _) in &self.by_holder {
+        for (peer, _) in self.by_holder.iter().filter(|(_, list)| !list.is_empty()) {
             let pulling = async {
                 transfer::pull(
                     &mut self.connect(states, peer, HistoryRequest::Fetch).await?,
