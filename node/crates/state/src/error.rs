@@ -4,8 +4,6 @@ use proto::id::NodeName;
 use proto::wire::{GoneReason, Reason, Refusal, StateFailure};
 use std::{fmt, io};
 
-const AWAITING_NODES: &str = "absent nodes may have a newer copy";
-
 #[derive(Debug)]
 pub enum StateError {
     OwnedBy(NodeName),
@@ -36,6 +34,8 @@ pub enum StateError {
     MayBeOld(String),
     /// No version of the requested time or earlier is kept.
     NoVersion,
+    /// The requested version is damaged on all holders, or their lists of versions are.
+    HistoryDamaged,
     /// The target of a move has data of its own.
     TargetHasData,
     /// A version does not fit in the history's share of the disk.
@@ -67,17 +67,6 @@ impl StateError {
         Refusal::not_run(Reason::StateUnavailable(self.to_failure()))
     }
 
-    /// Recovers the cause of an error from a `message` that quotes the error. The owner of a caller's state reports
-    /// errors only as text.
-    pub fn failure_quoted_in(message: &str) -> StateFailure {
-        if message.contains(AWAITING_NODES) {
-            return StateFailure::AbsentNodes;
-        }
-        let mut errors = [Self::MissingSeeds, Self::Damaged, Self::DiskDown].into_iter();
-        let quoted = errors.find(|error| message.contains(&error.to_string()));
-        quoted.map_or(StateFailure::Other, |error| error.to_failure())
-    }
-
     /// Returns the cause that is reported to a session's client.
     pub fn to_failure(&self) -> StateFailure {
         match self {
@@ -97,6 +86,7 @@ impl StateError {
             | Self::NodeFull
             | Self::MayBeOld(_)
             | Self::NoVersion
+            | Self::HistoryDamaged
             | Self::TargetHasData
             | Self::NoRoomForHistory
             | Self::Io(_) => StateFailure::Other,
@@ -115,7 +105,7 @@ impl fmt::Display for StateError {
             Self::OwnedBy(node) => write!(f, "node {node} is using the state"),
             Self::AwaitingNodes(nodes) => write!(
                 f,
-                "{AWAITING_NODES}: {}; start them, or run `ringway forget NAME` if they are gone for good",
+                "absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good",
                 nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
             ),
             Self::MissingSeeds => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"),
@@ -132,6 +122,7 @@ impl fmt::Display for StateError {
             Self::DiskDown => f.write_str("this node's disk hangs or fails"),
             Self::MayBeOld(reason) => write!(f, "the reachable copy may be old ({reason}); --force exports it anyway"),
             Self::NoVersion => f.write_str("no version of that time is kept; see `ringway state history`, and the route's state_history"),
+            Self::HistoryDamaged => f.write_str("the history of that time is damaged on all reachable nodes; try another time, or `ringway backup restore`"),
             Self::TargetHasData => f.write_str("the target has data of its own; --replace overwrites it, and keeps it in the history"),
             Self::NoRoomForHistory => f.write_str("this node's state_dir has no room for the state's history"),
             Self::Io(error) => error.fmt(f),
