@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `corpus/<target>/` is where each begins, and what `cargo test` replays and alters on a stable compiler
-//! (`cluster-tests/tests/fuzz`). libFuzzer adds what it finds to the folder that it is given first, so
+//! (`node/tests/fuzz`). libFuzzer adds what it finds to the folder that it is given first, so
 //! give it another one before it unless that is to be kept. An input that was once a mistake stays in
 //! the corpus under a name that says which (`was-...`); a list that is checked against this folder is
 //! `ringway::fuzzing::TARGETS`.

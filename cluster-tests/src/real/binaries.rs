@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::sync::OnceCell;
@@ -23,7 +23,7 @@ static RINGWAY: OnceCell<PathBuf> = OnceCell::const_new();
 static FIXTURE_MCP: OnceCell<PathBuf> = OnceCell::const_new();
 
 pub async fn ringway() -> anyhow::Result<PathBuf> {
-    RINGWAY.get_or_try_init(|| locate("ringway", "ringway-under-test")).await.cloned()
+    RINGWAY.get_or_try_init(|| locate("ringway")).await.cloned()
 }
 
 /// Selects a prebuilt `ringway` binary. Must be called before the path is first used.
@@ -39,7 +39,7 @@ pub fn find(program: PathBuf) -> anyhow::Result<PathBuf> {
 
 /// Returns the path of the fixture MCP server binary.
 pub async fn fixture_mcp() -> anyhow::Result<PathBuf> {
-    FIXTURE_MCP.get_or_try_init(|| locate("fixture-mcp", "fixture-mcp")).await.cloned()
+    FIXTURE_MCP.get_or_try_init(|| locate("fixture-mcp")).await.cloned()
 }
 
 /// Selects a prebuilt fixture server binary, like [`use_ringway`].
@@ -78,17 +78,26 @@ pub async fn run_ringway(args: &[&str]) -> anyhow::Result<CommandOutput> {
     Ok(CommandOutput { code: output.status.code(), stdout, stderr })
 }
 
-/// Finds the program `in_tests` if a test is running, and builds the program `name` otherwise.
-async fn locate(name: &str, in_tests: &str) -> anyhow::Result<PathBuf> {
+/// Finds a program beside the tests if a test is running, and builds the program otherwise.
+async fn locate(name: &str) -> anyhow::Result<PathBuf> {
+    let Some(folder) = test_programs_folder()? else { return build(name).await };
+    if name == "ringway" {
+        let is_current = cfg!(feature = "whole-workspace");
+        ensure!(is_current, "cargo has not built ringway for this test; use `cargo test --workspace`");
+    }
+    find(folder.join(name))
+}
+
+/// Returns the folder of the programs that cargo has built for the running test, or `None` outside of tests.
+fn test_programs_folder() -> anyhow::Result<Option<PathBuf>> {
     // Older versions of cargo set this variable only at compile time.
-    if let Some(program) = std::env::var_os(format!("CARGO_BIN_EXE_{in_tests}")) {
-        return find(program.into());
-    }
-    let running = std::env::current_exe()?;
-    match running.parent().filter(|folder| folder.ends_with("deps")) {
-        Some(deps) => find(deps.with_file_name(in_tests)),
-        None => build(name).await,
-    }
+    let sibling = match std::env::var_os("CARGO_BIN_EXE_fixture-mcp") {
+        Some(program) => Some(PathBuf::from(program)),
+        None => {
+            std::env::current_exe()?.parent().filter(|folder| folder.ends_with("deps")).map(PathBuf::from)
+        }
+    };
+    Ok(sibling.and_then(|sibling| sibling.parent().map(PathBuf::from)))
 }
 
 /// Builds a program of the workspace in the profile of the running program.

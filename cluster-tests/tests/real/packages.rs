@@ -1,5 +1,5 @@
 //! Installs and runs the output of `deploy/package` in real containers. Ignored by default, since it takes minutes:
-//! `.ci/prepare && deploy/package && cargo test -p cluster-tests --test real -- --ignored packages::`
+//! `.ci/prepare && deploy/package && cargo test --workspace --test real -- --ignored packages::`
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Regenerates the screenshots in docs/operations.md#dashboard: `cargo test -p cluster-tests --test real -- --ignored
+//! Regenerates the screenshots in docs/operations.md#dashboard: `cargo test --workspace --test real -- --ignored
 //! regenerate_screenshots`.
 
 use cluster_tests::real::browser::{Browser, Viewport};

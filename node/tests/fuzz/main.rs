@@ -22,7 +22,7 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(5);
 const SEED: u64 = 20_261_128;
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-tests/fuzz")
 }
 
 fn env_number(name: &str, default: u64) -> u64 {

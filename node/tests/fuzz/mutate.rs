@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use cluster_tests::dice::SeededRng;
+use ringway_chaos::dice::SeededRng;
 
 /// Maximum number of mutations per input.
 const CHANGES_MAX: usize = 6;
