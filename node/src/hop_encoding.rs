@@ -7,8 +7,9 @@ use crate::routed_request::{AcceptsPriming, Directive, RoutedRequest};
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use proto::id::UpstreamTag;
-use proto::wire::{ForwardAffinity, ForwardHead, RequestKind};
-use ringway_http::headers::{Headers, KnownName};
+use proto::wire::{CallerValueMap, ForwardAffinity, ForwardHead, RequestKind};
+use ringway_config::{decode_caller_values, encode_caller_values};
+use ringway_http::headers::{CALLER_VALUES, Headers, KnownName};
 use ringway_http::response::{DelayedByTakeover, ResponseHead};
 use std::borrow::Cow;
 
@@ -19,17 +20,23 @@ const TOOK_OVER: KnownName = KnownName::new("ringway-took-over");
 /// Carries [`AcceptsPriming`].
 const ACCEPTS_PRIMING: HeaderName = HeaderName::from_static("ringway-accepts-priming");
 
-/// The parts of a forwarded request that carry its [`Directive`].
+/// The parts of a forwarded request that carry its [`Directive`] and its caller's values.
 pub(crate) struct EncodedRequest<'a> {
     pub(crate) method: &'a Method,
     pub(crate) headers: Cow<'a, Headers>,
     pub(crate) wants_translation: bool,
+    pub(crate) caller_values: Option<CallerValueMap>,
 }
 
 #[inline]
 pub(crate) fn encode_request(request: &RoutedRequest) -> EncodedRequest<'_> {
     let headers = Cow::Borrowed(&request.headers);
-    let mut encoded = EncodedRequest { method: &request.method, headers, wants_translation: false };
+    let mut encoded =
+        EncodedRequest { method: &request.method, headers, wants_translation: false, caller_values: None };
+    if request.headers.contains_key(CALLER_VALUES) {
+        encoded.caller_values = Some(decode_caller_values(&request.headers));
+        encoded.headers.to_mut().remove(CALLER_VALUES);
+    }
     if request.kind == RequestKind::Listens {
         encoded.headers.to_mut().remove(REPLICA); // a client must not choose the replica
     }
@@ -62,6 +69,14 @@ pub(crate) fn take_directive(
         return Some(Directive::SubscribeAt(UpstreamTag(tag)));
     }
     head.wants_translation.then_some(Directive::TranslateIfStateless)
+}
+
+/// Attaches the caller's values that the entry node has sent to a forwarded request.
+#[inline]
+pub(crate) fn attach_caller_values(head: &ForwardHead<'_>, headers: &mut Headers) {
+    if let Some(values) = &head.caller_values {
+        encode_caller_values(values, headers);
+    }
 }
 
 /// Writes a response's flags into its headers, for the entry node.
@@ -100,7 +115,7 @@ mod tests {
         RoutedRequest { kind, directive, ..RoutedRequest::for_test(route.into()) }
     }
 
-    /// Asserts that the receiver of `request` gets its method and directive, and no header.
+    /// Asserts that the receiver of `request` gets its method, directive and caller's values, and no other header.
     fn assert_round_trip(request: &RoutedRequest, affinity: ForwardAffinity) {
         let encoded = encode_request(request);
         let sent = ForwardHead {
@@ -118,6 +133,7 @@ mod tests {
             client: None,
             wants_upstream: false,
             wants_translation: encoded.wants_translation,
+            caller_values: encoded.caller_values.as_ref().map(Cow::Borrowed),
         };
         let frame = codec::encode_frame(&sent, WireVersion::NEWEST).expect("a short head");
 
@@ -125,7 +141,10 @@ mod tests {
         let mut method = received.method.parse().expect("a valid method");
         let mut headers = Headers::from_unchecked(&received.headers);
         assert_eq!(take_directive(&received, &mut method, &mut headers), request.directive);
-        assert_eq!((&method, headers), (&request.method, Headers::new()));
+        assert_eq!((&method, &headers), (&request.method, &Headers::new()));
+
+        attach_caller_values(&received, &mut headers);
+        assert_eq!(decode_caller_values(&headers), decode_caller_values(&request.headers));
     }
 
     #[test]
@@ -143,6 +162,15 @@ mod tests {
     fn translation_is_requested_without_a_header() {
         let initialize = request(RequestKind::Repeatable, Some(Directive::TranslateIfStateless));
         assert_round_trip(&initialize, ForwardAffinity::Open);
+    }
+
+    #[test]
+    fn caller_values_are_sent_without_a_header() {
+        let values = [("caller:name".into(), Some("Zo\u{eb}".into())), ("claim:role".into(), None)].into();
+        let mut call = request(RequestKind::NotRepeatable, None);
+        encode_caller_values(&values, &mut call.headers);
+        assert_eq!(encode_request(&call).caller_values, Some(values));
+        assert_round_trip(&call, ForwardAffinity::Session);
     }
 
     #[test]

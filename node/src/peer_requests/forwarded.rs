@@ -119,6 +119,7 @@ impl PeerRequests {
 
         let mut method = Method::from_bytes(forward.method.as_bytes()).map_err(|_| FrameError::Truncated)?;
         let directive = hop_encoding::take_directive(forward, &mut method, &mut headers);
+        hop_encoding::attach_caller_values(forward, &mut headers);
         let request = RoutedRequest {
             route,
             affinity,

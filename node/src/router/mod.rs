@@ -235,6 +235,7 @@ impl Router {
             client: request.client_ip,
             wants_upstream: request_context::current().is_some_and(|context| context.wants_upstream),
             wants_translation: encoded.wants_translation,
+            caller_values: encoded.caller_values.as_ref(),
         };
 
         let began = Instant::now();

@@ -42,6 +42,8 @@ pub enum Field {
     ExportsState = 13,
     /// In `ForwardHead`: `true` if the receiver should open a translated session at a server without sessions.
     WantsTranslation = 14,
+    /// In `ForwardHead`: the [values](crate::wire::CallerValueMap) that the route takes from the request.
+    CallerValues = 15,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

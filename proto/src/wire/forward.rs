@@ -3,6 +3,8 @@
 use super::{ExtensionFields, Field, FrameKind, WireMessage};
 use crate::id::{Fingerprint, NodeRef, Principal, RouteId};
 use serde::{Deserialize, Serialize, Serializer};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Header names and values in order, borrowed from the received bytes. Names are ASCII; released nodes decode them as
@@ -83,6 +85,10 @@ impl Caller {
     }
 }
 
+/// The values that a route's `headers` and `env` take from a request, by reference. A value is `None` if the caller
+/// lacks it, and has no entry if it is unknown.
+pub type CallerValueMap = BTreeMap<String, Option<String>>;
+
 /// The head of a forwarded request; its body follows until the stream ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardHead<'a> {
@@ -112,6 +118,9 @@ pub struct ForwardHead<'a> {
     /// Whether to open a translated session if the server has no sessions.
     #[serde(skip)]
     pub wants_translation: bool,
+    /// The caller's values, which only the entry node can determine.
+    #[serde(skip)]
+    pub caller_values: Option<Cow<'a, CallerValueMap>>,
 }
 
 /// The head of the response; its body follows until the stream ends.
@@ -175,6 +184,9 @@ impl WireMessage for ForwardHead<'_> {
         if self.wants_translation {
             fields.set(Field::WantsTranslation, &true);
         }
+        if let Some(values) = &self.caller_values {
+            fields.set(Field::CallerValues, values);
+        }
         fields
     }
 
@@ -182,6 +194,7 @@ impl WireMessage for ForwardHead<'_> {
         (self.client, self.wants_upstream) = fields.get::<EntryField>(Field::Entry).unwrap_or_default();
         self.wants_translation =
             self.affinity == ForwardAffinity::Open && fields.get(Field::WantsTranslation) == Some(true);
+        self.caller_values = fields.get(Field::CallerValues);
     }
 }
 
@@ -228,6 +241,7 @@ mod tests {
             client: None,
             wants_upstream: false,
             wants_translation: false,
+            caller_values: None,
         }
     }
 
@@ -266,6 +280,16 @@ mod tests {
         let known = ForwardHead { caller: Caller::Known(Principal([7; 16])), ..listens };
         let golden = "0104000000200709030701000002".to_owned() + &"07".repeat(16) + "04504f5354012f00";
         assert_golden(&known, &golden);
+    }
+
+    #[test]
+    fn caller_values_match_golden_bytes() {
+        let values = CallerValueMap::from([("a".into(), Some("1".into())), ("b".into(), None)]);
+        let forward = ForwardHead { caller_values: Some(Cow::Owned(values)), ..forward_head() };
+        assert_eq!(forward.fields().bytes(), b"\x0f\x09\x02\x01a\x01\x011\x01b\x00");
+
+        let frame = codec::encode_frame(&forward, WireVersion::FIELDS).expect("short enough");
+        assert_eq!(codec::read::<ForwardHead<'_>>(&frame).expect("a message"), forward);
     }
 
     #[test]

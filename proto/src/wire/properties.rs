@@ -243,6 +243,7 @@ proptest! {
             caller, method: &method, target: &target, headers: headers.clone(), client,
             wants_upstream,
             wants_translation: false,
+            caller_values: None,
         };
         assert_round_trip(&forward, &mut Vec::new())?;
         assert_round_trip(&ForwardResponseHead { view, sessions, status, headers, upstream }, &mut Vec::new())?;

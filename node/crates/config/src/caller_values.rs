@@ -1,16 +1,15 @@
 //! The values that a route's `headers` and `env` take from a request: its headers, its caller's name and claims.
 //!
-//! Only the entry node knows the caller. It writes the values into [`CALLER_VALUES`] as a JSON object, and the node
-//! that talks to the server reads them there. A value is null if the caller lacks it, and absent if it is unknown.
+//! Only the entry node knows the caller. Inside a node, a request holds the values in [`CALLER_VALUES`] as a JSON
+//! object. Between nodes, the values are a field of the forwarded request's head.
 
 use super::template::ValueSource;
 use crate::auth_settings::Auth;
 use hyper::header::HeaderValue;
+use proto::wire::CallerValueMap;
 use ringway_http::headers::{CALLER_VALUES, Headers};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-
-type Values = BTreeMap<String, Option<String>>;
 
 /// The attributes of an authenticated caller that a route can refer to.
 pub trait CallerAttributes {
@@ -54,19 +53,19 @@ impl CallerValues {
             ValueSource::Env(_) | ValueSource::File(_) => None,
         };
         let values = self.0.iter().filter_map(|source| Some((source.key(), value(source)?))).collect();
-        encode(&values, headers);
+        encode_caller_values(&values, headers);
     }
 
     /// Removes the values that a merged route has attached for its other members.
     pub fn retain_own_values(&self, headers: &mut Headers) {
-        let mut values = decode(headers);
+        let mut values = decode_caller_values(headers);
         values.retain(|key, _| self.0.iter().any(|source| source.key() == *key));
-        encode(&values, headers);
+        encode_caller_values(&values, headers);
     }
 
     /// Returns a reference to the caller whose value the request leaves unknown.
     pub fn find_unknown(&self, headers: &Headers) -> Option<String> {
-        let values = decode(headers);
+        let values = decode_caller_values(headers);
         self.0
             .iter()
             .filter(|source| source.is_identity())
@@ -91,7 +90,7 @@ pub(super) fn read<'a>(
     sources: impl Iterator<Item = &'a ValueSource>,
     headers: &Headers,
 ) -> BTreeMap<String, String> {
-    let attached = decode(headers);
+    let attached = decode_caller_values(headers);
     let value = |key: String| {
         let text = attached.get(&key).cloned().unwrap_or_else(|| header_text(headers, &key))?;
         Some((key, text))
@@ -114,14 +113,16 @@ fn identity_text(value: &Value) -> Option<Option<String>> {
     is_exact.then(|| Some(text).filter(|text| !text.is_empty() && !value.is_null()))
 }
 
-fn decode(headers: &Headers) -> Values {
+/// Returns the values that are attached to a request.
+pub fn decode_caller_values(headers: &Headers) -> CallerValueMap {
     headers
         .get(CALLER_VALUES)
         .and_then(|json| serde_json::from_slice(json.as_bytes()).ok())
         .unwrap_or_default()
 }
 
-fn encode(values: &Values, headers: &mut Headers) {
+/// Replaces the values that are attached to a request.
+pub fn encode_caller_values(values: &CallerValueMap, headers: &mut Headers) {
     headers.remove(CALLER_VALUES);
     if !values.is_empty()
         && let Ok(json) = HeaderValue::try_from(serde_json::json!(values).to_string())

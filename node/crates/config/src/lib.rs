@@ -58,7 +58,7 @@ pub use auth::KeyFileChecks;
 pub use auth_settings::{Auth, Jwks, Jwt, RegisteredClient, ToolRule};
 pub use backup::{BackupSettings, BackupTarget};
 pub use build::{load, load_file};
-pub use caller_values::{CallerAttributes, CallerValues};
+pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, encode_caller_values};
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use dns::Dns;

@@ -29,8 +29,8 @@ pub const FORWARDED_PROTO: KnownName = KnownName::new("x-forwarded-proto");
 /// The node that served the request, and the hop count. Set on every response to a client.
 pub const NODE: KnownName = KnownName::new("ringway-node");
 pub const HOPS: KnownName = KnownName::new("ringway-hops");
-/// Internal header with the values that a route's `headers` and `env` take from a request. Its name is hop-by-hop, so
-/// entry nodes of every version and configuration remove a client's own.
+/// Holds the values that a route's `headers` and `env` take from a request, and never leaves the node. The name is
+/// hop-by-hop, so the entry node removes a client's own.
 pub const CALLER_VALUES: KnownName = KnownName::new("proxy-authorization");
 
 /// Parses a `Content-Length`, which has only digits.

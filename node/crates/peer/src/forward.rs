@@ -7,13 +7,16 @@ use crate::frames::encode_headers;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use proto::id::{Fingerprint, NodeRef, RouteId};
-use proto::wire::{self, Caller, ForwardAffinity, FrameKind, Lane, NotHere, Reason, Refusal, RequestKind};
+use proto::wire::{
+    self, Caller, CallerValueMap, ForwardAffinity, FrameKind, Lane, NotHere, Reason, Refusal, RequestKind,
+};
 use quinn::{RecvStream, SendStream, WriteError};
 use ringway_http::body::BodyStream;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::{Response, ResponseHead};
 use ringway_http::upgrade;
+use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -38,6 +41,7 @@ pub struct ForwardRequest<'a> {
     pub client: Option<IpAddr>,
     pub wants_upstream: bool,
     pub wants_translation: bool,
+    pub caller_values: Option<&'a CallerValueMap>,
 }
 
 /// The result of forwarding a request.
@@ -89,6 +93,7 @@ impl Peers {
             client: outgoing.client,
             wants_upstream: outgoing.wants_upstream,
             wants_translation: outgoing.wants_translation,
+            caller_values: outgoing.caller_values.map(Cow::Borrowed),
         };
         let upgrade_writer = match send(writer, &forward, outgoing.body, is_upgrade, &permit).await {
             Ok(writer) => writer,
