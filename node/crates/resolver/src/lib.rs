@@ -1,23 +1,25 @@
 //! Resolves host names.
 
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
+mod dns;
+
+pub use dns::{DnsAnswer, DnsResolver, Service};
+
+use hickory_resolver::Hosts;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RecordType};
-use hickory_resolver::{Hosts, TokioResolver};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 
 /// A pending lookup. Boxed, so that it is compiled only in this crate.
-pub type Lookup<'a> = Pin<Box<dyn Future<Output = io::Result<BTreeSet<SocketAddr>>> + Send + 'a>>;
+pub type Lookup<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 /// Resolves `host` as the system does (DNS, files, mDNS). Fails with `TimedOut` if no name server responds.
 ///
 /// A static build uses only DNS and `/etc/hosts`: for other sources glibc loads the machine's NSS modules, which crash
 /// a program linked with another glibc version.
-pub fn resolve_addresses(host: &str, port: u16) -> Lookup<'_> {
+pub fn resolve_addresses(host: &str, port: u16) -> Lookup<'_, BTreeSet<SocketAddr>> {
     Box::pin(async move {
         if !cfg!(target_feature = "crt-static") {
             let found = tokio::net::lookup_host((host, port)).await;
@@ -31,12 +33,8 @@ pub fn resolve_addresses(host: &str, port: u16) -> Lookup<'_> {
         if let Some(listed) = lookup_hosts_file(host, port) {
             return Ok(listed);
         }
-        let found = dns_resolver()?.lookup_ip(parse_name(host)?).await.map_err(|error| {
-            let kind =
-                if error.is_no_records_found() { io::ErrorKind::NotFound } else { io::ErrorKind::TimedOut };
-            io::Error::new(kind, error)
-        })?;
-        Ok(found.iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        let answer = DnsResolver::from_system()?.addresses(host).await?;
+        Ok(answer.records.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
     })
 }
 
@@ -63,22 +61,8 @@ fn is_temporary(error: &io::Error) -> bool {
     ["Temporary failure", "Try again"].iter().any(|part| text.contains(part))
 }
 
-/// Builds an uncached DNS resolver, which also reports TTLs. It is built per use, since the system's settings may
-/// change. Without a configured name server it uses localhost (resolv.conf(5)), so that `/etc/hosts` still works.
-pub fn dns_resolver() -> io::Result<TokioResolver> {
-    let mut builder = TokioResolver::builder_tokio().unwrap_or_else(|_| {
-        let here = NameServerConfig::udp_and_tcp(Ipv4Addr::LOCALHOST.into());
-        let config = ResolverConfig::from_name_servers(vec![here]);
-        TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-    });
-    let options = builder.options_mut();
-    options.cache_size = 0;
-    options.use_hosts_file = ResolveHosts::Always;
-    builder.build().map_err(io::Error::other)
-}
-
 /// Parses a name without host name validation, since Compose allows services such as `my_tools`.
-pub fn parse_name(host: &str) -> io::Result<Name> {
+fn parse_name(host: &str) -> io::Result<Name> {
     Name::from_ascii(host).map_err(io::Error::other)
 }
 

@@ -1,9 +1,7 @@
 //! Resolves an upstream's name to addresses, each of which is a replica with its own sessions.
 
 use super::http::dial::ResolvedAddress;
-use hickory_resolver::lookup::Lookup;
-use hickory_resolver::proto::rr::RData;
-use ringway_resolver::{self as resolver, dns_resolver, parse_name};
+use ringway_resolver::{self as resolver, DnsResolver, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -77,14 +75,10 @@ impl Resolver {
 
     /// Resolves SRV records of all priorities, so that the list does not change when a server fails or recovers.
     async fn resolve_srv(&mut self, host: &str) -> io::Result<Resolution> {
-        let answer = dns_resolver()?.srv_lookup(parse_name(host)?).await.map_err(dns_error)?;
-        let mut refresh_in = clamped_ttl(answer.valid_until());
+        let answer = DnsResolver::from_system()?.services(host).await?;
+        let mut refresh_in = clamped_ttl(answer.valid_until);
         let mut targets = JoinSet::new();
-        for record in answer.answers() {
-            let RData::SRV(srv) = &record.data else { continue };
-            let priority = srv.priority;
-            let name = srv.target.to_ascii();
-            let port = srv.port;
+        for Service { priority, host: name, port } in answer.records {
             let needs_ipv6 = self.needs_ipv6(&name);
             targets.spawn(async move {
                 let found = resolve_addresses(&name, port, needs_ipv6).await.ok()?; // skip a target that is being removed
@@ -134,14 +128,6 @@ impl Resolver {
     }
 }
 
-/// Converts a resolver error. The kind is `NotFound` only if DNS reports that the name has no records.
-fn dns_error(error: hickory_resolver::net::NetError) -> io::Error {
-    io::Error::new(
-        if error.is_no_records_found() { io::ErrorKind::NotFound } else { io::ErrorKind::Other },
-        error,
-    )
-}
-
 /// Resolves a host from the hosts file or else DNS. Also returns the TTL.
 async fn resolve_addresses(
     host: &str,
@@ -152,20 +138,19 @@ async fn resolve_addresses(
         return Ok((listed, TTL_MAX));
     }
 
-    let resolver = dns_resolver()?;
-    let name = parse_name(host)?;
+    let resolver = DnsResolver::from_system()?;
     let ipv4_only = async {
         tokio::time::sleep(AAAA_TIMEOUT).await;
-        resolver.ipv4_lookup(name.clone()).await
+        resolver.ipv4_addresses(host).await
     };
 
     let answer = tokio::select! {
         biased;
-        both = resolver.lookup_ip(name.clone()) => Lookup::from(both.map_err(dns_error)?),
+        both = resolver.addresses(host) => both?,
         Ok(ipv4) = ipv4_only, if !needs_ipv6 => ipv4,
     };
-    let ips = answer.answers().iter().filter_map(|record| record.data.ip_addr());
-    Ok((ips.map(|ip| SocketAddr::new(ip, port)).collect(), clamped_ttl(answer.valid_until())))
+    let addresses = answer.records.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
+    Ok((addresses, clamped_ttl(answer.valid_until)))
 }
 
 fn clamped_ttl(until: Instant) -> Duration {
