@@ -2,31 +2,30 @@
 //! under congestion and lose them with their connection.
 //!
 //! The first byte distinguishes the two (RFC 9443): 0x40 is set in every QUIC packet and clear in every control
-//! datagram. The format is `version and key id (1) | nonce (12) | sealed payload`, with AES-256-GCM under a key derived
-//! from the cluster secret. Datagrams that fail to decrypt are dropped silently. The receiver must detect stale
-//! payloads: a datagram may be lost, duplicated, or replayed by an attacker.
-//!
-//! Nonces are random. Ten nodes sending 2,000 datagrams a second in total use 2^36 nonces a year, with a collision
-//! probability of 2^-25. Rotating the secret resets the count.
+//! datagram. Datagrams that fail to [decrypt](keys) are dropped silently. The receiver must detect stale payloads: a
+//! datagram may be lost, duplicated, or replayed by an attacker.
+
+mod keys;
+
+pub(super) use keys::ControlKeys;
 
 use super::recent_nonces::RecentNonces;
 use super::relay::{DirectSender, ENVELOPE_BYTE, Envelope, Relays};
 use super::tunnels::{DatagramBatch, TunnelInbox, Tunnels, canonical_address, to_socket_family};
 use super::unauthenticated::{PeerChannel, UnauthenticatedPeers};
 use bytes::Bytes;
+use keys::{HEAD_LEN, SharedKeys, TAG_LEN};
 use prometheus_client::metrics::counter::Counter;
 use proto::id::{ClusterName, ClusterSecret};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
-use ring::aead;
-use ring::rand::{SecureRandom, SystemRandom};
 use ringway_runtime::MutexExt;
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 
@@ -40,15 +39,10 @@ pub(super) const SEND_BATCH_MAX: u16 = 10;
 
 /// The bit that is set in the first byte of QUIC packets and clear in that of control datagrams.
 const QUIC_BIT: u8 = 0x40;
-/// The format version. Stored in the high nibble of the first byte, and must leave 0x40 clear.
-const VERSION: u8 = 1;
-const NONCE_LEN: usize = aead::NONCE_LEN;
-const HEAD_LEN: usize = 1 + NONCE_LEN;
 /// The length of a UDP probe. Equals the minimum of a QUIC Initial packet, so QUIC works if the probe arrives.
 const PROBE_LEN: usize = 1_200;
 /// The fill byte of a UDP probe. No other payload starts with it.
 const PROBE_BYTE: u8 = 0;
-const TAG_LEN: usize = 16;
 
 /// Receives the payloads of control datagrams, each with its sender's address.
 pub type ControlInbox = mpsc::Receiver<(SocketAddr, Bytes)>;
@@ -100,7 +94,7 @@ impl ControlSocket {
         tunnel_inbox: TunnelInbox,
     ) -> io::Result<(Arc<Self>, Arc<dyn AsyncUdpSocket>, ControlInbox)> {
         socket.set_nonblocking(true)?;
-        let keys = SharedKeys(RwLock::new(ControlKeys::new(secrets, cluster)));
+        let keys = SharedKeys::new(ControlKeys::new(secrets, cluster));
         let is_ipv6 = socket.local_addr()?.is_ipv6();
         let own = socket.try_clone()?;
         let (inbox, received) = mpsc::channel(INBOX_LEN);
@@ -162,7 +156,7 @@ impl ControlSocket {
     }
 
     pub(super) fn decrypt_counts(&self) -> Vec<u64> {
-        self.keys.read().opened.iter().map(|count| count.load(Ordering::Relaxed)).collect()
+        self.keys.read().decrypt_counts()
     }
 }
 
@@ -317,107 +311,15 @@ fn is_quic(datagram: &[u8]) -> bool {
     datagram.first().is_none_or(|first| first & QUIC_BIT != 0)
 }
 
-/// The current keys. Readers don't block each other, and a writer holds the lock only for an assignment.
-#[derive(Debug)]
-struct SharedKeys(RwLock<ControlKeys>);
-
-impl SharedKeys {
-    fn read(&self) -> RwLockReadGuard<'_, ControlKeys> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn replace(&self, keys: ControlKeys) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys;
-    }
-}
-
-/// The keys for control datagrams: the first encrypts, and any may decrypt.
-pub(super) struct ControlKeys {
-    keys: Vec<(u8, aead::LessSafeKey)>,
-    /// How many datagrams each key has decrypted; not counted for the first key.
-    opened: Vec<AtomicU64>,
-    rng: SystemRandom,
-}
-
-impl fmt::Debug for ControlKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ControlKeys({})", self.keys.len())
-    }
-}
-
-impl ControlKeys {
-    pub(super) fn new(secrets: &[ClusterSecret], cluster: &ClusterName) -> Self {
-        let cluster = cluster.as_str();
-        let derive = |secret: &ClusterSecret| {
-            let bytes = secret.derive("control", cluster);
-            // A four-bit key id lets most garbage be dropped without a decryption attempt.
-            let kid = secret.derive("control-kid", cluster)[0] & 0x0f;
-            let key = aead::UnboundKey::new(&aead::AES_256_GCM, &bytes).expect("AES-256 takes 32 bytes");
-            (VERSION << 4 | kid, aead::LessSafeKey::new(key))
-        };
-        let opened = secrets.iter().map(|_| AtomicU64::new(0)).collect();
-        Self { keys: secrets.iter().map(derive).collect(), opened, rng: SystemRandom::new() }
-    }
-
-    pub(super) fn seal(&self, payload: &[u8]) -> Vec<u8> {
-        let (ver_kid, key) = &self.keys[0];
-        let mut nonce = [0; NONCE_LEN];
-        self.rng.fill(&mut nonce).expect("the system's random source works after start-up");
-        let mut datagram = Vec::with_capacity(HEAD_LEN + payload.len() + key.algorithm().tag_len());
-        datagram.push(*ver_kid);
-        datagram.extend_from_slice(&nonce);
-        datagram.extend_from_slice(payload);
-        let tag = key
-            .seal_in_place_separate_tag(iv(nonce), aead::Aad::from([*ver_kid]), &mut datagram[HEAD_LEN..])
-            .expect("a datagram is far below AES-GCM's limit of 64 GiB");
-        datagram.extend_from_slice(tag.as_ref());
-        datagram
-    }
-
-    /// Decrypts a datagram in place, overwriting its bytes even on failure.
-    pub(super) fn open(&self, datagram: &mut [u8]) -> Option<Bytes> {
-        let (head, sealed) = datagram.split_at_mut_checked(HEAD_LEN)?;
-        let ver_kid = head[0];
-        let nonce = *head.last_chunk::<NONCE_LEN>()?;
-        let mut candidates = self.keys.iter().enumerate().filter(|(_, (kid, _))| *kid == ver_kid).peekable();
-        while let Some((index, (_, key))) = candidates.next() {
-            let aad = aead::Aad::from([ver_kid]);
-            let opened = match candidates.peek() {
-                None => key.open_in_place(iv(nonce), aad, sealed).map(|plain| Bytes::copy_from_slice(plain)),
-                // Decrypting in place with a wrong key destroys the bytes, so all but the last candidate use a copy.
-                // Key ids collide once in 16 rotations.
-                Some(_) => {
-                    let mut copy = sealed.to_vec();
-                    key.open_in_place(iv(nonce), aad, &mut copy).map(|plain| Bytes::copy_from_slice(plain))
-                }
-            };
-            if let Ok(payload) = opened {
-                if index > 0 {
-                    self.opened[index].fetch_add(1, Ordering::Relaxed);
-                }
-                return Some(payload);
-            }
-        }
-        None
-    }
-}
-
-fn iv(nonce: [u8; NONCE_LEN]) -> aead::Nonce {
-    aead::Nonce::assume_unique_for_key(nonce)
-}
-
 #[cfg(test)]
 mod tests {
+    use super::keys::tests::keys;
     use super::*;
     use crate::test_support::{assert_echoed, echo, secrets};
     use crate::{PeerEndpoint, Peers};
     use std::net::IpAddr;
     use std::time::Duration;
     use tokio::time::timeout;
-
-    fn keys(seeds: &[u8]) -> ControlKeys {
-        ControlKeys::new(&secrets(seeds), &ClusterName::default())
-    }
 
     fn bind(name: &str) -> (Arc<Peers>, SocketAddr, ControlInbox) {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -494,32 +396,6 @@ mod tests {
             a.endpoint.control.has_backlog.store(has_backlog, Ordering::Relaxed);
             a.request_tunnel(silent);
             assert_eq!(a.endpoint.tunnels.wanted.locked().is_empty(), has_backlog);
-        }
-    }
-
-    #[test]
-    fn rejects_any_bit_flip_or_truncation() {
-        let keys = keys(&[1]);
-        let datagram = keys.seal(b"a beat");
-        for bit in 0..datagram.len() * 8 {
-            let mut altered = datagram.clone();
-            altered[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(keys.open(&mut altered), None, "bit {bit}");
-        }
-        for len in 0..datagram.len() {
-            assert_eq!(keys.open(&mut datagram[..len].to_vec()), None, "cut to {len}");
-        }
-    }
-
-    #[test]
-    fn opens_with_rotated_secret_but_not_foreign_one() {
-        for new in 0..=255u8 {
-            let old = keys(&[1]).seal(b"a beat");
-            let opened = keys(&[new, 1]).open(&mut old.clone());
-            assert!(opened.is_some(), "rotating to {new}, whether or not the key ids collide");
-            if new != 1 {
-                assert_eq!(keys(&[new]).open(&mut old.clone()), None);
-            }
         }
     }
 

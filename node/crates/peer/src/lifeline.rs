@@ -2,24 +2,21 @@
 //! kernel closes its connections and its port at once. So a closed lifeline followed by a refused connection proves a
 //! death within milliseconds, where a timeout would take seconds.
 //!
-//! Nothing else is proof: a live process may also cause a timeout, an unreachable network or a failed handshake.
-//! Refusals prove a death only if there are two (a port may close briefly), if a lifeline was established before (the
-//! port may never have been open to TCP), and without `peers_behind_proxy`. Otherwise [`LifelineEvent::Refuses`] is
-//! reported, which counts only together with silence.
-//!
 //! When the cluster's secrets change, the new lifeline is opened before the old one is closed, so that neither end sees
 //! an interruption.
+
+mod death_detector;
 
 use super::endpoint::{GREETING_TIMEOUT, Greeting, PeerEndpoint, wait_for_revocation};
 use super::identity::{KeyStatus, PresentedKeys, PublicKey};
 use super::tcp_port::{PeerTlsStream, TcpPurpose, open};
+use death_detector::{BACKOFF_MAX, DeathDetector, LifelineFinding};
 use proto::id::NodeRef;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -27,16 +24,6 @@ use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Refusals closer together than this count as one.
-const REFUSAL_GAP_MIN: Duration = Duration::from_millis(10);
-/// The first reconnect delays after a lifeline closes; short enough to prove a death within 15 ms.
-const FIRST_DELAYS_MS: [u64; 4] = [0, 11, 20, 40];
-/// Bounds of the exponential backoff after the first delays.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// A lifeline must last this long to reset the backoff, so that one that keeps closing is not redialled in a tight
-/// loop.
-const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Capacity of the event channel, more than a cluster needs. When it is full, lifelines wait.
 const EVENTS_MAX: usize = 1_024;
 
@@ -78,10 +65,10 @@ impl Lifelines {
     /// about a removed node may still arrive.
     pub fn set_targets(&self, nodes: impl IntoIterator<Item = (NodeRef, SocketAddr)>) {
         let wanted: HashMap<_, _> = nodes.into_iter().collect();
-        let mut held = self.tasks.locked();
-        held.retain(|node, held| wanted.get(node) == Some(&held.addr));
+        let mut tasks = self.tasks.locked();
+        tasks.retain(|node, task| wanted.get(node) == Some(&task.addr));
         for (node, addr) in wanted {
-            held.entry(node).or_insert_with(|| {
+            tasks.entry(node).or_insert_with(|| {
                 let task =
                     ringway_runtime::spawn(maintain(self.endpoint.clone(), node, addr, self.events.clone()));
                 LifelineTask { addr, _task: AbortOnDropHandle::new(task) }
@@ -198,81 +185,6 @@ pub enum ConnectResult<L> {
     Inconclusive,
 }
 
-#[derive(Debug, PartialEq)]
-enum LifelineFinding<L> {
-    Established(L),
-    /// The process is dead. Holds the later incarnation that responded in its place, if any.
-    Gone(Option<NodeRef>),
-    Refuses,
-    Inconclusive,
-}
-
-/// Accumulates evidence on whether one process has died.
-#[derive(Debug)]
-struct DeathDetector {
-    node: NodeRef,
-    /// Whether refusals prove death; false behind a proxy.
-    refusals_prove: bool,
-    /// Whether a lifeline was ever established, which shows that the port was open.
-    was_established: bool,
-    /// When the current run of consecutive refusals started.
-    refused: Option<Instant>,
-    /// Attempts since the process was last known to be alive.
-    attempts: u32,
-}
-
-impl DeathDetector {
-    fn new(node: NodeRef, refusals_prove: bool) -> Self {
-        Self { node, refusals_prove, was_established: false, refused: None, attempts: 0 }
-    }
-
-    fn record_attempt<L>(&mut self, result: ConnectResult<L>, now: Instant) -> LifelineFinding<L> {
-        self.attempts = self.attempts.saturating_add(1);
-        match result {
-            ConnectResult::Refused => {
-                let first = *self.refused.get_or_insert(now);
-                return if now - first < REFUSAL_GAP_MIN {
-                    LifelineFinding::Inconclusive
-                } else if self.was_established && self.refusals_prove {
-                    LifelineFinding::Gone(None)
-                } else {
-                    LifelineFinding::Refuses
-                };
-            }
-            ConnectResult::Greeted(responder, lifeline) if responder == self.node => {
-                self.refused = None;
-                self.was_established = true;
-                return LifelineFinding::Established(lifeline);
-            }
-            ConnectResult::Greeted(responder, _)
-                if responder.tag == self.node.tag && responder.inc > self.node.inc =>
-            {
-                return LifelineFinding::Gone(Some(responder));
-            }
-            // Another node or an earlier incarnation responded: the address is stale, which proves nothing.
-            ConnectResult::Greeted(..) | ConnectResult::Inconclusive => {}
-        }
-        self.refused = None;
-        LifelineFinding::Inconclusive
-    }
-
-    /// Records that the lifeline has closed after lasting `uptime`.
-    fn record_close(&mut self, uptime: Duration) {
-        if uptime >= STABLE_AFTER {
-            self.attempts = 0;
-        }
-    }
-
-    /// How long to wait before the next attempt.
-    fn backoff(&self) -> Duration {
-        let attempts = self.attempts as usize;
-        match FIRST_DELAYS_MS.get(attempts) {
-            Some(ms) => Duration::from_millis(*ms),
-            None => BACKOFF_MAX.min(BACKOFF_MIN * (1 << (attempts - FIRST_DELAYS_MS.len()).min(4))),
-        }
-    }
-}
-
 /// Makes one attempt to open a lifeline to `addr`.
 pub(super) async fn connect_lifeline(endpoint: &PeerEndpoint, addr: SocketAddr) -> ConnectResult<Lifeline> {
     let connecting = async {
@@ -313,12 +225,13 @@ mod tests {
     use crate::test_support::{loopback, secrets, use_fast_clock, wait_until};
     use proto::id::{ClusterName, Incarnation, Tag};
     use rustls::pki_types::ServerName;
+    use std::time::Duration;
     use tokio::net::TcpListener;
     use tokio::sync::mpsc::error::TryRecvError;
     use tokio::task::JoinHandle;
     use tokio::time::timeout;
 
-    fn incarnation(inc: u64) -> NodeRef {
+    pub(super) fn incarnation(inc: u64) -> NodeRef {
         NodeRef { tag: Tag(7), inc: Incarnation(inc) }
     }
 
@@ -365,71 +278,6 @@ mod tests {
                 event => return event,
             }
         }
-    }
-
-    #[test]
-    fn only_two_spaced_refusals_prove_death() {
-        let mut detector = DeathDetector::new(incarnation(5), true);
-        let start = Instant::now();
-        for (ms, result, expected) in [
-            (0, ConnectResult::Refused, LifelineFinding::Inconclusive),
-            (9, ConnectResult::Refused, LifelineFinding::Inconclusive),
-            // An inconclusive attempt resets the run of refusals.
-            (15, ConnectResult::Inconclusive, LifelineFinding::Inconclusive),
-            (20, ConnectResult::Refused, LifelineFinding::Inconclusive),
-            (30, ConnectResult::Refused, LifelineFinding::Refuses), // no lifeline was established yet
-            (40, ConnectResult::Greeted(incarnation(5), ()), LifelineFinding::Established(())),
-            (60, ConnectResult::Refused, LifelineFinding::Inconclusive),
-            (70, ConnectResult::Refused, LifelineFinding::Gone(None)),
-        ] {
-            let attempted_at = start + Duration::from_millis(ms);
-            assert_eq!(detector.record_attempt(result, attempted_at), expected, "{ms} ms");
-        }
-    }
-
-    #[test]
-    fn refusals_behind_proxy_never_prove_death() {
-        let mut detector = DeathDetector::new(incarnation(5), false);
-        let start = Instant::now();
-        let mut attempt =
-            |result, seconds| detector.record_attempt(result, start + Duration::from_secs(seconds));
-        assert_eq!(attempt(ConnectResult::Greeted(incarnation(5), ()), 0), LifelineFinding::Established(()));
-        assert_eq!(attempt(ConnectResult::Refused, 0), LifelineFinding::Inconclusive);
-        for seconds in 1..10 {
-            assert_eq!(attempt(ConnectResult::Refused, seconds), LifelineFinding::Refuses);
-        }
-        let reborn = incarnation(6);
-        assert_eq!(attempt(ConnectResult::Greeted(reborn, ()), 0), LifelineFinding::Gone(Some(reborn)));
-    }
-
-    #[test]
-    fn only_later_incarnation_of_same_node_proves_death() {
-        let first_attempt =
-            |result| DeathDetector::new(incarnation(5), true).record_attempt(result, Instant::now());
-        for (responder, verdict) in [
-            (incarnation(5), LifelineFinding::Established(())),
-            (incarnation(6), LifelineFinding::Gone(Some(incarnation(6)))),
-            (incarnation(4), LifelineFinding::Inconclusive),
-            (NodeRef { tag: Tag(8), inc: Incarnation(6) }, LifelineFinding::Inconclusive),
-        ] {
-            assert_eq!(first_attempt(ConnectResult::Greeted(responder, ())), verdict, "{responder}");
-        }
-        for _ in 0..100 {
-            assert_eq!(first_attempt(ConnectResult::Inconclusive), LifelineFinding::Inconclusive);
-        }
-    }
-
-    #[test]
-    fn backoff_grows_until_lifeline_is_stable() {
-        let mut detector = DeathDetector::new(incarnation(5), true);
-        for expected_ms in [0, 11, 20, 40, 100, 200, 400, 800, 1_000, 1_000] {
-            assert_eq!(detector.backoff().as_millis(), expected_ms);
-            detector.record_attempt::<()>(ConnectResult::Inconclusive, Instant::now());
-        }
-        detector.record_close(Duration::from_millis(999));
-        assert_eq!(detector.backoff(), BACKOFF_MAX);
-        detector.record_close(Duration::from_secs(1));
-        assert_eq!(detector.backoff(), Duration::ZERO);
     }
 
     #[tokio::test]
