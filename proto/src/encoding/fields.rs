@@ -64,6 +64,12 @@ impl ExtensionFields {
         decode(find(self.bytes(), field as u32)?).ok()
     }
 
+    /// Returns the number and the encoded value of each field.
+    #[inline]
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        iter_fields(self.bytes()).flatten()
+    }
+
     /// Sets a field; replaces an earlier value.
     pub fn set(&mut self, field: Field, value: &impl Serialize) {
         self.set_number(field as u32, value);

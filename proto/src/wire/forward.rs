@@ -1,6 +1,7 @@
 //! A request that is forwarded to the node that owns its session, and the response.
 
 use super::{ExtensionFields, Field, FrameKind, WireMessage};
+use crate::encoding::decode;
 use crate::id::{Fingerprint, NodeRef, Principal, RouteId};
 use serde::{Deserialize, Serialize, Serializer};
 use std::borrow::Cow;
@@ -191,10 +192,16 @@ impl WireMessage for ForwardHead<'_> {
     }
 
     fn apply_fields(&mut self, fields: &ExtensionFields) {
-        (self.client, self.wants_upstream) = fields.get::<EntryField>(Field::Entry).unwrap_or_default();
-        self.wants_translation =
-            self.affinity == ForwardAffinity::Open && fields.get(Field::WantsTranslation) == Some(true);
-        self.caller_values = fields.get(Field::CallerValues);
+        // One pass, because every forwarded call runs this.
+        for (number, value) in fields.iter() {
+            if number == Field::Entry as u32 {
+                (self.client, self.wants_upstream) = decode::<EntryField>(value).unwrap_or_default();
+            } else if number == Field::WantsTranslation as u32 {
+                self.wants_translation = self.affinity == ForwardAffinity::Open && decode(value) == Ok(true);
+            } else if number == Field::CallerValues as u32 {
+                self.caller_values = decode(value).ok();
+            }
+        }
     }
 }
 
