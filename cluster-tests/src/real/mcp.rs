@@ -8,6 +8,9 @@ use super::http::{self, Client, HttpResponse, Stream};
 /// The protocol version that `open` requests: the last one with sessions.
 pub const PROTOCOL: &str = "2025-11-25";
 
+/// The protocol version without sessions.
+pub const SESSIONLESS: &str = "2026-07-28";
+
 /// The headers common to all POST requests.
 pub const POST_HEADERS: [(&str, &str); 2] =
     [("content-type", "application/json"), ("accept", "application/json, text/event-stream")];
@@ -52,7 +55,8 @@ impl Session {
             response.status,
             response.text()
         );
-        let id = response.header("mcp-session-id").context("no session id")?.to_owned();
+        let id = response.header("mcp-session-id");
+        let id = id.with_context(|| format!("no session id from {url}: {}", response.text()))?.to_owned();
         let result = response.reply()?;
         let protocol =
             result["result"]["protocolVersion"].as_str().context("no protocol version")?.to_owned();
@@ -144,6 +148,21 @@ pub fn initialize(id: u64) -> Value {
 pub fn call(id: impl Into<Value>, tool: &str, arguments: Value) -> Value {
     let params = json!({"name": tool, "arguments": arguments});
     json!({"jsonrpc": "2.0", "id": id.into(), "method": "tools/call", "params": params})
+}
+
+/// Adds the `_meta` that a request without a session needs.
+pub fn add_sessionless_meta(request: &mut Value, capabilities: Value) {
+    request["params"]["_meta"] = json!({
+        "io.modelcontextprotocol/protocolVersion": SESSIONLESS,
+        "io.modelcontextprotocol/clientCapabilities": capabilities,
+    });
+}
+
+/// Returns the headers in which a request without a session repeats its method and its tool or task.
+pub fn mirrored_headers(request: &Value) -> impl Iterator<Item = (&str, &str)> {
+    let method = request["method"].as_str().map(|method| ("mcp-method", method));
+    let name = ["name", "taskId"].iter().find_map(|key| request["params"][key].as_str());
+    method.into_iter().chain(name.map(|name| ("mcp-name", name)))
 }
 
 /// Builds a successful response to a server request.

@@ -14,12 +14,10 @@ use tokio::time::sleep;
 use super::super::answers;
 use super::super::context::RunContext;
 use crate::real::http::{self, EventParser};
-use crate::real::mcp::{self, Session};
+use crate::real::mcp::{self, SESSIONLESS, Session};
 
 /// The header that gives an agent without a session its own stdio server.
 pub(in super::super) const AGENT_HEADER: &str = "x-agent";
-
-const SESSIONLESS: &str = "2026-07-28";
 
 /// The delay before a stream is resumed, or another node is tried after a refused connection.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -45,13 +43,8 @@ impl Exchange {
         if self.session.is_none() {
             let capabilities =
                 json!({"elicitation": {}, "extensions": {"io.modelcontextprotocol/tasks": {}}});
-            request["params"]["_meta"] = json!({
-                "io.modelcontextprotocol/protocolVersion": SESSIONLESS,
-                "io.modelcontextprotocol/clientCapabilities": capabilities,
-            });
-            let name = ["name", "taskId"].iter().find_map(|key| request["params"][key].as_str());
-            headers.extend(request["method"].as_str().map(|method| ("mcp-method", method)));
-            headers.extend(name.map(|name| ("mcp-name", name)));
+            mcp::add_sessionless_meta(&mut request, capabilities);
+            headers.extend(mcp::mirrored_headers(&request));
         }
         let mut response = self.send("POST", &headers, request.to_string()).await?;
         let mut last_event = None;

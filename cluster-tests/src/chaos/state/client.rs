@@ -9,9 +9,7 @@ use serde_json::{Value, json};
 use super::ledger::Violation;
 use super::servers::{Scope, Server};
 use crate::real::http::{self, HttpResponse};
-use crate::real::mcp;
-
-const SESSIONLESS: &str = "2026-07-28";
+use crate::real::mcp::{self, SESSIONLESS, Session};
 
 /// Phrases of Ringway's notices that state was lost.
 const LOSS_PHRASES: [&str; 2] = ["is lost", "may be missing"];
@@ -21,15 +19,20 @@ const LOSS_PHRASES: [&str; 2] = ["is lost", "may be missing"];
 pub struct Client {
     server: Server,
     path: String,
-    authorization: Option<String>,
-    session: Option<String>,
+    http: http::Client,
+    session: Option<Session>,
 }
 
 impl Client {
     /// Creates a client without a session. With an API key it uses the route with caller state.
     pub fn new(server: Server, api_key: Option<&str>) -> Client {
         let path = server.path(if api_key.is_some() { Scope::Caller } else { Scope::Session });
-        Client { server, path, authorization: api_key.map(|key| format!("Bearer {key}")), session: None }
+        Client {
+            server,
+            path,
+            http: api_key.map(http::Client::with_token).unwrap_or_default(),
+            session: None,
+        }
     }
 
     /// Uses the route at `path` instead.
@@ -39,16 +42,12 @@ impl Client {
 
     /// Opens a new session for the same caller.
     pub async fn open(&self, node: SocketAddr) -> anyhow::Result<Client> {
-        let mut client = Client { session: None, ..self.clone() };
-        let response = client.send(node, "POST", &[], mcp::initialize(0).to_string()).await?;
-        let id = response.header("mcp-session-id");
-        client.session =
-            Some(id.with_context(|| format!("opening {}: {}", self.path, response.text()))?.into());
-        let initialized = json!({"jsonrpc": "2.0", "method": "notifications/initialized"});
-        client.send(node, "POST", &[], initialized.to_string()).await?;
+        let url = self.url(node);
+        let session = Session::open_as(self.http.clone(), &url).await?;
         // List the tools like a real client, so that Ringway learns which are read-only.
-        let list = json!({"jsonrpc": "2.0", "id": "list", "method": "tools/list"});
-        client.send(node, "POST", &[], list.to_string()).await?;
+        session.post(&url, &json!({"jsonrpc": "2.0", "id": "list", "method": "tools/list"})).await?;
+
+        let client = Client { session: Some(session), ..self.clone() };
         if let Some((tool, arguments)) = self.server.setup() {
             client.call(node, tool, arguments).await?;
         }
@@ -56,7 +55,7 @@ impl Client {
     }
 
     pub async fn close(&self, node: SocketAddr) -> anyhow::Result<()> {
-        let response = self.send(node, "DELETE", &[], String::new()).await?;
+        let response = self.session.as_ref().context("no session")?.delete(&self.url(node)).await?;
         ensure!(response.status < 300, "DELETE answered {}: {}", response.status, response.text());
         Ok(())
     }
@@ -80,31 +79,20 @@ impl Client {
     pub async fn call(&self, node: SocketAddr, tool: &str, arguments: Value) -> anyhow::Result<String> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let mut request = mcp::call(NEXT_ID.fetch_add(1, Ordering::Relaxed), tool, arguments);
-        let mut headers = Vec::new();
-        if self.session.is_none() {
-            headers =
-                vec![("mcp-protocol-version", SESSIONLESS), ("mcp-method", "tools/call"), ("mcp-name", tool)];
-            request["params"]["_meta"] = json!({
-                "io.modelcontextprotocol/protocolVersion": SESSIONLESS,
-                "io.modelcontextprotocol/clientCapabilities": {},
-            });
+        let url = self.url(node);
+        if let Some(session) = &self.session {
+            return parse_result(&session.post(&url, &request).await?);
         }
-        parse_result(&self.send(node, "POST", &headers, request.to_string()).await?)
+
+        mcp::add_sessionless_meta(&mut request, json!({}));
+        let mut headers = mcp::POST_HEADERS.to_vec();
+        headers.push(("mcp-protocol-version", SESSIONLESS));
+        headers.extend(mcp::mirrored_headers(&request));
+        parse_result(&self.http.request("POST", &url, &headers, request.to_string()).await?)
     }
 
-    async fn send(
-        &self,
-        node: SocketAddr,
-        method: &str,
-        extra: &[(&str, &str)],
-        body: String,
-    ) -> anyhow::Result<HttpResponse> {
-        let mut headers = [&mcp::POST_HEADERS, extra].concat();
-        headers.extend(self.authorization.as_deref().map(|value| ("authorization", value)));
-        if let Some(id) = &self.session {
-            headers.extend([("mcp-session-id", id.as_str()), ("mcp-protocol-version", mcp::PROTOCOL)]);
-        }
-        http::request(method, &format!("http://{node}{}", self.path), &headers, body).await
+    fn url(&self, node: SocketAddr) -> String {
+        format!("http://{node}{}", self.path)
     }
 }
 
