@@ -7,10 +7,10 @@ use anyhow::{Context as _, ensure};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::client::Client;
 use super::load;
 use cluster_tests::real::binaries;
 use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::keep_alive::Client;
 use cluster_tests::real::mcp::Session;
 use cluster_tests::real::route::Route;
 

@@ -12,7 +12,6 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::try_join_all;
 
 use super::callgrind::{Callgrind, Counts};
-use super::client::Client;
 use super::context::{Bench, Size, progress};
 use super::cores::CoreSet;
 use super::load::{self, CONNECTIONS, Expect};
@@ -21,6 +20,7 @@ use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
 use super::shape::Shape;
 use super::{backend, builds, children, slow_clock};
 use cluster_tests::real::cluster::{Cluster, Plan};
+use cluster_tests::real::keep_alive::Client;
 use cluster_tests::real::process::Process;
 use cluster_tests::real::wait;
 

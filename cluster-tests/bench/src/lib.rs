@@ -14,7 +14,6 @@ mod builds;
 mod callgrind;
 mod children;
 mod churn;
-mod client;
 mod context;
 mod cores;
 mod flood;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use cluster_tests::real::keep_alive::{Client, RawResponse};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::backend;
-use super::client::{Client, RawResponse};
 use super::shape::Shape;
 
 /// Connections per load, each with one request in flight.

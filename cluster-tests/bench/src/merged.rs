@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::children;
-use super::client::Client;
 use super::context::Bench;
 use super::report::{Figure, Goal, Report, Spread};
 use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::keep_alive::Client;
 use cluster_tests::real::mcp::{self, Session};
 use cluster_tests::real::route::Route;
 use cluster_tests::real::upstream::Upstream;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::client::Client;
 use super::context::{Bench, progress};
 use super::cores::CoreSet;
 use super::flood::{self, Tally};
@@ -11,6 +10,7 @@ use super::mixed::{self, ClusterLoad, Owner};
 use super::report::{Figure, Goal, RINGWAY, Report, Spread};
 use super::{children, nodes, owned};
 use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::keep_alive::Client;
 
 pub(super) const CASE: &str = "overload";
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::{Context as _, ensure};
 use tokio::task::JoinSet;
 
-use super::client::Client;
 use super::load;
 use cluster_tests::real::cluster::Cluster;
+use cluster_tests::real::keep_alive::Client;
 use cluster_tests::real::route::Route;
 
 /// Number of connections that open sessions concurrently, the most that avoids queuing.

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::process::{Child, Command};
 
-use super::client::Client;
 use super::context::Bench;
 use super::load::{self, CONNECTIONS, Expect, Load, Pace};
 use super::report::{Goal, Report, Spread};
 use super::shape::{SIZES, Shape};
 use super::{builds, results};
 use cluster_tests::real::cluster::Plan;
+use cluster_tests::real::keep_alive::Client;
 use cluster_tests::real::system::cpu_time;
 use cluster_tests::real::{ports, prepared, wait};
 

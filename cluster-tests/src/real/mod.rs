@@ -17,6 +17,7 @@ pub mod http;
 pub mod http_sse;
 pub mod https;
 pub mod issuer;
+pub mod keep_alive;
 pub mod late_server;
 pub mod marked;
 pub mod mcp;

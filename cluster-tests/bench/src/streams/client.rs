@@ -1,22 +1,17 @@
-//! A handwritten event stream client. Thousands of library clients would take memory and CPU time from the measured
-//! processes.
+//! Reads the timestamps that the backend sends on an event stream.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use cluster_tests::real::keep_alive::Client;
 
 use super::super::backend;
-
-/// The timeout for any event. The first one normally arrives within milliseconds.
-const EVENT_DEADLINE: Duration = Duration::from_secs(12);
 
 /// An open event stream.
 #[derive(Debug)]
 pub(super) struct Stream {
-    connection: TcpStream,
+    client: Client,
     lines: TimestampParser,
 }
 
@@ -28,21 +23,19 @@ impl Stream {
         session: &str,
         tick: Option<Duration>,
     ) -> anyhow::Result<(Stream, Duration)> {
-        let connection = TcpStream::connect(at).await.with_context(|| format!("connecting to {at}"))?;
-        connection.set_nodelay(true)?;
+        let client = Client::connect(at).await?;
         let tick =
             tick.map_or_else(String::new, |tick| format!("{}: {}\r\n", backend::TICK_MS, tick.as_millis()));
         let head = format!(
             "GET /mcp HTTP/1.1\r\nhost: {at}\r\naccept: text/event-stream\r\nmcp-session-id: {session}\r\n{tick}\r\n"
         );
-        let mut stream = Stream { connection, lines: TimestampParser::default() };
+        let mut stream = Stream { client, lines: TimestampParser::default() };
         let started = Instant::now();
-        stream.connection.write_all(head.as_bytes()).await?;
+        stream.client.write(head.as_bytes()).await?;
+        let response = stream.client.read_head().await.with_context(|| format!("a stream at {at}"))?;
+        ensure!(response.status()? == 200, "{}", response.head);
         stream.read_timestamps().await.with_context(|| format!("the first event of a stream at {at}"))?;
-        let took = started.elapsed();
-        let status = stream.lines.first.take().unwrap_or_default();
-        ensure!(status.starts_with("HTTP/1.1 200"), "{status}");
-        Ok((stream, took))
+        Ok((stream, started.elapsed()))
     }
 
     /// Reads the next events and returns their latencies, based on the server's timestamps.
@@ -57,12 +50,9 @@ impl Stream {
 
     /// Reads at least one event and returns the timestamps.
     async fn read_timestamps(&mut self) -> anyhow::Result<Vec<u128>> {
-        let mut read = [0; 4096];
         loop {
-            let reading = tokio::time::timeout(EVENT_DEADLINE, self.connection.read(&mut read));
-            let len = reading.await.context("no event in time")?.context("reading an event")?;
-            ensure!(len > 0, "the stream ended: {}", self.lines.first.as_deref().unwrap_or_default());
-            let timestamps = self.lines.feed(&read[..len]);
+            let data = self.client.next_data().await?.context("the stream ended")?;
+            let timestamps = self.lines.feed(data);
             if !timestamps.is_empty() {
                 return Ok(timestamps);
             }
@@ -70,12 +60,9 @@ impl Stream {
     }
 }
 
-/// Splits a response into lines and extracts the timestamps, ignoring all other lines.
+/// Splits a body into lines and extracts the timestamps, ignoring all other lines.
 #[derive(Debug, Default)]
 struct TimestampParser {
-    /// The status line, until it is checked.
-    first: Option<String>,
-    has_begun: bool,
     partial_line: Vec<u8>,
 }
 
@@ -90,9 +77,6 @@ impl TimestampParser {
             let line = String::from_utf8_lossy(&self.partial_line);
             let line = line.trim_end();
             timestamps.extend(line.strip_prefix("data: ").and_then(|time| time.parse::<u128>().ok()));
-            if !std::mem::replace(&mut self.has_begun, true) {
-                self.first = Some(line.to_owned());
-            }
             self.partial_line.clear();
         }
         timestamps
@@ -105,13 +89,11 @@ mod tests {
 
     #[test]
     fn parses_timestamps_split_at_any_offset() {
-        let text =
-            b"HTTP/1.1 200 OK\r\n\r\n14\r\nid: 0\ndata: 123\n\n\r\n14\r\n: ping\n\nid: 1\ndata: 456\n\n\r\n";
+        let text = b"id: 0\ndata: 123\n\n: ping\n\nid: 1\ndata: 456\n\n";
         for cut in 0..text.len() {
             let mut lines = TimestampParser::default();
             let timestamps = [lines.feed(&text[..cut]), lines.feed(&text[cut..])].concat();
             assert_eq!(timestamps, [123, 456], "cut at {cut}");
-            assert_eq!(lines.first.as_deref(), Some("HTTP/1.1 200 OK"));
         }
     }
 }
