@@ -170,7 +170,7 @@ async fn unknown_task_id_and_header_mismatch_are_rejected() {
     let url = cluster.url("a");
     let created = call(&url, "slow_compute", json!({"seconds": 60, "label": "x"})).await;
     let task = created["taskId"].as_str().unwrap();
-    let forged = format!("{}x", &task[..task.len() - 1]);
+    let forged = super::bad_input::tampered(task, task.len() - 1);
     for unknown in ["786512e2-9e0d-44bd-8f29-789f320fe840", "rwt1.", &forged] {
         let response = send(&url, "tasks/get", json!({"taskId": unknown}), "Bearer x").await;
         assert_eq!(response.reply().unwrap()["error"]["code"], -32602, "{unknown}: {}", response.text());
