@@ -42,6 +42,8 @@ pub enum Field {
     ExportsState = 13,
     /// In `ForwardHead`: `true` if the receiver should open a translated session at a server without sessions.
     WantsTranslation = 14,
+    /// In `ForwardHead`: the [values](crate::wire::CallerValueMap) that the route takes from the request.
+    CallerValues = 15,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.
@@ -60,6 +62,12 @@ impl ExtensionFields {
     /// The value of a field; `None` if it is missing or can't be decoded.
     pub fn get<'a, T: Deserialize<'a>>(&'a self, field: Field) -> Option<T> {
         decode(find(self.bytes(), field as u32)?).ok()
+    }
+
+    /// Returns the number and the encoded value of each field.
+    #[inline]
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        iter_fields(self.bytes()).flatten()
     }
 
     /// Sets a field; replaces an earlier value.
