@@ -35,6 +35,8 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 const NOTICE_TIME: Duration = Duration::from_millis(200);
 /// Gossip lists a new node within this time, as alive or as dead.
 const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for killed processes to exit, which normally takes milliseconds.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the admin endpoint to send its last responses, which carry the drain's outcome.
 const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -130,6 +132,12 @@ impl Drain {
 
         let states = self.backends.states();
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
+        if !is_alone
+            && tokio::time::timeout(KILL_TIMEOUT, self.backends.hubs().kill_shared_servers()).await
+                != Ok(false)
+        {
+            let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
+        }
         let kept = handover::count_unconfirmed(states);
         let has_heir = handover::has_heir(states);
         let LeftoverSessionCounts { inherited, lost } = runner.sessions.takeover().count_leftover_sessions();

@@ -389,7 +389,7 @@ async fn start_server(
     let started = match source {
         ServerSource::Caller(hubs, caller, record) => {
             let state = PipeState::Durable(record.unwrap_or_else(random_state_id), StateContent::RecordOnly);
-            return Ok(Pipe { state, ..relay(hubs, launch, caller).into() });
+            return Ok(Pipe { state, ..relay(hubs, launch, caller, translator::translate_channel).into() });
         }
         ServerSource::Session(state) => Box::pin(launcher.resume(&launch, &state)).await,
         ServerSource::Spare(_) | ServerSource::New => Box::pin(launcher.start_new(&launch)).await,

@@ -274,7 +274,9 @@ impl RepairRun {
         }
         let notice = self.loss_description().map(loss_notice);
 
-        let list_changes = list_changes.filter(|_| evidence != Evidence::Slept); // nothing has changed
+        // Only a shared server can change while a session sleeps.
+        let list_changes =
+            list_changes.filter(|_| evidence != Evidence::Slept || self.route().has_shared_state());
         let renewed = recovery.table.replace_upstream(live, upstream, list_changes, |_| {}).ok_or(MOVED)?;
         cleanup.disarm();
         match notice {

@@ -5,6 +5,7 @@ use super::live_sessions::CheckKey;
 use super::state::is_settled;
 use super::{BATCH_LEN, SessionTable, TableEntries};
 use proto::id::RouteId;
+use proto::wire::Record;
 use ringway_config::EVICTABLE_AFTER;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -13,8 +14,7 @@ use std::time::Duration;
 
 impl SessionTable {
     /// Disconnects one batch of sessions that have been idle for `sleep_after`, like [`Self::detach`]. Their entry nodes
-    /// reopen their streams. A session whose `initialize` was too large to record stays connected, since no other
-    /// server could take it over.
+    /// reopen their streams.
     pub(in crate::sessions) fn put_to_sleep(
         &self,
         mut after: Option<CheckKey>,
@@ -27,9 +27,10 @@ impl SessionTable {
             after = Some(cursor);
             let is_due = sleep_after(&live).is_some_and(|time| self.idle_for(&live) >= time);
             let is_idle = live.upstream.is_some() && !live.has_work();
-            let can_reinitialize =
-                || entries.records.record(live.nonce).is_some_and(|record| !record.initialize.is_empty());
-            if is_due && is_idle && can_reinitialize() {
+            if is_due
+                && is_idle
+                && entries.records.record(live.nonce).is_some_and(|record| can_sleep(&live, record))
+            {
                 self.disconnect(&mut entries, &live);
                 asleep.push(live);
             }
@@ -45,7 +46,7 @@ impl SessionTable {
                 && live.can_stop_losslessly()
                 && !live.has_work()
                 && entries.records.record(live.nonce).is_some_and(|record| {
-                    !record.initialize.is_empty() && route.is_none_or(|route| route == record.birth.route)
+                    can_sleep(live, record) && route.is_none_or(|route| route == record.birth.route)
                 })
         };
         let idlest =
@@ -91,4 +92,10 @@ impl SessionTable {
         detached.recovery().is_leaving.store(true, Ordering::Relaxed);
         Some(detached)
     }
+}
+
+/// Returns `false` if a session's `initialize` was too large to record, so that no other server could take it over, or if
+/// the session would miss the updates that other callers of a shared server cause.
+fn can_sleep(live: &LiveSession, record: &Record) -> bool {
+    !record.initialize.is_empty() && (record.subscriptions.is_empty() || !live.route().has_shared_state())
 }

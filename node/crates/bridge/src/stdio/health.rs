@@ -39,6 +39,8 @@ pub(crate) struct CommandHealth(watch::Sender<Status>);
 struct Status {
     /// The last failure, until a child starts successfully. The cause is `None` for a crash after the start.
     failure: Option<(Instant, Option<StartFailure>)>,
+    /// The last failed start of a shared server. It explains errors, but may concern another node's child.
+    shared_failure: Option<(Instant, StartFailure)>,
     last_error: Option<LastError>,
     /// The number of children that have neither responded nor ended.
     starting: usize,
@@ -65,17 +67,23 @@ impl CommandHealth {
         self.0.borrow().last_error.clone()
     }
 
-    pub(crate) fn start_failure_since(&self, since: Instant) -> Option<StartFailure> {
-        self.0.borrow().start_failure_since(Some(since))
-    }
-
-    /// Returns the start failure that explains a request's error, if there is one.
-    pub(crate) async fn recent_start_failure(&self) -> Option<StartFailure> {
-        let since = Instant::now().checked_sub(CAUSE_AGE_MAX);
+    /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
+    pub(super) async fn start_failure_since(&self, since: Option<Instant>) -> Option<StartFailure> {
         let mut status = self.0.subscribe();
         let is_known = |status: &Status| status.starting == 0 || status.start_failure_since(since).is_some();
         let _ = timeout(EXIT_STATUS_WAIT, status.wait_for(is_known)).await;
         self.0.borrow().start_failure_since(since)
+    }
+
+    /// Returns the start failure that explains a request's error, if there is one.
+    pub(crate) async fn recent_start_failure(&self) -> Option<StartFailure> {
+        let shared = self.0.borrow().shared_failure.filter(|(at, _)| at.elapsed() < CAUSE_AGE_MAX);
+        let own = self.start_failure_since(Instant::now().checked_sub(CAUSE_AGE_MAX)).await;
+        shared.map(|(_, cause)| cause).or(own)
+    }
+
+    pub(super) fn record_shared_start_failure(&self, cause: StartFailure) {
+        self.0.send_modify(|status| status.shared_failure = Some((Instant::now(), cause)));
     }
 
     /// Records that no process could be created. `error` contains no secrets.

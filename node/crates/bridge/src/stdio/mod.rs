@@ -39,6 +39,7 @@ use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub(crate) use health::CommandHealth;
 use log::ChildLabel;
+use proto::wire::StartFailure;
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
@@ -83,8 +84,18 @@ impl Spawner for Children {
         )
     }
 
-    fn start_failure_since(&self, launch: &LaunchSpec, since: Instant) -> Option<String> {
-        Some(self.health(&launch.route, &launch.command).start_failure_since(since)?.to_string())
+    fn start_failure_since<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        since: Instant,
+    ) -> BoxFuture<'a, Option<StartFailure>> {
+        boxed(
+            async move { self.health(&launch.route, &launch.command).start_failure_since(Some(since)).await },
+        )
+    }
+
+    fn record_shared_start_failure(&self, launch: &LaunchSpec, cause: StartFailure) {
+        self.health(&launch.route, &launch.command).record_shared_start_failure(cause);
     }
 }
 

@@ -27,6 +27,8 @@ use link::Output;
 use ringway_config::Route;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
+use ringway_mcp::channel::Channel;
+use ringway_runtime::{BoxFuture, boxed};
 use ringway_upstream::Replica;
 use ringway_upstream::request::UpstreamRequest;
 use session::{Link, Session};
@@ -43,6 +45,15 @@ const CHANNEL_CAPACITY: usize = 64;
 #[inline]
 pub fn is_translated(session: &[u8]) -> bool {
     session.starts_with(ID_PREFIX.as_bytes())
+}
+
+/// Continues a running session in front of a stdio server that has replaced the session's server.
+pub(super) fn translate_channel(initialize: Bytes, server: Channel) -> BoxFuture<'static, Option<Channel>> {
+    boxed(async move {
+        let translator = Translator { initialize, target: String::new(), headers: Headers::default() };
+        let Pipe { to, from, .. } = translator.over_stdio(server.into()).await.ok()?;
+        Some(Channel { to, from })
+    })
 }
 
 /// The client's `initialize`, from which a translator starts.

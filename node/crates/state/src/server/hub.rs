@@ -85,6 +85,8 @@ pub(super) struct Hub {
     work: WorkLedger,
     /// Cancelled when another node should take the server over, or a reload needs a new process.
     pub(super) draining: CancellationToken,
+    /// Cancelled if the server is stopped during a task, which may leave files half written.
+    pub(super) interrupted: CancellationToken,
     /// Messages queued for the server.
     outbox: VecDeque<Bytes>,
 }
@@ -103,6 +105,12 @@ impl Hub {
 
     fn running_calls(&self) -> impl DoubleEndedIterator<Item = &HubCall> {
         self.calls.running().map(|call| &call.context)
+    }
+
+    /// Returns whether stopping the server would lose work that a client still wants.
+    fn has_open_work(&self) -> bool {
+        let open = self.work.open();
+        open.questions > 0 || (open.tasks > 0 && (!self.is_shared || self.isolation.has_active_task()))
     }
 
     /// Returns the connected session of each running call, oldest call first.

@@ -6,7 +6,7 @@ use super::process::{LaunchSpec, Spawner};
 use super::profile::Profile;
 use crate::{FrameLink, Network, OpenMode, SHARED_CALLER, StateError, caller_state_id};
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{StateId, StateLabel, StateStream};
+use proto::wire::{StartFailure, StateId, StateLabel, StateStream};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 /// How long a session retries finding the owner while the cluster changes, unless a takeover can take longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_POLL: Duration = Duration::from_millis(250);
+/// Begins the last frame of a shared server that did not start. The cause follows as JSON, and is `null` if unknown.
+const NOT_STARTED: &str = "not started: ";
 
 /// The first frame of a link to a server.
 #[derive(Serialize, Deserialize)]
@@ -46,6 +48,8 @@ enum JoinError {
     Ask(NodeName),
     Retry(String),
     Failed(String),
+    /// Sent only for a shared server.
+    NotStarted(StartFailure),
 }
 
 impl From<StateError> for JoinError {
@@ -68,8 +72,16 @@ pub(super) enum ConnectError {
     Refused(String),
     OwnedBy(NodeName),
     OwnerSilent,
-    InitializeUnanswered,
+    NotStarted(Option<StartFailure>),
     InitializeRefused,
+}
+
+impl ConnectError {
+    /// Returns the error that a frame from a hub reports in place of a message.
+    pub(super) fn from_frame(frame: &[u8]) -> Option<Self> {
+        let cause = frame.strip_prefix(NOT_STARTED.as_bytes())?;
+        Some(Self::NotStarted(serde_json::from_slice(cause).unwrap_or_default()))
+    }
 }
 
 impl fmt::Display for ConnectError {
@@ -79,7 +91,8 @@ impl fmt::Display for ConnectError {
             Self::Refused(explanation) => f.write_str(explanation),
             Self::OwnedBy(node) => StateError::OwnedBy(node.clone()).fmt(f),
             Self::OwnerSilent => f.write_str("the node that runs the server does not respond"),
-            Self::InitializeUnanswered => f.write_str("the server did not respond to initialize"),
+            Self::NotStarted(Some(cause)) => write!(f, "the server did not start; it {cause}"),
+            Self::NotStarted(None) => f.write_str("the server did not respond to initialize"),
             Self::InitializeRefused => f.write_str("the server has refused initialize"),
         }
     }
@@ -111,6 +124,12 @@ impl Hubs {
 
     pub(super) fn spawner(&self) -> &dyn Spawner {
         &*self.launcher.spawner
+    }
+
+    /// Returns `launch` with the route's current command, which a reload may have changed.
+    pub(super) fn current_launch(&self, launch: &LaunchSpec) -> LaunchSpec {
+        let command = self.launcher.command(&launch.route).unwrap_or_else(|| launch.command.clone());
+        LaunchSpec { command, ..launch.clone() }
     }
 
     /// Connects to the hub at the owner of the caller's state. This node becomes the owner if there is none.
@@ -145,6 +164,7 @@ impl Hubs {
             let error = match reply.and_then(|reply| serde_json::from_slice(&reply).ok()) {
                 Some(Ok(())) => return Ok(link),
                 Some(Err(JoinError::Failed(error))) => return Err(ConnectError::Refused(error)),
+                Some(Err(JoinError::NotStarted(cause))) => return Err(ConnectError::NotStarted(Some(cause))),
                 Some(Err(JoinError::Retry(error))) => ConnectError::Refused(error),
                 Some(Err(JoinError::Ask(node))) => ConnectError::OwnedBy(owner.insert(node).clone()),
                 None => ConnectError::OwnerSilent,
@@ -229,21 +249,36 @@ impl Hubs {
         };
         let volume = self.launcher.states.try_open(id, OpenMode::OrCreate(&label)).await?;
         *running = None;
-        let server = self.launcher.start_with(launch, volume).await?;
-        let (joins, joining) = mpsc::unbounded_channel();
-        *running = Some(HubHandle { profile: join.profile.clone(), joins });
         let policy = launch.command.state;
         let hub = if policy.is_shared() {
             Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
         } else {
-            Hub::new(join.profile, policy.is_serial)
+            Hub::new(join.profile.clone(), policy.is_serial)
         };
+        let began = Instant::now();
+        let server = match self.launcher.start_with(launch, volume, hub.interrupted.clone()).await {
+            Err(error @ StateError::Io(_)) if policy.is_shared() => {
+                let cause = self.spawner().start_failure_since(launch, began).await;
+                return Err(cause.map_or_else(|| error.into(), JoinError::NotStarted));
+            }
+            started => started?,
+        };
+
+        let (joins, joining) = mpsc::unbounded_channel();
+        *running = Some(HubHandle { profile: join.profile, joins });
         let closing = self.clone().close_on_drain_or_reload(id, launch.clone(), hub.draining.clone());
         let hub = hub.run(server.channel, joining, launch.command.start_timeout);
-        let slot = slot.clone();
+        let (hubs, launch, slot) = (self.clone(), launch.clone(), slot.clone());
         ringway_runtime::spawn(async move {
-            tokio::select! { () = hub => {} () = closing => {} }
+            let unserved = tokio::select! { unserved = hub => unserved, () = closing => Vec::new() };
             drop(slot); // the slot exists for as long as its hub runs
+            if !unserved.is_empty() {
+                let cause = hubs.spawner().start_failure_since(&launch, began).await;
+                let frame = format!("{NOT_STARTED}{}", serde_json::json!(cause));
+                for link in unserved {
+                    let _ = link.send(frame.clone()).await;
+                }
+            }
         });
         Ok(())
     }
@@ -271,6 +306,13 @@ impl Hubs {
         {
             sleep(DRAIN_POLL).await;
         }
+    }
+
+    /// Kills the shared servers, and waits for their processes to exit. Returns whether any was running.
+    ///
+    /// A node calls this before it gives up its states, since a shared server may be unable to run twice.
+    pub async fn kill_shared_servers(&self) -> bool {
+        self.launcher.kill_shared_servers().await
     }
 
     /// Returns the node that should take over the server, if this node is draining or its disk is down.

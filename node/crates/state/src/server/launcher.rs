@@ -1,7 +1,7 @@
 //! Starts a child process, behind a gate if it has durable state.
 
 use super::gate::{self, GatedServer};
-use super::process::{LaunchSpec, Spawner};
+use super::process::{ChildControl, LaunchSpec, Spawner};
 use crate::{Checkout, OpenMode, Result, States, Volume, random_state_id};
 use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
@@ -10,6 +10,8 @@ use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// A running server.
 pub struct Server {
@@ -33,11 +35,20 @@ pub struct Launcher {
     pub states: Arc<States>,
     /// The current command of each route.
     commands: Mutex<HashMap<String, watch::Sender<Arc<ChildCommand>>>>,
+    /// One task for each shared server, which ends with the server's last process.
+    shared_servers: TaskTracker,
+    kills_shared_servers: CancellationToken,
 }
 
 impl Launcher {
     pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
-        Self { spawner, states, commands: Mutex::default() }
+        Self {
+            spawner,
+            states,
+            commands: Mutex::default(),
+            shared_servers: TaskTracker::new(),
+            kills_shared_servers: CancellationToken::new(),
+        }
     }
 
     /// Sets the command with which the route's next servers start.
@@ -58,7 +69,7 @@ impl Launcher {
     pub async fn start_new(&self, launch: &LaunchSpec) -> Result<Server> {
         let Some(content) = launch.command.state_content() else { return self.start_plain(launch).await };
         let volume = self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?;
-        self.start_with(launch, volume).await
+        self.start_with(launch, volume, CancellationToken::new()).await
     }
 
     /// Starts a child that continues from a session's state.
@@ -67,10 +78,16 @@ impl Launcher {
             .states
             .open(state.id, OpenMode::StoredAt(&launch.label(state.content), &state.holder))
             .await?;
-        self.start_with(launch, volume).await
+        self.start_with(launch, volume, CancellationToken::new()).await
     }
 
-    pub(super) async fn start_with(&self, launch: &LaunchSpec, volume: Arc<Volume>) -> Result<Server> {
+    /// Starts a child behind a gate. See [`GatedServer::interrupted`].
+    pub(super) async fn start_with(
+        &self,
+        launch: &LaunchSpec,
+        volume: Arc<Volume>,
+        interrupted: CancellationToken,
+    ) -> Result<Server> {
         let command = &launch.command;
         if command.state.scope.is_some() {
             volume.draft().await.head.label.content = StateContent::Folder; // the route may have had no folder before
@@ -80,10 +97,44 @@ impl Launcher {
         let content = if checkout.path().is_some() { StateContent::Folder } else { StateContent::Text };
         let state = ServerState::Durable(checkout.volume.id, content);
         let (channel, control) = self.spawner.spawn(launch, checkout.path()).await?;
+        if command.state.is_shared() {
+            self.track_shared_server(&launch.route, &control, interrupted.clone());
+        }
         let configured = self.watch_command(launch);
-        let server =
-            GatedServer { channel, control, command: command.clone(), configured, offers_state: false };
+        let server = GatedServer {
+            channel,
+            control,
+            command: command.clone(),
+            configured,
+            offers_state: false,
+            interrupted,
+        };
         Ok(Server { state, channel: gate::spawn_gate(server, async { Ok(checkout) }) })
+    }
+
+    fn track_shared_server(&self, route: &str, control: &ChildControl, interrupted: CancellationToken) {
+        let (route, kill) = (route.to_owned(), self.kills_shared_servers.clone());
+        let (processes, ended) = (control.processes.clone(), control.ended.clone());
+        ringway_runtime::spawn(self.shared_servers.track_future(async move {
+            if ended.run_until_cancelled(kill.cancelled()).await.is_some() {
+                tracing::warn!(
+                    route,
+                    "killing a shared server at the drain's deadline, before another node starts it"
+                );
+                interrupted.cancel();
+                processes.kill();
+                ended.cancelled().await;
+            }
+        }));
+    }
+
+    /// Kills the shared servers, and waits for their processes to exit. Returns whether any was running.
+    pub(super) async fn kill_shared_servers(&self) -> bool {
+        let has_servers = !self.shared_servers.is_empty();
+        self.kills_shared_servers.cancel();
+        self.shared_servers.close();
+        self.shared_servers.wait().await;
+        has_servers
     }
 
     /// Starts a child without a gate. One is added later if its `initialize` response advertises state.
@@ -97,7 +148,14 @@ impl Launcher {
             let id = random_state_id();
             let checkout =
                 async move { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await };
-            let server = GatedServer { channel, control, command, configured, offers_state: true };
+            let server = GatedServer {
+                channel,
+                control,
+                command,
+                configured,
+                offers_state: true,
+                interrupted: CancellationToken::new(),
+            };
             Server {
                 state: ServerState::Durable(id, StateContent::Text),
                 channel: gate::spawn_gate(server, checkout),

@@ -22,4 +22,4 @@ mod relay;
 pub use hubs::Hubs;
 pub use launcher::{AddGate, Launcher, Server, ServerState};
 pub use process::{ChildControl, LaunchSpec, Spawner};
-pub use relay::relay;
+pub use relay::{Translate, relay};

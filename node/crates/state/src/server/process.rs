@@ -2,7 +2,7 @@
 
 use crate::Processes;
 use proto::id::Principal;
-use proto::wire::{StateContent, StateLabel};
+use proto::wire::{StartFailure, StateContent, StateLabel};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::BoxFuture;
@@ -21,8 +21,15 @@ pub trait Spawner: Debug + Send + Sync {
         folder: Option<&'a str>,
     ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>>;
 
-    /// Describes why a child has failed to start since the given time.
-    fn start_failure_since(&self, launch: &LaunchSpec, since: Instant) -> Option<String>;
+    /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
+    fn start_failure_since<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        since: Instant,
+    ) -> BoxFuture<'a, Option<StartFailure>>;
+
+    /// Records that the route's shared server has failed to start, possibly at another node.
+    fn record_shared_start_failure(&self, launch: &LaunchSpec, cause: StartFailure);
 }
 
 /// Pauses, kills or awaits the processes of one child.

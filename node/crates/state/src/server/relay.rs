@@ -11,6 +11,7 @@ use proto::wire::Reason;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_mcp::work_ledger::WorkLedger;
 use ringway_mcp::{self as mcp, Calls, Id, NOT_SERVED, NotificationTarget, Rpc, modern};
+use ringway_runtime::BoxFuture;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, VecDeque};
@@ -21,21 +22,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Reconnect interval for a session that only listens.
 const LISTENER_RETRY: Duration = Duration::from_secs(2);
-/// The id of replayed requests, whose responses are dropped: one above the largest safe JSON integer.
+/// The first id of replayed requests, whose responses are dropped: one above the largest safe JSON integer.
 const REPLAY_ID: u64 = 1 << 53;
 const OUTBOX_MAX: usize = 8;
 /// Limits on the number and size of the subscriptions that are replayed.
 const SETTINGS_MAX: usize = 1_024;
 const SETTING_LEN_MAX: usize = 8 * 1024;
 
+/// Provides a session in front of a server that has none, given the client's `initialize`. Yields `None` if the server
+/// does not speak MCP 2026-07-28.
+pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
+
 /// Returns a channel to the caller's server. The first request opens the connection.
-pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal) -> Channel {
+pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
     let (to, input) = mpsc::channel(OUTBOX_MAX);
     let (output, from) = mpsc::channel(2);
     let profile = Profile::sessionless(launch.env.clone());
     let relay = Relay {
         hubs,
         launch,
+        translate,
         join: JoinRequest { caller, profile, is_passive: false },
         input,
         output: output.clone(),
@@ -63,11 +69,13 @@ struct RelayedRequest {
     id: Box<RawValue>,
     message: Bytes,
     is_streaming: bool,
+    is_handshake: bool,
 }
 
 struct Relay {
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
+    translate: Translate,
     join: JoinRequest,
     input: mpsc::Receiver<ServerBoundMessage>,
     output: mpsc::Sender<Bytes>,
@@ -84,20 +92,19 @@ impl Relay {
         loop {
             self.wait_for_demand().await?;
             let began = Instant::now();
-            match self.connect().await {
-                Ok(link) => {
-                    self.forward(link).await?;
+            let error = match self.connect().await {
+                Ok(link) => self.forward(link).await?.err(),
+                Err(error) => Some(error),
+            };
+            match error {
+                None => {
                     let work = self.successor_work.insert(WorkLedger::default());
                     for RelayedRequest { id, message, .. } in &self.pending {
                         work.on_request(|| Id::from_raw(id), message);
                     }
                 }
-                Err(_) if self.join.is_passive => {}
-                Err(error @ ConnectError::InitializeRefused) if self.launch.command.state.is_shared() => {
-                    // The server no longer has sessions. Ending the relay reopens the session with a translator.
-                    return self.fail_all(&error.to_string(), began).await;
-                }
-                Err(error) => self.fail_all(&error.to_string(), began).await?,
+                Some(_) if self.join.is_passive && !self.has_calls() => {}
+                Some(error) => self.fail_all(error, began).await?,
             }
         }
     }
@@ -135,41 +142,73 @@ impl Relay {
     async fn connect(&self) -> Result<FrameLink, ConnectError> {
         let is_answered =
             |initialize: &&Bytes| self.pending.iter().all(|request| request.message != **initialize);
-        'connect: loop {
+        loop {
             let mut link = self.hubs.connect(&self.launch, &self.join).await?;
             let Some(initialize) = self.initialize.as_ref().filter(is_answered) else { return Ok(link) };
-            let _ = link.send(with_replay_id(initialize)).await;
-            loop {
-                let message = timeout(self.launch.command.start_timeout, link.from.recv()).await;
-                let message = message.ok().flatten().ok_or(ConnectError::InitializeUnanswered)?;
-                match modern::message_target(&message) {
-                    _ if message.is_empty() => continue 'connect,
-                    modern::MessageTarget::Response { is_error: false, .. } => return Ok(link),
-                    modern::MessageTarget::Response { .. } => {
-                        return Err(ConnectError::InitializeRefused);
-                    }
-                    modern::MessageTarget::ServerRequest(_) => drop(self.output.send(message).await),
-                    modern::MessageTarget::Request(_)
-                    | modern::MessageTarget::Cancel(_)
-                    | modern::MessageTarget::Log
-                    | modern::MessageTarget::Nothing => {}
-                }
+            let mut is_open = self.replay_initialize(&mut link, initialize).await;
+            // A reload may have replaced a shared server with one that has no sessions.
+            if matches!(is_open, Err(ConnectError::InitializeRefused)) && self.is_shared() {
+                let server = relay(self.hubs.clone(), self.launch.clone(), self.join.caller, self.translate);
+                let translating =
+                    timeout(self.launch.command.start_timeout, (self.translate)(initialize.clone(), server));
+                link = into_link(translating.await.ok().flatten().ok_or(ConnectError::InitializeRefused)?);
+                is_open = self.replay_initialize(&mut link, initialize).await;
+            }
+            if is_open? {
+                return Ok(link);
             }
         }
     }
 
-    /// Forwards messages in both directions until the link closes.
-    async fn forward(&mut self, FrameLink { to, mut from }: FrameLink) -> Option<()> {
+    /// Returns `false` if the hub closes before it responds.
+    async fn replay_initialize(
+        &self,
+        link: &mut FrameLink,
+        initialize: &Bytes,
+    ) -> Result<bool, ConnectError> {
+        let _ = link.send(with_id(initialize, REPLAY_ID)).await;
+        loop {
+            let message = timeout(self.launch.command.start_timeout, link.from.recv()).await;
+            let message = message.ok().flatten().ok_or(ConnectError::NotStarted(None))?;
+            if let Some(error) = ConnectError::from_frame(&message) {
+                return Err(error);
+            }
+            match modern::message_target(&message) {
+                _ if message.is_empty() => return Ok(false),
+                modern::MessageTarget::Response { is_error: false, .. } => return Ok(true),
+                modern::MessageTarget::Response { .. } => return Err(ConnectError::InitializeRefused),
+                modern::MessageTarget::ServerRequest(_) => drop(self.output.send(message).await),
+                modern::MessageTarget::Request(_)
+                | modern::MessageTarget::Cancel(_)
+                | modern::MessageTarget::Log
+                | modern::MessageTarget::Nothing => {}
+            }
+        }
+    }
+
+    fn is_shared(&self) -> bool {
+        self.hubs.current_launch(&self.launch).command.state.is_shared()
+    }
+
+    /// Forwards messages in both directions until the link closes. Returns `None` if the relay must end.
+    async fn forward(&mut self, FrameLink { to, mut from }: FrameLink) -> Option<Result<(), ConnectError>> {
         let pending = self.pending.iter().map(|request| request.message.clone());
-        let mut outbox: VecDeque<_> = self.settings.values().map(with_replay_id).chain(pending).collect();
+        let settings = self.settings.values().zip(REPLAY_ID + 1..).map(|(message, id)| with_id(message, id));
+        let mut outbox: VecDeque<_> = settings.chain(pending).collect();
+        if self.successor_work.is_some() && self.is_shared() {
+            self.announce_possible_updates().await?;
+        }
         loop {
             tokio::select! {
                 biased;
                 Ok(permit) = to.reserve(), if !outbox.is_empty() => permit.send(outbox.pop_front()?),
                 message = from.recv() => match message {
-                    None => return (!self.has_calls()).then_some(()),
-                    Some(message) if message.is_empty() => return Some(()),
-                    Some(message) => self.deliver(message).await?,
+                    None => return (!self.has_calls()).then_some(Ok(())),
+                    Some(message) if message.is_empty() => return Some(Ok(())),
+                    Some(message) => match ConnectError::from_frame(&message) {
+                        Some(error) => return Some(Err(error)),
+                        None => self.deliver(message).await?,
+                    },
                 },
                 input = self.input.recv(), if outbox.len() < OUTBOX_MAX => {
                     let message = input?.json;
@@ -178,6 +217,19 @@ impl Relay {
                 }
             }
         }
+    }
+
+    /// Tells the client to read its subscribed resources again. Other callers may have changed them while this session
+    /// was not connected.
+    async fn announce_possible_updates(&self) -> Option<()> {
+        for setting in self.settings.keys() {
+            if let ReplayedSetting::Subscription(uri) = setting {
+                let method = "notifications/resources/updated";
+                let update = json!({ "jsonrpc": "2.0", "method": method, "params": { "uri": uri } });
+                self.output.send(update.to_string().into()).await.ok()?;
+            }
+        }
+        Some(())
     }
 
     async fn deliver(&mut self, mut message: Bytes) -> Option<()> {
@@ -228,6 +280,7 @@ impl Relay {
                     id: id.to_owned(),
                     message: message.clone(),
                     is_streaming: mcp::is_streaming_method(&method),
+                    is_handshake: matches!(&*method, "initialize" | "server/discover"),
                 });
                 method
             }
@@ -262,14 +315,36 @@ impl Relay {
         };
     }
 
-    /// Fails the pending requests after an attempt to connect, which started at `began`.
-    async fn fail_all(&mut self, why: &str, began: Instant) -> Option<()> {
-        tracing::warn!(route = self.launch.route, caller = %self.join.caller, why, "can't reach the server of a caller");
-        let (text, reason) = match self.hubs.spawner().start_failure_since(&self.launch, began) {
-            Some(cause) => {
-                (format!("the server did not start; it {cause}"), Reason::UpstreamUnreachable.word())
+    /// Fails the pending requests after an attempt to connect, which started at `began`. Returns `None` if the relay
+    /// must end.
+    async fn fail_all(&mut self, error: ConnectError, began: Instant) -> Option<()> {
+        tracing::warn!(route = self.launch.route, caller = %self.join.caller, why = %error, "can't reach the server of a caller");
+        let launch = self.hubs.current_launch(&self.launch);
+        let error = if launch.command.state.is_shared() {
+            error
+        } else {
+            let cause = self.hubs.spawner().start_failure_since(&launch, began).await;
+            cause.map_or(error, |cause| ConnectError::NotStarted(Some(cause)))
+        };
+
+        let (text, reason) = match &error {
+            ConnectError::NotStarted(cause) => {
+                if let Some(cause) = cause.filter(|_| launch.command.state.is_shared()) {
+                    self.hubs.spawner().record_shared_start_failure(&launch, cause);
+                    // An error response would pass for the server's refusal. The bridge reports the recorded cause.
+                    if self.pending.iter().any(|request| request.is_handshake) {
+                        return None;
+                    }
+                }
+                (error.to_string(), Reason::UpstreamUnreachable.word())
             }
-            None => (format!("the server's state is unavailable: {why}"), "state_unavailable"),
+            ConnectError::InitializeRefused => (error.to_string(), Reason::UpstreamInvalid.word()),
+            ConnectError::Busy
+            | ConnectError::Refused(_)
+            | ConnectError::OwnedBy(_)
+            | ConnectError::OwnerSilent => {
+                (format!("the server's state is unavailable: {error}"), "state_unavailable")
+            }
         };
 
         let text = format!("The request was not run, because {text}");
@@ -284,7 +359,17 @@ impl Relay {
     }
 }
 
-fn with_replay_id(message: &Bytes) -> Bytes {
-    modern::renumber_request(message, REPLAY_ID)
+fn with_id(message: &Bytes, id: u64) -> Bytes {
+    modern::renumber_request(message, id)
         .map_or_else(|| message.clone(), |(chunks, _)| chunks.concat().into())
+}
+
+fn into_link(Channel { to: server, from }: Channel) -> FrameLink {
+    let (to, mut input) = mpsc::channel::<Bytes>(OUTBOX_MAX);
+    ringway_runtime::spawn(async move {
+        while let Some(message) = input.recv().await
+            && server.send(message.into()).await.is_ok()
+        {}
+    });
+    FrameLink { to, from }
 }

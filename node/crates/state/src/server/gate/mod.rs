@@ -20,6 +20,7 @@ use state::{Gate, GateState};
 use std::sync::Arc;
 use text::TextState;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 /// Channel capacities. The gate drains its input immediately unless the server has stopped reading.
 const INPUT_MAX: usize = 64;
@@ -34,6 +35,8 @@ pub(super) struct GatedServer {
     pub(super) configured: watch::Receiver<Arc<ChildCommand>>,
     /// Whether the server has already advertised the session state capability.
     pub(super) offers_state: bool,
+    /// Cancelled if the server is stopped during work that no running call shows. Its last changes are then not saved.
+    pub(super) interrupted: CancellationToken,
 }
 
 /// Puts a gate in front of `server`, and returns the channel to use instead of the server's.
@@ -48,11 +51,12 @@ pub(super) fn spawn_gate(
             Ok(checkout) => checkout,
             Err(error) => return tracing::warn!(%error, "can't open the state of a server"),
         };
-        let GatedServer { channel, control, command, configured, offers_state } = server;
+        let GatedServer { channel, control, command, configured, offers_state, interrupted } = server;
         let gate = Gate(watch::Sender::new(GateState {
             to_server: Some(channel.to),
             to_client: Some(to_client),
             offers_state,
+            interrupted,
             is_serial: checkout.policy().is_serial,
             is_loss_unreported: checkout.is_incomplete,
             is_replacement_unreported: checkout.is_replaced,

@@ -265,7 +265,7 @@ impl<'a> Saver<'a> {
     async fn save_after_exit(&mut self) {
         let gate = self.gate;
         let is_lagging = || gate.read(|state| state.lagging_since.is_some());
-        if gate.read(|state| state.running.is_empty()) {
+        if gate.read(|state| state.running.is_empty() && !state.interrupted.is_cancelled()) {
             while self.save_and_release(true).await.is_continue() && is_lagging() && !self.text.is_in_use() {
                 if self.checkout.is_node_stopping() {
                     break;

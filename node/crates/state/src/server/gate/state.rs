@@ -9,6 +9,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::SystemTime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Duration, Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 /// How long running calls and a final save may take when the server is stopping.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,6 +96,7 @@ pub(super) struct GateState {
     pub(super) is_used: bool,
     /// When the server was requested to stop.
     pub(super) stopping_since: Option<Instant>,
+    pub(super) interrupted: CancellationToken,
     /// Whether the server has closed its output.
     pub(super) has_ended: bool,
 }

@@ -19,6 +19,7 @@ struct GateHarness {
     stdout: mpsc::Sender<Bytes>,
     file: PathBuf,
     settings: watch::Sender<Arc<ChildCommand>>,
+    interrupted: CancellationToken,
 }
 
 impl GateHarness {
@@ -34,9 +35,23 @@ impl GateHarness {
         control.ended.cancel();
         let file = file(&checkout);
         let (settings, configured) = watch::channel(command.clone());
-        let server =
-            GatedServer { channel: Channel { to, from }, control, command, configured, offers_state };
-        Self { client: spawn_gate(server, async { Ok(checkout) }), stdin, stdout, file, settings }
+        let interrupted = CancellationToken::new();
+        let server = GatedServer {
+            channel: Channel { to, from },
+            control,
+            command,
+            configured,
+            offers_state,
+            interrupted: interrupted.clone(),
+        };
+        Self {
+            client: spawn_gate(server, async { Ok(checkout) }),
+            stdin,
+            stdout,
+            file,
+            settings,
+            interrupted,
+        }
     }
 
     /// Sends a call, and returns what the server receives (null if nothing).
@@ -135,6 +150,18 @@ async fn saves_changes_made_outside_calls() {
     fs::write(&harness.file, "second").expect("written");
     sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.changes('b'), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_of_an_interrupted_server_are_not_saved_after_its_exit() {
+    let (cluster, harness) = start_with_saved_file(StatePolicy::default()).await;
+    let GateHarness { client, mut stdin, stdout, file, interrupted, .. } = harness;
+    interrupted.cancel();
+    drop(client);
+    assert!(stdin.recv().await.is_none());
+    fs::write(&file, "").expect("truncated");
+    drop(stdout);
+    assert_eq!(cluster.read('b').await, "first");
 }
 
 #[tokio::test(start_paused = true)]

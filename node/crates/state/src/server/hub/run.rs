@@ -3,6 +3,7 @@
 use super::{
     Hub, HubCall, HubSession, NewSession, SERVER_REQUEST_TIMEOUT, SessionNumber, release, restore_call_ids,
 };
+use crate::FrameLink;
 use bytes::Bytes;
 use ringway_mcp::channel::Channel;
 use ringway_mcp::multiplexer::Routed;
@@ -23,15 +24,17 @@ const OUTBOX_MAX: usize = 1_024;
 const WORK_POLL: Duration = Duration::from_millis(250);
 
 impl Hub {
-    /// Serves until the last session has left, the server has ended, or `joins` is closed.
+    /// Serves until the last session has left, the server has ended, or `joins` is closed. If a shared server fails to
+    /// start, returns the links of the sessions that were waiting for it.
     pub(in crate::server) async fn run(
         mut self,
         server: Channel,
         mut joins: mpsc::UnboundedReceiver<NewSession>,
         start_timeout: Duration,
-    ) {
+    ) -> Vec<FrameLink> {
         let Channel { to, mut from } = server;
-        let mut may_close_at = Instant::now() + start_timeout.min(Duration::from_secs(3_600));
+        let start_deadline = Instant::now() + start_timeout.min(Duration::from_secs(3_600));
+        let mut may_close_at = start_deadline;
         let mut is_asked_to_close = false;
         let mut has_request = false;
         let draining = self.draining.clone();
@@ -43,7 +46,7 @@ impl Hub {
                 may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
             }
             let is_leaving = is_asked_to_close || is_draining;
-            let should_close = self.sessions.is_empty() || (is_leaving && self.work.open().is_empty());
+            let should_close = self.sessions.is_empty() || (is_leaving && !self.has_open_work());
             if self.is_closing && !should_close {
                 self.reopen().await;
             }
@@ -51,7 +54,7 @@ impl Hub {
             let isolation_deadline = if self.is_shared { self.advance_shared().await } else { None };
 
             let is_running = |call: &HubCall| !call.is_streaming && self.sessions.contains_key(&call.session);
-            if self.is_closing && !self.running_calls().any(is_running) {
+            if (self.is_closing && !self.running_calls().any(is_running)) || self.isolation.check_restart() {
                 break;
             }
 
@@ -64,6 +67,9 @@ impl Hub {
                     None => is_asked_to_close = true,
                 },
                 () = sleep_until(may_close_at), if should_close && !self.is_closing => self.is_closing = true,
+                () = sleep_until(start_deadline), if has_request && self.is_starting() => {
+                    return into_links(self.sessions, joins);
+                }
                 () = draining.cancelled(), if !is_draining => {}
                 () = sleep(WORK_POLL), if is_leaving && !should_close => {}
                 () = sleep_until(answer_deadline.unwrap_or(may_close_at)), if answer_deadline.is_some() => {
@@ -75,7 +81,7 @@ impl Hub {
                     permit.send(self.outbox.pop_front().unwrap_or_default().into());
                 }
                 message = from.recv() => {
-                    let Some(message) = message else { return self.release_waiting_sessions() };
+                    let Some(message) = message else { return self.handle_exit(joins) };
                     may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
                     self.handle_server_message(&message).await;
                 }
@@ -89,16 +95,25 @@ impl Hub {
         if self.is_shared {
             self.announce_list_changes().await;
         }
+        if self.isolation.has_tasks() {
+            self.interrupted.cancel();
+        }
         for message in self.outbox {
             let _ = to.try_send(message.into());
         }
 
         drop((to, from));
-        joins.close();
-        let late = std::iter::from_fn(|| joins.try_recv().ok()).map(|session| session.link);
-        for link in self.sessions.into_values().map(|session| session.link).chain(late) {
-            release(link);
+        into_links(self.sessions, joins).into_iter().for_each(release);
+        Vec::new()
+    }
+
+    /// Handles the server's own exit. Returns the result of [`Self::run`].
+    fn handle_exit(self, joins: mpsc::UnboundedReceiver<NewSession>) -> Vec<FrameLink> {
+        if self.is_starting() {
+            return into_links(self.sessions, joins);
         }
+        self.release_waiting_sessions();
+        Vec::new()
     }
 
     async fn reopen(&mut self) {
@@ -141,12 +156,11 @@ impl Hub {
     }
 
     async fn handle_server_message(&mut self, message: &Bytes) {
-        if let Ok(rpc) = Rpc::read(message) {
-            self.work.on_server_message(&rpc, message);
-        }
-
         if self.is_shared {
             return self.route_shared(message).await;
+        }
+        if let Ok(rpc) = Rpc::read(message) {
+            self.work.on_server_message(&rpc, message);
         }
 
         let receivers: BTreeSet<_> = match self.calls.route(message) {
@@ -171,6 +185,16 @@ impl Hub {
             self.send_to_session(session, message.clone()).await;
         }
     }
+}
+
+/// Refuses further sessions, and returns the links of all that have joined.
+fn into_links(
+    sessions: BTreeMap<SessionNumber, HubSession>,
+    mut joins: mpsc::UnboundedReceiver<NewSession>,
+) -> Vec<FrameLink> {
+    joins.close();
+    let late = std::iter::from_fn(|| joins.try_recv().ok()).map(|session| session.link);
+    sessions.into_values().map(|session| session.link).chain(late).collect()
 }
 
 /// Waits for a message from any session. `None` means that the session has left.

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use ringway_mcp::{FIRST_MODERN_REVISION, RawObject, UNSUPPORTED_VERSION};
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(super) const INITIALIZED: &str = r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#;
 pub(super) const NEEDS_SESSION: &str = "Method not found; send initialize, or set `sessionless = true` on the Ringway \
@@ -30,6 +30,15 @@ pub(super) fn initialize_refusal() -> Bytes {
         "data": { "supported": [FIRST_MODERN_REVISION] },
     });
     json!({ "jsonrpc": "2.0", "id": 0, "error": error }).to_string().into()
+}
+
+/// Returns the `_meta` of the hub's own requests to a server without sessions.
+pub(super) fn sessionless_meta() -> Value {
+    json!({
+        "io.modelcontextprotocol/protocolVersion": FIRST_MODERN_REVISION,
+        "io.modelcontextprotocol/clientCapabilities": { "extensions": { "io.modelcontextprotocol/tasks": {} } },
+        "io.modelcontextprotocol/clientInfo": { "name": "ringway", "version": env!("CARGO_PKG_VERSION") },
+    })
 }
 
 /// Removes the fields that mark a request as sessionless.

@@ -4,6 +4,7 @@ use super::eras::{self, edit_object};
 use super::owners::{IdKind, Owner};
 use super::{
     CLIENT_CAPABILITIES, Hub, PROGRESS_TOKEN, QueuedRequest, RELATED_TASK, SessionNumber, log_level_at,
+    needs_turn,
 };
 use bytes::Bytes;
 use proto::wire::Reason;
@@ -66,6 +67,12 @@ impl Hub {
         let Some(owner) = self.owner_of(session) else { return };
         if let Err((code, text)) = self.check_request(owner, &method, &message) {
             return self.refuse(session, &message, code, text, None).await;
+        }
+
+        if needs_turn(&method) {
+            self.fetch_unknown_lists();
+        } else if let Some(response) = self.recall_while_busy(session, &method, &message) {
+            return self.send_to_session(session, response).await;
         }
 
         let Some(settings) = self.sessions.get_mut(&session).map(|session| &mut session.settings) else {

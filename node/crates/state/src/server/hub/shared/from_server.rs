@@ -1,11 +1,10 @@
-//! Finds the caller that a shared server's message is meant for, and withholds the message if that is in doubt.
+//! Passes each message of a shared server to the caller that the message is meant for.
 
 use super::eras::{self, edit_object};
 use super::owners::{IdKind, Owner};
-use super::{
-    CLIENT_CAPABILITIES, CallStage, PROGRESS_TOKEN, RELATED_TASK, TrackedCall, id_at, log_level_at,
-    needs_turn, parse_at,
-};
+use super::tasks::RunningTask;
+use super::turns::{CallStage, TrackedCall};
+use super::{CLIENT_CAPABILITIES, PROGRESS_TOKEN, elements_at, id_at, log_level_at, parse_at};
 use crate::server::hub::{
     HandshakeState, Hub, HubCall, HubSession, PendingServerRequest, SessionNumber, restore_call_ids,
 };
@@ -14,50 +13,48 @@ use ringway_mcp::multiplexer::{NumberedCall, Routed, ServerRequest};
 use ringway_mcp::work::WorkReport;
 use ringway_mcp::{self as mcp, Id, METHOD_NOT_FOUND, NOT_SERVED, NotificationTarget, Rpc};
 use serde_json::json;
-use serde_json::value::RawValue;
-use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a server's request waits for other callers' lookups to finish.
-const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
-const DEFERRED_MAX: usize = 64;
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The likely cause of a server's message.
-struct Attribution {
-    session: SessionNumber,
-    /// Other callers' lookups, such as `tools/list`, which may be the cause instead.
-    rivals: Vec<u64>,
-}
-
-/// A server's request that waits for its rivals. A lookup that finishes without the answer has not asked for it.
-pub(super) struct DeferredRequest {
-    request: ServerRequest,
-    message: Bytes,
-    attribution: Attribution,
-    pub(super) deadline: Instant,
-}
+const LOG_NOTICE: &str = "This server is shared, and its log messages don't say which caller they concern. Ringway \
+    withholds them, because the server has had other callers.";
 
 impl Hub {
     pub(in crate::server::hub) async fn route_shared(&mut self, message: &Bytes) {
+        let Ok(rpc) = Rpc::read(message) else { return };
+        match &rpc {
+            Rpc::Response { id } => {
+                self.isolation.has_responded = true;
+                if self.finish_own_request(&Id::from_raw(id), message) {
+                    return;
+                }
+            }
+            Rpc::Notification { method, .. } if method.starts_with("notifications/tasks") => {
+                self.isolation.record_task_status(message, &["params"]);
+            }
+            Rpc::Notification { method, .. } => self.forget_changed_list(method),
+            Rpc::Request { id, method, .. } if method == "ping" => {
+                return self.outbox.push_back(mcp::result_body(id, &json!({})));
+            }
+            Rpc::Request { .. } => {}
+        }
+
+        self.work.on_server_message(&rpc, message);
         match self.calls.route(message) {
             Routed::Response { number, is_error, call } => {
                 self.route_response(number, is_error, call, message).await
             }
             Routed::Notification(call) => {
                 let (session, notification) = (call.context.session, restore_call_ids(message, call));
-                self.record_task_status(message, "params");
+                self.isolation.has_responded = true; // a subscription's only response is a notification
                 self.send_to_session(session, notification).await;
             }
             Routed::Cancellation(number) if !self.is_initialized => {
                 self.isolation.calls.remove(&number);
                 self.end_call_for_server(number).await;
             }
-            Routed::Request(request) => self.route_request(request, message),
+            Routed::Request(request) => self.defer_request(request, message),
             Routed::Cancellation(_) | Routed::Log | Routed::Unaddressed => {
-                for session in self.select_receivers(message) {
-                    self.send_to_session(session, message.clone()).await;
-                }
+                self.route_notification(message).await
             }
             Routed::Stale => {}
         }
@@ -75,20 +72,33 @@ impl Hub {
         }
 
         let mut response = response.clone();
+        // The entry of a task outlives its call, and a repeated response must not end the task.
+        if call.is_none() && self.isolation.calls.get(&number).is_some_and(|call| call.started_task.is_some())
+        {
+            return;
+        }
         if let Some(tracked) = self.isolation.calls.remove(&number) {
-            self.record_issued_ids(&tracked, &response);
-            if tracked.stage != CallStage::Running {
+            let (owner, method, stage) = (tracked.owner, tracked.method.clone(), tracked.stage);
+            self.record_response(number, tracked, &response);
+            if stage != CallStage::Running {
                 return;
             }
-            if tracked.method.trim().eq_ignore_ascii_case("tasks/list") {
-                response = self.without_foreign_tasks(tracked.owner, &response);
+            if method.trim().eq_ignore_ascii_case("tasks/list") {
+                response = self.without_foreign_tasks(owner, &response);
             }
-            let session = self.sessions.get(&tracked.owner.session);
-            if self.is_initialized && session.is_some_and(|session| session.settings.capabilities.is_none()) {
-                response = eras::to_sessionless_response(&tracked.method, &response);
-            }
+            response = self.adapt_response(owner.session, &method, response);
         }
         self.handle_response(number, is_error, call, &response).await;
+    }
+
+    /// Converts a response for a sessionless client, if the server has a session.
+    pub(super) fn adapt_response(&self, session: SessionNumber, method: &str, response: Bytes) -> Bytes {
+        let session = self.sessions.get(&session);
+        if self.is_initialized && session.is_some_and(|session| session.settings.capabilities.is_none()) {
+            eras::to_sessionless_response(method, &response)
+        } else {
+            response
+        }
     }
 
     /// Keeps the server's response to `initialize` for all clients, even if it is a refusal.
@@ -102,34 +112,35 @@ impl Hub {
         }
     }
 
-    fn record_issued_ids(&mut self, call: &TrackedCall, response: &[u8]) {
-        let owners = &mut self.isolation.owners;
-        if let Some(task) = &call.task {
-            if call.method == "tasks/result" && mcp::error_code(response).is_none() {
-                owners.finish_task(task);
+    /// Records the ids and tasks in a response. A call that has started a task is tracked further.
+    fn record_response(&mut self, number: u64, mut call: TrackedCall, response: &Bytes) {
+        let isolation = &mut self.isolation;
+        if let Some(task) = &call.named_task {
+            if call.method == "tasks/result" {
+                isolation.poll_now(task); // only the status shows whether the task was cancelled
             }
-            return self.record_task_status(response, "result");
+            return isolation.record_task_status(response, &["result"]);
         }
 
-        match WorkReport::read(response) {
-            Some(WorkReport::Task { id, ttl, .. }) => owners.insert(IdKind::Task, &id, call.owner, ttl),
-            Some(WorkReport::State(state)) => owners.insert(IdKind::RequestState, &state, call.owner, None),
-            Some(WorkReport::TaskDone(_)) | None => {}
-        }
         for elicitation in elements_at(response, &["error", "data", "elicitations"]) {
             if let Some(id) = parse_at::<String>(elicitation.as_bytes(), &["elicitationId"]) {
-                owners.insert(IdKind::Elicitation, &id, call.owner, None);
+                isolation.owners.insert(IdKind::Elicitation, &id, call.owner);
             }
         }
-    }
-
-    /// Records the end of the task that the object at `key` describes.
-    fn record_task_status(&mut self, message: &[u8], key: &str) {
-        let status: Option<String> = parse_at(message, &[key, "status"]);
-        if matches!(status.as_deref(), Some("completed" | "failed" | "cancelled"))
-            && let Some(task) = parse_at::<String>(message, &[key, "taskId"])
-        {
-            self.isolation.owners.finish_task(&task);
+        match WorkReport::read(response) {
+            Some(WorkReport::Task { id, poll_interval, .. }) => {
+                isolation.owners.insert(IdKind::Task, &id, call.owner);
+                call.creates_task = false;
+                call.started_task = Some(RunningTask::new(id, poll_interval));
+                call.is_exclusive = self.is_serial && isolation.lists.may_write(&call);
+                isolation.calls.insert(number, call);
+                isolation.record_task_status(response, &["result"]);
+                isolation.record_task_status(response, &["result", "task"]);
+            }
+            Some(WorkReport::State(state)) => {
+                isolation.owners.insert(IdKind::RequestState, &state, call.owner)
+            }
+            Some(WorkReport::TaskDone(_)) | None => {}
         }
     }
 
@@ -142,64 +153,55 @@ impl Hub {
         edit_object(response, "result", |result| result.with("tasks", format_args!("[{}]", tasks.join(","))))
     }
 
-    fn owner_at(&self, kind: IdKind, message: &[u8], path: &[&str]) -> Option<Owner> {
+    pub(super) fn owner_at(&self, kind: IdKind, message: &[u8], path: &[&str]) -> Option<Owner> {
         self.isolation.owners.get(kind, &parse_at::<String>(message, path)?)
     }
 
-    /// Returns `None` if no caller, or more than one, has a call or a task that may have caused the message.
-    fn attribute(&self, message: &[u8]) -> Option<Attribution> {
-        let mut task_paths = [&RELATED_TASK[..], &["params", "taskId"]].into_iter();
-        if let Some(path) = task_paths.find(|path| mcp::value_at(message, path).is_some()) {
-            let owner = self.owner_at(IdKind::Task, message, path);
-            // A task can ask before its creation is acknowledged. Any other unknown task may belong to anyone.
-            if owner.is_some() || !self.isolation.calls.values().any(|call| call.creates_task) {
-                return owner.map(|owner| Attribution { session: owner.session, rivals: Vec::new() });
-            }
-        }
-
-        let calls = &self.isolation.calls;
-        let working = calls.values().filter(|call| needs_turn(&call.method)).map(|call| call.owner);
-        let candidates: Vec<_> = self.isolation.owners.running_tasks().chain(working).collect();
-        let latest = candidates.last()?;
-        if candidates.iter().any(|owner| owner.caller != latest.caller) {
-            return None;
-        }
-
-        let rivals = calls.iter().filter(|(_, call)| call.owner.caller != latest.caller);
-        Some(Attribution { session: latest.session, rivals: rivals.map(|(number, _)| *number).collect() })
-    }
-
-    /// Returns the receivers of a message that names no call.
-    fn select_receivers(&mut self, message: &[u8]) -> Vec<SessionNumber> {
-        let Ok(Rpc::Notification { method, target }) = Rpc::read(message) else { return Vec::new() };
-        if let NotificationTarget::Cancelled(id) = target {
-            return Vec::from_iter(self.withdraw_request(&id));
-        }
-
-        let receiver = match &*method {
-            "notifications/tools/list_changed"
-            | "notifications/prompts/list_changed"
-            | "notifications/resources/list_changed" => return self.sessions.keys().copied().collect(),
-            "notifications/resources/updated" => {
+    async fn route_notification(&mut self, message: &Bytes) {
+        let Ok(Rpc::Notification { method, target }) = Rpc::read(message) else { return };
+        let receivers = match (&*method, target) {
+            (_, NotificationTarget::Cancelled(id)) => Vec::from_iter(self.withdraw_request(&id)),
+            (
+                "notifications/tools/list_changed"
+                | "notifications/prompts/list_changed"
+                | "notifications/resources/list_changed",
+                _,
+            ) => self.sessions.keys().copied().collect(),
+            ("notifications/resources/updated", _) => {
                 let uri = mcp::resource_uri(message).unwrap_or_default();
                 let subscribers = self.sessions.iter().filter(|(_, session)| is_subscribed(session, &uri));
-                return subscribers.map(|(number, _)| *number).collect();
+                subscribers.map(|(number, _)| *number).collect()
             }
-            "notifications/elicitation/complete" => self
-                .owner_at(IdKind::Elicitation, message, &["params", "elicitationId"])
-                .map(|owner| owner.session),
-            "notifications/progress" | "notifications/cancelled" => None,
-            _ => self.attribute(message).filter(|cause| cause.rivals.is_empty()).map(|cause| cause.session),
+            ("notifications/elicitation/complete", _) => {
+                let owner = self.owner_at(IdKind::Elicitation, message, &["params", "elicitationId"]);
+                Vec::from_iter(owner.map(|owner| owner.session))
+            }
+            ("notifications/progress" | "notifications/cancelled", _) => Vec::new(),
+            _ => return self.notify_caller(method == "notifications/message", message).await,
         };
-        self.record_task_status(message, "params");
-        if receiver.is_none() {
-            self.report_withheld(message);
+        for session in receivers {
+            self.send_to_session(session, message.clone()).await;
+        }
+    }
+
+    /// Delivers a notification whose caller is certain. A client that misses log messages is told so once.
+    async fn notify_caller(&mut self, is_log: bool, message: &Bytes) {
+        let Some(cause) = self.attribute(message) else { return self.report_withheld(message) };
+        let Some(HubSession { settings, .. }) = self.sessions.get_mut(&cause.session) else { return };
+        if log_level_at(message, &["params", "level"]).is_some_and(|level| level < settings.log_level) {
+            return;
         }
 
-        let level = log_level_at(message, &["params", "level"]).unwrap_or(usize::MAX);
-        let wants_level =
-            |number: &_| self.sessions.get(number).is_some_and(|session| level >= session.settings.log_level);
-        Vec::from_iter(receiver.filter(wants_level))
+        if cause.is_certain {
+            self.send_to_session(cause.session, message.clone()).await;
+        } else if !is_log {
+            self.report_withheld(message);
+        } else if !std::mem::replace(&mut settings.has_log_notice, true) {
+            self.report_withheld(message);
+            let params = json!({ "level": "warning", "logger": "ringway", "data": LOG_NOTICE });
+            let notice = json!({ "jsonrpc": "2.0", "method": "notifications/message", "params": params });
+            self.send_to_session(cause.session, notice.to_string().into()).await;
+        }
     }
 
     /// Forgets a request that the server has cancelled. Returns the session that has received the request.
@@ -210,45 +212,7 @@ impl Hub {
         Some(session)
     }
 
-    fn route_request(&mut self, request: ServerRequest, message: &Bytes) {
-        if let Ok(Rpc::Request { id, method, .. }) = Rpc::read(message)
-            && method == "ping"
-        {
-            return self.outbox.push_back(mcp::result_body(id, &json!({})));
-        }
-
-        match self.attribute(message).filter(|_| self.isolation.deferred.len() < DEFERRED_MAX) {
-            Some(attribution) => {
-                let deadline = Instant::now() + DEFER_TIMEOUT;
-                self.isolation.deferred.push(DeferredRequest {
-                    request,
-                    message: message.clone(),
-                    attribution,
-                    deadline,
-                });
-            }
-            None => self.reject_unattributed(request, message),
-        }
-    }
-
-    /// Delivers the server's requests that have no rivals left, and rejects those that have waited too long.
-    pub(super) async fn settle_deferred_requests(&mut self) {
-        for deferred in std::mem::take(&mut self.isolation.deferred) {
-            let Attribution { session, rivals } = &deferred.attribution;
-            let rivals: Vec<_> =
-                rivals.iter().filter_map(|number| self.isolation.calls.get(number)).collect();
-            let is_cancelled = |call: &&TrackedCall| matches!(call.stage, CallStage::Cancelled { .. });
-            if rivals.is_empty() {
-                self.ask(*session, deferred.request, deferred.message).await;
-            } else if rivals.iter().any(is_cancelled) || deferred.deadline <= Instant::now() {
-                self.reject_unattributed(deferred.request, &deferred.message);
-            } else {
-                self.isolation.deferred.push(deferred);
-            }
-        }
-    }
-
-    async fn ask(&mut self, session: SessionNumber, request: ServerRequest, message: Bytes) {
+    pub(super) async fn ask(&mut self, session: SessionNumber, request: ServerRequest, message: Bytes) {
         let Some(HubSession { caller, settings, .. }) = self.sessions.get(&session) else {
             return self.reject(request, NOT_SERVED, "The client has disconnected");
         };
@@ -270,39 +234,19 @@ impl Hub {
         }
 
         if let Some(id) = parse_at::<String>(&message, &["params", "elicitationId"]) {
-            self.isolation.owners.insert(IdKind::Elicitation, &id, Owner { caller: *caller, session }, None);
+            self.isolation.owners.insert(IdKind::Elicitation, &id, Owner { caller: *caller, session });
         }
+        let calls = self.isolation.calls.values_mut().filter(|call| call.owner.session == session);
+        calls.filter_map(|call| call.started_task.as_mut()).for_each(RunningTask::record_input);
         let progress_token = id_at(&message, &PROGRESS_TOKEN);
         self.calls
             .await_answer(request, PendingServerRequest { session, since: Instant::now(), progress_token });
         self.send_to_session(session, message).await;
     }
 
-    fn reject_unattributed(&mut self, request: ServerRequest, message: &[u8]) {
-        self.report_withheld(message);
-        self.reject(
-            request,
-            NOT_SERVED,
-            "Ringway can't tell which caller of the shared server this request is for",
-        );
-    }
-
-    fn reject(&mut self, request: ServerRequest, code: i64, text: &str) {
+    pub(super) fn reject(&mut self, request: ServerRequest, code: i64, text: &str) {
         self.work.on_answer(request.id());
         self.outbox.push_back(request.reject(code, text));
-    }
-
-    fn report_withheld(&mut self, message: &[u8]) {
-        if self.isolation.last_warning.is_some_and(|time| time.elapsed() < WARNING_INTERVAL) {
-            return;
-        }
-        self.isolation.last_warning = Some(Instant::now());
-        let method: String = parse_at(message, &["method"]).unwrap_or_default();
-        tracing::warn!(
-            route = self.isolation.route,
-            method = format!("{method:.100}"),
-            "withheld a shared server's message, because its caller is uncertain"
-        );
     }
 }
 
@@ -312,10 +256,4 @@ fn is_subscribed(session: &HubSession, uri: &str) -> bool {
         let rest = uri.strip_prefix(parent);
         rest.is_some_and(|rest| rest.is_empty() || parent.ends_with('/') || rest.starts_with(['/', '#', '?']))
     })
-}
-
-fn elements_at<'a>(message: &'a [u8], path: &[&str]) -> Vec<&'a str> {
-    let elements =
-        mcp::value_at(message, path).and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok());
-    elements.into_iter().flatten().map(RawValue::get).collect()
 }

@@ -1,35 +1,35 @@
 //! Keeps the callers of a shared server apart.
 //!
-//! Over stdio, a server's requests and log messages name no call. Such a message is delivered only if all work that
-//! could have caused it belongs to one caller. Calls take turns by default, which makes that the normal case.
-//!
-//! [`from_clients`] and [`from_server`] screen the two directions, and [`owners`] records who may use a task.
-//! [`eras`] lets clients of all revisions use one process.
+//! [`from_clients`] and [`from_server`] screen the two directions. [`attribution`] finds the caller of a message that
+//! names no call, and [`owners`] records who may use a task. [`turns`] keeps calls and [`tasks`] from overlapping, and
+//! [`lists`] answers for a busy server. [`eras`] lets clients of all revisions use one process.
 
+mod attribution;
 mod eras;
 mod from_clients;
 mod from_server;
+mod lists;
+mod own_requests;
 mod owners;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod turns;
 
 use super::{HandshakeState, Hub, HubCall, SessionNumber, release};
+use attribution::{DeferredRequest, ProcessHistory};
 use bytes::Bytes;
-use from_server::DeferredRequest;
+use lists::KnownLists;
+use own_requests::OwnRequests;
 use owners::{Owner, Owners};
 use ringway_mcp::{self as mcp, Id, LOG_LEVELS};
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use serde_json::value::RawValue;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 use tokio::time::Instant;
+use turns::TrackedCall;
 
-/// How long a cancellation is withheld from the server. Servers don't respond to cancelled calls, and only a response
-/// proves that a call has stopped writing and asking.
-const CANCEL_DELAY: Duration = Duration::from_secs(2);
-/// How long a server is assumed to keep working on a call after its cancellation.
-const CANCELLED_LINGER: Duration = Duration::from_secs(60);
 /// The session of the hub's own `initialize`. Real sessions count from 1.
 const NO_SESSION: SessionNumber = 0;
 
@@ -45,6 +45,8 @@ pub(super) struct ClientSettings {
     supports_url_elicitation: bool,
     /// An index into [`LOG_LEVELS`].
     log_level: usize,
+    /// Whether the client has been told that log messages are withheld.
+    has_log_notice: bool,
 }
 
 #[derive(Default)]
@@ -52,11 +54,15 @@ pub(super) struct Isolation {
     route: String,
     /// Requests that have not been sent to the server, oldest first.
     queue: VecDeque<QueuedRequest>,
-    /// The calls that the server may be working on, except subscriptions and `initialize`.
+    /// The calls and tasks that the server may be working on, except subscriptions and `initialize`.
     calls: BTreeMap<u64, TrackedCall>,
     owners: Owners,
     deferred: Vec<DeferredRequest>,
-    last_warning: Option<Instant>,
+    history: ProcessHistory,
+    lists: KnownLists,
+    own_requests: OwnRequests,
+    last_task_end: Option<Instant>,
+    has_responded: bool,
 }
 
 struct QueuedRequest {
@@ -64,48 +70,6 @@ struct QueuedRequest {
     id: Id,
     method: String,
     message: Bytes,
-}
-
-struct TrackedCall {
-    owner: Owner,
-    method: String,
-    /// The task that the call reads or changes.
-    task: Option<String>,
-    creates_task: bool,
-    stage: CallStage,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum CallStage {
-    Running,
-    /// The client has cancelled the call or left, and the server has not been told yet.
-    Abandoned {
-        until: Instant,
-    },
-    Cancelled {
-        until: Instant,
-    },
-}
-
-impl TrackedCall {
-    fn has_turn(&self) -> bool {
-        needs_turn(&self.method) && !matches!(self.stage, CallStage::Cancelled { .. })
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        match self.stage {
-            CallStage::Running => None,
-            CallStage::Abandoned { until } | CallStage::Cancelled { until } => Some(until),
-        }
-    }
-}
-
-impl Isolation {
-    /// Returns whether another session waits for a call of `session`.
-    pub(super) fn is_blocking_others(&self, session: SessionNumber) -> bool {
-        self.calls.values().any(|call| call.has_turn() && call.owner.session == session)
-            && self.queue.iter().any(|request| request.session != session)
-    }
 }
 
 impl Hub {
@@ -124,12 +88,15 @@ impl Hub {
         hub
     }
 
+    /// Returns whether a shared server has sent no response yet, and has got no call that may have run.
+    pub(super) fn is_starting(&self) -> bool {
+        self.is_shared
+            && !self.isolation.has_responded
+            && !self.isolation.calls.values().any(|call| needs_turn(&call.method))
+    }
+
     /// After the server has died, releases the sessions whose calls were all still queued.
     pub(super) fn release_waiting_sessions(mut self) {
-        // Sessions would retry forever at a server that can't start.
-        if matches!(self.handshake, HandshakeState::Sent(..)) {
-            return;
-        }
         for (number, session) in std::mem::take(&mut self.sessions) {
             let is_waiting = self.isolation.queue.iter().any(|request| request.session == number);
             if is_waiting && !self.running_calls().any(|call| call.session == number && !call.is_streaming) {
@@ -150,36 +117,6 @@ impl Hub {
                 self.send_to_session(session, message.to_string().into()).await;
             }
         }
-    }
-
-    pub(super) fn track_call(&mut self, number: u64, session: SessionNumber, method: &str, request: &[u8]) {
-        let Some(owner) = self.owner_of(session).filter(|_| !mcp::is_streaming_method(method)) else {
-            return;
-        };
-        let task = method.starts_with("tasks/").then(|| parse_at(request, &["params", "taskId"])).flatten();
-        let creates_task = mcp::value_at(request, &["params", "task"]).is_some();
-        let call =
-            TrackedCall { owner, method: method.to_owned(), task, creates_task, stage: CallStage::Running };
-        self.isolation.calls.insert(number, call);
-    }
-
-    /// Returns whether the server must not be told of a call's cancellation yet. See [`CANCEL_DELAY`].
-    pub(super) fn defer_cancellation(&mut self, number: u64) -> bool {
-        let Some(call) = self.isolation.calls.get_mut(&number) else { return false };
-        match call.stage {
-            CallStage::Running => call.stage = CallStage::Abandoned { until: Instant::now() + CANCEL_DELAY },
-            CallStage::Abandoned { .. } => return true,
-            CallStage::Cancelled { .. } => return false,
-        }
-
-        // A call that waits for an answer can't finish.
-        let session = call.owner.session;
-        let is_running =
-            |call: &TrackedCall| call.owner.session == session && call.stage == CallStage::Running;
-        if call.has_turn() && !self.isolation.calls.values().any(is_running) {
-            self.fail_server_requests(|request| request.session == session);
-        }
-        true
     }
 
     fn owner_of(&self, session: SessionNumber) -> Option<Owner> {
@@ -205,6 +142,12 @@ fn needs_turn(method: &str) -> bool {
 
 fn parse_at<T: DeserializeOwned>(message: &[u8], path: &[&str]) -> Option<T> {
     serde_json::from_str(mcp::value_at(message, path)?).ok()
+}
+
+fn elements_at<'a>(message: &'a [u8], path: &[&str]) -> Vec<&'a str> {
+    let elements =
+        mcp::value_at(message, path).and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok());
+    elements.into_iter().flatten().map(RawValue::get).collect()
 }
 
 fn id_at(message: &[u8], path: &[&str]) -> Option<Id> {

@@ -3,15 +3,9 @@
 use super::SessionNumber;
 use proto::id::Principal;
 use std::collections::VecDeque;
-use std::time::Duration;
-use tokio::time::Instant;
 
-/// Limit on the remembered ids, at about 80 bytes each.
+/// Limit on the remembered ids, at about 64 bytes each.
 const GRANTS_MAX: usize = 8_192;
-/// How long a task without a time to live counts as running, unless the server reports its end.
-const TASK_TIME_DEFAULT: Duration = Duration::from_secs(3_600);
-/// Keeps a server's time to live within the clock's range.
-const TASK_TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Owner {
@@ -32,30 +26,23 @@ type GrantKey = (IdKind, [u8; 32]);
 struct Grant {
     key: GrantKey,
     owner: Owner,
-    /// Until when a task may be running.
-    running_until: Option<Instant>,
 }
 
-/// The grants, oldest first.
+/// The grants, least recently used first.
 #[derive(Default)]
 pub(super) struct Owners(VecDeque<Grant>);
 
 impl Owners {
-    pub(super) fn insert(&mut self, kind: IdKind, id: &str, owner: Owner, ttl: Option<Duration>) {
+    pub(super) fn insert(&mut self, kind: IdKind, id: &str, owner: Owner) {
         let key = grant_key(kind, id);
         // A server may issue the same request state to several callers.
         self.0.retain(|grant| {
             grant.key != key || (kind == IdKind::RequestState && grant.owner.caller != owner.caller)
         });
-        let now = Instant::now();
         if self.0.len() >= GRANTS_MAX {
-            let finished = self.0.iter().position(|grant| grant.running_until <= Some(now));
-            self.0.remove(finished.unwrap_or(0));
+            self.0.pop_front();
         }
-
-        let running_until =
-            (kind == IdKind::Task).then(|| now + ttl.unwrap_or(TASK_TIME_DEFAULT).min(TASK_TIME_MAX));
-        self.0.push_back(Grant { key, owner, running_until });
+        self.0.push_back(Grant { key, owner });
     }
 
     pub(super) fn get(&self, kind: IdKind, id: &str) -> Option<Owner> {
@@ -66,21 +53,12 @@ impl Owners {
     /// Returns whether the id was issued to this caller. If so, later messages about the id go to this session.
     pub(super) fn claim(&mut self, kind: IdKind, id: &str, owner: Owner) -> bool {
         let key = grant_key(kind, id);
-        let grant = self.0.iter_mut().rfind(|grant| grant.key == key && grant.owner.caller == owner.caller);
-        grant.map(|grant| grant.owner = owner).is_some()
-    }
-
-    pub(super) fn finish_task(&mut self, id: &str) {
-        let key = grant_key(IdKind::Task, id);
-        if let Some(grant) = self.0.iter_mut().rfind(|grant| grant.key == key) {
-            grant.running_until = None;
-        }
-    }
-
-    /// Returns the owners of the tasks that may be running.
-    pub(super) fn running_tasks(&self) -> impl Iterator<Item = Owner> {
-        let now = Instant::now();
-        self.0.iter().filter(move |grant| grant.running_until > Some(now)).map(|grant| grant.owner)
+        let position =
+            self.0.iter().rposition(|grant| grant.key == key && grant.owner.caller == owner.caller);
+        let Some(position) = position else { return false };
+        self.0.remove(position);
+        self.0.push_back(Grant { key, owner });
+        true
     }
 }
 

@@ -6,12 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(super) struct Checker {
     pub(super) seed: u64,
+    pub(super) is_serial: bool,
     /// The session and the id of each request that its client still waits for.
     pub(super) awaited: BTreeSet<(usize, u64)>,
     /// The caller of each request of the server that has no response yet.
     pub(super) questions: BTreeMap<u64, Value>,
     /// The caller of each task.
     pub(super) tasks: BTreeMap<String, Value>,
+    /// The tasks that the server is working on, even if they were cancelled.
+    pub(super) running_tasks: Vec<String>,
     /// The kinds of message that have passed the hub.
     pub(super) delivered: BTreeSet<String>,
 }
@@ -19,6 +22,11 @@ pub(super) struct Checker {
 impl Checker {
     pub(super) fn check_client_input(&mut self, session: usize, caller: u8, message: &Value) {
         let context = format!("seed {}: session {session} of caller {caller} got {message}", self.seed);
+        if message["params"]["logger"] == "ringway" {
+            self.delivered.insert("log notice".to_owned());
+            return;
+        }
+
         let tasks = message["result"]["tasks"].as_array().into_iter().flatten();
         for part in tasks.chain(message.get("params")).chain(message.get("result")) {
             assert_eq!(part["caller"], caller, "{context}");
@@ -38,6 +46,12 @@ impl Checker {
     pub(super) fn check_server_input(&mut self, message: &Value, running: &[Value]) {
         let context = format!("seed {}: the server got {message}", self.seed);
         let params = &message["params"];
+        if self.is_serial && message["method"] == "tools/call" {
+            // Each call and task may write back what it has read, which would undo a write in between.
+            let is_writing = running.iter().any(|call| call["method"] == "tools/call");
+            assert!(!is_writing && self.running_tasks.is_empty(), "{context} during other work");
+        }
+
         if message["method"].is_null() {
             let asked = self.questions.remove(&message["id"].as_u64().expect("an id")).expect(&context);
             if let Some(answer) = message.get("result") {

@@ -1,12 +1,16 @@
 mod checker;
+mod late_messages;
 mod restarts;
+mod turns;
 mod world;
 
+use super::turns::{CANCEL_DELAY, CANCELLED_LINGER};
 use super::*;
 use crate::FrameLink;
 use crate::server::hub::tests::{join, next, respond_to_next, send, spawn_hub};
 use crate::server::hub::{NewSession, SERVER_REQUEST_TIMEOUT};
 use serde_json::{Value, json};
+use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 
@@ -38,6 +42,15 @@ async fn call(session: &FrameLink, server: &mut FrameLink) -> Value {
     request(session, server, "tools/call", json!({})).await
 }
 
+/// Like [`call`], but skips the hub's own requests for lists.
+async fn first_call(session: &FrameLink, server: &mut FrameLink) -> Value {
+    let mut id = call(session, server).await;
+    while id.is_string() {
+        id = next(server).await["id"].take();
+    }
+    id
+}
+
 fn question(id: u64) -> Value {
     json!({ "id": id, "method": "elicitation/create" })
 }
@@ -60,9 +73,9 @@ async fn question_reaches_its_caller_while_others_list_and_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_call_keeps_its_turn_and_then_causes_doubt() {
+async fn cancelled_read_keeps_its_turn_and_then_causes_doubt() {
     let ([mut server, ann, mut bob], _joins) = start(true).await;
-    call(&ann, &mut server).await;
+    request(&ann, &mut server, "resources/read", json!({})).await;
     drop(ann);
     assert_eq!(call(&bob, &mut server).await, Value::Null);
     sleep(CANCEL_DELAY).await;
@@ -109,14 +122,15 @@ async fn task_with_the_field_names_of_both_revisions_belongs_to_its_caller() {
 
 #[tokio::test(start_paused = true)]
 async fn each_session_has_its_own_log_level() {
-    let ([mut server, mut ann, mut bob], _joins) = start(true).await;
+    let ([mut server, mut ann, _bob], joins) = start(true).await;
+    let mut other_session = join(&joins, 1);
     send(&ann, json!({ "id": 1, "method": "logging/setLevel", "params": { "level": "error" } })).await;
     let setting = next(&mut server).await;
     assert_eq!(setting["params"]["level"], "debug");
     send(&server, json!({ "id": setting["id"], "result": {} })).await;
     next(&mut ann).await;
 
-    for (session, gets_log) in [(&mut ann, false), (&mut bob, true)] {
+    for (session, gets_log) in [(&mut ann, false), (&mut other_session, true)] {
         let id = call(session, &mut server).await;
         send(&server, json!({ "method": "notifications/message", "params": { "level": "info" } })).await;
         send(&server, json!({ "id": id, "result": {} })).await;
@@ -153,7 +167,7 @@ async fn sessionless_server_refuses_sessions_and_foreign_request_states() {
         }
         assert_eq!(next(&mut ann).await["error"]["code"], mcp::UNSUPPORTED_VERSION);
 
-        let id = call(&ann, &mut server).await;
+        let id = first_call(&ann, &mut server).await;
         send(&server, json!({ "id": id, "result": { "resultType": "input_required", "requestState": "s" } }))
             .await;
         for (session, is_served) in [(&bob, false), (&ann, true)] {
@@ -168,7 +182,8 @@ async fn ambiguous_messages_do_not_reach_the_server() {
     let ([mut server, mut ann, mut bob], _joins) = start(true).await;
     for (session, task) in [(&mut ann, "a"), (&mut bob, "b")] {
         let id = call(session, &mut server).await;
-        send(&server, json!({ "id": id, "result": { "task": { "taskId": task } } })).await;
+        send(&server, json!({ "id": id, "result": { "task": { "taskId": task, "status": "completed" } } }))
+            .await;
         next(session).await;
     }
 
@@ -205,6 +220,7 @@ async fn callers_stay_apart_in_random_traffic() {
         "tasks/cancel",
         "notifications/cancelled",
         "notifications/message",
+        "log notice",
         "notifications/progress",
         "notifications/resources/updated",
         "notifications/tasks/status",

@@ -4,7 +4,7 @@ use super::*;
 use tokio_util::sync::CancellationToken;
 
 /// Starts a hub whose server offers `capabilities`, and also returns the token that drains the hub.
-async fn start_drainable(
+pub(super) async fn start_drainable(
     is_serial: bool,
     capabilities: Value,
 ) -> (FrameLink, UnboundedSender<NewSession>, CancellationToken) {
@@ -59,11 +59,15 @@ async fn crash_releases_only_sessions_whose_calls_have_not_started() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_start_releases_no_session() {
-    let (mut server, joins) = spawn_hub(Hub::new_shared("/mcp", true, false));
-    let mut ann = join(&joins, 1);
-    next(&mut server).await;
-    assert_eq!(call(&ann, &mut server).await, Value::Null);
-    drop(server);
-    assert_eq!(ann.from.recv().await, None);
+async fn failed_start_returns_the_waiting_sessions() {
+    for has_exited in [true, false] {
+        let (to, _input) = tokio::sync::mpsc::channel(1);
+        let (output, from) = tokio::sync::mpsc::channel(1);
+        let _output = (!has_exited).then_some(output);
+        let (joins, joining) = tokio::sync::mpsc::unbounded_channel();
+        let _ann = join(&joins, 1);
+        let hub = Hub::new_shared("/mcp", true, false);
+        let unserved = hub.run(mcp::channel::Channel { to, from }, joining, Duration::from_secs(60)).await;
+        assert_eq!(unserved.len(), 1);
+    }
 }

@@ -1,4 +1,5 @@
-//! Seeded random traffic through a shared hub. Clients use each other's ids, and the server ignores cancellations.
+//! Seeded random traffic through a shared hub. Clients use each other's ids, and the server ignores cancellations and
+//! sends messages about calls that have ended.
 
 use super::checker::Checker;
 use super::*;
@@ -25,23 +26,27 @@ struct World {
     session_count: usize,
     server: FrameLink,
     running: Vec<Value>,
-    running_tasks: Vec<String>,
+    cancelled_tasks: BTreeSet<String>,
+    /// The callers of the calls that have ended.
+    past_callers: Vec<Value>,
     /// The id of the call that has asked each question. A question's id is its index.
     askers: Vec<Value>,
 }
 
 /// Runs one seed, and returns the kinds of message that were delivered.
 pub(super) async fn run(seed: u64) -> BTreeSet<String> {
-    let ([server, _ann, _bob], joins) = start(seed & 1 == 0).await;
+    let is_serial = seed & 1 == 0;
+    let ([server, _ann, _bob], joins) = start(is_serial).await;
     let mut world = World {
         rng: Rng::new(seed),
-        checker: Checker { seed, ..Checker::default() },
+        checker: Checker { seed, is_serial, ..Checker::default() },
         joins,
         clients: Vec::new(),
         session_count: 0,
         server,
         running: Vec::new(),
-        running_tasks: Vec::new(),
+        cancelled_tasks: BTreeSet::new(),
+        past_callers: Vec::new(),
         askers: Vec::new(),
     };
     for _ in 0..STEPS {
@@ -51,17 +56,26 @@ pub(super) async fn run(seed: u64) -> BTreeSet<String> {
         match world.rng.below(10) {
             0..4 => world.step_client().await,
             4..7 => world.respond().await,
+            7 if world.rng.percent(20) => world.send_late_message().await,
             _ => world.send_from_server().await,
         }
         world.receive().await;
+        if world.joins.is_closed() {
+            return world.checker.delivered; // the hub has stopped the server
+        }
     }
 
-    for _ in 0..STEPS {
+    for _ in 0..4 * STEPS {
+        world.checker.running_tasks.clear();
+        world.cancelled_tasks.clear();
         if let Some(&question) = world.checker.questions.keys().next() {
             world.answer_by_all(question).await;
         }
         world.respond().await;
         world.receive().await;
+        if world.joins.is_closed() {
+            return world.checker.delivered;
+        }
     }
     world.checker.check_completion();
     world.checker.delivered
@@ -74,7 +88,8 @@ fn resource_of(caller: u8) -> String {
 
 impl World {
     async fn connect(&mut self) {
-        let caller = self.rng.below(CALLERS) as u8;
+        // Only the first caller of a process gets log messages, so some worlds have no other.
+        let caller = if self.checker.seed.is_multiple_of(5) { 0 } else { self.rng.below(CALLERS) as u8 };
         let mut link = join(&self.joins, caller);
         send(&link, initialize()).await;
         assert_eq!(next(&mut link).await["id"], "init");
@@ -138,27 +153,64 @@ impl World {
 
         let call = self.running.remove(index);
         let mut result = call["params"].clone();
+        self.past_callers.push(result["caller"].clone());
         let tasks = &mut self.checker.tasks;
         if call["method"] == "tasks/list" {
             result["tasks"] =
                 tasks.iter().map(|(id, caller)| json!({ "taskId": id, "caller": caller })).collect();
+        } else if call["method"] == "tasks/cancel" {
+            let id = result["taskId"].as_str().expect("a task").to_owned();
+            self.cancelled_tasks.insert(id.clone());
+            result["status"] = json!(self.task_status(&id));
         } else if result["task"].is_object() {
             let id = tasks.len().to_string();
-            result["task"]["taskId"] = json!(id);
+            result["task"] = json!({ "taskId": id, "pollInterval": 100 });
             tasks.insert(id.clone(), result["caller"].clone());
-            self.running_tasks.push(id);
+            self.checker.running_tasks.push(id);
         }
         send(&self.server, json!({ "id": call["id"], "result": result })).await;
     }
 
+    fn task_status(&self, id: &str) -> &'static str {
+        if !self.checker.running_tasks.iter().any(|running| running == id) {
+            "completed"
+        } else if self.cancelled_tasks.contains(id) {
+            "cancelled"
+        } else {
+            "working"
+        }
+    }
+
+    /// Sends a message on behalf of a call that has ended. A question is recognized only if the running calls are short.
+    async fn send_late_message(&mut self) {
+        let Some(caller) = self.past_callers.get(self.rng.below(self.past_callers.len())).cloned() else {
+            return;
+        };
+        let mut message = json!({ "method": "notifications/message", "params": { "caller": caller } });
+        let can_finish = self.checker.questions.is_empty() && self.checker.tasks.is_empty();
+        let starts_task = self.running.iter().any(|call| call["params"]["task"].is_object());
+        if !can_finish || starts_task || self.rng.percent(50) {
+            return send(&self.server, message).await;
+        }
+
+        message["method"] = json!("sampling/createMessage");
+        message["id"] = json!(self.askers.len());
+        self.checker.questions.insert(self.askers.len() as u64, caller);
+        self.askers.push(Value::Null);
+        send(&self.server, message).await;
+        while !self.running.is_empty() {
+            self.respond().await;
+        }
+    }
+
     /// Sends a notification or a request on behalf of a running call or task.
     async fn send_from_server(&mut self) {
-        let index = self.rng.below(self.running_tasks.len() + self.running.len());
-        let task = self.running_tasks.get(index).cloned();
+        let index = self.rng.below(self.checker.running_tasks.len() + self.running.len());
+        let task = self.checker.running_tasks.get(index).cloned();
         let (mut params, call) = match &task {
             Some(task) => (json!({ "caller": self.checker.tasks[task] }), Value::Null),
             None => {
-                let Some(call) = self.running.get(index - self.running_tasks.len()) else { return };
+                let Some(call) = self.running.get(index - self.checker.running_tasks.len()) else { return };
                 (json!({ "caller": call["params"]["caller"] }), call["id"].clone())
             }
         };
@@ -169,7 +221,7 @@ impl World {
         let mut message = json!({});
         let method = match self.rng.below(8) {
             0..2 if task.is_some() => {
-                params["taskId"] = json!(self.running_tasks.remove(index));
+                params["taskId"] = json!(self.checker.running_tasks.remove(index));
                 params["status"] = json!("completed");
                 "notifications/tasks/status"
             }
@@ -208,6 +260,10 @@ impl World {
             tokio::task::yield_now().await;
         }
 
+        if self.joins.is_closed() {
+            return;
+        }
+
         let parse = |frame: Bytes| serde_json::from_slice::<Value>(&frame).expect("JSON");
         for Client { link, session, caller, .. } in &mut self.clients {
             while let Ok(message) = link.from.try_recv().map(parse) {
@@ -215,6 +271,12 @@ impl World {
             }
         }
         while let Ok(message) = self.server.from.try_recv().map(parse) {
+            if message["id"].is_string() {
+                let id = message["params"]["taskId"].as_str().expect("the hub's own poll");
+                let result = json!({ "taskId": id, "status": self.task_status(id) });
+                send(&self.server, json!({ "id": message["id"], "result": result })).await;
+                continue;
+            }
             self.checker.check_server_input(&message, &self.running);
             if message["id"].is_number() && message["method"].is_string() {
                 self.running.push(message);
