@@ -29,7 +29,7 @@ impl SessionTable {
             let is_idle = live.upstream.is_some() && !live.has_work();
             if is_due
                 && is_idle
-                && entries.records.record(live.nonce).is_some_and(|record| can_sleep(&live, record))
+                && entries.records.record(live.nonce).is_some_and(|record| can_sleep(&live, &record))
             {
                 self.disconnect(&mut entries, &live);
                 asleep.push(live);
@@ -46,7 +46,7 @@ impl SessionTable {
                 && live.can_stop_losslessly()
                 && !live.has_work()
                 && entries.records.record(live.nonce).is_some_and(|record| {
-                    can_sleep(live, record) && route.is_none_or(|route| route == record.birth.route)
+                    can_sleep(live, &record) && route.is_none_or(|route| route == record.birth.route)
                 })
         };
         let idlest =
