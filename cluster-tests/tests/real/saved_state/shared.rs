@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_tests::chaos::state::{Client, Server, Workload};
 use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, binaries, mcp, places, prepared, wait_until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::TIMEOUT;
 use crate::prepare::api_keys;
@@ -242,14 +242,20 @@ async fn unpolled_task_of_a_sessionless_server_passes_its_turn_on() {
     let session = Session::open(&url).await.unwrap();
     let process = session.call(&url, 2, "whoami", json!({})).await.unwrap();
 
-    let mut request = mcp::call(1, "slow_compute", json!({"seconds": 1, "label": "x"}));
-    request["params"]["_meta"] = json!({
-        "io.modelcontextprotocol/protocolVersion": "2026-07-28",
-        "io.modelcontextprotocol/clientCapabilities": {"extensions": {"io.modelcontextprotocol/tasks": {}}},
-    });
-    let headers =
-        [("mcp-protocol-version", "2026-07-28"), ("mcp-method", "tools/call"), ("mcp-name", "slow_compute")];
-    let reply = mcp::post(&url, &headers, request).await.reply().unwrap();
-    assert_eq!(reply["result"]["resultType"], "task", "{reply}");
+    let send = async |method: &str, name: &str, mut params: Value| {
+        params["_meta"] = json!({
+            "io.modelcontextprotocol/protocolVersion": "2026-07-28",
+            "io.modelcontextprotocol/clientCapabilities": {"extensions": {"io.modelcontextprotocol/tasks": {}}},
+        });
+        let headers = [("mcp-protocol-version", "2026-07-28"), ("mcp-method", method), ("mcp-name", name)];
+        let request = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params});
+        mcp::post(&url, &headers, request).await.reply().unwrap()
+    };
+    let params = json!({"name": "slow_compute", "arguments": {"seconds": 2, "label": "x"}});
+    let created = send("tools/call", "slow_compute", params).await;
+    let task = created["result"]["taskId"].as_str().unwrap();
+
     assert_eq!(session.call(&url, 3, "whoami", json!({})).await.unwrap(), process);
+    let polled = send("tasks/get", task, json!({"taskId": task})).await;
+    assert_eq!(polled["result"]["status"], "completed", "the call has waited for the task: {polled}");
 }
