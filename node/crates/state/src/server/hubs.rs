@@ -1,18 +1,17 @@
 //! Connects a session to its caller's server, and starts that server if no node runs it.
 
 use super::hub::{Hub, NewSession};
+use super::join::{ConnectError, JoinError, JoinFrame, JoinRequest};
 use super::launcher::Launcher;
 use super::process::{LaunchSpec, Spawner};
 use super::profile::Profile;
 use super::remote;
 use crate::{FrameLink, Network, OpenMode, SHARED_CALLER, StateError, caller_state_id};
-use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{StateFailure, StateId, StateLabel, StateStream};
+use proto::id::{NodeName, RouteId};
+use proto::wire::{StateId, StateLabel, StateStream};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -21,99 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a session retries finding the owner while the cluster changes, unless a takeover can take longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
-const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(250);
-
-/// The first frame of a link to a server.
-#[derive(Serialize, Deserialize)]
-pub(super) struct JoinRequest {
-    pub(super) caller: Principal,
-    pub(super) profile: Profile,
-    /// Whether the session only listens, and so must not displace a server with another profile.
-    pub(super) is_passive: bool,
-}
-
-/// The wire form of a [`JoinRequest`]. Nodes before 0.4.0 would not keep callers apart, and can't parse `Shared`.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum JoinFrame<J> {
-    Shared { shared: J },
-    PerCaller(J),
-}
-
-/// A node's refusal of a [`JoinRequest`]. The variants' names are part of the wire format.
-#[derive(Serialize, Deserialize)]
-enum JoinError {
-    /// The session must join at this node instead.
-    Ask(NodeName),
-    Retry(Explanation),
-    Failed(Explanation),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct Explanation {
-    text: String,
-    /// Follows in a frame of its own, which nodes before 0.4.0 neither send nor read.
-    #[serde(skip)]
-    cause: Option<StateFailure>,
-}
-
-impl From<&str> for Explanation {
-    fn from(text: &str) -> Self {
-        Self { text: text.to_owned(), cause: None }
-    }
-}
-
-impl From<StateError> for JoinError {
-    fn from(error: StateError) -> Self {
-        let explanation = Explanation { text: error.to_string(), cause: Some(error.to_failure()) };
-        if let StateError::OwnedBy(owner) = error {
-            Self::Ask(owner)
-        } else if error.is_transient() {
-            Self::Retry(explanation)
-        } else {
-            Self::Failed(explanation)
-        }
-    }
-}
-
-/// Why a session can't reach its caller's server.
-#[derive(Debug)]
-pub(super) enum ConnectError {
-    Busy,
-    /// The owner's explanation, from a [`JoinError`].
-    Refused(Explanation),
-    OwnedBy(NodeName),
-    OwnerSilent,
-    InitializeUnanswered,
-    InitializeRefused,
-}
-
-impl ConnectError {
-    async fn refused(explanation: Explanation, link: &mut FrameLink) -> Self {
-        let cause = timeout(CAUSE_TIMEOUT, link.receive_json()).await.ok().and_then(Result::ok).flatten();
-        Self::Refused(Explanation { cause, ..explanation })
-    }
-
-    /// Returns why the owner can't open the state, if the owner has said so.
-    pub(super) fn cause(&self) -> Option<StateFailure> {
-        if let Self::Refused(explanation) = self { explanation.cause } else { None }
-    }
-}
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Busy => f.write_str("another client of this caller keeps the server busy"),
-            Self::Refused(explanation) => f.write_str(&explanation.text),
-            Self::OwnedBy(node) => StateError::OwnedBy(node.clone()).fmt(f),
-            Self::OwnerSilent => f.write_str("the node that runs the server does not respond"),
-            Self::InitializeUnanswered => f.write_str("the server did not respond to initialize"),
-            Self::InitializeRefused => f.write_str("the server has refused initialize"),
-        }
-    }
-}
 
 /// A handle to a running hub, which closes when this is dropped.
 struct HubHandle {
@@ -141,6 +48,12 @@ impl Hubs {
 
     pub(super) fn spawner(&self) -> &dyn Spawner {
         &*self.launcher.spawner
+    }
+
+    /// Returns `launch` with the route's current command, which a reload may have changed.
+    pub(super) fn current_launch(&self, launch: &LaunchSpec) -> LaunchSpec {
+        let command = self.launcher.command(&launch.route).unwrap_or_else(|| launch.command.clone());
+        LaunchSpec { command, ..launch.clone() }
     }
 
     /// Connects to the hub at the owner of the caller's state. This node becomes the owner if there is none.
@@ -177,6 +90,7 @@ impl Hubs {
                 Some(Err(JoinError::Failed(error))) => {
                     return Err(ConnectError::refused(error, &mut link).await);
                 }
+                Some(Err(JoinError::NotStarted(cause))) => return Err(ConnectError::NotStarted(Some(cause))),
                 Some(Err(JoinError::Retry(error))) => ConnectError::refused(error, &mut link).await,
                 Some(Err(JoinError::Ask(node))) => ConnectError::OwnedBy(owner.insert(node).clone()),
                 None => ConnectError::OwnerSilent,
@@ -269,21 +183,36 @@ impl Hubs {
         };
         let volume = self.launcher.states.try_open(id, OpenMode::OrCreate(&label)).await?;
         *running = None;
-        let server = self.launcher.start_with(launch, volume).await?;
-        let (joins, joining) = mpsc::unbounded_channel();
-        *running = Some(HubHandle { profile: join.profile.clone(), joins });
         let policy = launch.command.state;
         let hub = if policy.is_shared() {
             Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
         } else {
-            Hub::new(join.profile, policy.is_serial)
+            Hub::new(join.profile.clone(), policy.is_serial)
         };
+        let began = Instant::now();
+        let server = match self.launcher.start_with(launch, volume, hub.interrupted.clone()).await {
+            Err(error @ StateError::Io(_)) if policy.is_shared() => {
+                let cause = self.spawner().start_failure_since(launch, began).await;
+                return Err(cause.map_or_else(|| error.into(), JoinError::NotStarted));
+            }
+            started => started?,
+        };
+
+        let (joins, joining) = mpsc::unbounded_channel();
+        *running = Some(HubHandle { profile: join.profile, joins });
         let closing = self.clone().close_on_drain_or_reload(id, launch.clone(), hub.draining.clone());
         let hub = hub.run(server.channel, joining, launch.command.start_timeout);
-        let slot = slot.clone();
+        let (hubs, launch, slot) = (self.clone(), launch.clone(), slot.clone());
         ringway_runtime::spawn(async move {
-            tokio::select! { () = hub => {} () = closing => {} }
+            let unserved = tokio::select! { unserved = hub => unserved, () = closing => Vec::new() };
             drop(slot); // the slot exists for as long as its hub runs
+            if !unserved.is_empty() {
+                let cause = hubs.spawner().start_failure_since(&launch, began).await;
+                let frame = ConnectError::not_started_frame(cause);
+                for link in unserved {
+                    let _ = link.send(frame.clone()).await;
+                }
+            }
         });
         Ok(())
     }
@@ -313,6 +242,13 @@ impl Hubs {
         }
     }
 
+    /// Kills the shared servers, and waits for their processes to exit. Returns whether any was running.
+    ///
+    /// A node calls this before it gives up its states, since a shared server may be unable to run twice.
+    pub async fn kill_shared_servers(&self) -> bool {
+        self.launcher.kill_shared_servers().await
+    }
+
     /// Returns the node that should take over the server, if this node is draining or its disk is down.
     fn heir(&self, id: StateId) -> Option<NodeName> {
         if self.network().me().is_active && !self.launcher.states.store().is_down() {
@@ -338,24 +274,4 @@ fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
     }
     (running.state.is_shared() || configured.state.is_shared())
         && start_settings(running) != start_settings(configured)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn cause_follows_a_refusal_that_older_nodes_can_read() {
-        let frame = serde_json::json!(JoinError::from(StateError::DiskDown));
-        assert_eq!(frame, serde_json::json!({ "Failed": StateError::DiskDown.to_string() }));
-
-        for cause in [Some(StateFailure::Disk), None] {
-            let (mut link, owner) = FrameLink::pair();
-            if cause.is_some() {
-                owner.send_json(&cause).await.expect("an open link");
-            }
-            drop(owner);
-            assert_eq!(ConnectError::refused("any text".into(), &mut link).await.cause(), cause);
-        }
-    }
 }

@@ -14,6 +14,7 @@
 mod gate;
 mod hub;
 mod hubs;
+mod join;
 mod launcher;
 mod process;
 mod profile;
@@ -23,4 +24,4 @@ mod remote;
 pub use hubs::Hubs;
 pub use launcher::{AddGate, Launcher, Server, ServerState};
 pub use process::{ChildControl, LaunchSpec, Spawner};
-pub use relay::relay;
+pub use relay::{Translate, relay};
