@@ -1,11 +1,11 @@
 //! Reads from connections through one buffer per thread, so that idle connections hold no read buffer.
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use std::cell::RefCell;
 use std::io;
-use std::pin::Pin;
+use std::pin::pin;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Bytes per read of a stream, which a stalled receiver then holds. Also the most that TCP sends in one batch.
 pub const READ_LEN: usize = 64 * 1024;
@@ -13,13 +13,13 @@ pub const READ_LEN: usize = 64 * 1024;
 pub const FIRST_READ_LEN: usize = 256 * 1024;
 
 thread_local! {
-    static SCRATCH: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(FIRST_READ_LEN));
+    static SCRATCH: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(FIRST_READ_LEN));
 }
 
 /// Appends up to `len_max` newly read bytes to `buffer` and returns their count, or 0 at EOF.
 ///
 /// # Panics
-/// If `len_max` exceeds [`FIRST_READ_LEN`], or if `connection` itself reads with this function.
+/// If `connection` itself reads with this function.
 #[inline]
 pub fn poll_read_more(
     connection: &mut (impl AsyncRead + Unpin),
@@ -28,13 +28,38 @@ pub fn poll_read_more(
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<usize>> {
     SCRATCH.with_borrow_mut(|scratch| {
-        let mut read = ReadBuf::uninit(&mut scratch.spare_capacity_mut()[..len_max]);
-        ready!(Pin::new(connection).poll_read(cx, &mut read))?;
-        if buffer.is_empty() {
-            *buffer = BytesMut::from(read.filled()); // allocates the exact size
+        scratch.clear();
+        let mut room = (&mut *scratch).limit(len_max);
+        let len = ready!(pin!(connection.read_buf(&mut room)).poll(cx))?;
+        if !buffer.is_empty() {
+            buffer.extend_from_slice(scratch);
+        } else if len > FIRST_READ_LEN / 2 {
+            // Saves the copy, and leaves less than half of the allocation unused.
+            *buffer = std::mem::replace(scratch, BytesMut::with_capacity(FIRST_READ_LEN));
         } else {
-            buffer.extend_from_slice(read.filled());
+            *buffer = BytesMut::from(&scratch[..]); // allocates the exact size
         }
-        Poll::Ready(Ok(read.filled().len()))
+        Poll::Ready(Ok(len))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::Waker;
+
+    #[test]
+    fn later_reads_leave_earlier_buffers_intact() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let reads = [(b'a', FIRST_READ_LEN), (b'b', 3), (b'c', FIRST_READ_LEN / 2 + 1), (b'd', READ_LEN)];
+        let buffers = reads.map(|(byte, len)| {
+            let mut buffer = BytesMut::new();
+            let read = poll_read_more(&mut tokio::io::repeat(byte), &mut buffer, len, &mut cx);
+            assert!(matches!(read, Poll::Ready(Ok(count)) if count == len));
+            buffer
+        });
+        for (buffer, (byte, len)) in buffers.iter().zip(reads) {
+            assert!(*buffer == vec![byte; len] && buffer.capacity() < 2 * len, "{len} bytes");
+        }
+    }
 }
