@@ -10,10 +10,11 @@ use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, EventAdapter};
 
 /// Replaces each message for which `rewrite` returns another. A JSON response that is too large to buffer passes
-/// unchanged.
+/// unchanged, as does one that fails the quick test `may_change`.
 pub(super) async fn rewrite_messages(
     mut response: Response,
     len_max: usize,
+    may_change: impl Fn(&[u8]) -> bool,
     mut rewrite: impl FnMut(&[u8]) -> Option<Vec<u8>> + Send + Unpin + 'static,
 ) -> Result<Response, Refusal> {
     if mcp::is_event_stream(response.headers()) {
@@ -31,8 +32,13 @@ pub(super) async fn rewrite_messages(
             Some(Ok(frame)) => buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
             Some(Err(_)) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
             None => {
-                yield_if_large(buffer.len()).await;
-                let Some(rewritten) = rewrite(&buffer) else {
+                let rewritten = if may_change(&buffer) {
+                    yield_if_large(buffer.len()).await;
+                    rewrite(&buffer)
+                } else {
+                    None
+                };
+                let Some(rewritten) = rewritten else {
                     return Ok(Response::from_parts(head, full(permit.attach(buffer.freeze()))));
                 };
                 if head.headers.contains_key(header::CONTENT_LENGTH) {

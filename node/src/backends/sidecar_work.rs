@@ -41,8 +41,8 @@ impl SidecarWork {
         }
         self.0.locked().on_request(|| numeric_id(request.uid), body);
         let tracked = TrackedRequest { work: self.clone(), uid: request.uid, is_replacement };
-        rewrite_messages(response, request.route.body_len_max, move |message| tracked.on_message(message))
-            .await
+        let on_message = move |message: &[u8]| tracked.on_message(message);
+        rewrite_messages(response, request.route.body_len_max, |_| true, on_message).await
     }
 }
 

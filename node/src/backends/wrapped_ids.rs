@@ -87,8 +87,16 @@ impl Proxy {
         if !mcp::is_modern(&request.headers) || mcp::is_compressed(response.headers()) {
             return Ok(response);
         }
-        yield_if_large(body.len()).await;
 
+        // Few responses have ids. Only a pinned request can get an error that must be rewritten.
+        let is_pinned = matches!(request.affinity, Affinity::Pinned(_));
+        let may_change = |text: &[u8]| is_pinned || mcp::work::may_have_task_id_or_request_state(text);
+        let is_tracked = is_sidecar(replica, &self.cluster);
+        if !is_tracked && response.body().as_full().is_some_and(|text| !may_change(text)) {
+            return Ok(response);
+        }
+
+        yield_if_large(body.len()).await;
         let request_ids = RequestIds::read(body);
         if request_ids.expected == ExpectedIds::Nothing {
             return Ok(response);
@@ -98,13 +106,11 @@ impl Proxy {
         let mut wrapper = IdWrapper::new(&self.cluster, request, replica.tag(), request_ids, cookies);
         // A validly sealed id proves that the task or state existed. A new process still gets the request, since it may
         // have persisted that work.
-        wrapper.may_be_lost = response.extensions_mut().remove::<ForeignWork>().is_some()
-            && matches!(request.affinity, Affinity::Pinned(_));
+        wrapper.may_be_lost = response.extensions_mut().remove::<ForeignWork>().is_some() && is_pinned;
 
-        let response =
-            rewrite_messages(response, request.route.body_len_max, move |message| wrapper.rewrite(message))
-                .await?;
-        if !is_sidecar(replica, &self.cluster) {
+        let rewrite = move |message: &[u8]| wrapper.rewrite(message);
+        let response = rewrite_messages(response, request.route.body_len_max, may_change, rewrite).await?;
+        if !is_tracked {
             return Ok(response);
         }
 

@@ -289,6 +289,9 @@ pub(crate) fn pinned_affinity(
     seal: &SealKeys,
     caller: Caller,
 ) -> Option<Affinity> {
+    if !mcp::work::may_have_task_id_or_request_state(body) {
+        return None;
+    }
     let opened = modern::RequestIds::read(body).spans.into_iter().filter_map(|span| {
         let wrapped = seal.open_wrapped(span.kind, route.id, caller.principal(), &span.text)?;
         Some((span, wrapped))

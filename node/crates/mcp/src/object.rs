@@ -1,6 +1,6 @@
 //! Reads parts of a JSON document without building a tree, which can take a hundred times the document's size.
 
-use memchr::memmem;
+use memchr::memmem::Finder;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::{Deref, Range};
+use std::sync::LazyLock;
 
 /// A `T` that must be a JSON object. serde's derived types also accept positional arrays, which would make
 /// `["2.0",1,"initialize"]` a valid message.
@@ -86,10 +87,10 @@ pub(super) fn is_lookalike(text: &[u8], word: &str) -> bool {
 
 /// Returns `false` if no key in `json`, at any depth, starts with one of `starts`: a quote followed by letters. Much
 /// faster than parsing.
-pub(super) fn may_have_key(json: &[u8], starts: &[&str]) -> bool {
+pub(super) fn may_have_key(json: &[u8], starts: &[Finder<'_>]) -> bool {
+    static ESCAPE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r"\u00"));
     let escapes_letter = |offset| matches!(json.get(offset + 4), Some(b'4'..=b'7'));
-    starts.iter().any(|start| memmem::find(json, start.as_bytes()).is_some())
-        || memmem::find_iter(json, br"\u00").any(escapes_letter)
+    starts.iter().any(|start| start.find(json).is_some()) || ESCAPE.find_iter(json).any(escapes_letter)
 }
 
 /// Calls `on_entry` with the key and value of every entry of an object, including repeated keys.
@@ -202,7 +203,7 @@ mod tests {
             (r#"{"\u0074askId":1}"#, true),
             (r#"{"text":"a taskId \u003c \u00e9"}"#, false),
         ] {
-            assert_eq!(may_have_key(json.as_bytes(), &["\"taskId"]), expected, "{json}");
+            assert_eq!(may_have_key(json.as_bytes(), &[Finder::new("\"taskId")]), expected, "{json}");
         }
     }
 

@@ -4,6 +4,7 @@ use super::limits::LIST_LEN_MAX;
 use super::object::{BorrowedText, BoundedVec, Object, may_have_key, parse_object, value_at};
 use super::peek::{Envelope, RpcParseError, parse};
 use bytes::Bytes;
+use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -157,7 +158,7 @@ pub fn creates_task(response: &[u8]) -> bool {
         #[serde(rename = "task")]
         _task: IgnoredAny,
     }
-    may_have_key(response, &["\"task\""]) && parse_object::<Response>(response).is_ok()
+    may_have_key(response, &[Finder::new("\"task\"")]) && parse_object::<Response>(response).is_ok()
 }
 
 pub fn result_body(id: &RawValue, result: &serde_json::Value) -> Bytes {

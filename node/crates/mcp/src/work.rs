@@ -142,8 +142,10 @@ pub fn may_concern_task(request: &[u8]) -> bool {
 }
 
 /// A quick search that avoids parsing most messages a second time.
-pub(crate) fn may_have_task_id_or_request_state(message: &[u8]) -> bool {
-    may_have_key(message, &["\"taskId", "\"requestState\""])
+pub fn may_have_task_id_or_request_state(message: &[u8]) -> bool {
+    static KEYS: LazyLock<[memmem::Finder<'static>; 2]> =
+        LazyLock::new(|| ["\"taskId", "\"requestState\""].map(memmem::Finder::new));
+    may_have_key(message, &*KEYS)
 }
 
 /// Converts the error with which a server rejects an unknown task or state into Ringway's error for lost work. Returns
