@@ -69,6 +69,44 @@ async fn audit_entry_has_caller_tool_and_outcome() {
 }
 
 #[tokio::test]
+async fn event_stream_that_arrives_complete_is_audited() {
+    // Answers with one event, whose data is the tool's name.
+    let upstream = server(async |request| {
+        let message: Value = serde_json::from_slice(request.body()).unwrap_or_default();
+        let Some(data) = message["params"]["name"].as_str() else { return mcp_response(&request) };
+        let mut response = json_response(200, format!("id: 5\ndata: {data}\n\n"));
+        response.headers_mut().insert("content-type", "text/event-stream".parse().unwrap());
+        response
+    })
+    .await;
+    let file = places::scratch("audit-complete").unwrap().join("audit.jsonl");
+    let config = format!("audit = {file:?}\n{}", Route::upstreams(&[format!("{upstream}/mcp")]));
+    let cluster = Plan::nodes(2).config(config).start().await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let mut lines = 0;
+    for (data, outcome) in [
+        (r#"{"id":2,"result":{}}"#, "success"),
+        (r#"{"id":2,"result":{"isError":true}}"#, "tool_error"),
+        (r#"{"id":2,"error":{"code":1}}"#, "error"),
+        (r#"{"id":3,"result":{}}"#, "unanswered"),
+        (r#"{"id":2,"result":{}"#, "unread"),
+    ] {
+        // hyper serves a chunked request, and would trust a stale `Content-Length` in the response.
+        for (node, is_chunked) in [("a", false), ("b", false), ("a", true), ("b", true)] {
+            let mut headers = headers(None, Some(&session.id));
+            headers.extend(is_chunked.then_some(("transfer-encoding", "chunked")));
+            let message = call(2, data, json!({})).to_string();
+            let text = http::request("POST", &cluster.url(node), &headers, message).await.unwrap().text();
+            assert!(text.starts_with("id: rw") && text.ends_with(&format!(".5\ndata: {data}\n\n")), "{text}");
+
+            lines += 1;
+            let line = wait_for_entries(&file, lines).await.remove(lines - 1);
+            assert_eq!((&line["outcome"], &line["response_bytes"]), (&json!(outcome), &json!(text.len())));
+        }
+    }
+}
+
+#[tokio::test]
 async fn http_sse_calls_are_audited_with_their_outcome() {
     let server = Upstream::fixture().await.unwrap();
     let file = places::scratch("audit-sse").unwrap().join("audit.jsonl");

@@ -568,8 +568,9 @@ async fn send_ping(connection: &mut TcpStream, session: &Session) -> String {
     let request = mcp::raw_request("POST /mcp", &headers, &body);
     connection.write_all(request.as_bytes()).await.unwrap();
     let mut received = String::new();
-    // The response is a chunked event stream, terminated by an empty chunk.
-    while !received.ends_with("0\r\n\r\n") {
+    // The response is an event stream. A chunked one ends with an empty chunk.
+    let end = |received: &str| if received.contains("content-length:") { "}\n\n" } else { "0\r\n\r\n" };
+    while !received.ends_with(end(&received)) {
         let mut buffer = [0; 4_096];
         let len = tokio::time::timeout(TIMEOUT, connection.read(&mut buffer)).await.unwrap().unwrap();
         assert_ne!(len, 0, "it ended early: {received}");

@@ -12,7 +12,7 @@ use outcomes::Outcomes;
 use ringway_config::Route;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, CallKind, ParsedCalls};
+use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCalls};
 use ringway_metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -71,6 +71,11 @@ impl CallTracker {
     /// Records the responses that an HTTP+SSE client gets on its stream.
     pub(super) fn read_responses(&mut self, json: &[u8]) {
         self.outcomes.read_all(json);
+    }
+
+    /// Records the only message of the response, so that its body is not scanned again.
+    pub(super) fn record_sole_answer(&mut self, answer: &MessageSummary) {
+        self.outcomes.record_sole_answer(answer);
     }
 
     /// Reads a response's head, and its body if that is in memory. `took` is the time until the head.

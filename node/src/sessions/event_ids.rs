@@ -12,7 +12,7 @@ use hyper::Method;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_bridge::EventId;
-use ringway_http::body::IntoBodyStream;
+use ringway_http::body::{BodyStream, IntoBodyStream, full};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -75,7 +75,10 @@ pub(super) fn with_id_marks(
     let mark = EventIdMark { renewals: live.renewals, stream };
     let mut prefix = IdPrefixer::new(&mark.to_string());
     let mut advance = move |data| prefix.advance(data);
-    response.map(|body| body.map_frame(move |frame| frame.map_data(&mut advance)).into_body_stream())
+    response.map(|body| match body {
+        BodyStream::Full(events) => full(advance(events)),
+        BodyStream::Boxed(_) => body.map_frame(move |frame| frame.map_data(&mut advance)).into_body_stream(),
+    })
 }
 
 /// The prefix of an upstream's event id.

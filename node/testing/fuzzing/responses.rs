@@ -37,6 +37,11 @@ pub fn responses(input: &[u8]) {
     let streamed = summaries(BodyFormat::Events, &chunks);
     assert_eq!(streamed, summaries(BodyFormat::Events, &[text]));
     check_long_values(text, &chunks);
+    for stream in [text, &[b"data: ", text, b"\n\n"].concat()] {
+        if let Some(sole) = mcp::summarize_sole_event(stream) {
+            assert_eq!([format!("{sole:?}")], *summaries(BodyFormat::Events, &[stream]));
+        }
+    }
     let events = reference::events(text);
     if events.iter().all(|event| matches!(parse_fully(&event.data), FullParse::Json(Value::Object(_)))) {
         let each = events.iter().flat_map(|event| summaries(BodyFormat::Json, &[&event.data]));

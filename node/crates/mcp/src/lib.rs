@@ -49,7 +49,10 @@ pub use sse::{
     OwnedEvent, ReadEventError, ResumableStream, SourceMessage, StreamStep, format_event, is_event_stream,
     leading_event_id, priming_event, split_events,
 };
-pub use summary::{BodyFormat, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize};
+pub use summary::{
+    BodyFormat, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize,
+    summarize_sole_event,
+};
 pub use tool_list::{ListFilter, UnparsableList};
 pub use tools::{repeatable_tools, requested_log_level, resource_uri};
 

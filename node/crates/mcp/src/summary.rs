@@ -4,11 +4,12 @@ use super::id_hash::IdHash;
 use super::limits::LIST_LEN_MAX;
 use super::object::unquote;
 use super::scan::{JsonField, Scanner, Visitor};
-use super::sse::{DataChunk, DataLines, is_event_stream};
+use super::sse::{DataChunk, DataLines, is_event_stream, split_events};
 use ringway_http::headers::Headers;
 use serde_json::json;
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// How a call ended.
@@ -119,6 +120,17 @@ impl MessageSummary {
 /// Calls `on_message` for every complete message of a JSON document.
 pub fn summarize(json: &[u8], on_message: impl FnMut(&MessageSummary)) {
     Summarizer::new(BodyFormat::Json).feed(json, on_message);
+}
+
+/// Summarizes an event stream that is exactly one event, with one message on one line. Returns `None` for any other.
+pub fn summarize_sole_event(stream: &[u8]) -> Option<MessageSummary> {
+    let event = split_events(stream).next().filter(|event| event.text.len() == stream.len())?;
+    let Cow::Borrowed(json) = event.data else { return None };
+    let mut sole = None;
+    let mut scanner = Scanner::default();
+    let on_message = |summary: &mut _| sole = Some(std::mem::take(summary));
+    scanner.feed(json, &mut SummaryBuilder { summary: &mut MessageSummary::default(), on_message });
+    sole.filter(|_| scanner.is_complete() && !scanner.is_batch())
 }
 
 /// Returns whether the start of a response has the shape of a tool list, which no valid call result has.

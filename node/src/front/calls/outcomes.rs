@@ -12,8 +12,10 @@ pub(super) struct Outcomes {
     pub(super) calls: SmallVec<[TrackedCall; 1]>,
     /// `None` until the response begins.
     pub(super) status: Option<StatusCode>,
-    /// `None` until the response begins, and for a compressed response.
+    /// `None` until the response begins, and for a response that is compressed or already read.
     summarizer: Option<Summarizer>,
+    /// Whether an earlier stage has read the whole response.
+    is_read: bool,
     /// Whether the response had content that can't be attributed to a call.
     is_unreadable: bool,
 }
@@ -36,13 +38,21 @@ impl Outcomes {
     pub(super) fn new(parsed: ParsedCalls) -> Self {
         let calls =
             parsed.into_iter().map(|parsed| TrackedCall { parsed, outcome: None, task: None }).collect();
-        Self { calls, status: None, summarizer: None, is_unreadable: false }
+        Self { calls, status: None, summarizer: None, is_read: false, is_unreadable: false }
     }
 
     pub(super) fn read_head(&mut self, status: StatusCode, headers: &Headers) {
         self.status = Some(status);
         self.is_unreadable = mcp::is_compressed(headers);
-        self.summarizer = (!self.is_unreadable).then(|| Summarizer::new(BodyFormat::from_headers(headers)));
+        if !self.is_unreadable && !self.is_read {
+            self.summarizer = Some(Summarizer::new(BodyFormat::from_headers(headers)));
+        }
+    }
+
+    /// Records the only message of the response, before [`Self::read_head`].
+    pub(super) fn record_sole_answer(&mut self, answer: &MessageSummary) {
+        assign(&mut self.calls, answer);
+        self.is_read = true;
     }
 
     /// Reads the next chunk of the response. Returns whether a call has ended in it.

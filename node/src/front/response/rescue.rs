@@ -23,7 +23,7 @@ use ringway_http::headers::{name, parse_length};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
-use ringway_mcp::{Calls, modern};
+use ringway_mcp::{Calls, IdHash, MessageSummary, modern};
 use ringway_runtime::out_of_line;
 use std::future::poll_fn;
 
@@ -46,6 +46,19 @@ pub(super) fn is_complete_success(response: &Response, request: &RoutedRequest) 
         && request.route.speaks_mcp()
         && response.body().as_full().is_some()
         && !mcp::is_event_stream(response.headers())
+}
+
+/// Returns the summary of a complete event stream whose only event answers the call. Such a stream needs neither a
+/// rescue nor event ids.
+pub(super) fn sole_answer(response: &Response, calls: &Calls) -> Option<MessageSummary> {
+    let (Calls::One(id), Some(events)) = (calls, response.body().as_full()) else { return None };
+    let headers = response.headers();
+    if !response.status().is_success() || !mcp::is_event_stream(headers) || mcp::is_compressed(headers) {
+        return None;
+    }
+    let id = IdHash::from_json(id.get().as_bytes());
+    mcp::summarize_sole_event(events)
+        .filter(|answer| answer.response_id() == Some(id) && answer.outcome().is_some())
 }
 
 impl Front {
@@ -235,4 +248,34 @@ async fn buffer_response(
         }
     };
     Ok(Some(UsableResponse::Response(Response::from_parts(head, body))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hyper::header;
+    use ringway_http::headers::EVENT_STREAM;
+
+    #[test]
+    fn only_a_lone_answer_skips_the_stream_stages() {
+        let calls = mcp::peek(br#"{"jsonrpc":"2.0","id":7,"method":"m"}"#, false).expect("a request").calls;
+        for (events, is_sole_answer) in [
+            ("event: message\ndata: {'id':7,'result':{}}\n\n", true),
+            ("id: 1\r\ndata: {'error':{'code':1},'id':7}\r\n\r\n", true),
+            ("data: {'id':8,'result':{}}\n\n", false),
+            ("data: {'id':7,'method':'m'}\n\n", false),
+            ("data: {'id':7}\n\n", false),
+            ("data: {'id':7,'result':{}\n\n", false),
+            ("data: {'id':7,'result':{}}x\n\n", false),
+            ("data: {'id':7,'result':{}}\n", false),
+            ("data: [{'id':7,'result':{}}]\n\n", false),
+            ("id: 1\ndata: \n\ndata: {'id':7,'result':{}}\n\n", false),
+            ("{'id':7,'result':{}}\n\n", false),
+            ("", false),
+        ] {
+            let mut response = Response::new(full(events.replace('\'', "\"")));
+            response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
+            assert_eq!(sole_answer(&response, &calls).is_some(), is_sole_answer, "{events:?}");
+        }
+    }
 }

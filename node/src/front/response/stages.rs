@@ -9,7 +9,7 @@ use crate::front::sessionless::is_sessionless_merged_request;
 use crate::front::state::{Front, OpenStreamGuard};
 use crate::front::tool_lists::ToolView;
 use crate::router::RouteError;
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
 use hyper::{StatusCode, Version};
 use proto::wire::{Reason, Refusal};
 use ringway_config::Endpoint;
@@ -39,12 +39,14 @@ impl Front {
         let tool_view = ToolView::for_request(&parsed);
         let ParsedRequest { request, calls, without_session, upgrade_client: client, api_key, .. } = parsed;
         let deadline = self.call_deadline(&request, &calls);
+        // A message read here is the one that the client gets, unless a later stage may replace it.
+        let tracker = record.calls.as_mut().filter(|_| tool_view.is_none() && deadline.is_none());
         // Pinned in place, because `select!` would move this large future.
         let mut routed = pin!(async {
             if let Some(from) = resume::resumption(&request).filter(|_| endpoint != Endpoint::Sse) {
                 return Ok(out_of_line(|| self.resume(request, from)).await);
             }
-            let response = if is_sessionless_merged_request(&request) && endpoint == Endpoint::Mcp {
+            let mut response = if is_sessionless_merged_request(&request) && endpoint == Endpoint::Mcp {
                 out_of_line(|| self.serve_merged(&request, without_session)).await?
             } else {
                 let response = self.router.run(&request, Hop::Entry).await?;
@@ -55,6 +57,13 @@ impl Front {
                 self.keep_subscribed(response, &request, api_key)
             };
             if rescue::is_complete_success(&response, &request) {
+                return Ok(response);
+            }
+            if let Some(answer) = rescue::sole_answer(&response, &calls) {
+                if let Some(tracker) = tracker {
+                    tracker.record_sole_answer(&answer);
+                }
+                response.headers_mut().remove(CONTENT_LENGTH); // the owner may have prefixed the event's id
                 return Ok(response);
             }
             // 2. Buffer a short response, so that a broken one can be replaced.

@@ -10,6 +10,12 @@ pub struct EventBoundary(LineSplitter);
 impl EventBoundary {
     /// Consumes `chunk` and returns the offset after the last event that ends in it, or 0 if none does.
     pub fn advance(&mut self, chunk: &[u8]) -> usize {
+        // Most chunks end with an event, and need no search.
+        if chunk.ends_with(b"\n\n") || chunk.ends_with(b"\n\r\n") {
+            self.0 = LineSplitter::AtLineStart;
+            return chunk.len();
+        }
+
         let mut complete_len = 0;
         while let Some(len) = self.next_end(&chunk[complete_len..]) {
             complete_len += len;

@@ -5,7 +5,9 @@
 //! plus a buffer while a chunk header is incomplete.
 
 use super::dial::UpstreamSocket;
-use super::framing::{Framing, HEAD_LEN_MAX, is_persistent, malformed_error, needs_length, parse_head};
+use super::framing::{
+    Framing, HEAD_LEN_MAX, is_persistent, malformed_error, needs_length, parse_head, sole_chunk,
+};
 use super::pool::{Pool, Reusable, SendFailure};
 use bytes::{Buf, Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
@@ -149,16 +151,24 @@ async fn exchange(
 
     let is_reusable =
         is_persistent(head.version, head.headers.get_all(name::CONNECTION).map(FieldValue::as_bytes));
-    let body = match framing {
+    let body = match (&framing, sole_chunk(&buffer)) {
         // The whole body arrived with the head.
-        Framing::Length(len) if len <= buffer.len() as u64 => {
+        (&Framing::Length(len), _) if len <= buffer.len() as u64 => {
             if is_reusable && len == buffer.len() as u64 {
                 pool.put_back(stream);
             }
             buffer.truncate(len as usize);
             full(buffer)
         }
-        Framing::Length(_) | Framing::Chunked(_) | Framing::UntilClosed => {
+        (Framing::Chunked(_), Some(data)) => {
+            if is_reusable {
+                pool.put_back(stream);
+            }
+            buffer.truncate(data.end);
+            buffer.advance(data.start);
+            full(buffer)
+        }
+        (Framing::Length(_) | Framing::Chunked(_) | Framing::UntilClosed, _) => {
             let return_pool = is_reusable.then(|| pool.clone());
             Http1Body { stream: Some(stream), buffer, framing, return_pool }.into_body_stream()
         }

@@ -7,6 +7,7 @@ use ringway_http::headers::{Headers, name};
 use ringway_http::response::ResponseHead;
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::Range;
 
 /// Size limit of a response head, the same as hyper's (`front::connection::listener`).
 pub(super) const HEAD_LEN_MAX: usize = 64 * 1024;
@@ -129,6 +130,14 @@ impl Chunked {
     }
 }
 
+/// Returns the position of the data if `buffer` is exactly a chunked body with one chunk.
+pub(super) fn sole_chunk(buffer: &[u8]) -> Option<Range<usize>> {
+    let chunk = buffer.strip_suffix(b"\r\n0\r\n\r\n")?;
+    let start = chunk.iter().take(LINE_LEN_MAX).position(|byte| *byte == b'\n')? + 1;
+    let len = chunk_size(&chunk[..start]).ok()?;
+    (len > 0 && len == (chunk.len() - start) as u64).then_some(start..chunk.len())
+}
+
 /// Splits a complete line off the buffer, and returns it without its line break.
 fn take_line(buffer: &mut BytesMut) -> io::Result<Option<BytesMut>> {
     let Some(end) = buffer.iter().position(|byte| *byte == b'\n') else {
@@ -179,6 +188,21 @@ mod tests {
     fn framing(line: &str) -> io::Result<Framing> {
         let mut buffer = BytesMut::from(format!("HTTP/1.1 200 OK\r\n{line}\r\n\r\n").as_str());
         Framing::from_head(&parse_head(&mut buffer)?.expect("a whole head"))
+    }
+
+    #[test]
+    fn sole_chunk_needs_exactly_one_complete_chunk() {
+        for (body, data) in [
+            ("3\r\nabc\r\n0\r\n\r\n", Some("abc")),
+            ("A;x=y\r\nabc\r\n0\r\n\r\n\r\n0\r\n\r\n", Some("abc\r\n0\r\n\r\n")),
+            ("A\r\nabc\r\n0\r\n\r\n", None),
+            ("1\r\na\r\n1\r\nb\r\n0\r\n\r\n", None),
+            ("3\r\nabc\r\n0\r\n\r\n0\r\n\r\n", None),
+            ("3\r\nabc\r\n", None),
+            ("0\r\n\r\n0\r\n\r\n", None),
+        ] {
+            assert_eq!(sole_chunk(body.as_bytes()).map(|range| &body[range]), data, "{body:?}");
+        }
     }
 
     #[test]
