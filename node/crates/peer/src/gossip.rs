@@ -61,10 +61,32 @@ pub(super) enum OneWayMessage {
 }
 
 pub(super) async fn receive(stream: RecvStream) -> Result<OneWayMessage, FrameError> {
-    let frame = FrameReader::new(stream).read_frame().await?;
+    let mut reader = FrameReader::new(stream);
+    let frame = reader.read_frame().await?;
+    // Reads the stream's end. quinn would otherwise send STOP_SENDING, which the peer must acknowledge.
+    let _ = reader.read_chunk().await;
     if frame.kind == FrameKind::EventNotice {
         Ok(OneWayMessage::Event(frame))
     } else {
         frame.into_gossip().map(OneWayMessage::Gossip)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::node;
+
+    #[tokio::test]
+    async fn receiver_does_not_stop_finished_streams() {
+        let (a, mut b) = (node("a", &[1]), node("b", &[1]));
+        let peers = Peers::new(a.endpoint.clone());
+        let permit = peers.reserve_stream(b.addr, Lane::Control).await.expect("a peer");
+        let stops = || permit.connection().stats().frame_rx.stop_sending;
+        for _ in 0..10 {
+            peers.send_gossip(b.addr, Bytes::from_static(b"a message"));
+            assert_eq!(b.gossip.recv().await.expect("a message").1, "a message");
+        }
+        assert!(stops() <= 1, "only the greeting's stream may be stopped, but {} were", stops());
     }
 }
