@@ -1,8 +1,8 @@
 //! Accepts QUIC connections from other nodes and passes their streams to a [`Handler`].
 
 use super::endpoint::{
-    self, CALLS_MAX, CONTROL_MAX, GREETING_TIMEOUT, PeerEndpoint, STREAMS_MAX, close, peer_key,
-    wait_for_revocation,
+    self, CALLS_MAX, CONTROL_ID_LEN, CONTROL_MAX, GREETING_TIMEOUT, PeerEndpoint, STREAMS_MAX, close,
+    peer_key, wait_for_revocation,
 };
 use super::frames::{FrameError, FrameReader, FrameWriter};
 use super::gossip::{self, OneWayMessage};
@@ -51,8 +51,14 @@ impl<H: Handler> PeerAcceptor<H> {
     pub async fn run(self: Arc<Self>) {
         let least_loaded = CoreBalancer::default();
         while let Some(incoming) = self.endpoint.quic.accept().await {
-            if let Some((incoming, handshake_slot)) = self.endpoint.unauthenticated.admit(incoming) {
-                let acceptor = self.clone();
+            let Some((incoming, handshake_slot)) = self.endpoint.unauthenticated.admit(incoming) else {
+                continue;
+            };
+            let acceptor = self.clone();
+            if is_control(&incoming) {
+                // This core reads the socket and runs gossip, so each message would wake another core in vain.
+                ringway_runtime::spawn(acceptor.serve_connection(incoming, handshake_slot));
+            } else {
                 least_loaded.spawn(move || acceptor.serve_connection(incoming, handshake_slot));
             }
         }
@@ -138,6 +144,10 @@ impl<H: Handler> PeerAcceptor<H> {
     }
 }
 
+fn is_control(incoming: &Incoming) -> bool {
+    incoming.orig_dst_cid().len() == CONTROL_ID_LEN
+}
+
 /// Returns whether TLS at one end rejected the other end. Other errors also occur between nodes: a dialler may give up,
 /// or continue after a partition with a handshake that this node has already dropped.
 fn is_refusal(error: &ConnectionError) -> bool {
@@ -179,6 +189,19 @@ mod tests {
         assert!(!is_refusal(&abandoned));
         for code in [TransportErrorCode::PROTOCOL_VIOLATION, TransportErrorCode::NO_ERROR] {
             assert!(!is_refusal(&ConnectionError::TransportError(code.into())));
+        }
+    }
+
+    #[tokio::test]
+    async fn control_lane_is_known_before_the_handshake() {
+        let dialler = endpoint("a", &[1]);
+        let credentials = dialler.credentials();
+        for (config, expected) in [(&credentials.control_client, true), (&credentials.client, false)] {
+            let peer = endpoint("b", &[1]);
+            let addr = peer.local_addr().expect("a bound socket");
+            let _connecting =
+                dialler.quic.connect_with(config.clone(), addr, SERVER_NAME).expect("a good address");
+            assert_eq!(is_control(&peer.quic.accept().await.expect("an open endpoint")), expected);
         }
     }
 }

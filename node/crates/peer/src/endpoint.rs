@@ -16,7 +16,7 @@ use proto::wire::{CloseCode, Hello, HelloAck, Lane, StreamCode, WireVersion};
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{Connection, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
-use quinn_proto::HashedConnectionIdGenerator;
+use quinn_proto::{ConnectionIdGenerator, HashedConnectionIdGenerator, RandomConnectionIdGenerator};
 use rustls::pki_types::CertificateDer;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
@@ -59,6 +59,9 @@ pub(super) const CONTROL_MAX: usize = 64;
 /// Limit on a peer's unread gossip messages and events. Peers send them one at a time, but each eighth of the limit
 /// costs a packet that renews the credit.
 const MESSAGES_MAX: usize = 128;
+/// The length of a control connection's first id, by which the peer chooses a core before the greeting names the lane.
+/// All other connections, and those of older nodes, have quinn's default of 20 bytes.
+pub(super) const CONTROL_ID_LEN: usize = 16;
 /// Timeout for a peer's handshake and greeting.
 pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,7 +101,7 @@ pub(super) struct PeerCredentials {
     pub(super) keys: PeerKeys,
     pub(super) client: quinn::ClientConfig,
     /// Like `client`, for the control lane.
-    control_client: quinn::ClientConfig,
+    pub(super) control_client: quinn::ClientConfig,
     pub(super) tls: PeerTls,
 }
 
@@ -136,6 +139,8 @@ impl PeerCredentials {
         control.ack_frequency_config(Some(at_once));
         let mut control_client = client.clone();
         control_client.transport_config(Arc::new(control));
+        let first_id = || RandomConnectionIdGenerator::new(CONTROL_ID_LEN).generate_cid();
+        control_client.initial_dst_cid_provider(Arc::new(first_id));
 
         let tls = PeerTls::new(secrets, cluster)?;
         Ok((Self { keys: PeerKeys::new(secrets, cluster), client, control_client, tls }, server))
