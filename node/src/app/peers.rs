@@ -21,7 +21,7 @@ use ringway_runtime::priority::with_priority;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -65,9 +65,9 @@ impl PeerService {
         let sender = peers.clone();
         let channel =
             GossipChannel { send: Box::new(move |to, message| sender.send_gossip(to, message)), inbox };
+        periodic::align(SystemTime::now());
+        sleep_until(periodic::next_after(Instant::now())).await; // puts chitchat's timer on the grid
         let gossip = Arc::new(Gossip::start(me, &config.cluster, seeds.clone(), channel).await?);
-        tokio::task::yield_now().await; // chitchat starts its timer, with which all others should wake
-        periodic::align();
         gossip.announce_client_addresses(client_addresses).await;
 
         let requests = TaskTracker::new();
