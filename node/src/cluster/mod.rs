@@ -6,6 +6,9 @@ mod forgotten;
 pub(crate) mod heartbeats;
 pub(crate) mod join_status;
 pub(crate) mod placement;
+mod topology;
+
+pub(crate) use topology::Topology;
 
 use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
@@ -15,7 +18,6 @@ use proto::protocol::{OnLoss, VERDICTS_MAX, VERDICTS_MAX_0_1};
 use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, rest};
 use ringway_decisions::records::SessionHolding;
-use ringway_decisions::ring::Ring;
 use ringway_decisions::routing::{self, Hop, RoutingContext, RoutingDecision, RoutingTarget};
 use ringway_decisions::seeds::SILENT_SEED_TIMEOUT;
 use ringway_decisions::succession::Succession;
@@ -79,46 +81,6 @@ pub(crate) struct Cluster {
     forgotten: ForgottenNodes,
     /// The next request id. Starts at a random value, so that the ids of two nodes don't collide.
     uids: AtomicU64,
-}
-
-/// A snapshot of the cluster: the view, and the ring and succession that go with it.
-#[derive(Debug)]
-pub(crate) struct Topology {
-    pub(crate) view: View,
-    pub(crate) ring: Ring,
-    /// The heirs of nodes that have ended.
-    pub(crate) succession: Succession,
-    /// Sessions per node, in the view's order: from gossip and, more recent, from forwarded responses.
-    sessions: Vec<AtomicU32>,
-    /// The index in the view of each node on the ring.
-    on_ring: Vec<usize>,
-    since: Instant,
-}
-
-impl Topology {
-    fn new(view: View, succession: Succession, since: Instant) -> Self {
-        let sessions = view.nodes().iter().map(|_| AtomicU32::new(0)).collect();
-        let ring = Ring::new(&view);
-        let on_ring = ring.nodes().iter().filter_map(|node| view.index_of(*node)).collect();
-        Self { view, ring, succession, sessions, on_ring, since }
-    }
-
-    fn set_load(&self, node: NodeRef, sessions: u32) {
-        if let Some(index) = self.view.index_of(node) {
-            self.sessions[index].store(sessions, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns whether an ended node's sessions already belong to its heirs. A drained node finishes as a new
-    /// incarnation that owns nothing and gets no verdict, so the previous incarnation is checked too.
-    pub(crate) fn owns_nothing(&self, node: NodeRef) -> bool {
-        let before = NodeRef { inc: Incarnation(node.inc.0.saturating_sub(1)), ..node };
-        self.succession.has_verdict(node) || self.succession.has_verdict(before)
-    }
-
-    pub(crate) fn session_count(&self, index: usize) -> u32 {
-        self.sessions[index].load(Ordering::Relaxed)
-    }
 }
 
 impl Cluster {
