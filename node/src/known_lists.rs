@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::newer_version::runs_at_least;
 use proto::id::NodeRef;
 use proto::wire::{Phase, StoreLists};
-use ringway_merge::{Catalog, Gateway, Preparations};
+use ringway_merge::{Catalog, Gateway, ListPrefetches};
 use ringway_peer::{FrameReader, Peers};
 use ringway_runtime::Backoff;
 use ringway_runtime::periodic;
@@ -109,7 +109,7 @@ pub(crate) async fn receive(catalog: &Catalog, first: StoreLists, mut reader: Fr
 /// first round is done or has timed out.
 async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
     let warm_up_end = Instant::now() + WARM_UP_MAX;
-    let mut preparations = Preparations::default();
+    let mut prefetches = ListPrefetches::default();
     let mut checked_routes = Weak::new();
     let mut next_check = Instant::now();
     loop {
@@ -123,14 +123,14 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
         if is_due && is_preparing_node(cluster) {
             for (index, route) in routes.iter().enumerate() {
                 if !routes.is_former(index) {
-                    preparations.start(gateway, route);
+                    prefetches.start(gateway, route);
                 }
             }
             checked_routes = Arc::downgrade(&routes);
             next_check = Instant::now() + CHECK_EVERY;
         }
 
-        if !preparations.is_running() || Instant::now() >= warm_up_end {
+        if !prefetches.is_running() || Instant::now() >= warm_up_end {
             gateway.catalog().set_warm();
         }
     }

@@ -3,7 +3,7 @@
 use crate::context::{Context, Message};
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, Mount, SessionState};
-use crate::owners::OwnerGuard;
+use crate::member_by_key::ScopedKey;
 use crate::reply::{ErrorResponse, Failure};
 use crate::resolve::{self, Unresolved};
 use crate::sessionless::exchange::Exchange;
@@ -227,9 +227,9 @@ impl Call {
     }
 
     /// Records that `member` has the request, and owns its progress token until the guard is dropped.
-    fn assign(&self, member: &Arc<Member>) -> Option<OwnerGuard<'_, Id>> {
+    fn assign(&self, member: &Arc<Member>) -> Option<ScopedKey<'_, Id>> {
         *self.member.locked() = Some(member.clone());
-        Some(self.context.token_owners.insert_scoped(self.progress_token.clone()?, &member.path))
+        Some(self.context.member_by_token.insert_scoped(self.progress_token.clone()?, &member.path))
     }
 
     /// Cancels a request that took too long, and returns the client's error.

@@ -22,8 +22,8 @@ const PATHS: [(&[&str], u32); 9] = [
     (&["tasks", "cancel"], TASK_CANCEL),
 ];
 
-pub(crate) fn read(greeting: &[u8]) -> u32 {
-    let announced = value_at(greeting, &["result", "capabilities"]).unwrap_or_default().as_bytes();
+pub(crate) fn read(response: &[u8]) -> u32 {
+    let announced = value_at(response, &["result", "capabilities"]).unwrap_or_default().as_bytes();
     let is_set =
         |path: &[&str]| value_at(announced, path).is_some_and(|json| !matches!(json, "null" | "false"));
     PATHS.into_iter().filter(|(path, _)| is_set(path)).map(|(_, bit)| bit).sum()

@@ -4,7 +4,7 @@ use crate::absent::AbsentMembers;
 use crate::gateway::{Client, MemberEvent};
 use crate::json;
 use crate::ledger::Ledger;
-use crate::owners::Owners;
+use crate::member_by_key::MemberByKey;
 use crate::sessionless::envelope::Envelope;
 use bytes::Bytes;
 use ringway_http::headers::Headers;
@@ -41,10 +41,10 @@ pub(crate) struct Context {
     pub(crate) log_level: Mutex<Option<&'static str>>,
     pub(crate) absent: Mutex<AbsentMembers>,
     /// The progress tokens of running calls.
-    pub(crate) token_owners: Owners<Id>,
+    pub(crate) member_by_token: MemberByKey<Id>,
     /// The member that owns each URI that the client has received or subscribed to without a member's mark. Keys are
     /// hashes of the URIs.
-    pub(crate) uri_owners: Owners<blake3::Hash>,
+    pub(crate) member_by_uri: MemberByKey<blake3::Hash>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
     output: mpsc::WeakSender<Bytes>,
     latest_headers: Mutex<Arc<Headers>>,
@@ -66,8 +66,8 @@ impl Context {
             began: Instant::now(),
             log_level: Mutex::default(),
             absent: Mutex::default(),
-            token_owners: Owners::new(),
-            uri_owners: Owners::new(),
+            member_by_token: MemberByKey::new(),
+            member_by_uri: MemberByKey::new(),
             output: output.downgrade(),
             latest_headers: Mutex::new(Arc::new(Headers::new())),
             next_id: AtomicU64::new(random().map_or(0, u64::from_le_bytes)),
@@ -85,13 +85,13 @@ impl Context {
     /// without a session, since all nodes must then route a URI in the same way.
     pub(crate) fn pin_uri(&self, uri: &str, member: &str) {
         if self.envelope.get().is_none() {
-            self.uri_owners.insert(blake3::hash(uri.as_bytes()), member);
+            self.member_by_uri.insert(blake3::hash(uri.as_bytes()), member);
         }
     }
 
     /// Returns the path of the member that a URI is [pinned](Self::pin_uri) to.
     pub(crate) fn pinned_member(&self, uri: &str) -> Option<String> {
-        self.uri_owners.get(&blake3::hash(uri.as_bytes()))
+        self.member_by_uri.get(&blake3::hash(uri.as_bytes()))
     }
 
     /// Runs a task until it completes or the merger stops.

@@ -63,7 +63,10 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
         "capabilities": capabilities::announce(offered),
         "serverInfo": { "name": "ringway", "version": env!("CARGO_PKG_VERSION") },
     });
-    join_greetings(&mut result, mounts.iter().map(|mount| (mount, mount.member.greeting.locked().take())));
+    join_handshake_responses(
+        &mut result,
+        mounts.iter().map(|mount| (mount, mount.member.initialize_response.locked().take())),
+    );
     mcp::result_body(id, &result)
 }
 
@@ -77,19 +80,19 @@ pub(crate) fn joined_capabilities(mounts: &[Mount]) -> u32 {
 }
 
 /// Adds the members' instructions, and their support for MCP Apps.
-pub(crate) fn join_greetings<'a>(
+pub(crate) fn join_handshake_responses<'a>(
     result: &mut Value,
-    greetings: impl Iterator<Item = (&'a Mount, Option<Bytes>)>,
+    responses: impl Iterator<Item = (&'a Mount, Option<Bytes>)>,
 ) {
     let mut instructions = Vec::new();
-    for (Mount { member, prefix }, greeting) in greetings {
-        let Some(greeting) = greeting else { continue };
-        if let Some(apps) = mcp::value_at(&greeting, &["result", "capabilities", "extensions", APPS])
+    for (Mount { member, prefix }, response) in responses {
+        let Some(response) = response else { continue };
+        if let Some(apps) = mcp::value_at(&response, &["result", "capabilities", "extensions", APPS])
             && let Ok(apps @ Value::Object(_)) = serde_json::from_str(apps)
         {
             result["capabilities"]["extensions"][APPS] = apps;
         }
-        if let Some(text) = json::string_at(&greeting, &["result", "instructions"]) {
+        if let Some(text) = json::string_at(&response, &["result", "instructions"]) {
             let note = format!(" (the names of its tools and prompts begin with {prefix})");
             instructions.push(format!(
                 "# {}{}\n\n{text}",

@@ -108,7 +108,7 @@ fn report_app_conflicts(lists: &[MountList<'_>], owners: &HashMap<String, &Mount
         });
         if let Some((name, owner)) = conflict
             && !prefix.is_empty()
-            && tools.iter().any(resolve::has_app)
+            && tools.iter().any(resolve::has_mcp_app)
         {
             let detail = || {
                 format!("calls of {name:.200} from this server's apps go to {owner}; give {owner} a prefix")
@@ -172,8 +172,8 @@ fn join_uris(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     for list in lists {
         follows_unknown |= list.1.is_none();
         for (Mount { member, .. }, key, json) in items(list) {
-            let claim = if kind == ListKind::Templates { template_start(key) } else { key };
-            let is_shared = *owners.entry(claim).or_insert(&member.path) != &member.path;
+            let uri_start = if kind == ListKind::Templates { template_start(key) } else { key };
+            let is_shared = *owners.entry(uri_start).or_insert(&member.path) != &member.path;
             let is_contested = match member.context.pinned_member(key) {
                 Some(owner) => owner != member.path,
                 None => is_shared || follows_unknown,

@@ -12,7 +12,7 @@
 //! | [`resources`] | asks the members that [`uris`] finds for a resource |
 //! | [`links`], [`tasks`] | route URIs and task ids back to their member |
 //! | [`lists`], [`joining`] | fetch and join the members' lists |
-//! | [`recall`] | answers for a member that is not open yet, from the node's [`catalog`] |
+//! | [`cached_lists`] | answers for a member that is not open yet, from the node's [`catalog`] |
 //! | [`preparation`] | lists stdio members before any client connects, as two [`probes`] |
 //! | [`tickets`] | lets the next merger continue a running call |
 //! | [`refusals`] | passes a member's [`challenge`] on to the client |
@@ -21,7 +21,8 @@
 //! | [`sessionless`] | serves clients without sessions, with the same lists, names and calls |
 
 mod absent;
-mod audience;
+mod cache_key;
+mod cached_lists;
 mod calls;
 mod capabilities;
 mod catalog;
@@ -37,13 +38,12 @@ mod list_cache;
 mod lists;
 mod marks;
 mod member;
+mod member_by_key;
 mod merger;
 mod names;
-mod owners;
 mod pages;
 mod preparation;
 mod probes;
-mod recall;
 mod refusals;
 mod relay;
 mod reply;
@@ -61,12 +61,12 @@ mod tickets;
 mod upkeep;
 mod uris;
 
-pub use audience::can_prepare;
+pub use cache_key::can_prepare;
 pub use catalog::Catalog;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest};
 pub use ledger::Ledger;
 pub use merger::Merger;
-pub use preparation::Preparations;
+pub use preparation::ListPrefetches;
 pub use sessionless::server::SessionlessServer;
 pub use stalls::Stalls;
 pub use tickets::{Checkpoint, resume_request};

@@ -99,7 +99,7 @@ pub(crate) struct ListCache {
     /// The latest list, if the member has ever sent one.
     pub(crate) items: Option<ListItems>,
     /// Whether the list comes from the node's catalog.
-    pub(crate) is_recalled: bool,
+    pub(crate) is_from_cache: bool,
     /// Whether another member's name was left out because this list was unknown.
     pub(crate) hides_names: bool,
     /// Whether the member has announced a change since the latest list.

@@ -169,7 +169,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     let earlier_failures = cache.borrow().failures;
     let failures = if fetched.is_err() { earlier_failures.saturating_add(1) } else { 0 };
     let mut has_changed = false;
-    let mut was_recalled = false;
+    let mut was_from_cache = false;
     cache.send_modify(|cache| {
         cache.deadline = None;
         cache.failures = failures;
@@ -181,12 +181,12 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
                 context.count_cached(cache.items.as_ref().map_or(0, list_len), list_len(&items));
             }
             cache.items = Some(items);
-            was_recalled = std::mem::take(&mut cache.is_recalled);
+            was_from_cache = std::mem::take(&mut cache.is_from_cache);
             cache.is_stale = cache.changes != changes;
         }
     });
 
-    if has_changed && (was_recalled || earlier_failures > 0 || Instant::now() >= deadline) {
+    if has_changed && (was_from_cache || earlier_failures > 0 || Instant::now() >= deadline) {
         context.send(json::notification(kind.change_notification(), &json!({}))).await;
     }
     context.ledger.save().await;

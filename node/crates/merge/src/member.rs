@@ -75,7 +75,7 @@ pub(crate) struct Member {
     /// Cancelled when the configuration no longer lists the member.
     pub(crate) removed: CancellationToken,
     /// The response to `initialize`, until the merged response has been built from it.
-    pub(crate) greeting: Mutex<Option<Bytes>>,
+    pub(crate) initialize_response: Mutex<Option<Bytes>>,
     pub(crate) client_tasks: ClientTasks,
     pub(crate) challenge: LastChallenge,
     /// The subscribed URIs, as the client names them.
@@ -144,7 +144,7 @@ impl Member {
             expected_capabilities: Mutex::default(),
             state: watch::Sender::new(state),
             removed: CancellationToken::new(),
-            greeting: Mutex::default(),
+            initialize_response: Mutex::default(),
             subscriptions: Mutex::default(),
             names: Mutex::new(names),
             lacks_log_level: AtomicBool::new(false),

@@ -162,7 +162,7 @@ impl Merger {
             // Only a closed member needs this check: an open member's route announces new rules on the member's stream.
             let has_new_settings = is_reload
                 && member.session().is_none()
-                && member.check_audience(&context.latest_headers()).is_none();
+                && member.current_entry(&context.latest_headers()).is_none();
             if let Some(capabilities) = member.capabilities().filter(|_| has_new_names || has_new_settings) {
                 let member = member.clone();
                 context.spawn(async move { member.announce_lists(capabilities).await });
@@ -172,7 +172,7 @@ impl Merger {
 
         for mount in former {
             mount.member.removed.cancel();
-            context.uri_owners.remove_member(&mount.member.path);
+            context.member_by_uri.remove_member(&mount.member.path);
         }
         record_absent(context, &self.mounts, &mounts);
         self.mounts = mounts.into();

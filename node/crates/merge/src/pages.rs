@@ -83,7 +83,7 @@ pub(crate) async fn fetch_items(
     let mut items = Vec::new();
     for item in stalls.observe(&member.path, kind.method(), fetching).await? {
         let key: Box<str> = json::string_at(item.as_bytes(), &[kind.key()]).unwrap_or_default().into();
-        let json = shapes::conform(kind, &item, member.context.envelope.get().is_none())
+        let json = shapes::normalize_item(kind, &item, member.context.envelope.get().is_none())
             .inspect_err(|invalid| member.report_omitted(kind, &key, invalid));
         let has_schema = |json: &str| mcp::value_at(json.as_bytes(), &["outputSchema", "type"]).is_some();
         if json.as_ref().is_ok_and(|json| *json != item && has_schema(&item) && !has_schema(json)) {

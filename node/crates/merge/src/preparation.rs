@@ -1,7 +1,8 @@
-//! Prefetches the lists of stdio members before any client connects. These lists belong to no caller. The first session
-//! of an audience uses them if they [don't depend on the client](crate::probes), or if the member starts too slowly.
+//! Prefetches the lists of stdio members before any client connects. These *prepared* lists belong to no caller. The
+//! first session with a new cache key uses them if they [don't depend on the client](crate::probes), or if the member
+//! starts too slowly.
 
-use crate::catalog::Audience;
+use crate::catalog::ListCacheKey;
 use crate::context::Context;
 use crate::gateway::{Client, Gateway};
 use crate::ledger::Ledger;
@@ -26,13 +27,13 @@ const RENEW_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 /// Tracks the list prefetches that this node has started.
 #[derive(Default)]
-pub struct Preparations {
+pub struct ListPrefetches {
     /// When each probe of a member was last started.
-    started: HashMap<Audience, Instant>,
+    started: HashMap<ListCacheKey, Instant>,
     tasks: TaskTracker,
 }
 
-impl Preparations {
+impl ListPrefetches {
     /// Starts to prepare the members of `route` whose lists are missing or old.
     pub fn start(&mut self, gateway: &Arc<dyn Gateway>, route: &Arc<Route>) {
         self.started.retain(|_, started| started.elapsed() < RETRY_AFTER);
@@ -42,12 +43,13 @@ impl Preparations {
         for member in &route.members {
             let mut due = Vec::new();
             for probe in Probe::ALL {
-                let Some(audience) = Audience::for_prepared_lists(&client, &member.route, probe) else {
+                let Some(cache_key) = ListCacheKey::for_prepared_lists(&client, &member.route, probe) else {
                     break;
                 };
-                let is_known = gateway.catalog().get(audience).is_some_and(|entry| entry.age() < RENEW_AFTER);
-                if !is_known && !self.started.contains_key(&audience) {
-                    self.started.insert(audience, Instant::now());
+                let is_known =
+                    gateway.catalog().get(cache_key).is_some_and(|entry| entry.age() < RENEW_AFTER);
+                if !is_known && !self.started.contains_key(&cache_key) {
+                    self.started.insert(cache_key, Instant::now());
                     due.push(probe);
                 }
             }
@@ -82,9 +84,9 @@ async fn run_probe(client: Client, path: &str, probe: Probe) -> Result<(), Failu
     let (member, _) = Member::new(&context, path, SessionState::Opening);
     let headers = context.latest_headers();
 
-    let (session, greeting) = upkeep::open(&member, &headers).await?;
+    let (session, initialize_response) = upkeep::open(&member, &headers).await?;
     member.state.send_replace(SessionState::Open(Arc::new(session.clone())));
-    member.start_prefetch(&greeting, &headers);
+    member.start_prefetch(&initialize_response, &headers);
     let entry = member.entry.locked().clone();
     if let Some(entry) = entry {
         context.client.gateway.catalog().set_start_time(&entry, context.began.elapsed());

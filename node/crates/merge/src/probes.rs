@@ -2,7 +2,7 @@
 //!
 //! The probes differ in name and capabilities, so their lists show whether the member's lists depend on the client.
 
-use crate::catalog::Offer;
+use crate::catalog::CachedMemberLists;
 use crate::list_cache::ListItems;
 use bytes::Bytes;
 use ringway_mcp::value_at;
@@ -50,19 +50,24 @@ impl Probe {
 
 /// Returns whether the probes' results show that the client that sent `initialize` would get the same lists as the
 /// `minimal` probe.
-pub(crate) fn would_get_minimal_offer(initialize: &[u8], minimal: &Offer, full: &Offer) -> bool {
+pub(crate) fn would_get_minimal_lists(
+    initialize: &[u8],
+    minimal: &CachedMemberLists,
+    full: &CachedMemberLists,
+) -> bool {
     let capabilities = value_at(initialize, &["params", "capabilities"]).unwrap_or("{}");
     let Ok(capabilities) = serde_json::from_str(capabilities) else { return false };
-    let greetings_agree = |path| value_at(&minimal.greeting, path) == value_at(&full.greeting, path);
+    let responses_agree =
+        |path| value_at(&minimal.initialize_response, path) == value_at(&full.initialize_response, path);
 
     if includes(&Probe::Minimal.capabilities(), &capabilities) {
         // Capabilities may add items. Any other difference may be due to the client's name.
         let mut lists = minimal.lists.iter().zip(&full.lists);
-        return greetings_agree(&["result", "instructions"])
+        return responses_agree(&["result", "instructions"])
             && lists.all(|(few, all)| is_subset(few.as_ref(), all.as_ref()));
     }
     includes(&Probe::Full.capabilities(), &capabilities)
-        && greetings_agree(&["result"])
+        && responses_agree(&["result"])
         && minimal.lists == full.lists
 }
 

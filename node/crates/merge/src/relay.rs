@@ -19,7 +19,7 @@ impl Member {
             }
             Ok(Rpc::Notification { target: NotificationTarget::Cancelled(_), .. }) => &[json::CANCELLED_ID],
             Ok(Rpc::Notification { target: NotificationTarget::Progress(token), .. })
-                if self.context.token_owners.belongs_to_other(&token, &self.path) =>
+                if self.context.member_by_token.belongs_to_other(&token, &self.path) =>
             {
                 return;
             }

@@ -118,7 +118,7 @@ async fn by_own_name<'a>(
         // While a list is unknown, the name may be meant for that member.
         if owners.is_empty() && unknown.is_empty() && lists.len() == bare.len() {
             let mut lists = gather(prefixed.clone(), kind, freshness, headers).await;
-            lists.retain(|(_, items)| items.as_deref().unwrap_or_default().iter().any(has_app));
+            lists.retain(|(_, items)| items.as_deref().unwrap_or_default().iter().any(has_mcp_app));
             owners = members_that_list(&lists, name);
         }
         match owners[..] {
@@ -234,7 +234,7 @@ pub(crate) fn lists_name(mount: &Mount, kind: ListKind, name: &str) -> Option<bo
 }
 
 /// Returns whether a tool has an MCP App, which is a `ui://` resource.
-pub(crate) fn has_app(tool: &ListItem) -> bool {
+pub(crate) fn has_mcp_app(tool: &ListItem) -> bool {
     let tool = tool.json.as_deref().unwrap_or_default();
     ["\"ui://", r#""ui:\/\/"#].iter().any(|start| json::as_text_if_contains(tool, start).is_some())
 }

@@ -3,7 +3,7 @@
 use crate::calls::Call;
 use crate::member::Mount;
 use crate::reply::ErrorResponse;
-use crate::uris::{self, Candidate, Claim};
+use crate::uris::{self, Candidate, UriMatch};
 use crate::{json, links, marks};
 use bytes::Bytes;
 use proto::wire::{MemberSession, ON_RECORD_LEN_MAX, Reason};
@@ -69,8 +69,8 @@ impl Call {
         let uri = self.param(&["params", "ref", "uri"])?;
         let candidates = uris::candidates(self.eligible_members(), &uri, &self.request.headers).await;
         // Servers answer a completion request for any URI, so a result would not prove that the member has this URI.
-        if let [Candidate { mount, claim: Claim::Unknown }, _, ..] = candidates[..] {
-            let others = candidates[1..].iter().filter(|other| other.claim == Claim::Unknown);
+        if let [Candidate { mount, uri_match: UriMatch::Unknown }, _, ..] = candidates[..] {
+            let others = candidates[1..].iter().filter(|other| other.uri_match == UriMatch::Unknown);
             let others: Vec<_> = others.map(|other| other.mount).collect();
             return Err(self.unknown_list_error(mount, &others, "resource", &uri));
         }
@@ -102,8 +102,8 @@ impl Call {
 
         let found =
             self.search(&candidates, MemberSession::RESOURCES, &read.json).await.map_err(with_own_id)?;
-        let claimants: Vec<_> = candidates.iter().filter(|one| one.claim == Claim::Made).collect();
-        match (found, &claimants[..]) {
+        let listing: Vec<_> = candidates.iter().filter(|one| one.uri_match == UriMatch::Listed).collect();
+        match (found, &listing[..]) {
             (Ok((mount, _)), _) => Ok(mount),
             (Err(_), [only]) => Ok(only.mount), // the resource may not exist yet
             (Err(error), _) => Err(with_own_id(self.not_found(error))),
@@ -119,9 +119,9 @@ impl Call {
         request: &Bytes,
     ) -> Result<Found<'a>, ErrorResponse> {
         let mut first_error = None;
-        for (index, &Candidate { mount, claim }) in candidates.iter().enumerate() {
+        for (index, &Candidate { mount, uri_match }) in candidates.iter().enumerate() {
             let forwarding = self.forward(mount, capability, request.clone());
-            let response = if claim == Claim::Made || index + 1 == candidates.len() {
+            let response = if uri_match == UriMatch::Listed || index + 1 == candidates.len() {
                 forwarding.await?
             } else {
                 timeout(SEARCH_TIMEOUT, forwarding).await.map_err(|_| {
@@ -134,7 +134,7 @@ impl Call {
             match mcp::error_code(&response) {
                 None => return Ok(Ok((mount, response))),
                 Some(RESOURCE_NOT_FOUND | INVALID_PARAMS) => {}
-                Some(_) if claim == Claim::Unknown => return Err(mount.attribute_error(response)),
+                Some(_) if uri_match == UriMatch::Unknown => return Err(mount.attribute_error(response)),
                 Some(_) => {}
             }
             first_error = first_error.or(Some(ErrorResponse(response)));

@@ -100,7 +100,7 @@ impl From<serde_json::Error> for InvalidField {
 }
 
 /// Returns the item in a form that clients accept.
-pub(crate) fn conform(kind: ListKind, item: &str, has_session: bool) -> Result<String, InvalidField> {
+pub(crate) fn normalize_item(kind: ListKind, item: &str, has_session: bool) -> Result<String, InvalidField> {
     // Parse the whole item. Like Python's parser, serde_json rejects deep nesting and unpaired surrogates.
     serde_json::from_str::<Value>(item)?;
     let shape = match kind {
@@ -109,16 +109,16 @@ pub(crate) fn conform(kind: ListKind, item: &str, has_session: bool) -> Result<S
         ListKind::Resources => RESOURCE,
         ListKind::Templates => TEMPLATE,
     };
-    let item = shape.conform(&ITEM.conform(item)?)?;
+    let item = shape.normalize(&ITEM.normalize(item)?)?;
     if kind == ListKind::Tools && has_session {
-        COMPILABLE_TOOL.conform(&TOOL_IN_SESSION.conform(&item)?)
+        COMPILABLE_TOOL.normalize(&TOOL_IN_SESSION.normalize(&item)?)
     } else {
         Ok(item)
     }
 }
 
 impl Shape {
-    fn conform(&self, json: &str) -> Result<String, InvalidField> {
+    fn normalize(&self, json: &str) -> Result<String, InvalidField> {
         let is_valid = match self {
             Text => json.starts_with('"'),
             Word(words) => words.contains(&serde_json::from_str::<String>(json)?.as_str()),
@@ -128,16 +128,16 @@ impl Shape {
             Schema if json == "false" => return Ok(r#"{"not":{}}"#.into()),
             Schema => json.starts_with('{'),
             OnlyIf(_) => true,
-            Required(shape) => return shape.conform(json),
-            List(shape) => return shape.conform_all(json, serde_json::from_str(json)?),
-            Map(shape) => return shape.conform_all(json, fields(json)?.into_values().collect()),
-            Object(shapes) => return conform_object(shapes, json),
+            Required(shape) => return shape.normalize(json),
+            List(shape) => return shape.normalize_all(json, serde_json::from_str(json)?),
+            Map(shape) => return shape.normalize_all(json, fields(json)?.into_values().collect()),
+            Object(shapes) => return normalize_object(shapes, json),
         };
         is_valid.then(|| json.to_owned()).ok_or_else(InvalidField::default)
     }
 
-    fn conform_all(&self, json: &str, values: Vec<&RawValue>) -> Result<String, InvalidField> {
-        let edits = values.iter().map(|value| Ok((value.get(), self.conform(value.get())?)));
+    fn normalize_all(&self, json: &str, values: Vec<&RawValue>) -> Result<String, InvalidField> {
+        let edits = values.iter().map(|value| Ok((value.get(), self.normalize(value.get())?)));
         Ok(json::splice(json, edits.collect::<Result<_, InvalidField>>()?))
     }
 }
@@ -146,7 +146,7 @@ fn fields(json: &str) -> serde_json::Result<BTreeMap<String, &RawValue>> {
     serde_json::from_str(json)
 }
 
-fn conform_object(shapes: &[(&'static str, Shape)], json: &str) -> Result<String, InvalidField> {
+fn normalize_object(shapes: &[(&'static str, Shape)], json: &str) -> Result<String, InvalidField> {
     let mut fields = fields(json)?;
     let count = fields.len();
     fields.retain(|key, value| match shapes.iter().find(|(name, _)| name == key) {
@@ -156,13 +156,13 @@ fn conform_object(shapes: &[(&'static str, Shape)], json: &str) -> Result<String
     });
 
     if fields.len() < count {
-        return conform_object(shapes, &serde_json::to_string(&fields)?);
+        return normalize_object(shapes, &serde_json::to_string(&fields)?);
     }
     let mut edits = Vec::new();
     for (name, shape) in shapes {
         if let Some(value) = fields.get(*name) {
             let new = shape
-                .conform(value.get())
+                .normalize(value.get())
                 .map_err(|InvalidField(path)| InvalidField([vec![*name], path].concat()))?;
             edits.push((value.get(), new));
         } else if matches!(shape, Required(_)) {

@@ -4,7 +4,7 @@
 //! Once a member has received a call or a response from the client, its lists may reveal the client's data. Such lists
 //! are never shared.
 
-use crate::catalog::{Audience, Entry};
+use crate::catalog::{Entry, ListCacheKey};
 use crate::list_cache::ListKind;
 use crate::member::Member;
 use crate::{capabilities, json, pages};
@@ -27,16 +27,16 @@ const ROOTS_APPLY_WAIT: Duration = Duration::from_millis(200);
 impl Member {
     /// Starts to fetch the lists for the catalog. Must precede the first use of the session, which has been opened
     /// with `headers`.
-    pub(crate) fn start_prefetch(self: &Arc<Self>, greeting: &[u8], headers: &Arc<Headers>) {
-        let capabilities = capabilities::read(greeting);
-        let Some(audience) = Audience::for_session(&self.context, &self.path, headers) else { return };
+    pub(crate) fn start_prefetch(self: &Arc<Self>, initialize_response: &[u8], headers: &Arc<Headers>) {
+        let capabilities = capabilities::read(initialize_response);
+        let Some(cache_key) = ListCacheKey::for_session(&self.context, &self.path, headers) else { return };
         let catalog = self.context.client.gateway.catalog();
-        let is_first = catalog.get(audience).is_none();
-        let entry = catalog.set_greeting(audience, greeting);
+        let is_first = catalog.get(cache_key).is_none();
+        let entry = catalog.set_initialize_response(cache_key, initialize_response);
         *self.entry.locked() = Some(entry.clone());
         for kind in ListKind::ALL.into_iter().filter(|kind| capabilities & kind.capability() != 0) {
             // A list that was too long or too slow for the catalog is tried again only if a client asks for it.
-            let is_stored = entry.offer.borrow().lists[kind as usize].is_some();
+            let is_stored = entry.cached.borrow().lists[kind as usize].is_some();
             if is_first || is_stored || self.list(kind).borrow().deadline.is_some() {
                 self.startup.send_modify(|startup| startup.prefetches += 1);
                 // The prefetch outlives the merger, so that a slow member's lists are cached even if its clients
@@ -58,7 +58,7 @@ impl Member {
                 self.context.client.gateway.catalog().set_list(&entry, kind, &items);
             }
             self.list(kind).send_modify(|cache| {
-                has_changed = cache.is_recalled && cache.items.as_ref() != Some(&items);
+                has_changed = cache.is_from_cache && cache.items.as_ref() != Some(&items);
                 cache.is_stale |= has_changed;
             });
         } else {

@@ -158,7 +158,9 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
         let headers = context.latest_headers();
         let opening = Box::pin(open(member, &headers));
         match context.client.gateway.stalls().observe(&member.path, "initialize", opening).await {
-            Ok((session, greeting)) => return Some(adopt(member, session, greeting, &headers).await),
+            Ok((session, initialize_response)) => {
+                return Some(adopt(member, session, initialize_response, &headers).await);
+            }
             Err(failure) => {
                 if !has_failed {
                     has_failed = true;
@@ -189,7 +191,7 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
 async fn adopt(
     member: &Arc<Member>,
     mut session: MemberSession,
-    greeting: Bytes,
+    initialize_response: Bytes,
     headers: &Arc<Headers>,
 ) -> Arc<MemberSession> {
     let context = &member.context;
@@ -206,10 +208,10 @@ async fn adopt(
     }
 
     if !member.startup.borrow().is_used {
-        member.start_prefetch(&greeting, headers);
+        member.start_prefetch(&initialize_response, headers);
     }
     let is_late = context.announced.get().is_some();
-    *member.greeting.locked() = Some(greeting).filter(|_| !is_late);
+    *member.initialize_response.locked() = Some(initialize_response).filter(|_| !is_late);
     member.state.send_replace(SessionState::Open(session.clone()));
     *member.expected_capabilities.locked() = None;
     let lacks_level = session.offers(MemberSession::LOGGING) && level != *context.log_level.locked();
@@ -255,26 +257,26 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
     let mut session =
         MemberSession { route: member.path.clone(), id, revision, capabilities: 0, names: Vec::new() };
     let completing = async {
-        let greeting = member.read_response(Some(&session), &initialize, response).await?;
-        let revision =
-            mcp::negotiated_revision(&greeting).filter(|name| mcp::Revision::from_name(name).is_some());
+        let initialize_response = member.read_response(Some(&session), &initialize, response).await?;
+        let revision = mcp::negotiated_revision(&initialize_response)
+            .filter(|name| mcp::Revision::from_name(name).is_some());
         session.revision = revision.ok_or_else(|| {
-            let cause =
-                error_message(&greeting).unwrap_or_else(|| "its protocol revision is not supported".into());
-            let is_full = json::string_at(&greeting, &["error", "data", "reason"])
+            let cause = error_message(&initialize_response)
+                .unwrap_or_else(|| "its protocol revision is not supported".into());
+            let is_full = json::string_at(&initialize_response, &["error", "data", "reason"])
                 .is_some_and(|word| word == Reason::Overloaded.word());
             let reason = if is_full { Reason::Overloaded } else { Reason::UpstreamUnreachable };
             Failure::not_run(reason, format!("no session could be opened: {cause}"))
         })?;
-        session.capabilities = capabilities::read(&greeting);
+        session.capabilities = capabilities::read(&initialize_response);
         let json = json::notification("notifications/initialized", &json!({}));
         let status = member.post(Some(&session), &Message { json, headers: headers.clone() }).await.status();
-        if status.is_success() { Ok(greeting) } else { Err(Failure::from_status(status, &[])) }
+        if status.is_success() { Ok(initialize_response) } else { Err(Failure::from_status(status, &[])) }
     };
 
     let timed_out = Failure::not_run(Reason::UpstreamUnreachable, "it did not complete the handshake");
     match timeout(MESSAGE_TIMEOUT, completing).await.unwrap_or(Err(timed_out)) {
-        Ok(greeting) => Ok((session, greeting)),
+        Ok(initialize_response) => Ok((session, initialize_response)),
         Err(failure) => {
             context.client.delete(&session, headers).await;
             Err(failure)

@@ -47,9 +47,9 @@ pub(crate) fn uri_resolves_to(mounts: &[&Mount], uri: &str, mount: &Mount) -> bo
 
 /// What a member's lists say about a URI.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum UriMatch {
     /// The member lists the URI, or a template that fits.
-    Made,
+    Listed,
     None,
     /// A list of the member is unknown.
     Unknown,
@@ -58,11 +58,11 @@ pub(crate) enum Claim {
 #[derive(Clone, Copy)]
 pub(crate) struct Candidate<'a> {
     pub(crate) mount: &'a Mount,
-    pub(crate) claim: Claim,
+    pub(crate) uri_match: UriMatch,
 }
 
 /// Returns the members to ask for a URI or URI template, in order: the first that lists it, or else all, beginning with
-/// those whose templates fit best. A member whose claim is unknown always precedes the members configured after it.
+/// those whose templates fit best. A member with an unknown list always precedes the members configured after it.
 pub(crate) async fn candidates<'a>(
     mounts: &'a [Mount],
     uri: &str,
@@ -70,24 +70,24 @@ pub(crate) async fn candidates<'a>(
 ) -> Vec<Candidate<'a>> {
     if let Some((_, path)) = marks::split(uri) {
         let named = mounts.iter().filter(|mount| mount.member.path == path);
-        return named.map(|mount| Candidate { mount, claim: Claim::Made }).collect();
+        return named.map(|mount| Candidate { mount, uri_match: UriMatch::Listed }).collect();
     }
 
     let pinned = mounts.first().and_then(|mount| mount.member.context.pinned_member(uri));
     if let Some(mount) = mounts.iter().find(|mount| pinned.as_ref() == Some(&mount.member.path)) {
-        return vec![Candidate { mount, claim: Claim::Made }];
+        return vec![Candidate { mount, uri_match: UriMatch::Listed }];
     }
 
     let mut candidates: Vec<_> = members_with_resources(mounts)
         .into_iter()
-        .map(|mount| Candidate { mount, claim: Claim::None })
+        .map(|mount| Candidate { mount, uri_match: UriMatch::None })
         .collect();
     if candidates.len() <= 1 {
         return candidates;
     }
 
     let kinds = [ListKind::Resources, ListKind::Templates];
-    // After a takeover, a member whose earlier lists lacked the URI has no claim.
+    // After a takeover, a member whose earlier lists lacked the URI does not match.
     let is_excluded = |mount: &Mount, kind| {
         mount.member.items(kind).is_none() && mount.member.names.locked().excludes(kind, uri)
     };
@@ -119,14 +119,14 @@ pub(crate) async fn candidates<'a>(
             }
             let mut lists = gather(vec![mount], kind, Freshness::Cached, headers).await;
             let Some(items) = lists.pop().and_then(|(_, items)| items) else {
-                candidates[index].claim = Claim::Unknown;
+                candidates[index].uri_match = UriMatch::Unknown;
                 *fit = former_fit.max(*fit);
                 continue;
             };
             if has_item(&items, uri) {
                 candidates.truncate(index);
-                candidates.retain(|earlier| earlier.claim == Claim::Unknown);
-                candidates.push(Candidate { mount, claim: Claim::Made });
+                candidates.retain(|earlier| earlier.uri_match == UriMatch::Unknown);
+                candidates.push(Candidate { mount, uri_match: UriMatch::Listed });
                 return candidates;
             }
             if kind == ListKind::Templates {
@@ -138,17 +138,17 @@ pub(crate) async fn candidates<'a>(
     rank(candidates, fits)
 }
 
-/// Sorts candidates by how well their templates fit. A member whose claim is unknown ranks as high as the best member
+/// Sorts candidates by how well their templates fit. A member with an unknown list ranks as high as the best member
 /// after it.
 fn rank(candidates: Vec<Candidate<'_>>, fits: Vec<Option<usize>>) -> Vec<Candidate<'_>> {
     let mut ranked = Vec::with_capacity(candidates.len());
     let mut best_later = None;
     for (mut candidate, fit) in candidates.into_iter().zip(fits).rev() {
         best_later = best_later.max(fit);
-        if candidate.claim == Claim::None && fit.is_some() {
-            candidate.claim = Claim::Made;
+        if candidate.uri_match == UriMatch::None && fit.is_some() {
+            candidate.uri_match = UriMatch::Listed;
         }
-        ranked.push((if candidate.claim == Claim::Unknown { best_later } else { fit }, candidate));
+        ranked.push((if candidate.uri_match == UriMatch::Unknown { best_later } else { fit }, candidate));
     }
     ranked.reverse();
     ranked.sort_by_key(|(rank, _)| Reverse(*rank));

@@ -1,6 +1,6 @@
 //! Copies entries between the catalogs of nodes. The format is JSON, so a new field needs `#[serde(default)]`.
 
-use super::{Audience, Catalog, Entry};
+use super::{Catalog, Entry, ListCacheKey};
 use crate::list_cache::{ListItem, ListItems};
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
@@ -13,14 +13,16 @@ type ItemCopy = (Box<str>, Option<String>);
 
 #[derive(Serialize, Deserialize)]
 struct EntryCopy {
-    audience: [u8; 32],
+    #[serde(rename = "audience")]
+    cache_key: [u8; 32],
     age_max: Duration,
     /// The time since the last check. Clocks differ between nodes.
     age: Duration,
-    /// The offer's version number. On import, the higher number wins.
+    /// The entry's version number. On import, the higher number wins.
     generation: u64,
     start_time: Duration,
-    greeting: String,
+    #[serde(rename = "greeting")]
+    initialize_response: String,
     lists: [Option<Vec<ItemCopy>>; 4],
     is_doubtful: [bool; 4],
 }
@@ -34,10 +36,10 @@ impl Catalog {
     /// Encodes the entries that this node has changed `since` a change, or else all entries.
     pub fn export(&self, since: Option<u64>) -> impl Iterator<Item = Vec<u8>> + use<> {
         let mut entries: Vec<_> =
-            self.0.locked().by_audience.iter().map(|(_, (entry, _))| entry.clone()).collect();
+            self.0.locked().by_key.iter().map(|(_, (entry, _))| entry.clone()).collect();
         entries.retain(|entry| {
-            let offer = entry.offer.borrow();
-            offer.generation > 0 && since.is_none_or(|since| offer.change > since)
+            let cached = entry.cached.borrow();
+            cached.generation > 0 && since.is_none_or(|since| cached.change > since)
         });
         entries.into_iter().rev().map(encode)
     }
@@ -50,21 +52,22 @@ impl Catalog {
         let copy: EntryCopy = serde_json::from_slice(json)?;
         let lists = copy.lists.map(|items| items.map(decode_items));
         let mut entries = self.0.locked();
-        let entry = entries.get_or_insert(Audience { digest: copy.audience.into(), age_max: copy.age_max });
-        entry.offer.send_if_modified(|offer| {
-            let is_later = copy.generation > offer.generation;
+        let entry =
+            entries.get_or_insert(ListCacheKey { digest: copy.cache_key.into(), age_max: copy.age_max });
+        entry.cached.send_if_modified(|cached| {
+            let is_later = copy.generation > cached.generation;
             if is_later {
-                offer.generation = copy.generation;
-                offer.start_time = copy.start_time;
-                offer.greeting = copy.greeting.into();
-                offer.checked = Instant::now().checked_sub(copy.age).unwrap_or(offer.checked);
+                cached.generation = copy.generation;
+                cached.start_time = copy.start_time;
+                cached.initialize_response = copy.initialize_response.into();
+                cached.checked = Instant::now().checked_sub(copy.age).unwrap_or(cached.checked);
             }
             let mut has_changed = false;
             for (index, items) in lists.into_iter().enumerate().filter(|(_, items)| items.is_some()) {
-                if is_later || offer.lists[index].is_none() {
-                    offer.is_doubtful[index] |= copy.is_doubtful[index];
-                    has_changed |= offer.lists[index].is_some() && offer.lists[index] != items;
-                    offer.lists[index] = items;
+                if is_later || cached.lists[index].is_none() {
+                    cached.is_doubtful[index] |= copy.is_doubtful[index];
+                    has_changed |= cached.lists[index].is_some() && cached.lists[index] != items;
+                    cached.lists[index] = items;
                 }
             }
             has_changed
@@ -77,18 +80,18 @@ impl Catalog {
 fn encode(entry: Entry) -> Vec<u8> {
     let text = |json: &[u8]| String::from_utf8_lossy(json).into_owned();
     let copy_item = |item: &ListItem| (item.key.clone(), item.json.as_deref().map(text));
-    let offer = entry.offer.borrow();
+    let cached = entry.cached.borrow();
     let copy = EntryCopy {
-        audience: entry.audience.digest.into(),
-        age_max: entry.audience.age_max,
-        age: offer.checked.elapsed(),
-        generation: offer.generation,
-        start_time: offer.start_time,
-        greeting: text(&offer.greeting),
-        lists: offer.lists.each_ref().map(|items| Some(items.as_ref()?.iter().map(copy_item).collect())),
-        is_doubtful: offer.is_doubtful,
+        cache_key: entry.cache_key.digest.into(),
+        age_max: entry.cache_key.age_max,
+        age: cached.checked.elapsed(),
+        generation: cached.generation,
+        start_time: cached.start_time,
+        initialize_response: text(&cached.initialize_response),
+        lists: cached.lists.each_ref().map(|items| Some(items.as_ref()?.iter().map(copy_item).collect())),
+        is_doubtful: cached.is_doubtful,
     };
-    drop(offer);
+    drop(cached);
     serde_json::to_vec(&copy).expect("an entry has no maps")
 }
 

@@ -1,8 +1,8 @@
 //! Answers `server/discover`. The response decides whether a client that supports both styles of MCP opens a session.
 
-use super::eras::Era;
 use super::member_discovery::{EVENTS_EXTENSION, RECHECK_WAIT, TASKS_EXTENSION, extension};
 use super::request::with_no_cache_hints;
+use super::session_mode::SessionMode;
 use super::view::CallerView;
 use crate::{capabilities, handshake};
 use bytes::Bytes;
@@ -20,18 +20,20 @@ impl CallerView {
     pub(super) async fn offers_sessionless(&self) -> bool {
         if self.context.client.route.sessionless == Some(true) {
             join_all(self.discoveries.iter().map(|discovery| discovery.ask())).await;
-            return !self.all_members_have_era(Era::NeedsSession);
+            return !self.all_members_have_mode(SessionMode::NeedsSession);
         }
 
         // Check the members that needed a session first, so that no process is started for a client that will open a
         // session anyway.
-        for discovery in
-            self.discoveries.iter().filter(|discovery| discovery.era() == Some(Era::NeedsSession))
+        for discovery in self
+            .discoveries
+            .iter()
+            .filter(|discovery| discovery.session_mode() == Some(SessionMode::NeedsSession))
         {
-            if discovery.known_era.claim_check() {
+            if discovery.cached_mode.claim_check() {
                 let _ = timeout(RECHECK_WAIT, discovery.ask()).await;
             }
-            if discovery.era() == Some(Era::NeedsSession) {
+            if discovery.session_mode() == Some(SessionMode::NeedsSession) {
                 return false;
             }
         }
@@ -39,11 +41,15 @@ impl CallerView {
         let mut answers: FuturesUnordered<_> =
             self.discoveries.iter().map(|discovery| discovery.ask()).collect();
         while answers.next().await.is_some() {
-            if self.discoveries.iter().any(|discovery| discovery.era() == Some(Era::NeedsSession)) {
+            if self
+                .discoveries
+                .iter()
+                .any(|discovery| discovery.session_mode() == Some(SessionMode::NeedsSession))
+            {
                 return false;
             }
         }
-        self.all_members_have_era(Era::Sessionless)
+        self.all_members_have_mode(SessionMode::Sessionless)
     }
 
     /// Builds the response to `server/discover`.
@@ -54,11 +60,14 @@ impl CallerView {
             announced.remove("tasks"); // an extension in this revision
         }
 
-        let greetings: Vec<_> =
-            self.discoveries.iter().map(|discovery| discovery.answer.locked().greeting.clone()).collect();
+        let responses: Vec<_> = self
+            .discoveries
+            .iter()
+            .map(|discovery| discovery.answer.locked().discover_response.clone())
+            .collect();
         for name in [TASKS_EXTENSION, EVENTS_EXTENSION] {
             if offered == capabilities::ANY
-                || greetings.iter().flatten().any(|greeting| extension(greeting, name).is_some())
+                || responses.iter().flatten().any(|response| extension(response, name).is_some())
             {
                 announced["extensions"][name] = json!({});
             }
@@ -70,7 +79,7 @@ impl CallerView {
             "capabilities": announced,
             "_meta": { "io.modelcontextprotocol/serverInfo": about },
         });
-        handshake::join_greetings(&mut result, self.mounts.iter().zip(greetings));
+        handshake::join_handshake_responses(&mut result, self.mounts.iter().zip(responses));
         with_no_cache_hints(result_body(id, &result))
     }
 }

@@ -1,6 +1,6 @@
 //! Opens a member with `server/discover` when a request needs it.
 
-use super::eras::{Era, KnownEra};
+use super::session_mode::{CachedSessionMode, SessionMode};
 use crate::context::{Context, Message};
 use crate::gateway::MemberEvent;
 use crate::member::{Member, SessionState};
@@ -38,7 +38,7 @@ pub(super) struct Discovery {
     pub(super) member: Arc<Member>,
     /// Why the member's settings require a session, in which case `server/discover` is never sent.
     session_requirement: Option<&'static str>,
-    pub(super) known_era: KnownEra,
+    pub(super) cached_mode: CachedSessionMode,
     /// When the latest attempt to open the member began.
     last_attempt: Mutex<Instant>,
     pub(super) answer: Mutex<DiscoverResult>,
@@ -47,8 +47,8 @@ pub(super) struct Discovery {
 /// What the member has answered to `server/discover`.
 #[derive(Default)]
 pub(super) struct DiscoverResult {
-    era: Option<Era>,
-    pub(super) greeting: Option<Bytes>,
+    session_mode: Option<SessionMode>,
+    pub(super) discover_response: Option<Bytes>,
 }
 
 impl Discovery {
@@ -60,14 +60,14 @@ impl Discovery {
         let (member, _) = Member::new(context, path, SessionState::Idle);
         *member.expected_capabilities.locked() = session_requirement.map(|_| 0);
         let answer = DiscoverResult {
-            era: session_requirement.map(|_| Era::NeedsSession),
+            session_mode: session_requirement.map(|_| SessionMode::NeedsSession),
             ..DiscoverResult::default()
         };
 
         let discovery = Arc::new(Self {
             member,
             session_requirement,
-            known_era: KnownEra::new(&context.client, path),
+            cached_mode: CachedSessionMode::new(&context.client, path),
             last_attempt: Instant::now().into(),
             answer: answer.into(),
         });
@@ -78,8 +78,8 @@ impl Discovery {
 
     /// Returns whether the member needs a session. Until the member answers this caller, uses the cluster's latest
     /// result.
-    pub(super) fn era(&self) -> Option<Era> {
-        self.answer.locked().era.or_else(|| self.known_era.get())
+    pub(super) fn session_mode(&self) -> Option<SessionMode> {
+        self.answer.locked().session_mode.or_else(|| self.cached_mode.get())
     }
 
     /// Sends `server/discover` unless the member has answered recently. Waits only a limited time, so that a slow
@@ -107,7 +107,7 @@ impl Discovery {
         let discovery = self.clone();
         self.member.context.spawn(async move {
             let opened = timeout(AGE_MAX, discovery.open()).await;
-            let needs_session = discovery.era() == Some(Era::NeedsSession);
+            let needs_session = discovery.session_mode() == Some(SessionMode::NeedsSession);
             discovery.member.state.send_modify(|state| match opened {
                 Ok(Ok(session)) => *state = SessionState::Open(Arc::new(session)),
                 Ok(Err(failure)) if needs_session => *state = SessionState::Failed(failure),
@@ -143,21 +143,24 @@ impl Discovery {
         }
 
         let member = &self.member;
-        let greeting = self.discover().await.map_err(|failure| {
+        let discover_response = self.discover().await.map_err(|failure| {
             member.report_once(MemberEvent::OpenFailed, || failure.detail.clone());
             Failure::not_run(failure.reason, failure.detail)
         })?;
-        let era = if greeting.is_some() { Era::Sessionless } else { Era::NeedsSession };
-        let capabilities = greeting.as_deref().map_or(0, read_capabilities);
-        self.known_era.set(era);
+        let session_mode =
+            if discover_response.is_some() { SessionMode::Sessionless } else { SessionMode::NeedsSession };
+        let capabilities = discover_response.as_deref().map_or(0, read_capabilities);
+        self.cached_mode.set(session_mode);
         member.challenge.clear();
         *member.expected_capabilities.locked() = Some(capabilities);
-        let new_len = greeting.as_ref().map_or(0, Bytes::len);
-        let former =
-            std::mem::replace(&mut *self.answer.locked(), DiscoverResult { era: Some(era), greeting });
-        member.context.count_cached(former.greeting.as_ref().map_or(0, Bytes::len), new_len);
+        let new_len = discover_response.as_ref().map_or(0, Bytes::len);
+        let former = std::mem::replace(
+            &mut *self.answer.locked(),
+            DiscoverResult { session_mode: Some(session_mode), discover_response },
+        );
+        member.context.count_cached(former.discover_response.as_ref().map_or(0, Bytes::len), new_len);
 
-        if era == Era::NeedsSession {
+        if session_mode == SessionMode::NeedsSession {
             return Err(needs_session("its route does not offer 2026-07-28"));
         }
         let revision = FIRST_MODERN_REVISION.to_owned();
@@ -189,27 +192,31 @@ impl Discovery {
             return Ok(None);
         }
 
-        let greeting = member.read_response(None, &request, response).await?;
-        if mcp::error_code(&greeting).is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code)) {
+        let discover_response = member.read_response(None, &request, response).await?;
+        if mcp::error_code(&discover_response)
+            .is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code))
+        {
             return Err(Failure::not_run(
                 Reason::UpstreamUnreachable,
-                error_message(&greeting).unwrap_or_default(),
+                error_message(&discover_response).unwrap_or_default(),
             ));
         }
 
-        let versions = json::elements(&greeting, &["result", "supportedVersions"]);
+        let versions = json::elements(&discover_response, &["result", "supportedVersions"]);
         let is_offered = versions.iter().any(|version| version.trim_matches('"') == FIRST_MODERN_REVISION);
-        Ok(is_offered.then(|| Bytes::copy_from_slice(&greeting)))
+        Ok(is_offered.then(|| Bytes::copy_from_slice(&discover_response)))
     }
 }
 
 /// Returns the settings of an extension that a member offers.
-pub(super) fn extension<'a>(greeting: &'a [u8], name: &str) -> Option<&'a str> {
-    mcp::value_at(greeting, &["result", "capabilities", "extensions", name])
+pub(super) fn extension<'a>(discover_response: &'a [u8], name: &str) -> Option<&'a str> {
+    mcp::value_at(discover_response, &["result", "capabilities", "extensions", name])
         .filter(|json| json.starts_with('{'))
 }
 
-fn read_capabilities(greeting: &[u8]) -> u32 {
-    let bit = |name, bit| extension(greeting, name).map_or(0, |_| bit);
-    capabilities::read(greeting) | bit(TASKS_EXTENSION, capabilities::TASKS) | bit(EVENTS_EXTENSION, EVENTS)
+fn read_capabilities(discover_response: &[u8]) -> u32 {
+    let bit = |name, bit| extension(discover_response, name).map_or(0, |_| bit);
+    capabilities::read(discover_response)
+        | bit(TASKS_EXTENSION, capabilities::TASKS)
+        | bit(EVENTS_EXTENSION, EVENTS)
 }

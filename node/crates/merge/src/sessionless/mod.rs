@@ -7,14 +7,13 @@
 //! |---|---|
 //! | [`server`] | validates a request, and finds its view |
 //! | [`request`], [`discover`], [`events`], [`listen`] | serve the methods |
-//! | [`member_discovery`], [`eras`] | learn whether a member works without a session, and what it offers |
+//! | [`member_discovery`], [`session_mode`] | learn whether a member works without a session, and what it offers |
 //! | [`envelope`], [`exchange`] | complete a request to a member, and read its response |
 //! | [`request_state`] | routes the client's input to the member that requested it |
 //! | [`response`] | builds the HTTP response |
 
 mod discover;
 pub(crate) mod envelope;
-mod eras;
 mod events;
 pub(crate) mod exchange;
 mod listen;
@@ -23,4 +22,5 @@ mod request;
 mod request_state;
 mod response;
 pub(crate) mod server;
+mod session_mode;
 mod view;

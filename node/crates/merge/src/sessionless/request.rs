@@ -4,9 +4,9 @@
 //! them.
 
 use super::envelope::add_fields;
-use super::eras::Era;
 use super::exchange::Exchange;
 use super::request_state;
+use super::session_mode::SessionMode;
 use super::view::CallerView;
 use crate::calls::Call;
 use crate::context::Message;
@@ -15,7 +15,7 @@ use crate::list_cache::{ListKind, has_item};
 use crate::lists::{Freshness, START_WAIT, await_start, gather, start_fetch};
 use crate::member::{Mount, SessionState};
 use crate::reply::{ErrorResponse, Failure};
-use crate::uris::{self, Claim};
+use crate::uris::{self, UriMatch};
 use crate::{capabilities, joining, json, marks, task_ids};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -67,8 +67,8 @@ impl Request {
         join_all(self.view.discoveries.iter().map(|discovery| async move {
             discovery.ask().await;
             start_fetch(&discovery.member, kind, Freshness::Cached, &request.headers);
-            if discovery.era() == Some(Era::NeedsSession)
-                && !self.view.all_members_have_era(Era::NeedsSession)
+            if discovery.session_mode() == Some(SessionMode::NeedsSession)
+                && !self.view.all_members_have_mode(SessionMode::NeedsSession)
             {
                 let cause = failure_from_state(&discovery.member.state.borrow()).detail;
                 discovery.member.report_once(MemberEvent::ItemOmitted, || {
@@ -223,16 +223,16 @@ impl Request {
 
         let kinds = [ListKind::Resources, ListKind::Templates];
         let headers = &self.call.request.headers;
-        let is_claimed = || async {
+        let is_listed = || async {
             let candidates = uris::candidates(&self.call.mounts, uri, headers).await;
-            candidates.len() < 2 || candidates[0].claim == Claim::Made
+            candidates.len() < 2 || candidates[0].uri_match == UriMatch::Listed
         };
 
         self.open(&mounts, &kinds).await;
-        if !is_claimed().await {
+        if !is_listed().await {
             // Fetch the lists again, since the member may have added the URI after they were cached.
             join_all(kinds.map(|kind| gather(mounts.clone(), kind, Freshness::Fetched, headers))).await;
-            self.await_members(&mounts, &kinds, is_claimed).await;
+            self.await_members(&mounts, &kinds, is_listed).await;
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Validates a request, and dispatches it by its method.
 
 use super::envelope::VERSION;
-use super::eras::Era;
 use super::exchange::Exchange;
 use super::listen::ListenOutcome;
 use super::member_discovery::DISCOVER;
 use super::request::Request;
 use super::response::{self, Output, Start};
+use super::session_mode::SessionMode;
 use super::view::CallerViews;
 use crate::context::Message;
 use crate::gateway::Client;
@@ -88,7 +88,7 @@ impl SessionlessServer {
         let serving = Box::pin(dispatch(self.0.clone(), request.clone(), method.to_string()));
         match Output::new(serving, queued).start().await {
             Start::Stream(response) => Some(response),
-            Start::Response(_) if view.all_members_have_era(Era::NeedsSession) => None,
+            Start::Response(_) if view.all_members_have_mode(SessionMode::NeedsSession) => None,
             Start::Response(json) => {
                 let refusal = request.call.refusal(&method, &json);
                 Some(refusal.unwrap_or_else(|| response::json(json, *exchange.status.locked())))

@@ -1,14 +1,14 @@
 //! A node's cache of what the members offer to one caller.
 
 use super::envelope::Envelope;
-use super::eras::{self, Era};
 use super::member_discovery::{AGE_MAX, Discovery};
+use super::session_mode::{self, SessionMode};
 use crate::context::{Context, Message};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
 use crate::member::{Mount, record_absent};
-use crate::{audience, json};
+use crate::{cache_key, json};
 use lru::LruCache;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
@@ -62,7 +62,7 @@ impl CallerView {
         let mut mounts = Vec::new();
         let mut discoveries = Vec::new();
         for settings in &context.client.route.members {
-            let session_requirement = eras::session_requirement(&context.client, settings, headers);
+            let session_requirement = session_mode::session_requirement(&context.client, settings, headers);
             let discovery = Discovery::start(&context, &settings.route, session_requirement);
             mounts.push(Mount { member: discovery.member.clone(), prefix: settings.prefix.clone() });
             discoveries.push(discovery);
@@ -79,14 +79,16 @@ impl CallerView {
     /// Records the members that need a session as unavailable to this caller.
     pub(super) fn record_left_out(&self) {
         for (mount, discovery) in self.mounts.iter().zip(&self.discoveries) {
-            if mount.member.capabilities() == Some(0) && discovery.era() == Some(Era::NeedsSession) {
+            if mount.member.capabilities() == Some(0)
+                && discovery.session_mode() == Some(SessionMode::NeedsSession)
+            {
                 self.context.absent.locked().add(mount.to_absent());
             }
         }
     }
 
-    pub(super) fn all_members_have_era(&self, era: Era) -> bool {
-        self.discoveries.iter().all(|discovery| discovery.era() == Some(era))
+    pub(super) fn all_members_have_mode(&self, session_mode: SessionMode) -> bool {
+        self.discoveries.iter().all(|discovery| discovery.session_mode() == Some(session_mode))
     }
 
     /// Expires old lists, since a view has no stream that would announce changes.
@@ -132,7 +134,7 @@ impl CallerViews {
         for (index, member) in client.route.members.iter().enumerate() {
             // Members without `passed_headers` all get the same headers, so the first member covers them.
             if index == 0 || !member.passed_headers.is_empty() {
-                audience::describe_caller(&client, &member.route, &request.headers, &mut add);
+                cache_key::describe_caller(&client, &member.route, &request.headers, &mut add);
             }
         }
         let key = hasher.finalize();

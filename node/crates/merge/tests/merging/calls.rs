@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 #[tokio::test(start_paused = true)]
 async fn member_gets_unprefixed_name_and_original_request_id() {
     let mut named = Server::with_tools("gh_", &["gh_search"]);
-    named.greeting["capabilities"]["prompts"] = json!({});
-    named.greeting["capabilities"]["completions"] = json!({});
+    named.initialize_result["capabilities"]["prompts"] = json!({});
+    named.initialize_result["capabilities"]["completions"] = json!({});
     let world = World::new([Server::with_tools("", &["other"]), named]);
     let mut session = world.connect().await;
     let params =
@@ -72,13 +72,13 @@ async fn duplicate_uri_is_routed_to_first_member() {
 async fn mcp_app_is_announced_and_can_call_unprefixed_tools() {
     let extension = json!({ "io.modelcontextprotocol/ui": { "mimeTypes": ["text/html"] } });
     let mut app = Server::with_tools("map_", &["zoom"]).resources("ui://", &[], &[]);
-    app.greeting["capabilities"]["extensions"] = extension.clone();
-    app.greeting["capabilities"]["extensions"]["unroutable"] = json!({});
+    app.initialize_result["capabilities"]["extensions"] = extension.clone();
+    app.initialize_result["capabilities"]["extensions"]["unroutable"] = json!({});
     let show = app_tool("show", "ui://map/view");
     app.lists.get_mut("tools").unwrap().push(show);
     let world = World::new([Server::with_tools("b_", &["zoom", "plain"]).resources("b:", &[], &[]), app]);
     let mut session = world.connect().await;
-    assert_eq!(session.greeting["result"]["capabilities"]["extensions"], extension);
+    assert_eq!(session.initialize_response["result"]["capabilities"]["extensions"], extension);
     assert_eq!(session.read("ui://map/view").await["result"]["member"], "/b");
     assert_eq!(session.call("zoom").await["result"]["member"], "/b");
     assert_eq!(session.call("plain").await["error"]["code"], -32602);
@@ -185,11 +185,11 @@ async fn each_request_gets_exactly_one_response() {
 #[tokio::test(start_paused = true)]
 async fn members_get_only_methods_that_they_announce() {
     let mut bare = Server::with_tools("a_", &[]);
-    bare.greeting["capabilities"] = json!({ "tasks": {} });
+    bare.initialize_result["capabilities"] = json!({ "tasks": {} });
     let world = World::new([bare, Server::with_tools("b_", &[])]);
     let mut session = world.connect().await;
     assert_eq!(
-        session.greeting["result"]["capabilities"],
+        session.initialize_response["result"]["capabilities"],
         json!({ "logging": {}, "tools": { "listChanged": true } })
     );
     let params = json!({

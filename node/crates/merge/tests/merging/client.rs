@@ -18,7 +18,7 @@ pub(crate) struct Session {
     /// The messages that no request has waited for.
     inbox: Vec<Value>,
     /// The response to `initialize`.
-    pub(crate) greeting: Value,
+    pub(crate) initialize_response: Value,
     /// The HTTP response that replaces the latest request's error.
     pub(crate) refusal: oneshot::Receiver<Response>,
     last_id: u64,
@@ -31,7 +31,7 @@ impl Session {
             output,
             headers,
             inbox: Vec::new(),
-            greeting: Value::Null,
+            initialize_response: Value::Null,
             refusal: oneshot::channel().1,
             last_id: 0,
         }

@@ -3,7 +3,7 @@
 use crate::world::{SECOND, Server, World, result, status, tool};
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use proto::id::RouteId;
-use ringway_merge::{Catalog, Gateway, Preparations};
+use ringway_merge::{Catalog, Gateway, ListPrefetches};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::sync::Arc;
@@ -153,7 +153,7 @@ async fn unopened_members_tools_are_routed_after_takeover() {
 #[tokio::test(start_paused = true)]
 async fn full_catalog_drops_the_oldest_entry() {
     let mut server = Server::with_tools("", &[]);
-    server.greeting["instructions"] = "x".repeat(10_000).into();
+    server.initialize_result["instructions"] = "x".repeat(10_000).into();
     let mut world = World::new([server]);
     Arc::get_mut(&mut world).unwrap().catalog = Catalog::with_capacity(40_000);
     for (principal, opened) in [(1, 1), (2, 2), (3, 3), (4, 4), (2, 4), (1, 5)] {
@@ -219,13 +219,13 @@ async fn replicated_lists_stay_per_caller_and_newest_wins() {
 async fn prefetched_lists_are_used_while_member_starts() {
     let world = World::new([stdio("slow").delay("initialize", 15), Server::with_tools("", &["http"])]);
     let gateway: Arc<dyn Gateway> = world.clone();
-    let mut preparations = Preparations::default();
+    let mut prefetches = ListPrefetches::default();
     for _ in 0..40 {
-        preparations.start(&gateway, &world.route(RouteId::from_path("/all")).unwrap());
+        prefetches.start(&gateway, &world.route(RouteId::from_path("/all")).unwrap());
         sleep(SECOND).await;
     }
     assert_eq!(["/a", "/b"].map(|path| world.received(path, "initialize").len()), [2, 0]);
-    assert!(!preparations.is_running());
+    assert!(!prefetches.is_running());
     assert!(world.server("/a", |server| server.sessions.is_empty()));
     set_tool(&world, "own");
     world.caller.locked().initialize["capabilities"] = json!({ "experimental": { "x": {} } });
@@ -242,7 +242,7 @@ async fn prefetched_lists_are_used_while_member_starts() {
 async fn first_session_waits_for_a_starting_process() {
     let world = World::new([stdio("slow").delay("initialize", 7), stdio("quick")]);
     let gateway: Arc<dyn Gateway> = world.clone();
-    Preparations::default().start(&gateway, &world.route(RouteId::from_path("/all")).unwrap());
+    ListPrefetches::default().start(&gateway, &world.route(RouteId::from_path("/all")).unwrap());
     sleep(10 * SECOND).await;
     set_tool(&world, "own");
     assert_eq!(world.connect().await.tools().await, ["own", "quick"]);
@@ -283,7 +283,7 @@ fn depending_on(pointer: &'static str) -> Server {
 async fn prepared(servers: impl IntoIterator<Item = Server>) -> Arc<World> {
     let world = World::new(servers);
     let gateway: Arc<dyn Gateway> = world.clone();
-    Preparations::default().start(&gateway, &world.route(RouteId::from_path("/all")).unwrap());
+    ListPrefetches::default().start(&gateway, &world.route(RouteId::from_path("/all")).unwrap());
     sleep(SECOND).await;
     world
 }

@@ -104,7 +104,7 @@ async fn member_session_resumes_once_new_owner_has_its_route() {
 async fn subscription_goes_to_the_member_that_serves_the_uri() {
     let server = |readable, templates| Server::with_tools("", &[]).resources(readable, &[], templates);
     let mut silent = server("c:", &[]);
-    silent.greeting["capabilities"]["resources"] = json!({});
+    silent.initialize_result["capabilities"]["resources"] = json!({});
     let world = World::new([server("a:", &["b:{x}"]), server("b:", &["b:{x}", "job:{x}"]), silent]);
     let mut session = world.connect().await;
     for uri in ["b:1", "job:future"] {
@@ -200,7 +200,7 @@ async fn members_session_limit_is_reported_as_overload() {
         Some(Response::new(full(body)))
     });
     let session = World::new([limited]).initialize().await;
-    assert_eq!(session.greeting["error"]["data"]["reason"], "overloaded");
+    assert_eq!(session.initialize_response["error"]["data"]["reason"], "overloaded");
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,7 +248,7 @@ async fn only_dead_members_uris_fail_after_takeover() {
 #[tokio::test(start_paused = true)]
 async fn tool_matching_a_slow_members_prefix_is_listed_later() {
     let mut late = Server::with_tools("web_", &[]).delay("initialize", 20);
-    late.greeting["capabilities"] = json!({});
+    late.initialize_result["capabilities"] = json!({});
     let mut session = World::new([Server::with_tools("", &["web_search", "other"]), late]).connect().await;
     assert_eq!(session.tools().await, ["other"]);
     assert_eq!(session.call("web_search").await["result"]["member"], "/a");

@@ -302,9 +302,10 @@ async fn only_a_refusal_of_the_clients_token_ends_a_subscription() {
 #[tokio::test(start_paused = true)]
 async fn uri_is_subscribed_once_its_member_recovers() {
     let owner = Server::default().script(|request| {
-        let greeting = json!({ "supportedVersions": ["2026-07-28"], "capabilities": { "resources": {} } });
+        let discover_result =
+            json!({ "supportedVersions": ["2026-07-28"], "capabilities": { "resources": {} } });
         Some(if request.method == "server/discover" {
-            result(request, greeting)
+            result(request, discover_result)
         } else {
             respond("y", request)
         })

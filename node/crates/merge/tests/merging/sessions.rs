@@ -18,7 +18,7 @@ async fn initialize_and_lists_tolerate_slow_and_dead_members() {
     let began = Instant::now();
     let mut session = world.connect().await;
     assert!(
-        session.greeting["result"]["capabilities"]["prompts"].is_object(),
+        session.initialize_response["result"]["capabilities"]["prompts"].is_object(),
         "a late member may have prompts"
     );
     for _ in 0..3 {
@@ -37,7 +37,7 @@ async fn initialize_waits_for_one_member_and_fails_without_any() {
     let world = World::new([dead(), Server::with_tools("", &["slow"]).delay("initialize", 25)]);
     assert_eq!(world.connect().await.tools().await, ["slow"]);
     let session = World::new([dead()]).initialize().await;
-    let message = session.greeting["error"]["message"].as_str().unwrap();
+    let message = session.initialize_response["error"]["message"].as_str().unwrap();
     assert_eq!(message, "No member is available. /a: refused with 503 Service Unavailable");
 }
 
@@ -58,10 +58,10 @@ async fn slow_member_joins_later_and_gets_log_level() {
 #[tokio::test(start_paused = true)]
 async fn first_list_includes_member_that_starts_in_five_seconds() {
     let mut slow = Server::with_tools("s_", &["t"]).delay("initialize", 5);
-    slow.greeting["instructions"] = "Be patient.".into();
+    slow.initialize_result["instructions"] = "Be patient.".into();
     let mut session = World::new([Server::with_tools("", &["fast"]), slow]).connect().await;
     assert_eq!(session.tools().await, ["fast", "s_t"]);
-    let instructions = session.greeting["result"]["instructions"].as_str().unwrap();
+    let instructions = session.initialize_response["result"]["instructions"].as_str().unwrap();
     assert!(instructions.contains("s_") && instructions.ends_with("Be patient."), "{instructions}");
 }
 
@@ -108,20 +108,20 @@ async fn lost_stream_is_reported_and_reopened() {
 #[tokio::test(start_paused = true)]
 async fn members_keep_their_own_protocol_versions() {
     let mut old = Server::with_tools("", &["old"]);
-    old.greeting["protocolVersion"] = "2024-11-05".into();
+    old.initialize_result["protocolVersion"] = "2024-11-05".into();
     let modern_only = Server::with_tools("", &["modern"]).script(|_| Some(status(400)));
     let sessionless = Server::with_tools("", &[]).script(|request| {
         assert!(!request.headers.contains_key(SESSION_ID));
-        let greeting = json!({ "protocolVersion": "2025-11-25", "capabilities": { "tools": {} } });
+        let initialize_result = json!({ "protocolVersion": "2025-11-25", "capabilities": { "tools": {} } });
         Some(match request.method.as_str() {
-            "initialize" => result(request, greeting),
+            "initialize" => result(request, initialize_result),
             "tools/list" => result(request, json!({ "tools": [tool("sessionless")] })),
             _ => status(202),
         })
     });
     let world = World::new([old, modern_only, sessionless]);
     let mut session = world.connect().await;
-    assert_eq!(session.greeting["result"]["protocolVersion"], "2025-06-18");
+    assert_eq!(session.initialize_response["result"]["protocolVersion"], "2025-06-18");
     assert_eq!(session.tools().await, ["old", "sessionless"]);
     for (path, revision) in [("/a", "2024-11-05"), ("/c", "2025-11-25")] {
         assert_eq!(world.received(path, "tools/list")[0].headers.get(PROTOCOL_VERSION).unwrap(), revision);

@@ -56,7 +56,7 @@ pub(crate) struct Server {
     /// Lines of TOML for the member's route, in place of a plain upstream.
     pub(crate) settings: Option<&'static str>,
     /// The result of `initialize`.
-    pub(crate) greeting: Value,
+    pub(crate) initialize_result: Value,
     /// The items of each list, by the result's key.
     pub(crate) lists: BTreeMap<&'static str, Vec<Value>>,
     pub(crate) page_len: Option<usize>,
@@ -73,13 +73,13 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn with_tools(prefix: &'static str, names: &[&str]) -> Self {
         let capabilities = json!({ "tools": {}, "logging": {} });
-        let greeting = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities });
+        let initialize_result = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities });
         let tools = names.iter().map(|name| tool(name)).collect();
-        Self { prefix, greeting, lists: [("tools", tools)].into(), ..Self::default() }
+        Self { prefix, initialize_result, lists: [("tools", tools)].into(), ..Self::default() }
     }
 
     pub(crate) fn resources(mut self, readable: &'static str, uris: &[&str], templates: &[&str]) -> Self {
-        self.greeting["capabilities"]["resources"] = json!({ "subscribe": true });
+        self.initialize_result["capabilities"]["resources"] = json!({ "subscribe": true });
         self.lists.insert("resources", uris.iter().map(|uri| json!({ "name": "r", "uri": uri })).collect());
         self.lists.insert(
             "resourceTemplates",
@@ -103,7 +103,7 @@ impl Server {
         }
         if request.method == "initialize" {
             let id = format!("{path}-{}", self.received.len());
-            let mut response = result(request, self.greeting.clone());
+            let mut response = result(request, self.initialize_result.clone());
             response.headers_mut().insert(SESSION_ID, id.parse::<hyper::header::HeaderValue>().unwrap());
             self.sessions.insert(id);
             return response;
@@ -331,7 +331,7 @@ impl World {
             headers.insert(CALLER_VALUES, HeaderValue::from_static(values));
         }
         let mut session = Session::new(merger, output, Arc::new(headers));
-        session.greeting = session.request("initialize", initialize).await;
+        session.initialize_response = session.request("initialize", initialize).await;
         session
     }
 

@@ -2,7 +2,7 @@
 //! client knows only the names, URIs and task ids that it has been given.
 
 use super::model::{Habit, LISTS, Model, SHARED_NAME, TASKS};
-use super::scenario::{Era, Knows, MemberPlan, PATHS, Scenario};
+use super::scenario::{Knows, MemberPlan, PATHS, Scenario, SessionMode};
 use crate::client::Session;
 use crate::modern_client::Node;
 use crate::world::{Caller, SECOND};
@@ -47,7 +47,7 @@ impl<'a> Conversation<'a> {
         scenario.story.push(format!("{caller:?}"));
         *scenario.world.caller.locked() = caller;
         scenario.states.locked().clear();
-        if scenario.era == Era::Sessions && scenario.below(2) == 0 {
+        if scenario.mode == SessionMode::Sessions && scenario.below(2) == 0 {
             Self::check_instant_start(scenario, visit).await;
         }
         let mut conversation = Self::open(scenario, visit, PATIENCE).await;
@@ -83,21 +83,21 @@ impl<'a> Conversation<'a> {
             })
             .collect();
         let began = Instant::now();
-        let session = match scenario.era {
-            Era::Sessions => Some(scenario.world.connect_anew().await),
-            Era::Sessionless => None,
+        let session = match scenario.mode {
+            SessionMode::Sessions => Some(scenario.world.connect_anew().await),
+            SessionMode::Sessionless => None,
         };
-        let greeting = match &session {
-            Some(session) => session.greeting["result"].clone(),
+        let handshake = match &session {
+            Some(session) => session.initialize_response["result"].clone(),
             None => scenario.post("server/discover", json!({})).await.0["result"].take(),
         };
-        scenario.check(began.elapsed() <= PATIENCE, "2: a client connects in time", &greeting);
+        scenario.check(began.elapsed() <= PATIENCE, "2: a client connects in time", &handshake);
         // The first list waits for a process until 10 s after the session's start.
         let is_late = |plan: &MemberPlan| {
             matches!(plan.habit, Habit::Slow | Habit::Silent) && plan.knows != Knows::Principal
         };
         let awaits_process = patience == PATIENCE && scenario.members.iter().any(is_late);
-        let offered = &greeting["capabilities"];
+        let offered = &handshake["capabilities"];
         let tasks = if session.is_some() { &offered["tasks"] } else { &offered["extensions"][TASKS] };
         // Each node learns of a stalled member by itself.
         let patience = if session.is_some() {
@@ -105,11 +105,11 @@ impl<'a> Conversation<'a> {
         } else {
             2 * patience
         };
-        scenario.check(tasks.is_object(), "1: tasks are offered", &greeting);
+        scenario.check(tasks.is_object(), "1: tasks are offered", &handshake);
         for line in
-            greeting["instructions"].as_str().unwrap().lines().filter(|line| line.starts_with("signed"))
+            handshake["instructions"].as_str().unwrap().lines().filter(|line| line.starts_with("signed"))
         {
-            let is_own = alone.iter().any(|model| model.greeting()["instructions"] == line);
+            let is_own = alone.iter().any(|model| model.initialize_result()["instructions"] == line);
             scenario.check(is_own, "3: instructions are the caller's", line);
         }
         let (lists, links, tasks) = Default::default();
@@ -169,8 +169,8 @@ impl<'a> Conversation<'a> {
             }
             11 => {
                 let task = self.scenario.pick(&self.tasks)?;
-                let of_era = if self.session.is_some() { "tasks/result" } else { "tasks/update" };
-                let method = self.scenario.pick(&["tasks/get", of_era, "tasks/cancel"])?;
+                let mode_specific = if self.session.is_some() { "tasks/result" } else { "tasks/update" };
+                let method = self.scenario.pick(&["tasks/get", mode_specific, "tasks/cancel"])?;
                 self.compare(method, &task, |id| json!({ "taskId": id })).await;
                 if self.session.is_some() {
                     self.list_tasks().await;
@@ -278,7 +278,7 @@ impl<'a> Conversation<'a> {
     /// A client that follows `list_changed` ends up with the items of slow members too.
     async fn settle(&mut self) {
         // Without a session the client lists again, once every node has started the slow members.
-        for node in self.scenario.nodes.iter().filter(|_| self.scenario.era == Era::Sessionless) {
+        for node in self.scenario.nodes.iter().filter(|_| self.scenario.mode == SessionMode::Sessionless) {
             *node.world.caller.locked() = self.scenario.world.caller.locked().clone();
             node.post("server/discover", json!({}), &[]).await;
         }

@@ -11,27 +11,27 @@ mod model;
 mod scenario;
 
 use conversation::Conversation;
-use scenario::{Era, Scenario};
+use scenario::{Scenario, SessionMode};
 use std::collections::BTreeMap;
 
 #[test]
 fn merged_members_behave_as_they_do_alone() {
-    compare(Era::Sessions);
+    compare(SessionMode::Sessions);
 }
 
 #[test]
 fn merged_members_behave_as_they_do_alone_without_sessions() {
-    compare(Era::Sessionless);
+    compare(SessionMode::Sessionless);
 }
 
-fn compare(era: Era) {
+fn compare(mode: SessionMode) {
     let seeds = std::env::var("MERGE_SEEDS").unwrap_or_else(|_| "0..40".into());
     let (start, end) = seeds.split_once("..").unwrap();
     let seeds = start.parse::<u32>().unwrap()..end.parse().unwrap();
     let mut failures = BTreeMap::new();
     for seed in seeds.clone() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        let mut scenario = Scenario::generate(seed, era);
+        let mut scenario = Scenario::generate(seed, mode);
         runtime.unwrap().block_on(async {
             for visit in 0..4 {
                 Conversation::run(&mut scenario, visit).await;

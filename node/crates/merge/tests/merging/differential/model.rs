@@ -65,7 +65,7 @@ impl Model {
         Self { index, habit, shared_name, client, notes: Vec::new(), calls: 0, tasks: Vec::new() }
     }
 
-    pub(super) fn greeting(&self) -> Value {
+    pub(super) fn initialize_result(&self) -> Value {
         let mut capabilities =
             json!({ "tools": {}, "prompts": {}, "resources": { "subscribe": true }, "completions": {} });
         if self.habit != Habit::Malformed {
@@ -142,10 +142,10 @@ impl Model {
         let (mut notifications, mut result) = self.answer(method, &params);
         match (method, &mut result) {
             ("server/discover", result) => {
-                let greeting = result.insert(self.greeting());
-                greeting["supportedVersions"] = json!(["2026-07-28"]);
-                if greeting["capabilities"]["tasks"].take().is_object() {
-                    greeting["capabilities"]["extensions"][TASKS] = json!({});
+                let discover_result = result.insert(self.initialize_result());
+                discover_result["supportedVersions"] = json!(["2026-07-28"]);
+                if discover_result["capabilities"]["tasks"].take().is_object() {
+                    discover_result["capabilities"]["extensions"][TASKS] = json!({});
                 }
             }
             ("subscriptions/listen", _) => {

@@ -18,7 +18,7 @@ pub(super) const PATHS: [&str; 4] = ["/a", "/b", "/c", "/d"];
 const NEVER_S: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Era {
+pub(super) enum SessionMode {
     Sessions,
     Sessionless,
 }
@@ -51,9 +51,9 @@ impl MemberPlan {
         }
     }
 
-    fn server(self, index: usize, era: Era, states: States) -> Server {
+    fn server(self, index: usize, mode: SessionMode, states: States) -> Server {
         let settings = match self.knows {
-            Knows::Nothing | Knows::Header if era == Era::Sessionless => {
+            Knows::Nothing | Knows::Header if mode == SessionMode::Sessionless => {
                 "command = ['s']\nenv = { KEY = '${header:X-Key}' }\nsandbox = false\naffinity.principal = true"
             }
             Knows::Nothing => "command = ['server']\nsandbox = false",
@@ -63,7 +63,7 @@ impl MemberPlan {
         let sessions = Mutex::default();
         let server = Server { prefix: self.prefix, settings: Some(settings), ..Server::default() }
             .script(move |request| Some(self.respond(index, &mut sessions.locked(), &states, request)));
-        let opening = if era == Era::Sessions { "initialize" } else { "server/discover" };
+        let opening = if mode == SessionMode::Sessions { "initialize" } else { "server/discover" };
         match self.habit {
             Habit::Slow => server.delay(opening, 15).delay("prompts/list", 1).delay("tools/call", 120),
             Habit::Silent => server.delay(opening, NEVER_S),
@@ -87,7 +87,7 @@ impl MemberPlan {
         let caller = self.caller(header("x-key"), request.principal.0[0]);
         if request.method == "initialize" {
             let model = Model::new(index, self.habit, self.shared_name, &caller, params);
-            let mut response = result(request, model.greeting());
+            let mut response = result(request, model.initialize_result());
             response.headers_mut().insert(SESSION_ID, HeaderValue::from(sessions.len()));
             sessions.push(model);
             return response;
@@ -129,7 +129,7 @@ pub(super) struct Scenario {
     runner: TestRunner,
     pub(super) members: Vec<MemberPlan>,
     pub(super) world: Arc<World>,
-    pub(super) era: Era,
+    pub(super) mode: SessionMode,
     /// Each request without a session goes to one of these.
     pub(super) nodes: [Node; 2],
     pub(super) states: States,
@@ -139,14 +139,14 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    pub(super) fn generate(seed: u32, era: Era) -> Self {
+    pub(super) fn generate(seed: u32, mode: SessionMode) -> Self {
         use Habit::{Dead, Incomplete, Malformed, Noisy, Silent, Slow, Stuck, WellBehaved};
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(8));
         let mut scenario = Self {
             runner: TestRunner::new_with_rng(Config::default(), rng),
             members: Vec::new(),
             world: Arc::default(),
-            era,
+            mode,
             nodes: Default::default(),
             states: States::default(),
             story: Vec::new(),
@@ -176,9 +176,9 @@ impl Scenario {
                 .members
                 .iter()
                 .enumerate()
-                .map(|(index, plan)| plan.server(index, era, scenario.states.clone())),
+                .map(|(index, plan)| plan.server(index, mode, scenario.states.clone())),
         );
-        if era == Era::Sessionless {
+        if mode == SessionMode::Sessionless {
             // Otherwise a member that has never answered would make the client open a session.
             scenario.world.configure(&PATHS[..count], "sessionless = true");
             scenario.nodes = [(); 2].map(|()| Node::new(scenario.world.new_node()));

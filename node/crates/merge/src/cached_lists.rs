@@ -1,7 +1,7 @@
 //! Answers for a member that has not been opened, from the cached lists in the node's [catalog](crate::catalog).
 
 use crate::capabilities;
-use crate::catalog::{Audience, Entry};
+use crate::catalog::{Entry, ListCacheKey};
 use crate::list_cache::{ListItems, ListKind};
 use crate::member::{Member, SessionState};
 use crate::names::NameFilter;
@@ -17,9 +17,9 @@ impl Member {
     /// capabilities.
     pub(crate) fn init_from_catalog(&self) {
         let context = &self.context;
-        let audience = Audience::for_session(context, &self.path, &context.latest_headers());
-        let entry = audience.and_then(|audience| {
-            context.client.gateway.catalog().get(audience).or_else(|| self.copy_prepared_lists(audience))
+        let cache_key = ListCacheKey::for_session(context, &self.path, &context.latest_headers());
+        let entry = cache_key.and_then(|cache_key| {
+            context.client.gateway.catalog().get(cache_key).or_else(|| self.copy_prepared_lists(cache_key))
         });
 
         self.entry.locked().clone_from(&entry);
@@ -27,8 +27,9 @@ impl Member {
             return;
         }
 
-        let greeting = entry.as_ref().map(|entry| entry.offer.borrow().greeting.clone());
-        let mut expected = greeting.as_deref().map(capabilities::read);
+        let initialize_response =
+            entry.as_ref().map(|entry| entry.cached.borrow().initialize_response.clone());
+        let mut expected = initialize_response.as_deref().map(capabilities::read);
         if let Some(MemberSession { names, capabilities, .. }) = context.ledger.idle(&self.path) {
             *self.names.locked() = NameFilter(names);
             expected = expected.or(Some(capabilities));
@@ -36,7 +37,7 @@ impl Member {
 
         let Some(capabilities) = expected else { return };
         *self.expected_capabilities.locked() = expected;
-        *self.greeting.locked() = greeting;
+        *self.initialize_response.locked() = initialize_response;
         context.ledger.add_idle(&self.path, capabilities);
         self.state.send_replace(SessionState::Idle);
         if let Some(entry) = entry {
@@ -48,32 +49,32 @@ impl Member {
 
     fn prepared_entry(&self, probe: Probe) -> Option<Entry> {
         let client = &self.context.client;
-        client.gateway.catalog().get(Audience::for_prepared_lists(client, &self.path, probe)?)
+        client.gateway.catalog().get(ListCacheKey::for_prepared_lists(client, &self.path, probe)?)
     }
 
-    /// Copies the prepared lists to a new audience, if the member would list the same items for this client.
-    fn copy_prepared_lists(&self, audience: Audience) -> Option<Entry> {
-        let minimal = self.prepared_entry(Probe::Minimal)?.offer.borrow().clone();
-        let full = self.prepared_entry(Probe::Full)?.offer.borrow().clone();
-        if !probes::would_get_minimal_offer(self.context.initialize.get()?, &minimal, &full) {
+    /// Copies the prepared lists to a new cache key, if the member would list the same items for this client.
+    fn copy_prepared_lists(&self, cache_key: ListCacheKey) -> Option<Entry> {
+        let minimal = self.prepared_entry(Probe::Minimal)?.cached.borrow().clone();
+        let full = self.prepared_entry(Probe::Full)?.cached.borrow().clone();
+        if !probes::would_get_minimal_lists(self.context.initialize.get()?, &minimal, &full) {
             return None;
         }
-        Some(self.context.client.gateway.catalog().insert_copy(audience, minimal))
+        Some(self.context.client.gateway.catalog().insert_copy(cache_key, minimal))
     }
 
     /// Uses the [prepared](crate::preparation) lists until a starting member sends its own, if the member took at least
     /// `start_time_min` to start for the preparation. Returns whether the lists are used.
     pub(crate) fn use_prepared_lists(&self, start_time_min: Duration) -> bool {
         let Some(entry) = self.prepared_entry(Probe::Minimal) else { return false };
-        if entry.offer.borrow().start_time < start_time_min
+        if entry.cached.borrow().start_time < start_time_min
             || !matches!(*self.state.borrow(), SessionState::Opening)
         {
             return false;
         }
 
-        let greeting = entry.offer.borrow().greeting.clone();
-        *self.expected_capabilities.locked() = Some(capabilities::read(&greeting));
-        *self.greeting.locked() = Some(greeting);
+        let initialize_response = entry.cached.borrow().initialize_response.clone();
+        *self.expected_capabilities.locked() = Some(capabilities::read(&initialize_response));
+        *self.initialize_response.locked() = Some(initialize_response);
         for kind in ListKind::ALL {
             self.copy_list(&entry, kind);
             // Mark the list as slow, so that requests don't wait again after `initialize` has waited.
@@ -85,30 +86,30 @@ impl Member {
     /// Updates the session's list from the catalog. Returns whether the member need not be asked.
     pub(crate) fn load_list_from_catalog(&self, kind: ListKind, headers: &Arc<Headers>) -> bool {
         self.expected_capabilities.locked().is_some()
-            && self.check_audience(headers).is_some_and(|entry| self.copy_list(&entry, kind))
+            && self.current_entry(headers).is_some_and(|entry| self.copy_list(&entry, kind))
     }
 
     pub(crate) fn has_shared_list(&self, kind: ListKind, headers: &Arc<Headers>) -> bool {
-        self.check_audience(headers).is_some_and(|entry| entry.offer.borrow().lists[kind as usize].is_some())
+        self.current_entry(headers).is_some_and(|entry| entry.cached.borrow().lists[kind as usize].is_some())
     }
 
     /// Returns the catalog's list, for a session that has lost its own copy in a takeover.
     pub(crate) fn shared_list(&self, kind: ListKind, headers: &Arc<Headers>) -> Option<ListItems> {
-        let items = self.check_audience(headers)?.offer.borrow().lists[kind as usize].clone()?;
+        let items = self.current_entry(headers)?.cached.borrow().lists[kind as usize].clone()?;
         self.remember_names(kind, &items);
         Some(items)
     }
 
-    /// Returns the member's entry, unless a new token or a reload has moved the session to another audience. In that
-    /// case the recalled lists are dropped.
-    pub(crate) fn check_audience(&self, headers: &Arc<Headers>) -> Option<Entry> {
+    /// Returns the member's entry, unless a new token or a reload has changed the session's cache key. In that case the
+    /// session drops the lists that it took from the cache.
+    pub(crate) fn current_entry(&self, headers: &Arc<Headers>) -> Option<Entry> {
         let entry = self.entry.locked().clone()?;
-        if Audience::for_session(&self.context, &self.path, headers) == Some(entry.audience) {
+        if ListCacheKey::for_session(&self.context, &self.path, headers) == Some(entry.cache_key) {
             return Some(entry);
         }
         for kind in ListKind::ALL {
             self.list(kind).send_modify(|cache| {
-                if cache.is_recalled {
+                if cache.is_from_cache {
                     cache.items = None;
                 }
             });
@@ -121,27 +122,27 @@ impl Member {
         if self.entry.locked().is_some() && entry.claim_check() {
             self.wake();
         }
-        let offer = entry.offer.borrow();
-        let Some(items) = &offer.lists[kind as usize] else { return false };
+        let cached = entry.cached.borrow();
+        let Some(items) = &cached.lists[kind as usize] else { return false };
         self.remember_names(kind, items);
         self.list(kind).send_modify(|cache| {
             cache.items = Some(items.clone());
-            cache.is_recalled = true;
+            cache.is_from_cache = true;
             cache.is_stale = false;
         });
-        !offer.is_doubtful[kind as usize]
+        !cached.is_doubtful[kind as usize]
     }
 
     /// Marks the catalog's list as stale, so that the next session fetches it. Does nothing if the catalog's list
     /// equals `seen`.
     pub(crate) fn mark_shared_list_stale(&self, kind: ListKind, seen: Option<&ListItems>) {
         let Some(entry) = &*self.entry.locked() else { return };
-        let offer = entry.offer.borrow();
-        if offer.is_doubtful[kind as usize] || offer.lists[kind as usize].as_ref() == seen {
+        let cached = entry.cached.borrow();
+        if cached.is_doubtful[kind as usize] || cached.lists[kind as usize].as_ref() == seen {
             return;
         }
-        let was_stored = offer.lists[kind as usize].is_some();
-        drop(offer);
+        let was_stored = cached.lists[kind as usize].is_some();
+        drop(cached);
 
         entry.mark_stale(kind);
         if was_stored {
@@ -149,7 +150,7 @@ impl Member {
         }
     }
 
-    /// Marks a prepared list as stale, so that new audiences fetch the list from the member.
+    /// Marks a prepared list as stale, so that sessions with a new cache key fetch the list from the member.
     pub(crate) fn mark_prepared_list_stale(&self, kind: ListKind) {
         if let Some(prepared) = self.prepared_entry(Probe::Minimal) {
             prepared.mark_stale(kind);
@@ -160,8 +161,8 @@ impl Member {
     pub(crate) async fn announce_changes_while_idle(&self) {
         let entry = self.entry.locked().clone();
         let announcing = async {
-            let mut offer = entry?.offer.subscribe();
-            while offer.changed().await.is_ok() {
+            let mut cached = entry?.cached.subscribe();
+            while cached.changed().await.is_ok() {
                 self.announce_lists(self.capabilities()?).await;
             }
             None::<()>

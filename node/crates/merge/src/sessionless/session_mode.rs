@@ -1,7 +1,7 @@
 //! Whether a member can serve requests without a session.
 
 use super::envelope::PARAM_HEADER;
-use crate::catalog::{Audience, Entry};
+use crate::catalog::{Entry, ListCacheKey};
 use crate::gateway::{Client, Gateway};
 use hyper::header::AUTHORIZATION;
 use proto::id::RouteId;
@@ -10,12 +10,12 @@ use ringway_http::headers::Headers;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Era {
+pub(super) enum SessionMode {
     Sessionless,
     NeedsSession,
 }
 
-impl Era {
+impl SessionMode {
     /// Returns the encoding that is stored in the catalog, which other nodes read.
     fn as_bytes(self) -> &'static [u8] {
         match self {
@@ -25,46 +25,48 @@ impl Era {
     }
 }
 
-/// A member's last known need for sessions, shared by all callers. It is stored as the greeting of a catalog entry, so
-/// that it is copied to all nodes.
-pub(super) struct KnownEra {
+/// A member's last known need for sessions, shared by all callers. It is stored in place of the `initialize` response
+/// of a catalog entry, so that it is copied to all nodes.
+pub(super) struct CachedSessionMode {
     gateway: Arc<dyn Gateway>,
     /// `None` if the member's route is unknown.
-    audience: Option<Audience>,
+    cache_key: Option<ListCacheKey>,
     is_stdio: bool,
 }
 
-impl KnownEra {
+impl CachedSessionMode {
     pub(super) fn new(client: &Client, member: &str) -> Self {
         Self {
             gateway: client.gateway.clone(),
-            audience: Audience::for_all_callers(client, member),
+            cache_key: ListCacheKey::for_all_callers(client, member),
             is_stdio: client.is_stdio(member),
         }
     }
 
-    pub(super) fn get(&self) -> Option<Era> {
-        let stored = self.entry()?.offer.borrow().greeting.clone();
-        [Era::Sessionless, Era::NeedsSession].into_iter().find(|era| era.as_bytes() == stored)
+    pub(super) fn get(&self) -> Option<SessionMode> {
+        let stored = self.entry()?.cached.borrow().initialize_response.clone();
+        [SessionMode::Sessionless, SessionMode::NeedsSession]
+            .into_iter()
+            .find(|mode| mode.as_bytes() == stored)
     }
 
-    pub(super) fn set(&self, era: Era) {
-        if let Some(audience) = self.audience
-            && self.get() != Some(era)
+    pub(super) fn set(&self, mode: SessionMode) {
+        if let Some(cache_key) = self.cache_key
+            && self.get() != Some(mode)
         {
-            self.gateway.catalog().set_greeting(audience, era.as_bytes());
+            self.gateway.catalog().set_initialize_response(cache_key, mode.as_bytes());
         }
     }
 
     /// Returns whether the caller should ask the member again. Asking a stdio member starts a process.
     pub(super) fn claim_check(&self) -> bool {
         !self.is_stdio
-            || self.get() == Some(Era::Sessionless)
+            || self.get() == Some(SessionMode::Sessionless)
             || self.entry().is_none_or(|entry| entry.claim_check())
     }
 
     fn entry(&self) -> Option<Entry> {
-        self.gateway.catalog().get(self.audience?)
+        self.gateway.catalog().get(self.cache_key?)
     }
 }
 

@@ -9,24 +9,24 @@ use std::sync::Mutex;
 const KEYS_MAX: usize = 4_096;
 
 /// Maps each progress token or URI to the path of the member that owns it.
-pub(crate) struct Owners<K>(Mutex<HashMap<K, String>>);
+pub(crate) struct MemberByKey<K>(Mutex<HashMap<K, String>>);
 
-impl<K: Clone + Eq + Hash> Owners<K> {
+impl<K: Clone + Eq + Hash> MemberByKey<K> {
     pub(crate) fn new() -> Self {
         Self(Mutex::default())
     }
 
     pub(crate) fn insert(&self, key: K, member: &str) {
-        let mut owners = self.0.locked();
-        if owners.len() < KEYS_MAX {
-            owners.insert(key, member.to_owned());
+        let mut members = self.0.locked();
+        if members.len() < KEYS_MAX {
+            members.insert(key, member.to_owned());
         }
     }
 
     /// Like [`Self::insert`], until the guard is dropped.
-    pub(crate) fn insert_scoped(&self, key: K, member: &str) -> OwnerGuard<'_, K> {
+    pub(crate) fn insert_scoped(&self, key: K, member: &str) -> ScopedKey<'_, K> {
         self.insert(key.clone(), member);
-        OwnerGuard { owners: self, key }
+        ScopedKey { members: self, key }
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<String> {
@@ -42,13 +42,13 @@ impl<K: Clone + Eq + Hash> Owners<K> {
     }
 }
 
-pub(crate) struct OwnerGuard<'a, K: Clone + Eq + Hash> {
-    owners: &'a Owners<K>,
+pub(crate) struct ScopedKey<'a, K: Clone + Eq + Hash> {
+    members: &'a MemberByKey<K>,
     key: K,
 }
 
-impl<K: Clone + Eq + Hash> Drop for OwnerGuard<'_, K> {
+impl<K: Clone + Eq + Hash> Drop for ScopedKey<'_, K> {
     fn drop(&mut self) {
-        self.owners.0.locked().remove(&self.key);
+        self.members.0.locked().remove(&self.key);
     }
 }

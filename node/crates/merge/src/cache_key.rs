@@ -1,6 +1,6 @@
 //! Decides which sessions may share a member's cached lists.
 
-use crate::catalog::Audience;
+use crate::catalog::ListCacheKey;
 use crate::context::Context;
 use crate::gateway::Client;
 use crate::probes::Probe;
@@ -21,8 +21,8 @@ const HTTP_AGE_MAX: Duration = Duration::from_secs(60);
 /// server needs sessions.
 const FACT_AGE_MAX: Duration = Duration::from_secs(600);
 
-impl Audience {
-    /// Returns the group of sessions with which this session shares a member's cached lists, or `None` if the member's
+impl ListCacheKey {
+    /// Returns the key under which this session finds a member's cached lists, or `None` if the member's
     /// route is unknown.
     pub(crate) fn for_session(context: &Context, member: &str, headers: &Arc<Headers>) -> Option<Self> {
         let client = &context.client;
