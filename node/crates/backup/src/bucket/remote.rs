@@ -18,6 +18,17 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A mistake in the options that the library does not report itself.
+#[derive(Debug, thiserror::Error)]
+enum InvalidOption {
+    #[error("the endpoint must be a URL that begins with https:// or http://")]
+    Endpoint,
+    #[error("the region, account, key id or token contains a space or a line break")]
+    Characters,
+    #[error("a folder has no options")]
+    SetForFolder,
+}
+
 pub(crate) struct RemoteBucket {
     store: Box<dyn ObjectStore>,
     target: BackupTarget,
@@ -126,7 +137,7 @@ fn build(settings: &BackupSettings) -> std::result::Result<Box<dyn ObjectStore>,
                 .with_http_connector(Transport::default());
             Ok(Box::new(builder.with_crypto_provider(Arc::new(Sha256Provider)).build()?))
         }
-        BackupTarget::Folder(_) if !settings.options.is_empty() => Err("a folder has no options".into()),
+        BackupTarget::Folder(_) if !settings.options.is_empty() => Err(InvalidOption::SetForFolder.into()),
         BackupTarget::Folder(_) => Ok(Box::new(LocalFileSystem::new().with_fsync(true))),
     }
 }
@@ -135,13 +146,13 @@ fn build(settings: &BackupSettings) -> std::result::Result<Box<dyn ObjectStore>,
 fn check_syntax<const N: usize>(
     endpoint: Option<String>,
     words: [Option<String>; N],
-) -> std::result::Result<(), &'static str> {
+) -> std::result::Result<(), InvalidOption> {
     let is_http = |uri: hyper::Uri| matches!(uri.scheme_str(), Some("http" | "https"));
     if endpoint.is_some_and(|url| !url.parse().is_ok_and(is_http)) {
-        return Err("the endpoint must be a URL that begins with https:// or http://");
+        return Err(InvalidOption::Endpoint);
     }
     if !words.iter().flatten().all(|word| word.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err("the region, account, key id or token contains a space or a line break");
+        return Err(InvalidOption::Characters);
     }
     Ok(())
 }
