@@ -10,7 +10,7 @@ use ringway_auth::caller_names::CallerNames;
 use ringway_auth::header::CallerHeader;
 use ringway_auth::jwt::TokenVerifier;
 use ringway_auth::metadata::TokenError;
-use ringway_auth::{LentClient, api_keys, bearer, metadata, signatures};
+use ringway_auth::{SharedOAuthClient, api_keys, bearer, metadata, signatures};
 use ringway_config as config;
 use ringway_config::{Route, Upstream};
 use ringway_http::forwarded::{self, PROXY_HEADERS};
@@ -31,7 +31,7 @@ pub(crate) struct Authenticator {
     caller_headers: Vec<HeaderName>,
     /// Whether any route has an OAuth client for MCP clients that can't register. Precomputed, because every request
     /// checks it.
-    lends_clients: bool,
+    has_shared_clients: bool,
     trusted_proxies: Vec<IpNet>,
     /// The callers' names, which are kept across reloads.
     pub(crate) names: Arc<CallerNames>,
@@ -90,11 +90,12 @@ impl Authenticator {
             AuthMethod::Token(_) | AuthMethod::ApiKey(..) => None,
         };
         let caller_headers = by_route.values().filter_map(header).collect();
-        let lends =
-            |method: &AuthMethod| method.token_verifier().is_some_and(|tokens| tokens.lent_client.is_some());
-        let lends_clients = by_route.values().any(lends);
+        let has_shared_client = |method: &AuthMethod| {
+            method.token_verifier().is_some_and(|tokens| tokens.shared_client.is_some())
+        };
+        let has_shared_clients = by_route.values().any(has_shared_client);
         let names = previous.map(|previous| previous.names.clone()).unwrap_or_default();
-        Ok(Self { routes: by_route, methods, caller_headers, lends_clients, trusted_proxies, names })
+        Ok(Self { routes: by_route, methods, caller_headers, has_shared_clients, trusted_proxies, names })
     }
 
     /// Removes headers that only trusted proxies may set. Must be called before anything else reads the headers.
@@ -216,13 +217,13 @@ impl Authenticator {
         metadata::build_challenge(tokens, &route.path, origin, Some(TokenError::InsufficientScope(&scopes)))
     }
 
-    pub(crate) fn lends_clients(&self) -> bool {
-        self.lends_clients
+    pub(crate) fn has_shared_clients(&self) -> bool {
+        self.has_shared_clients
     }
 
     /// Returns the route's OAuth client for MCP clients that can't register at the issuer.
-    pub(crate) fn lent_client(&self, route: &Route) -> Option<Arc<LentClient>> {
-        self.routes.get(&route.id)?.token_verifier()?.lent_client.clone()
+    pub(crate) fn shared_client(&self, route: &Route) -> Option<Arc<SharedOAuthClient>> {
+        self.routes.get(&route.id)?.token_verifier()?.shared_client.clone()
     }
 
     /// Returns a route's resource identifier: its URL as clients see it.
@@ -298,7 +299,7 @@ impl Authenticator {
                 tasks.spawn(async move { tokens.keys.refresh().await });
             }
             if let Some(secret) =
-                method.token_verifier().and_then(|tokens| tokens.lent_client.as_ref()?.secret.clone())
+                method.token_verifier().and_then(|tokens| tokens.shared_client.as_ref()?.secret.clone())
             {
                 tasks.spawn(async move { secret.watch().await });
             }

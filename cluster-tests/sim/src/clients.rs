@@ -78,10 +78,10 @@ impl World {
     ) -> RequestId {
         // With faults, a longer wait would outlast the run.
         let waits = self.plan.operation().is_some() && self.rules.enforces(NodeRule::WaitForPatientOwner);
-        let patience =
+        let takeover_delay =
             self.plan.settings.iter().filter_map(|settings| settings.takeover_after).max().filter(|_| waits);
         let time =
-            ROUTING_TIMEOUT.max(patience.map_or(0, |patience| patience.as_millis() as Ms) + TAKEOVER_MARGIN);
+            ROUTING_TIMEOUT.max(takeover_delay.map_or(0, |delay| delay.as_millis() as Ms) + TAKEOVER_MARGIN);
         self.start_request_within(client, pid, client_op, time)
     }
 

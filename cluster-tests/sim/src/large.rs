@@ -167,11 +167,11 @@ impl LargeCluster {
         let Some(node) = &mut self.nodes[index] else { return };
         let me = node.me();
         for effect in node.effects() {
-            let Effect::Send { to, say } = effect else { continue };
+            let Effect::Send { to, body } = effect else { continue };
             self.sent += 1;
             self.sent_by[index] += 1;
             let Some(host) = self.index.get(&to.tag) else { continue };
-            self.waiting.insert(self.sent, LeaseMessage { from: me, to, body: say });
+            self.waiting.insert(self.sent, LeaseMessage { from: me, to, body });
             self.deliveries.push(Reverse((now + self.rng.between(1, 6), self.sent, *host)));
         }
     }

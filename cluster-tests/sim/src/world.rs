@@ -15,7 +15,7 @@ use super::work::Work;
 use proto::id::{Incarnation, NodeName, NodeRef, Nonce, Tag};
 use proto::protocol::BEAT_INTERVAL;
 use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Record};
-use ringway_decisions::lease::{Effect, Ms, rest};
+use ringway_decisions::lease::{Effect, Ms, idle};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -345,13 +345,13 @@ impl World {
         let alone = plan.nodes + plan.spares == 1;
         let Some(process) = self.process(pid) else { return };
         let local = process.clock.read(now);
-        // A real node may have found its lease at rest a whole beat ago, and then sleeps through this tick.
+        // A real node may have found its lease idle a whole beat ago, and then sleeps through this tick.
         let lease = &mut process.lease;
         let is_skipped =
-            !rest::is_beat_due(lease, local) && rest::is_at_rest(lease, local.saturating_sub(BEAT_INTERVAL));
+            !idle::is_beat_due(lease, local) && idle::is_idle(lease, local.saturating_sub(BEAT_INTERVAL));
         lease.tick(local);
         let has_acted = is_skipped && (!lease.effects().is_empty() || lease.pending_verdicts().count() > 0);
-        assert!(!has_acted, "a lease at rest needed a tick at {now} ms");
+        assert!(!has_acted, "an idle lease needed a tick at {now} ms");
 
         let heirs = process.lease.heirs();
         process.records.set_heirs(heirs);
@@ -412,13 +412,13 @@ impl World {
             let me = process.me();
             let reborn = effects.iter().find_map(|effect| match effect {
                 Effect::Reborn { was, .. } => Some(*was),
-                Effect::Send { .. } | Effect::Over(_) | Effect::Gone(_) => None,
+                Effect::Send { .. } | Effect::IncarnationEnded(_) | Effect::Gone(_) => None,
             });
             let mut sender = reborn.unwrap_or(me);
             for effect in effects {
                 match effect {
-                    Effect::Send { to, say } => self.send(host, LeaseMessage { from: sender, to, body: say }),
-                    Effect::Over(verdict) => self.on_verdict(host, &verdict),
+                    Effect::Send { to, body } => self.send(host, LeaseMessage { from: sender, to, body }),
+                    Effect::IncarnationEnded(verdict) => self.on_verdict(host, &verdict),
                     Effect::Gone(node) => self.break_rpcs_to(host, node),
                     Effect::Reborn { was, heir } => {
                         sender = me;
@@ -528,8 +528,8 @@ impl World {
         format!("{}.{}", self.names[self.by_tag[&node.tag]], node.inc.0)
     }
 
-    fn describe_message(&self, say: &LeaseMessageBody) -> String {
-        let mut text = format!("{say:?}");
+    fn describe_message(&self, body: &LeaseMessageBody) -> String {
+        let mut text = format!("{body:?}");
         for (tag, host) in &self.by_tag {
             let long = format!("NodeRef {{ tag: Tag({}), inc: Incarnation(", tag.0);
             while let Some(index) = text.find(&long) {

@@ -16,7 +16,7 @@ use join_status::JoinStatus;
 use proto::id::{Incarnation, NodeName, NodeRef, SealKeys, Tag};
 use proto::protocol::{OnLoss, VERDICTS_MAX, VERDICTS_MAX_0_1};
 use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
-use ringway_decisions::lease::{Effect, Lease, LeaseRules, rest};
+use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::routing::{self, Hop, RoutingContext, RoutingDecision, RoutingTarget};
 use ringway_decisions::seeds::SILENT_SEED_TIMEOUT;
@@ -63,7 +63,7 @@ pub(crate) struct Cluster {
     stranded: AtomicBool,
     /// How long this node may be silent before a takeover; changes with the configuration.
     takeover_after: Mutex<Option<Duration>>,
-    /// Signals an input to the lease from another task, which may have effects or end the lease's rest.
+    /// Signals an input to the lease from another task, which may have effects or end the lease's idle state.
     lease_changed: Notify,
     /// Signals that a peer has acknowledged a beat.
     acknowledged: Notify,
@@ -334,9 +334,9 @@ impl Cluster {
         self.update_lease(|_, _| {})
     }
 
-    /// See [`rest::is_at_rest`].
-    pub(crate) fn is_at_rest(&self) -> bool {
-        rest::is_at_rest(&self.lease.locked(), clock::now())
+    /// See [`idle::is_idle`].
+    pub(crate) fn is_lease_idle(&self) -> bool {
+        idle::is_idle(&self.lease.locked(), clock::now())
     }
 
     /// Makes the task that drives the lease check whether it needs ticks again.
@@ -347,7 +347,7 @@ impl Cluster {
     pub(crate) fn tick(&self, is_beat: bool) -> Vec<Effect> {
         self.update_lease(|lease, now| {
             if is_beat {
-                rest::request_beat(lease);
+                idle::request_beat(lease);
             }
             if self.phase() != Phase::Joining {
                 lease.tick(now);
@@ -488,8 +488,8 @@ impl Cluster {
         }
         self.serves_until.store(lease.serves_until(), Ordering::Release);
 
-        let is_over = effects.iter().any(|effect| matches!(effect, Effect::Over(_)));
-        if is_over || lease.death_count() != deaths {
+        let has_new_verdict = effects.iter().any(|effect| matches!(effect, Effect::IncarnationEnded(_)));
+        if has_new_verdict || lease.death_count() != deaths {
             self.inc.store(lease.me().inc.0, Ordering::Release);
             let succession = lease.succession().clone();
             self.topology.send_modify(|topology| {
@@ -569,10 +569,11 @@ fn random_u64() -> u64 {
 /// Builds a view from gossip's nodes, marking as dead those that the lease already knows to have ended.
 fn view_with_deaths(mut nodes: Vec<NodeInfo>, lease: &Lease) -> View {
     for info in &mut nodes {
-        let is_over = lease.succession().has_verdict(info.node);
+        let has_verdict = lease.succession().has_verdict(info.node);
         let is_gone = lease.is_gone(info.node);
         // A draining node gets its verdict before its process exits, and announces its own departure.
-        let has_ended = if info.phase == Phase::Draining { is_gone && !is_over } else { is_gone || is_over };
+        let has_ended =
+            if info.phase == Phase::Draining { is_gone && !has_verdict } else { is_gone || has_verdict };
         if has_ended {
             info.phase = Phase::Dead;
         }

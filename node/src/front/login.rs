@@ -11,7 +11,7 @@ use crate::front::connection::table::RequestGuard;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::id::{Principal, UpstreamTag, WrapKind, WrappedValue};
-use ringway_auth::LentClient;
+use ringway_auth::SharedOAuthClient;
 use ringway_auth::login_forms::{GRANTS, LoginForm, OAuthError, Pairs, Registration};
 use ringway_config::Route;
 use ringway_http::body::full;
@@ -40,7 +40,7 @@ enum LoginStep {
 pub(super) struct LoginRequest {
     step: LoginStep,
     route: Arc<Route>,
-    client: Arc<LentClient>,
+    client: Arc<SharedOAuthClient>,
     /// The route's URL as clients see it.
     url: String,
 }
@@ -49,7 +49,7 @@ impl Front {
     /// Returns the login step that `request` addresses, if any.
     pub(super) fn match_login(&self, request: &Request, guard: &RequestGuard) -> Option<LoginRequest> {
         const METADATA: &str = "/.well-known/oauth-authorization-server";
-        if !self.auth.lends_clients() {
+        if !self.auth.has_shared_clients() {
             return None;
         }
 
@@ -72,10 +72,11 @@ impl Front {
                 .is_none_or(|route_path| route_path.trim_end_matches('/') == route.path.trim_end_matches('/'))
         };
 
-        let mut lending = self.routes.iter().filter(|route| self.auth.lent_client(route).is_some());
-        let route = lending.find(matches_path)?;
+        let mut routes_with_client =
+            self.routes.iter().filter(|route| self.auth.shared_client(route).is_some());
+        let route = routes_with_client.find(matches_path)?;
         let url = self.auth.resource(route, super::request::request_origin(request, guard))?;
-        Some(LoginRequest { step, route: route.clone(), client: self.auth.lent_client(route)?, url })
+        Some(LoginRequest { step, route: route.clone(), client: self.auth.shared_client(route)?, url })
     }
 
     pub(super) async fn handle_login(

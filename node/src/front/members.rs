@@ -108,7 +108,7 @@ impl Gateway for MemberGateway {
 impl Front {
     /// Returns whether this node has just started, and still waits for the lists of merged routes' members.
     pub(crate) fn is_preparing_lists(&self) -> bool {
-        let Some(gateway) = self.merging.gateway.get() else { return false };
+        let Some(gateway) = self.merged_routes.gateway.get() else { return false };
         let members = self.routes.iter().flat_map(|route| &route.members);
         let mut routes = members.filter_map(|member| self.routes.by_id(RouteId::from_path(&member.route)));
         !gateway.catalog().is_warm() && routes.any(|route| can_prepare(route))

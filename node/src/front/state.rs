@@ -41,12 +41,12 @@ pub(crate) struct Front {
     pub(super) background_tasks: TaskTracker,
     /// Tracks the replies to HTTP+SSE clients' messages.
     pub(super) replies: Arc<ReplyTracker>,
-    pub(super) merging: Arc<SessionlessMerging>,
+    pub(super) merged_routes: Arc<SessionlessMergedRoutes>,
 }
 
 /// Serves merged routes to clients without sessions.
 #[derive(Debug, Default)]
-pub(crate) struct SessionlessMerging {
+pub(crate) struct SessionlessMergedRoutes {
     /// Set after the front has been built, since the gateway needs the front.
     pub(super) gateway: OnceLock<Arc<dyn Gateway>>,
     pub(super) server: SessionlessServer,
@@ -85,7 +85,7 @@ impl Front {
             drain_signal: parts.drain_signal,
             background_tasks: parts.background_tasks,
             replies: Arc::default(),
-            merging: Arc::default(),
+            merged_routes: Arc::default(),
         }
     }
 
@@ -99,7 +99,7 @@ impl Front {
 
     /// Sets the gateway through which sessionless requests to merged routes reach their members.
     pub(crate) fn set_member_gateway(&self, gateway: Arc<dyn Gateway>) {
-        self.merging.gateway.get_or_init(|| gateway);
+        self.merged_routes.gateway.get_or_init(|| gateway);
     }
 
     /// Replaces the `current` front with one for a new configuration, and notifies open streams.
@@ -133,7 +133,7 @@ impl Front {
             drain_signal: self.drain_signal.clone(),
             background_tasks: self.background_tasks.clone(),
             replies: self.replies.clone(),
-            merging: self.merging.clone(),
+            merged_routes: self.merged_routes.clone(),
         }
     }
 }

@@ -91,8 +91,8 @@ impl EffectRunner {
     pub(crate) fn execute(&self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Send { to, say: body } => self.send(to, body),
-                Effect::Over(verdict) => {
+                Effect::Send { to, body } => self.send(to, body),
+                Effect::IncarnationEnded(verdict) => {
                     self.sessions.takeover().inherit(verdict.over, &self.cluster.topology().succession);
                     if verdict.over.tag != self.cluster.me().tag {
                         self.metrics.record_suspected_death(verdict.over);

@@ -228,7 +228,7 @@ impl SealKeys {
         self.opened.iter().map(|count| count.load(Ordering::Relaxed))
     }
 
-    pub(super) fn count_opened(&self, index: usize) {
+    pub(super) fn count_id_opened_with_secret(&self, index: usize) {
         if index > 0 {
             self.opened[index].fetch_add(1, Ordering::Relaxed);
         }
@@ -303,7 +303,7 @@ impl SealKeys {
                 Some(_) => key.open_in_place(iv(nonce), aad, &mut sealed.to_vec()).ok().map(read),
             };
             if let Some(birth) = opened {
-                self.count_opened(index);
+                self.count_id_opened_with_secret(index);
                 return Ok((SessionId { nonce, birth: birth? }, index));
             }
         }

@@ -164,7 +164,7 @@ impl SealKeys {
             opened.truncate(len);
             Some((index, opened))
         })?;
-        self.count_opened(index);
+        self.count_id_opened_with_secret(index);
         let (tag, rest) = plain.split_first_chunk::<4>()?;
         let (inc, rest) = rest.split_first_chunk::<8>()?;
         let (upstream, rest) = rest.split_first_chunk::<8>()?;

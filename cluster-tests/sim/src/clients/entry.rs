@@ -126,7 +126,7 @@ impl World {
 
     fn send_forward(&mut self, id: RequestId, node: NodeRef) {
         self.await_response(id);
-        let patience = match self.plan.operation() {
+        let timeout = match self.plan.operation() {
             Some(_) => {
                 STEADY_HOP_TIMEOUT + self.plan.rollout.as_ref().map_or(0, |rollout| rollout.longest_work)
             }
@@ -141,7 +141,7 @@ impl World {
             return self.report_violation("I9", format!("request {id} was forwarded {hops} times"));
         }
         self.check_forward(from, node);
-        self.send_rpc(from, node, RpcRequest::Forward { request_id: id, client_op }, patience);
+        self.send_rpc(from, node, RpcRequest::Forward { request_id: id, client_op }, timeout);
     }
 
     /// Retries an unsafe call that may have run, only at the node where it may have run.

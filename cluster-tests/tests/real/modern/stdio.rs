@@ -27,8 +27,8 @@ fn sessionless() -> Route {
 #[tokio::test]
 async fn caller_gets_own_child_only_if_server_is_sessionless() {
     let (keys, file) = api_keys(["alice", "bob"]).await;
-    let dual_era = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/both");
-    let routes = [sessionless(), dual_era].map(|route| route.table("auth", &[("api_keys", &file)]));
+    let both_revisions = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/both");
+    let routes = [sessionless(), both_revisions].map(|route| route.table("auth", &[("api_keys", &file)]));
     let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
     let mut children = Vec::new();
     for caller in keys.map(|key| format!("Bearer {key}")) {
@@ -45,8 +45,8 @@ async fn caller_gets_own_child_only_if_server_is_sessionless() {
 
 #[tokio::test]
 async fn anonymous_caller_error_names_affinity_setting() {
-    let dual_era = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/both");
-    let cluster = Plan::nodes(1).routes(&[sessionless(), dual_era]).start().await.unwrap();
+    let both_revisions = Route::command(&upstream::fixture_stdio().await.unwrap()).at("/both");
+    let cluster = Plan::nodes(1).routes(&[sessionless(), both_revisions]).start().await.unwrap();
     let url = cluster.url("a");
     let both = cluster.node("a").url("/both");
     let legacy = &headers("initialize", None, "")[1..3];

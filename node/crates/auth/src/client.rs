@@ -1,4 +1,4 @@
-//! An OAuth client that an operator has registered at an issuer, and that Ringway lends to MCP clients that can't
+//! An OAuth client that an operator has registered at an issuer, and that Ringway shares among MCP clients that can't
 //! register themselves. Ringway then proxies their logins (`front::login`).
 
 use super::client_secret::ClientSecret;
@@ -29,7 +29,7 @@ pub struct Endpoints {
 }
 
 #[derive(Debug)]
-pub struct LentClient {
+pub struct SharedOAuthClient {
     pub id: String,
     pub audiences: Vec<String>,
     pub scopes: Scopes,
@@ -41,7 +41,7 @@ pub struct LentClient {
     cached_endpoints: Mutex<Option<(Instant, Endpoints)>>,
 }
 
-impl LentClient {
+impl SharedOAuthClient {
     pub fn new(jwt: &Jwt, client: &RegisteredClient, scopes: Scopes) -> anyhow::Result<Self> {
         let secret = client.secret_file.as_deref().map(ClientSecret::read).transpose();
         Ok(Self {

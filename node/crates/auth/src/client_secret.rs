@@ -1,4 +1,5 @@
-//! The secret of a [`LentClient`](crate::LentClient). While its file is empty or unreadable, the previous secret stays in use.
+//! The secret of a [`SharedOAuthClient`](crate::SharedOAuthClient). While its file is empty or unreadable, the previous
+//! secret stays in use.
 
 use ringway_os::file_watch::watch_file;
 use ringway_runtime::MutexExt;

@@ -4,7 +4,7 @@
 use super::bearer::extract_token;
 use super::caller::{CallerIdentity, Denied, VerifiedCaller as Caller, hash_identity};
 use super::claims::Claims;
-use super::client::LentClient;
+use super::client::SharedOAuthClient;
 use super::key_set::KeySet;
 use super::keys::{IssuerKeys, KeyMiss, KeySnapshot};
 use super::scopes::Scopes;
@@ -33,7 +33,7 @@ pub struct TokenVerifier {
     pub(crate) issuer: String,
     pub(crate) audiences: Vec<String>,
     pub scopes: Scopes,
-    pub lent_client: Option<Arc<LentClient>>,
+    pub shared_client: Option<Arc<SharedOAuthClient>>,
     /// Names of the claims that tool rules refer to.
     claims: Mutex<BTreeSet<String>>,
     pub keys: IssuerKeys,
@@ -60,10 +60,11 @@ impl TokenVerifier {
     pub fn new(jwt: &Jwt) -> anyhow::Result<Self> {
         let keys = IssuerKeys::new(&jwt.jwks, jwt.ca.as_ref())?;
         let scopes = Scopes::new(&jwt.scopes, &jwt.required_scopes, &jwt.audiences);
-        let lent_client = jwt.client.as_ref().map(|client| LentClient::new(jwt, client, scopes.clone()));
+        let shared_client =
+            jwt.client.as_ref().map(|client| SharedOAuthClient::new(jwt, client, scopes.clone()));
         Ok(Self {
             scopes,
-            lent_client: lent_client.transpose()?.map(Arc::new),
+            shared_client: shared_client.transpose()?.map(Arc::new),
             ..Self::with_keys(jwt.issuer.clone(), jwt.audiences.clone(), keys)
         })
     }
@@ -74,7 +75,7 @@ impl TokenVerifier {
             issuer,
             scopes: Scopes::new(&[], &[], &audiences),
             audiences,
-            lent_client: None,
+            shared_client: None,
             claims: Mutex::default(),
             keys,
             verified: Mutex::new(LruCache::new(capacity)),

@@ -28,7 +28,7 @@ pub mod scopes;
 pub mod signatures;
 pub mod tool_access;
 
-pub use client::LentClient;
+pub use client::SharedOAuthClient;
 pub use client_secret::{ClientSecret, ClientSecretError};
 pub use fetch::IssuerError;
 pub use key_files::KEY_FILE_CHECKS;

@@ -51,8 +51,8 @@ pub fn metadata_document(verifier: &TokenVerifier, path: &str, called: RequestOr
     let resource = resource_id(verifier, path, called);
     let mut document = json!({
         "resource": resource,
-        // With a lent client, Ringway acts as the authorization server.
-        "authorization_servers": [if verifier.lent_client.is_some() { &resource } else { &verifier.issuer }],
+        // With a shared OAuth client, Ringway acts as the authorization server.
+        "authorization_servers": [if verifier.shared_client.is_some() { &resource } else { &verifier.issuer }],
         "bearer_methods_supported": ["header"],
     });
     if !verifier.scopes.advertised.is_empty() {

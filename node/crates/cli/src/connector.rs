@@ -7,7 +7,7 @@ use crate::runtime::CliError;
 use clap::{Args, ValueEnum};
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, InvalidHeaderValue};
 use hyper::{HeaderMap, Method};
-use ringway_client::{Client, Era, Error, HttpTransport};
+use ringway_client::{Client, Error, HttpTransport, RevisionFamily};
 use ringway_config::{Auth, Route};
 use ringway_text::{DecodeError, decode_text, join_list};
 use std::collections::BTreeMap;
@@ -77,7 +77,7 @@ impl ClientArgs {
 pub(crate) struct Connector {
     pub(crate) timeout: Duration,
     start_timeout: Duration,
-    era: Option<Era>,
+    family: Option<RevisionFamily>,
     headers: HeaderMap,
     /// The callers of a local cluster, and their temporary keys unless the user has given credentials.
     callers: Vec<String>,
@@ -93,14 +93,14 @@ impl Connector {
             headers.insert(AUTHORIZATION, key);
         }
 
-        let era = args.protocol.map(|protocol| match protocol {
-            Protocol::Session => Era::Session,
-            Protocol::Modern => Era::Modern,
+        let family = args.protocol.map(|protocol| match protocol {
+            Protocol::Session => RevisionFamily::Session,
+            Protocol::Modern => RevisionFamily::Modern,
         });
         Ok(Self {
             timeout: args.timeout,
             start_timeout: args.timeout,
-            era,
+            family,
             headers,
             callers: Vec::new(),
             keys: Vec::new(),
@@ -142,7 +142,7 @@ impl Connector {
         headers.extend(self.headers.clone());
         with_timeout(
             self.start_timeout,
-            Client::connect(HttpTransport { urls: vec![url], headers }, self.era),
+            Client::connect(HttpTransport { urls: vec![url], headers }, self.family),
         )
         .await
     }

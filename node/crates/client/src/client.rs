@@ -20,7 +20,7 @@ const PAGES_MAX: usize = 1_000;
 
 /// A family of protocol revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Era {
+pub enum RevisionFamily {
     /// The revisions up to 2025-11-25, which open a session with `initialize`.
     Session,
     /// The revisions from 2026-07-28 on, which have no sessions.
@@ -29,7 +29,7 @@ pub enum Era {
 
 pub struct Client<T> {
     pub transport: T,
-    era: Era,
+    family: RevisionFamily,
     /// `None` during `initialize`.
     revision: Option<String>,
     session_id: Option<String>,
@@ -44,7 +44,7 @@ impl<T: Transport> Client<T> {
         let revision = Some(MODERN_REVISION.to_owned());
         Self {
             transport,
-            era: Era::Modern,
+            family: RevisionFamily::Modern,
             revision,
             session_id: None,
             modern_capabilities,
@@ -53,16 +53,16 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Connects without capabilities. Without `era`, tries a session first.
-    pub async fn connect(transport: T, era: Option<Era>) -> Result<Self, Error> {
+    /// Connects without capabilities. Without `family`, tries a session first.
+    pub async fn connect(transport: T, family: Option<RevisionFamily>) -> Result<Self, Error> {
         let mut client = Self::new(transport, "{}");
-        if era == Some(Era::Modern) {
+        if family == Some(RevisionFamily::Modern) {
             return client.ping().await.map(|()| client);
         }
 
         let Err(error) = client.initialize(SESSION_REVISION, "{}").await else { return Ok(client) };
         let is_refusal = matches!(error, Error::Rpc(_) | Error::Status { status: 400 | 404 | 405, .. });
-        if era.is_some() || !is_refusal || error.gateway_reason().is_some() {
+        if family.is_some() || !is_refusal || error.gateway_reason().is_some() {
             return Err(error);
         }
 
@@ -76,7 +76,7 @@ impl<T: Transport> Client<T> {
 
     /// Opens a session. `capabilities` is raw JSON.
     pub async fn initialize(&mut self, revision: &str, capabilities: &str) -> Result<(), Error> {
-        self.era = Era::Session;
+        self.family = RevisionFamily::Session;
         self.revision = None;
         self.session_id = None;
 
@@ -107,9 +107,9 @@ impl<T: Transport> Client<T> {
         self.next_id
     }
 
-    /// Checks that the server responds. The modern era has no `ping`, and some older servers lack it too.
+    /// Checks that the server responds. Modern revisions have no `ping`, and some older servers lack it too.
     pub async fn ping(&mut self) -> Result<(), Error> {
-        if self.era == Era::Modern {
+        if self.family == RevisionFamily::Modern {
             return self.request("server/discover", "").await.map(drop);
         }
         match self.request("ping", "").await {
@@ -141,7 +141,7 @@ impl<T: Transport> Client<T> {
     pub async fn call_tool(&mut self, tool: &Tool, arguments: &Value) -> Result<Value, Error> {
         let params = json!({ "name": tool.name(), "arguments": arguments }).to_string();
         let (id, message, mut headers) = self.next_request("tools/call", &params);
-        if self.era == Era::Modern {
+        if self.family == RevisionFamily::Modern {
             mirror_arguments(tool.schema(), arguments, &mut headers);
         }
         let result = self.exchange(id, &message, &headers, answer_ping).await?;
@@ -191,7 +191,7 @@ impl<T: Transport> Client<T> {
         let id = self.next_id;
         self.next_id += 1;
         let mut headers = self.headers();
-        if self.era == Era::Session {
+        if self.family == RevisionFamily::Session {
             return (id, self.transport.format(false, Some(id), method, params), headers);
         }
 
@@ -253,7 +253,7 @@ impl<T: Transport> Client<T> {
     }
 
     async fn resume(&mut self, last_id: Option<String>) -> Result<EventStream<T::Body>, Error> {
-        if last_id.is_none() || self.era == Era::Modern {
+        if last_id.is_none() || self.family == RevisionFamily::Modern {
             return Err(Error::Transport(anyhow!("the response ended without a result")));
         }
         tokio::time::sleep(RESUME_DELAY).await;

@@ -12,7 +12,7 @@ mod http;
 mod tools;
 mod transport;
 
-pub use client::{Client, Era};
+pub use client::{Client, RevisionFamily};
 pub use error::Error;
 pub use events::EventStream;
 pub use http::HttpTransport;

@@ -64,7 +64,7 @@ mod tests {
         crate::load(Some(("node.toml".as_ref(), text)), Flags::default())
     }
 
-    fn patience_s(setting: &str, route: &str, advertise: [u8; 4]) -> Option<u64> {
+    fn takeover_after_s(setting: &str, route: &str, advertise: [u8; 4]) -> Option<u64> {
         let config = load(&format!("{setting}\n[[route]]\npath = '/mcp'\n{route}")).expect("valid");
         config.takeover_delay(advertise.into()).map(|silence| silence.as_secs())
     }
@@ -80,16 +80,16 @@ mod tests {
             ("upstream = 'http://localhost/mcp'", Some(10)),
             ("upstream = 'http://[::1]:3000/mcp'", Some(10)),
         ] {
-            assert_eq!(patience_s("", route, OWN_HOST), expected, "{route}");
+            assert_eq!(takeover_after_s("", route, OWN_HOST), expected, "{route}");
         }
-        assert_eq!(patience_s("", "upstream = 'http://127.0.0.1:3000/mcp'", [127, 0, 0, 1]), None);
+        assert_eq!(takeover_after_s("", "upstream = 'http://127.0.0.1:3000/mcp'", [127, 0, 0, 1]), None);
     }
 
     #[test]
     fn takeover_after_overrides_the_default_within_bounds() {
-        assert_eq!(patience_s("takeover_after = '1500ms'", "command = ['cat']", OWN_HOST), None);
+        assert_eq!(takeover_after_s("takeover_after = '1500ms'", "command = ['cat']", OWN_HOST), None);
         assert_eq!(
-            patience_s("takeover_after = '1m'", "upstream = 'http://mcp.example'", OWN_HOST),
+            takeover_after_s("takeover_after = '1m'", "upstream = 'http://mcp.example'", OWN_HOST),
             Some(60)
         );
         for bad in ["1s", "1h"] {

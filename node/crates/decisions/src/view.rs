@@ -24,9 +24,10 @@ impl View {
         by_tag.sort_unstable();
         let fingerprint = fingerprint(&nodes);
         let living = nodes.iter().filter(|info| info.phase != Phase::Dead);
-        let patience = living.clone().filter_map(|info| info.takeover_after).max().unwrap_or_default();
+        let takeover_after_max =
+            living.clone().filter_map(|info| info.takeover_after).max().unwrap_or_default();
         let wire = living.map(|info| info.wire).min().unwrap_or(WireVersion::FIRST);
-        Self { nodes, by_tag, fingerprint, wire, takeover_after_max: patience }
+        Self { nodes, by_tag, fingerprint, wire, takeover_after_max }
     }
 
     /// Returns the highest wire version that all live nodes support. Data that may reach any of them, such as a

@@ -99,7 +99,7 @@ async fn copy_content(
         // Unlike an import, a move fails if the replaced version can't be kept.
         target.recorder.is_replacing = true;
         let replaced = end_version(states, target);
-        keep(states, target.copy.id, replaced, target).await?;
+        save_and_add_to_history(states, target.copy.id, replaced, target).await?;
     }
 
     let export = Export::from_cluster(states, source.copy.id, false).await?;
@@ -129,7 +129,7 @@ fn end_version(states: &States, draft: &Draft) -> Option<PastVersion> {
 }
 
 /// Saves the target's head, and adds a version from this node's copy of state `from` to the target's history.
-async fn keep(
+async fn save_and_add_to_history(
     states: &States,
     from: StateId,
     version: Option<PastVersion>,
@@ -152,7 +152,7 @@ async fn copy_history(states: &States, source: &mut Draft, target: &mut Draft) -
     source.recorder.is_replacing = false;
     let versions = Versions::list(states, from, false).await?;
     let copying = async {
-        keep(states, from, end_version(states, source), target).await?;
+        save_and_add_to_history(states, from, end_version(states, source), target).await?;
         versions.copy_to(states, to, target.head.timeline_id().ok_or(StateError::NotFound)?).await
     };
     let is_cut = match copying.await {

@@ -110,8 +110,9 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
 
     // Keep references to the entry's own `env` as text: a shell or mcp-remote expands them, and the node lacks these
     // variables.
-    converter
-        .keep_as_text(variables.into_iter().filter(|(_, value)| !value.contains('$')).map(|(name, _)| name));
+    converter.keep_references_literal(
+        variables.into_iter().filter(|(_, value)| !value.contains('$')).map(|(name, _)| name),
+    );
     let mut converted = Vec::new();
     let mut flag = "";
     for (index, word) in words.iter().enumerate() {

@@ -78,7 +78,7 @@ impl<'a> Converter<'a> {
         self.notes.insert(note.into());
     }
 
-    pub(super) fn keep_as_text(&mut self, variables: impl Iterator<Item = String>) {
+    pub(super) fn keep_references_literal(&mut self, variables: impl Iterator<Item = String>) {
         self.literal.extend(variables);
     }
 

@@ -8,7 +8,7 @@ use proto::wire::Phase;
 /// Returns whether ticks would only send beats during the next [`BEAT_INTERVAL`]. Any input can end this idle state.
 ///
 /// The idle state ends long before a silence can justify a verdict, so failures are timed with frequent ticks.
-pub fn is_at_rest(lease: &Lease, now: Ms) -> bool {
+pub fn is_idle(lease: &Lease, now: Ms) -> bool {
     let has_desired_witnesses = lease.own.is_settled()
         && lease.own.set.witnesses == lease.desired.witnesses
         && lease.roster.eligible_witnesses(&lease.own, now).eq(lease.desired.candidates.iter().copied());

@@ -9,10 +9,10 @@
 //! duplicate and reorder messages.
 
 mod acceptor;
+pub mod idle;
 mod outrank;
 mod owner;
 mod proposal;
-pub mod rest;
 mod roster;
 mod rules;
 mod silence;
@@ -48,10 +48,10 @@ const RANK_STEP_SILENCE: Ms = 350;
 pub enum Effect {
     Send {
         to: NodeRef,
-        say: LeaseMessageBody,
+        body: LeaseMessageBody,
     },
     /// An incarnation has ended, possibly this node's own. Emitted once per verdict.
-    Over(Verdict),
+    IncarnationEnded(Verdict),
     /// The process is dead: its address refuses connections, and it does not acknowledge beats.
     Gone(NodeRef),
     /// This node continues as a new incarnation. It keeps its sessions if it is its own heir.
@@ -355,7 +355,7 @@ impl Lease {
         self.propose(self.me(), now);
     }
 
-    /// Advances time. Call this about every 20 ms, or once per beat while [at rest](rest::is_at_rest). Then
+    /// Advances time. Call this about every 20 ms, or once per beat while [idle](idle::is_idle). Then
     /// execute the result of [`effects`](Self::effects).
     pub fn tick(&mut self, now: Ms) {
         self.silence.on_tick(now);
@@ -559,7 +559,7 @@ impl Lease {
             // Keep the refusals: as this node's witness, the peer counts towards quorums until it is known to be dead.
             self.roster.peer(verdict.over, heard_at).refusals = Some(refusals);
         }
-        self.effects.push(Effect::Over(verdict.clone()));
+        self.effects.push(Effect::IncarnationEnded(verdict.clone()));
         if verdict.over == self.me() {
             self.reincarnate(next_incarnation(self.me()), verdict, now);
         }
@@ -604,7 +604,7 @@ impl Lease {
         self.own.update_witnesses(self.me(), desired, gone, living.clone(), joint);
         if self.is_leaving {
             self.own.freeze_heirs(desired, now);
-            if self.rules.enforces(LeaseRule::StandIns) {
+            if self.rules.enforces(LeaseRule::SubstituteWitnesses) {
                 self.own.update_substitute_witnesses(gone, living.clone());
             }
         }
@@ -613,7 +613,7 @@ impl Lease {
             self.roster.peers.iter().filter(|(_, peer)| peer.refusals.is_some()).map(|(node, _)| *node);
         let probed = self.probed.keys().copied().chain(refusing).filter(|node| !gone(*node));
         let messages = self.own.due_messages(self.me(), digest, gone, living, probed, now);
-        self.effects.extend(messages.into_iter().map(|(to, say)| Effect::Send { to, say }));
+        self.effects.extend(messages.into_iter().map(|(to, body)| Effect::Send { to, body }));
     }
 
     /// Stops serving after being fenced, and proposes a verdict that names this node's next incarnation as its heir. If
@@ -626,7 +626,7 @@ impl Lease {
     }
 
     fn send(&mut self, to: NodeRef, body: LeaseMessageBody) {
-        self.effects.push(Effect::Send { to, say: body });
+        self.effects.push(Effect::Send { to, body });
     }
 }
 

@@ -18,7 +18,7 @@ impl Lease {
         let next = NodeRef { inc: Incarnation::at_start(self.me().inc.0, Some(remembered)), ..self.me() };
         let verdict = Verdict { over: self.me(), heirs: vec![next] };
         if self.roster.succession.insert(&verdict) {
-            self.effects.push(Effect::Over(verdict.clone()));
+            self.effects.push(Effect::IncarnationEnded(verdict.clone()));
             self.reincarnate(next, &verdict, now);
         }
     }
@@ -57,7 +57,7 @@ mod tests {
         let now = lease.me();
         assert!(now.inc > Incarnation(3_600_000) && now.tag == was.tag);
         let verdict = Verdict { over: was, heirs: vec![now] };
-        assert_eq!(lease.effects(), [Effect::Over(verdict), Effect::Reborn { was, heir: true }]);
+        assert_eq!(lease.effects(), [Effect::IncarnationEnded(verdict), Effect::Reborn { was, heir: true }]);
         for tick in 7..=11 {
             lease.tick(tick * 20);
         }

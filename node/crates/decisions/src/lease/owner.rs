@@ -25,7 +25,7 @@ pub(super) struct OwnLease {
     /// Whether the witnesses have agreed to be heirs, which freezes the set.
     pub(super) heirs_frozen: bool,
     /// The nodes that renew the lease once a frozen set has lost its quorum; see [`Self::update_substitute_witnesses`].
-    stand_ins: Option<WitnessSet>,
+    substitute_witnesses: Option<WitnessSet>,
     /// Whether this node has proposed a verdict on itself.
     pub(super) resigned: bool,
 }
@@ -42,7 +42,7 @@ impl OwnLease {
             next_beat: 0,
             retiring: false,
             heirs_frozen: false,
-            stand_ins: None,
+            substitute_witnesses: None,
             resigned: false,
         }
     }
@@ -89,11 +89,11 @@ impl OwnLease {
         if !self.heirs_frozen || self.resigned || self.set.has_quorum(|node| !is_gone(node)) {
             return;
         }
-        if self.stand_ins.is_none() {
+        if self.substitute_witnesses.is_none() {
             self.set.ver += 1;
             self.next_beat = 0;
         }
-        self.stand_ins = Some(WitnessSet { witnesses: living.collect(), ..WitnessSet::default() });
+        self.substitute_witnesses = Some(WitnessSet { witnesses: living.collect(), ..WitnessSet::default() });
     }
 
     /// Returns the lease's expiry: [`LEASE`] after the latest send time that a quorum has acknowledged.
@@ -101,7 +101,7 @@ impl OwnLease {
         if self.resigned || !self.established {
             return 0;
         }
-        let set = self.stand_ins.as_ref().filter(|_| self.is_settled()).unwrap_or(&self.set);
+        let set = self.substitute_witnesses.as_ref().filter(|_| self.is_settled()).unwrap_or(&self.set);
         let has_quorum_since = |since: Ms| {
             set.has_quorum(|node| {
                 node == me || self.acked.get(&node).is_some_and(|sent_at| *sent_at >= since)
@@ -231,8 +231,9 @@ impl OwnLease {
             self.first_beat_at.entry(*node).or_insert(now);
         }
 
-        let stand_ins = self.stand_ins.iter().flat_map(WitnessSet::voters);
-        let probed: BTreeSet<_> = probed.chain(stand_ins).filter(|node| !voters.contains(node)).collect();
+        let substitute_witnesses = self.substitute_witnesses.iter().flat_map(WitnessSet::voters);
+        let probed: BTreeSet<_> =
+            probed.chain(substitute_witnesses).filter(|node| !voters.contains(node)).collect();
         let mut messages: Vec<_> =
             probed.into_iter().map(|node| (node, LeaseMessageBody::Beat { sent: now, digest })).collect();
         for node in voters.iter().copied().filter(|node| *node != me) {

@@ -324,7 +324,7 @@ impl Lease {
             return;
         }
         let adopted =
-            highest.filter(|_| self.rules.enforces(LeaseRule::TakeUpAccepted)).map(|(_, heirs)| heirs);
+            highest.filter(|_| self.rules.enforces(LeaseRule::AdoptAcceptedProposal)).map(|(_, heirs)| heirs);
         let heirs =
             adopted.unwrap_or_else(|| self.roster.choose_heirs(over, proposal.set.as_ref(), self.is_leaving));
         proposal.stage = Stage::Accepting { heirs, accepted: BTreeSet::new() };

@@ -17,7 +17,7 @@ pub enum LeaseRule {
     /// A lease starts when the acknowledged beat was sent, not when the acknowledgement arrived.
     LeaseFromSending,
     /// A proposer reuses the heirs from the accepted proposal with the highest ballot, as Paxos requires.
-    TakeUpAccepted,
+    AdoptAcceptedProposal,
     /// A witness that has promised a higher ballot accepts no lower one.
     KeepPromises,
     /// A change of witnesses needs a quorum of the old and of the new ones.
@@ -27,7 +27,7 @@ pub enum LeaseRule {
     /// A backup keeps the newest version of a record, regardless of arrival order.
     RecordsNeverRegress,
     /// A node stops serving a session that it has handed over, even without a confirmation.
-    GivenIsGiven,
+    HandoverIsFinal,
     /// A new session's id is returned to the client only after a backup has its record.
     CopiedBeforeAnswered,
     /// A late copy of a record does not revive an ended session.
@@ -39,7 +39,7 @@ pub enum LeaseRule {
     /// A witness that has heard from no node for a while ignores silence for a grace period once it does again.
     OutageGrace,
     /// A witness waits for a silent node for that node's `takeover_after`.
-    Patience,
+    TakeoverDelay,
     /// No zone has half of a node's witnesses.
     WitnessesSpanZones,
     /// One of a record's backups is outside the owner's zone.
@@ -47,7 +47,7 @@ pub enum LeaseRule {
     /// A draining node passes on the sessions that it got from a node which is still draining.
     ExpectedVerdicts,
     /// The living nodes renew the lease of a draining node whose witnesses have left.
-    StandIns,
+    SubstituteWitnesses,
 }
 
 impl LeaseRule {
@@ -58,22 +58,22 @@ impl LeaseRule {
         Self::OwnEvidence,
         Self::ObserverGrace,
         Self::LeaseFromSending,
-        Self::TakeUpAccepted,
+        Self::AdoptAcceptedProposal,
         Self::KeepPromises,
         Self::JointChange,
         Self::LatestSet,
         Self::RecordsNeverRegress,
-        Self::GivenIsGiven,
+        Self::HandoverIsFinal,
         Self::CopiedBeforeAnswered,
         Self::EndedStaysEnded,
         Self::NeverTwice,
         Self::SignOfLife,
         Self::OutageGrace,
-        Self::Patience,
+        Self::TakeoverDelay,
         Self::WitnessesSpanZones,
         Self::BackupsSpanZones,
         Self::ExpectedVerdicts,
-        Self::StandIns,
+        Self::SubstituteWitnesses,
     ];
 }
 

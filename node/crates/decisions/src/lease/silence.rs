@@ -17,7 +17,7 @@ pub(super) const OUTAGE_GRACE: Ms = 1_000;
 pub(super) struct SilenceDetector {
     rules: LeaseRules,
     /// Each node's `takeover_after`: how long the node may be silent before a takeover.
-    patience: BTreeMap<Tag, Ms>,
+    takeover_delays: BTreeMap<Tag, Ms>,
     last_tick: Ms,
     /// When the last message from any live node arrived.
     last_message: Ms,
@@ -29,7 +29,7 @@ impl SilenceDetector {
     pub(super) fn new(now: Ms, rules: LeaseRules) -> Self {
         Self {
             rules,
-            patience: BTreeMap::new(),
+            takeover_delays: BTreeMap::new(),
             last_tick: now,
             last_message: now,
             grace_until: now + STALL_GRACE,
@@ -38,11 +38,11 @@ impl SilenceDetector {
 
     /// Reads each node's `takeover_after`.
     pub(super) fn set_takeover_delays(&mut self, view: &View) {
-        let patience = view.nodes().iter().filter_map(|info| {
+        let takeover_delays = view.nodes().iter().filter_map(|info| {
             let ms = Ms::try_from(info.takeover_after?.as_millis()).ok()?;
             Some((info.node.tag, ms))
         });
-        self.patience = patience.collect();
+        self.takeover_delays = takeover_delays.collect();
     }
 
     pub(super) fn on_tick(&mut self, now: Ms) {
@@ -73,9 +73,11 @@ impl SilenceDetector {
     /// Returns how long a node must be silent to justify a verdict. Waiting longer is always safe, so the witnesses
     /// need not agree on it.
     pub(super) fn takeover_after(&self, node: Tag, is_gone: bool) -> Ms {
-        let patience =
-            self.patience.get(&node).filter(|_| self.rules.enforces(LeaseRule::Patience) && !is_gone);
-        self.timeout().max(patience.copied().unwrap_or(0))
+        let delay = self
+            .takeover_delays
+            .get(&node)
+            .filter(|_| self.rules.enforces(LeaseRule::TakeoverDelay) && !is_gone);
+        self.timeout().max(delay.copied().unwrap_or(0))
     }
 
     fn timeout(&self) -> Ms {

@@ -49,8 +49,8 @@ impl NodePair {
             for index in [0, 1] {
                 let from = self.nodes[index].me();
                 for effect in self.nodes[index].effects() {
-                    let Effect::Send { to, say } = effect else { continue };
-                    let message = LeaseMessage { from, to, body: say };
+                    let Effect::Send { to, body } = effect else { continue };
+                    let message = LeaseMessage { from, to, body };
                     if arrives(&message) {
                         self.nodes[1 - index].handle_message(&message, self.now);
                     }
@@ -110,7 +110,7 @@ fn silence_during_an_outage_causes_no_verdict() {
         before: None,
         is_handing_over: false,
     };
-    let message = |from, say| LeaseMessage { from: node(from), to: node(1), body: say };
+    let message = |from, body| LeaseMessage { from: node(from), to: node(1), body };
     witness.handle_message(&message(3, LeaseMessageBody::Declare { set }), 0);
     for now in (0..5_000).step_by(20) {
         witness.tick(now);
@@ -123,7 +123,7 @@ fn silence_during_an_outage_causes_no_verdict() {
         witness.tick(*now);
         witness.handle_message(&message(2, prepare), *now);
         let is_promise =
-            |effect: &Effect| matches!(effect, Effect::Send { say: LeaseMessageBody::Promised { .. }, .. });
+            |effect: &Effect| matches!(effect, Effect::Send { body: LeaseMessageBody::Promised { .. }, .. });
         witness.effects().iter().any(is_promise)
     });
     assert_eq!(promised_at, Some(5_000 + OUTAGE_GRACE));
@@ -157,10 +157,10 @@ fn late_ack_extends_lease_only_from_send_time() {
     let late = pair.now + 5_000;
     pair.nodes[0].handle_message(&beat, late);
     for effect in pair.nodes[0].effects() {
-        if let Effect::Send { to, say } = effect
-            && is_ack(&say)
+        if let Effect::Send { to, body } = effect
+            && is_ack(&body)
         {
-            pair.nodes[1].handle_message(&LeaseMessage { from: node(1), to, body: say }, late);
+            pair.nodes[1].handle_message(&LeaseMessage { from: node(1), to, body }, late);
         }
     }
     assert_eq!(pair.nodes[1].serves_until(), sent + LEASE);
@@ -258,8 +258,8 @@ impl TestCluster {
                 .filter(|(node, _)| !self.ended.contains(node))
                 .flat_map(|(from, lease)| lease.effects().into_iter().map(|effect| (*from, effect)))
                 .filter_map(|(from, effect)| match effect {
-                    Effect::Send { to, say } => Some(LeaseMessage { from, to, body: say }),
-                    Effect::Over(_) | Effect::Gone(_) | Effect::Reborn { .. } => None,
+                    Effect::Send { to, body } => Some(LeaseMessage { from, to, body }),
+                    Effect::IncarnationEnded(_) | Effect::Gone(_) | Effect::Reborn { .. } => None,
                 })
                 .collect();
             if messages.is_empty() {
@@ -486,7 +486,7 @@ impl RejoinScenario {
         self.newcomer.handle_message(&LeaseMessage { from, to: incarnation(1, 2), body }, now);
         let messages = self.newcomer.effects().into_iter();
         messages
-            .filter_map(|effect| if let Effect::Send { say, .. } = effect { Some(say) } else { None })
+            .filter_map(|effect| if let Effect::Send { body, .. } = effect { Some(body) } else { None })
             .collect()
     }
 
@@ -544,8 +544,7 @@ fn reborn_node_missing_from_gossip_is_a_voter() {
         lease.tick(tick * 20);
     }
     assert!(!lease.succession().has_verdict(dead));
-    let is_asked =
-        |effect| matches!(effect, Effect::Send { to, say: LeaseMessageBody::Prepare { .. } } if to == reborn);
+    let is_asked = |effect| matches!(effect, Effect::Send { to, body: LeaseMessageBody::Prepare { .. } } if to == reborn);
     assert!(lease.effects().into_iter().any(is_asked));
 }
 
@@ -693,11 +692,11 @@ fn fenced_node_is_parked_immediately() {
 fn idle_lease_resumes_ticking_when_peer_is_unresponsive() {
     let mut pair = NodePair::new();
     for _ in 0..50 {
-        pair.nodes.iter_mut().for_each(rest::request_beat);
+        pair.nodes.iter_mut().for_each(idle::request_beat);
         pair.advance(BEAT_INTERVAL - 1, |_| true);
-        assert!(pair.nodes.iter().all(|node| rest::is_at_rest(node, pair.now)));
+        assert!(pair.nodes.iter().all(|node| idle::is_idle(node, pair.now)));
         assert_eq!(pair.nodes[1].serves_until(), pair.now + LEASE);
     }
     pair.advance(UNRESPONSIVE_AFTER + 1, |_| false);
-    assert!(!pair.nodes.iter().any(|node| rest::is_at_rest(node, pair.now)));
+    assert!(!pair.nodes.iter().any(|node| idle::is_idle(node, pair.now)));
 }

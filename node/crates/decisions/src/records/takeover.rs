@@ -188,7 +188,7 @@ impl RecordStore {
         let owned = self.owned.get(&nonce)?;
         let to = self.next_owner(&owned.record, succession)?;
         let owned = self.remove_owned(nonce)?;
-        if !self.rules.enforces(LeaseRule::GivenIsGiven) {
+        if !self.rules.enforces(LeaseRule::HandoverIsFinal) {
             self.owned.insert(nonce, owned.clone());
         }
         self.handovers.queue(to, &owned.record, now);
