@@ -131,7 +131,7 @@ impl Hub {
             if !is_awaited || is_doubtful || is_contested {
                 self.reject_unattributed(deferred.request, &deferred.message);
             } else if rival_stages.is_empty() && (*is_certain || waited >= PROBATION) {
-                self.ask(*session, deferred.request, deferred.message).await;
+                self.send_request_to_client(*session, deferred.request, deferred.message).await;
             } else {
                 checks.push(deferred.since + if waited < PROBATION { PROBATION } else { DEFER_TIMEOUT });
                 self.isolation.deferred.push(deferred);

@@ -1,7 +1,7 @@
 //! Keeps a client of a shared server from reading, answering or cancelling the work of another caller.
 
-use super::eras::{self, edit_object};
 use super::owners::{IdKind, Owner};
+use super::revisions::{self, edit_object};
 use super::{
     CLIENT_CAPABILITIES, Hub, PROGRESS_TOKEN, QueuedRequest, RELATED_TASK, SessionNumber, log_level_at,
     needs_turn,
@@ -71,7 +71,7 @@ impl Hub {
 
         if needs_turn(&method) {
             self.fetch_unknown_lists();
-        } else if let Some(response) = self.recall_while_busy(session, &method, &message) {
+        } else if let Some(response) = self.cached_response_while_busy(session, &method, &message) {
             return self.send_to_session(session, response).await;
         }
 
@@ -93,7 +93,7 @@ impl Hub {
         } else if self.is_initialized && settings.capabilities.is_none() {
             let level = log_level_at(&message, &["params", "_meta", "io.modelcontextprotocol/logLevel"]);
             settings.log_level = level.unwrap_or(settings.log_level);
-            message = eras::to_session_request(&message);
+            message = revisions::to_session_request(&message);
         }
         self.handle_request(session, &method, &message).await;
     }
@@ -112,7 +112,7 @@ impl Hub {
             return Err((mcp::INVALID_REQUEST, "A notification must not have an id"));
         }
         if self.is_initialized && matches!(method, "server/discover" | "subscriptions/listen") {
-            return Err((mcp::METHOD_NOT_FOUND, eras::NEEDS_SESSION));
+            return Err((mcp::METHOD_NOT_FOUND, revisions::NEEDS_SESSION));
         }
 
         let owners = &mut self.isolation.owners;

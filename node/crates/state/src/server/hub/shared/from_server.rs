@@ -1,7 +1,7 @@
 //! Passes each message of a shared server to the caller that the message is meant for.
 
-use super::eras::{self, edit_object};
 use super::owners::{IdKind, Owner};
+use super::revisions::{self, edit_object};
 use super::tasks::RunningTask;
 use super::turns::{CallStage, TrackedCall};
 use super::{CLIENT_CAPABILITIES, PROGRESS_TOKEN, elements_at, id_at, log_level_at, parse_at};
@@ -95,7 +95,7 @@ impl Hub {
     pub(super) fn adapt_response(&self, session: SessionNumber, method: &str, response: Bytes) -> Bytes {
         let session = self.sessions.get(&session);
         if self.is_initialized && session.is_some_and(|session| session.settings.capabilities.is_none()) {
-            eras::to_sessionless_response(method, &response)
+            revisions::to_sessionless_response(method, &response)
         } else {
             response
         }
@@ -106,7 +106,7 @@ impl Hub {
         self.handshake = HandshakeState::Done(response.clone());
         if !is_error {
             self.is_initialized = true;
-            self.outbox.push_back(eras::INITIALIZED.into());
+            self.outbox.push_back(revisions::INITIALIZED.into());
         } else if mcp::error_code(response).is_some_and(mcp::is_server_fault) {
             self.draining.cancel(); // the next process may work
         }
@@ -212,7 +212,12 @@ impl Hub {
         Some(session)
     }
 
-    pub(super) async fn ask(&mut self, session: SessionNumber, request: ServerRequest, message: Bytes) {
+    pub(super) async fn send_request_to_client(
+        &mut self,
+        session: SessionNumber,
+        request: ServerRequest,
+        message: Bytes,
+    ) {
         let Some(HubSession { caller, settings, .. }) = self.sessions.get(&session) else {
             return self.reject(request, NOT_SERVED, "The client has disconnected");
         };

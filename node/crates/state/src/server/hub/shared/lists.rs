@@ -50,10 +50,10 @@ impl Hub {
     pub(super) fn fetch_unknown_lists(&mut self) {
         let HandshakeState::Done(handshake) = &self.handshake else { return };
         let known = &mut self.isolation.lists;
-        let greeting = if self.is_initialized { Some(handshake) } else { known.get(DISCOVER) };
+        let server_info = if self.is_initialized { Some(handshake) } else { known.get(DISCOVER) };
         let may_offer = |capability| {
-            greeting.is_none_or(|greeting| {
-                mcp::value_at(greeting, &["result", "capabilities", capability]).is_some()
+            server_info.is_none_or(|server_info| {
+                mcp::value_at(server_info, &["result", "capabilities", capability]).is_some()
             })
         };
 
@@ -77,7 +77,7 @@ impl Hub {
     /// Returns the remembered response to a request, if a call may keep the server from responding.
     ///
     /// Otherwise the client may get a newer list, which the server need not announce. The list is then fetched again.
-    pub(super) fn recall_while_busy(
+    pub(super) fn cached_response_while_busy(
         &mut self,
         session: SessionNumber,
         method: &str,

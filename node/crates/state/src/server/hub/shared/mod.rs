@@ -2,15 +2,17 @@
 //!
 //! [`from_clients`] and [`from_server`] screen the two directions. [`attribution`] finds the caller of a message that
 //! names no call, and [`owners`] records who may use a task. [`turns`] keeps calls and [`tasks`] from overlapping, and
-//! [`lists`] answers for a busy server. [`eras`] lets clients of all revisions use one process.
+//! [`lists`] answers for a busy server. [`revisions`] lets clients of all revisions use one process. [`advance`] runs
+//! the steps that have been waiting.
 
+mod advance;
 mod attribution;
-mod eras;
 mod from_clients;
 mod from_server;
 mod lists;
 mod own_requests;
 mod owners;
+mod revisions;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -79,8 +81,8 @@ impl Hub {
         let mut hub = Self { is_serial, is_shared: true, isolation, ..Self::default() };
         let context = HubCall { session: NO_SESSION, is_streaming: false, is_tool: false };
         if is_sessionless {
-            hub.handshake = HandshakeState::Done(eras::initialize_refusal());
-        } else if let Some((call, request)) = hub.calls.renumber(&eras::initialize_request(), context) {
+            hub.handshake = HandshakeState::Done(revisions::initialize_refusal());
+        } else if let Some((call, request)) = hub.calls.renumber(&revisions::initialize_request(), context) {
             hub.handshake = HandshakeState::Sent(call.number, Vec::new());
             hub.calls.start(call);
             hub.outbox.push_back(request);

@@ -1,6 +1,6 @@
 //! The requests that a shared hub sends for itself, and whose responses reach no client.
 
-use super::{Hub, eras};
+use super::{Hub, revisions};
 use bytes::Bytes;
 use ringway_mcp::Id;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ impl Hub {
         requests.pending.insert(Id::Text(id.as_str().into()), purpose);
 
         if !self.is_initialized {
-            params["_meta"] = eras::sessionless_meta();
+            params["_meta"] = revisions::sessionless_meta();
         }
         let method = match purpose {
             Purpose::Poll(_) => "tasks/get",

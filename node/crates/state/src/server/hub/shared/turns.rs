@@ -1,4 +1,4 @@
-//! Starts the queued requests of a shared server when their turn comes.
+//! Decides when a queued request of a shared server may start.
 //!
 //! With `serial_calls`, work that may write keeps its turn until the server reports its end, or the process is stopped.
 //! The server is not told that such a call was cancelled: many servers then keep working, and only omit the response.
@@ -58,7 +58,7 @@ impl TrackedCall {
         }
     }
 
-    fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         match self.stage {
             CallStage::Running => None,
             CallStage::Abandoned { until } | CallStage::Cancelled { until } => Some(until),
@@ -71,6 +71,21 @@ impl TrackedCall {
 }
 
 impl Isolation {
+    /// Forgets the cancelled calls that have expired. Returns the abandoned calls that are now due for cancellation.
+    pub(super) fn expire_calls(&mut self) -> Vec<u64> {
+        self.calls
+            .retain(|_, call| !(matches!(call.stage, CallStage::Cancelled { .. }) && call.is_overdue()));
+
+        let mut overdue = Vec::new();
+        for (number, call) in &mut self.calls {
+            if call.is_overdue() && !call.is_exclusive {
+                call.stage = CallStage::Cancelled { until: Instant::now() + CANCELLED_LINGER };
+                overdue.push(*number);
+            }
+        }
+        overdue
+    }
+
     /// Returns whether another session waits for a call of `session`.
     pub(in crate::server::hub) fn is_blocking_others(&self, session: SessionNumber) -> bool {
         self.calls.values().any(|call| call.has_turn() && call.owner.session == session)
@@ -93,29 +108,6 @@ impl Isolation {
 }
 
 impl Hub {
-    /// Does all that was waiting for a response or a timeout. Returns the time of the next timeout.
-    pub(in crate::server::hub) async fn advance_shared(&mut self) -> Option<Instant> {
-        let calls = &mut self.isolation.calls;
-        calls.retain(|_, call| !(matches!(call.stage, CallStage::Cancelled { .. }) && call.is_overdue()));
-        let mut overdue = Vec::new();
-        for (number, call) in calls {
-            if call.is_overdue() && !call.is_exclusive {
-                call.stage = CallStage::Cancelled { until: Instant::now() + CANCELLED_LINGER };
-                overdue.push(*number);
-            }
-        }
-        self.cancel(|call| overdue.contains(&call.number));
-
-        let next_question = self.settle_deferred_requests().await;
-        while let Some(request) = self.take_startable_request() {
-            self.start_request(request).await;
-        }
-        let next_poll = self.poll_tasks();
-
-        let deadlines = self.isolation.calls.values().filter_map(TrackedCall::deadline);
-        deadlines.chain(next_question).chain(next_poll).min()
-    }
-
     pub(in crate::server::hub) fn track_call(
         &mut self,
         number: u64,
@@ -171,7 +163,7 @@ impl Hub {
         true
     }
 
-    fn take_startable_request(&mut self) -> Option<QueuedRequest> {
+    pub(super) fn take_startable_request(&mut self) -> Option<QueuedRequest> {
         let Isolation { queue, calls, .. } = &mut self.isolation;
         queue.retain(|request| self.sessions.contains_key(&request.session));
         // A closing hub serves lookups only while it waits for a call anyway, so that they can't keep it open.
