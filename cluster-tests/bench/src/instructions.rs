@@ -40,7 +40,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the nodes must be healthy before their clocks slow down.
 const STEADY_TIME: Duration = Duration::from_secs(2);
 
-/// Enough for ten minutes with slow clocks.
+/// The remaining lease that a node needs. With slow clocks, it lasts ten minutes.
 const LEASE_MIN_SECONDS: f64 = 0.6;
 
 const LOCAL_INSTRUCTIONS_GOAL: f64 = 26_000.0;
@@ -194,8 +194,8 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     let [streamed] = meter.count(&calls[1], CONNECTIONS, [ENTRY]).await?;
     let [local_alone] = meter.count(&calls[0], 1, [ENTRY]).await?;
     let [entry_alone, owner_alone] = meter.count(&calls[2], 1, [ENTRY, OWNER]).await?;
-    // Last, when the single calls have lowered QUIC's round-trip estimate. With the estimate from before the clocks slowed
-    // down, pacing would delay a batch for many seconds.
+    // Measure batches last, when the single calls have lowered QUIC's round-trip estimate. With the estimate from
+    // before the clocks slowed down, pacing would delay a batch for many seconds.
     let [entry, owner] = meter.count(&calls[2], CONNECTIONS, [ENTRY, OWNER]).await?;
     count_mix(meter, nodes, report).await?;
     check_udp(&nodes.cluster).await.context("the machine was too busy for a valid count")?;

@@ -93,7 +93,7 @@ impl Caller {
     async fn open(node: SocketAddr, path: &str, message: &Value) -> anyhow::Result<Caller> {
         let mut client = Client::connect(node).await?;
         let session = if path == "/backend" {
-            // The backend has no 202 for `notifications/initialized`.
+            // The backend does not respond with 202 to `notifications/initialized`.
             let opened = client.exchange(&post(node, path, "", &mcp::initialize(1))).await?;
             opened.header("mcp-session-id").context("no session id")?.to_owned()
         } else {

@@ -22,7 +22,7 @@ const PEAK_CONNECTIONS: usize = 225;
 /// The offered load relative to the peak.
 const OVERLOAD: f64 = 2.0;
 
-/// Below this, the load generator was too slow for a valid run.
+/// The minimum offered load. Below this, the load generator was too slow for a valid run.
 const OFFERED_GOAL: f64 = 1.9;
 const GOODPUT_GOAL: f64 = 0.8;
 

@@ -50,7 +50,7 @@ pub(super) struct Testbed {
     links: Option<Links>,
     /// MCP servers that are not subject to faults.
     _replicas: Vec<Upstream>,
-    /// Owns the replicas instead, in a run with upstream faults.
+    /// The replicas and their balancer, in a run with upstream faults.
     backend: Option<Backend>,
     /// One MCP server per node, if they die with their nodes.
     local: BTreeMap<String, Upstream>,

@@ -53,7 +53,7 @@ impl SeaweedFs {
         let (process, _) =
             Process::spawn("weed", command, &dir, Ready::Listening(s3), START_DEADLINE).await?;
 
-        // A file creates its bucket.
+        // Uploading a file creates the bucket.
         wait::try_wait_for("SeaweedFS stores a file", START_DEADLINE, async || {
             let url = format!("http://{filer}/buckets/{BUCKET}/ready");
             let response = http::request("PUT", &url, &[], "ready".to_owned()).await?;

@@ -57,7 +57,7 @@ pub async fn run(size: Size) -> anyhow::Result<()> {
     let all = answered(&[]).await?;
     let local = answered(&[("hops", "0")]).await?;
     progress(&format!("{all} requests in {} s, {local} of them without a hop", started.elapsed().as_secs()));
-    // A lopsided workload would optimize only one of the two paths.
+    // The workload must have both local and forwarded requests, or the profile would optimize only one path.
     ensure!((0.2..0.8).contains(&(local / all)), "too many or too few requests were forwarded");
     departure::drain_all(Arc::into_inner(deployment).context("a client is still there")?).await?;
     progress(&format!("done in {} s", started.elapsed().as_secs()));

@@ -137,7 +137,8 @@ async fn restore(
     progress: &mpsc::Sender<Bytes>,
 ) -> anyhow::Result<Value> {
     let is_kept = |head: &_| !overwrites && selection.is_continued_by(head);
-    // This only saves the download. `Download::restore` checks again, and can replace a damaged state.
+    // This early check only avoids a needless download. `Download::restore` checks again, and can replace a damaged
+    // state.
     if matches!(offsite::newest_head(states, id).await, Ok(Some(head)) if is_kept(&head)) {
         return Ok(json!({ "outcome": "present" }));
     }

@@ -301,7 +301,7 @@ impl Cluster {
         let settled = self.is_settled();
         self.unknown_is_gone
             .store(settled && self.started.elapsed() >= UNKNOWN_IS_GONE_AFTER, Ordering::Relaxed);
-        // Not while joining: the view may still lack nodes.
+        // Skip this while joining, because the view may still lack nodes.
         let others = topology.view.nodes().iter().map(|info| (info.node, info.phase));
         if self.phase() != Phase::Joining {
             let mut lease = self.lease.locked();

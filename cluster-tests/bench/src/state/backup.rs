@@ -16,7 +16,7 @@ use cluster_tests::real::{binaries, places, wait};
 const WITH: &str = "with history and backup";
 const WITHOUT: &str = "with neither";
 const UPLOADED: &str = "ringway_backup_uploaded_bytes_total";
-/// At 2 ms each, a round includes two of the passes in which holders add versions to the history.
+/// At 2 ms per write, a round lasts long enough for the holders to archive versions twice.
 const WRITES_PER_ROUND: usize = 1_000;
 /// One pass adds the last versions to the history, and the next one closes the file.
 const ARCHIVING_TIME: Duration = Duration::from_millis(2_500);

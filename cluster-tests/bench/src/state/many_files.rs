@@ -26,7 +26,7 @@ pub(crate) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Resul
     caller.call("write", json!({"n": 1})).await?;
     let count = bench.size.files;
     let paths = (1..count).map(|number| format!("d{}/f{number}", number / FILES_PER_DIRECTORY));
-    // `flip` changes the file `random`.
+    // The tool `flip` changes the file `random`.
     import(cluster.node("a"), &caller.session.id, paths.chain(["random".to_owned()])).await?;
     wait::try_wait_for("the server has restarted", SETTLE_DEADLINE, async || {
         caller.call("read", json!({})).await

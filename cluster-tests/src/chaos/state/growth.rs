@@ -14,7 +14,7 @@ pub(super) fn newcomers(nodes: u8) -> Vec<String> {
 impl Injector {
     pub(super) async fn grow_and_shrink(&mut self, victim: &str, mut rng: SeededRng) -> anyhow::Result<()> {
         if self.absent.is_none() {
-            // After a join, the newcomers would be no majority.
+            // After a join, the cluster has an extra node, and the newcomers would not be a majority.
             self.retire(victim).await?;
         }
         let (original, newcomers) = (self.cluster.names(), self.newcomers.clone());

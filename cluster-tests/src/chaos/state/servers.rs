@@ -1,4 +1,4 @@
-//! The servers under test. Each stores a list of numbers.
+//! The MCP servers under test. Each stores a list of numbers.
 
 use anyhow::Context as _;
 use clap::ValueEnum;

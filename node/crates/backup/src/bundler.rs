@@ -11,26 +11,28 @@ use proto::wire::{ChunkHash, Lineage};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 pub(crate) const BUNDLE_LEN: usize = 4 * 1024 * 1024;
-/// Up to this much data goes into the commit itself. Every reader of the catalog downloads it.
+/// Limit on the data that is stored in the commit itself. It is small, because every reader of the catalog downloads
+/// it.
 const INLINE_LEN_MAX: usize = 128 * 1024;
-/// At most 2 MiB.
+/// How many chunks are read from the disk at once. Together they take at most 2 MiB.
 const CHUNKS_PER_READ: usize = 32;
-/// An upload may move this much old data, and an average chunk for each new one.
+/// How much old data an upload may copy into new objects, in addition to one average chunk for each new chunk.
 const REPACK_LEN: u64 = 256 * 1024;
 const CHUNK_LEN_AVERAGE: u64 = 16 * 1024;
-/// Small objects are merged once a version needs more of them, since each costs a restore one request.
+/// A version that needs more small objects than this has them merged, because a restore sends one request per object.
 const SMALL_OBJECTS_MAX: usize = 16;
 
-/// What a set of [`KnownBlocks`] is valid for.
+/// The commit, snapshot and lineage for which a set of [`KnownBlocks`] is valid.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Basis {
     pub(crate) tip: u64,
     pub(crate) snapshot: Option<Snapshot>,
-    /// After a deletion, bundles with the deleted data must become garbage.
+    /// A deletion changes the lineage, so that bundles with the deleted data are not reused.
     pub(crate) lineage: Lineage,
 }
 
-/// The blocks that the next commit may refer to. Outlives a failed upload, so that the next attempt continues it.
+/// The blocks that the next commit may refer to. They are kept after a failed upload, so that the next attempt can
+/// continue that upload.
 pub(crate) struct KnownBlocks {
     pub(crate) basis: Basis,
     locations: HashMap<ChunkHash, Location>,
@@ -79,12 +81,12 @@ impl KnownBlocks {
         version: &dyn SourceVersion,
         root: ChunkHash,
     ) -> Result<(Vec<u8>, Self)> {
-        // Times never decrease, and a long upload is dated by its start.
+        // Date the snapshot by the start of its upload, but never before an earlier snapshot.
         let time_s =
             tip.catalog.snapshots().map(|other| other.time_s).fold(context.repository.now_s(), u64::max);
         let mut seen = HashSet::new();
         let chunks: Vec<_> = version.chunks().iter().copied().filter(|hash| seen.insert(*hash)).collect();
-        // The objects of carried snapshots expire with those snapshots.
+        // Don't reuse the objects of snapshots that a move has copied, because they expire with those snapshots.
         let is_carried = |object: &ObjectId| {
             generation.objects.get(object).is_some_and(|used| used.last_commit == CARRIED)
         };
@@ -101,7 +103,7 @@ impl KnownBlocks {
             |hash| BlockRef { hash, location: *inline.get(&hash).unwrap_or_else(|| &self.locations[&hash]) };
         let entries: Vec<_> = chunks.into_iter().map(locate).collect();
 
-        // The hashes decide where a page ends, on average after 256 entries. So most pages stay the same.
+        // The hashes decide where a page ends, on average after 256 entries, so a change leaves most pages the same.
         let mut pages = Vec::new();
         for page in entries.split_inclusive(|entry| entry.hash[0] == 0) {
             let page = format::encode(&page);

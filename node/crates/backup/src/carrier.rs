@@ -97,7 +97,7 @@ impl Carrier<'_> {
         read.into_iter().map(decode).collect::<Option<_>>().ok_or(BackupError::LaterFormat)
     }
 
-    /// Encodes a list of the entries' copies, unless one is missing.
+    /// Encodes a table or page that refers to the copies of `entries`. Returns `None` if an entry has no copy.
     fn translate(&self, entries: &[BlockRef]) -> Option<Vec<u8>> {
         let copies: Option<Vec<_>> = entries.iter().map(|entry| self.copies.get(entry)).collect();
         Some(format::encode(&copies?))

@@ -5,14 +5,14 @@ use proto::wire::{ChunkHash, MoveMark, RestoreMark, Resumption, StateHead, State
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Stands for the commit of the snapshots that a move has brought along. No real commit has this number, so their objects
-/// expire with them.
+/// The commit number of the snapshots that were copied from a move's source. No real commit has this number, so the
+/// objects of these snapshots expire with them.
 pub(crate) const CARRIED: u64 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) id: StateId,
-    /// Only grows, so that operators can name a generation by its position.
+    /// Generations are never removed, so that operators can name a generation by its position.
     pub(crate) generations: Vec<Generation>,
     /// The generation that a restore uses by default. While it has snapshots, only a restore chooses another.
     pub(crate) main: usize,
@@ -23,7 +23,7 @@ pub(crate) struct Generation {
     pub(crate) lineage_id: u64,
     /// The latest version that a node has reported. It may be a deletion.
     pub(crate) version: StateVersion,
-    /// The state's label as JSON, which can gain fields.
+    /// The state's label. It is stored as JSON, so that later versions can add fields.
     pub(crate) label: String,
     /// Ordered by time, and then by commit.
     pub(crate) snapshots: Vec<Snapshot>,
@@ -42,7 +42,8 @@ pub(crate) struct Snapshot {
     pub(crate) is_pinned: bool,
 }
 
-/// Snapshots from the object's own commit up to `last_commit` may need the object, or else only [`CARRIED`] ones.
+/// An object's size, and which snapshots may need it: those from the object's own commit up to `last_commit`. If
+/// `last_commit` is [`CARRIED`], only copied snapshots need the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectUse {
     pub(crate) len: u64,
@@ -106,7 +107,8 @@ impl Catalog {
         Some(Placement { generation: own, base, moved, may_follow_deletion })
     }
 
-    /// Returns the generation to which `head` belongs. A lineage has one more for each return of old disks.
+    /// Returns the generation to which `head` belongs. A lineage gets a further generation each time that a cluster
+    /// restarts from outdated disks.
     pub(crate) fn find_own(&self, head: &StateHead) -> Option<usize> {
         self.find_latest(|generation| {
             generation.has_any_of(head.histories()) && generation.skipped_by(head).is_none()
@@ -119,7 +121,8 @@ impl Catalog {
     }
 
     fn add_generation(&mut self, head: &StateHead) -> usize {
-        // The restores and moves from before a return of old disks belong to the generation that was left.
+        // After a restart from outdated disks, begin at the disks' version, so that earlier restores and moves are not
+        // applied again.
         let left = self.generations.iter().filter(|generation| generation.has_any_of(head.histories()));
         let version =
             left.filter_map(|generation| Some(generation.skipped_by(head)?.from)).max().unwrap_or_default();
@@ -131,7 +134,7 @@ impl Catalog {
     pub(crate) fn is_continued_by(&self, index: usize, head: &StateHead) -> bool {
         let is_restored = |mark: RestoreMark| {
             let generation = &self.generations[index];
-            // An old disk may remember a restore that the generation has moved on from.
+            // An outdated disk may still record a restore. Ignore that restore if the generation has continued since.
             !generation.has_any_of(head.histories()) || mark.after.term > generation.version.term
         };
         self.find_own(head) == Some(index)
@@ -147,7 +150,8 @@ impl Catalog {
         })
     }
 
-    /// Makes `own` the main generation, and moves the snapshots of a restored one into it. Returns the last of them.
+    /// Makes `own` the main generation, and moves the restored generation's snapshots into it. Returns the last moved
+    /// snapshot.
     fn adopt(&mut self, own: usize, mark: RestoreMark) -> Option<Snapshot> {
         let source = self.find_restored(mark)?;
         self.generations[own].pin_last();
@@ -221,8 +225,8 @@ impl Generation {
             .is_some_and(|last| last.root == root && uses.all(|used| used.last_commit < last.commit))
     }
 
-    /// Drops the snapshots that were replaced by `expired_s`, thins the others, and drops the objects that none needs
-    /// any more. The last snapshot always remains.
+    /// Drops the snapshots that were replaced by `expired_s`, thins the others, and drops the objects that no snapshot
+    /// needs any more. The last snapshot always remains.
     pub(crate) fn prune(&mut self, expired_s: u64, thin: impl Fn(&[u64]) -> Vec<bool>) {
         let times_s: Vec<_> = self.snapshots.iter().map(|snapshot| snapshot.time_s).collect();
         let mut verdicts = thin(&times_s).into_iter().zip(times_s.iter().skip(1));

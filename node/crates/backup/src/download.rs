@@ -10,9 +10,10 @@ use proto::wire::{ChunkHash, RestoreMark, StateHead, StateId, StateLabel, StateV
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Concurrent requests for one state. Each reads at most one bundle.
+/// Limit on concurrent requests for one state. Each reads at most one bundle.
 const READS_MAX: usize = 4;
-/// A running cluster may thin the snapshots while they are verified.
+/// Limit on attempts to verify a state. An attempt can fail because a running cluster may drop snapshots while they are
+/// verified.
 const VERIFY_ATTEMPTS: usize = 5;
 
 /// A block with its data.

@@ -21,7 +21,7 @@ const SALT_LEN: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ObjectId {
-    /// The number of the commit that this object is, or was written for.
+    /// The commit's number. For a bundle, the number of the commit that it was written for.
     pub(crate) commit: u64,
     /// Random, since several nodes may write bundles for one commit number.
     pub(crate) bundle: Option<u64>,
@@ -76,7 +76,8 @@ impl Keys {
         Self { names: key.derive("backup names", ""), blocks: key.derive("backup blocks", "") }
     }
 
-    /// Returns a state's folder. The id itself would confirm a guess of the route and the caller.
+    /// Returns a state's folder. Its name is a keyed hash, because the plain id would let the store confirm a guess of
+    /// the route and the caller.
     pub(crate) fn folder(&self, id: StateId) -> String {
         format!("{STATES_FOLDER}/{}", &blake3::keyed_hash(&self.names, &id.0).to_hex()[..32])
     }

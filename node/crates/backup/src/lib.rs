@@ -21,7 +21,8 @@
 //!
 //! # Invariants
 //!
-//! The simulator checks these after each change of the bucket. None depends on a clock, or on having only one writer.
+//! A state's *tip* is its latest commit. The simulator checks these invariants after each change of the bucket. None
+//! depends on a clock, or on having only one writer.
 //!
 //! 1. **Every snapshot in the tip is whole.** Commit N + 1 is derived from commit N, and is created only if its name is
 //!    free. It refers only to objects that N refers to, and to its own bundles. So an object that a tip has dropped is

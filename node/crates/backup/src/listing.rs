@@ -45,10 +45,10 @@ pub struct ListedSnapshot {
     pub bytes: u64,
 }
 
-/// How far the repository has followed a state.
+/// Whether the repository is up to date with a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The repository has the state's content or a later version, and the snapshots that a move has brought along.
+    /// The repository has the state's content or a later version, and any snapshots from a move's source.
     Uploaded,
     Behind {
         snapshot_age: Duration,
@@ -140,7 +140,7 @@ impl Repository {
         self.sweep(&mut self.read_tip(id).await?, tip.commit).await
     }
 
-    /// A long listing can outlast a commit.
+    /// Reads the catalog of `commit`, or of the latest commit if `commit` was deleted during a long listing.
     async fn read_recent_catalog(&self, folder: String, commit: u64) -> Result<Catalog> {
         match self.read_catalog(&folder, commit).await {
             Err(BackupError::Missing(_)) => {

@@ -17,12 +17,12 @@ use tokio::time::Instant;
 const META_FOLDER: &str = "meta";
 /// Holds [`MAGIC`], and an empty block that proves the key.
 const FORMAT_OBJECT: &str = "meta/format";
-/// Rewritten to read the store's clock.
+/// An object that is rewritten so that its timestamp shows the store's clock.
 const CLOCK_OBJECT: &str = "meta/clock";
 const MAGIC: &[u8] = b"ringway backup 1\n";
 
-/// A commit's name is freed no sooner than this after its creation. So a writer that has known the tip more recently
-/// can tell from a successful write that its commit is the new tip, and saves a list.
+/// The minimum time before a commit is deleted. If a writer has seen the tip within this time, a successful write
+/// proves that its commit is the new tip, and the writer needs no list request.
 pub(crate) const COMMIT_LIFETIME_MIN: Duration = Duration::from_secs(30);
 
 pub struct Repository {
@@ -35,7 +35,7 @@ pub struct Repository {
     identity: Mutex<Option<Bytes>>,
 }
 
-/// A commit that is or was the tip.
+/// A state's latest commit, as of the time when it was read or written.
 pub(crate) struct Tip {
     pub(crate) folder: String,
     /// Zero if the state has no commit.
@@ -69,7 +69,7 @@ impl Repository {
     /// Checks the bucket, the credentials, the format and the key.
     pub async fn check(&self) -> Result<()> {
         let object = match self.bucket.get(FORMAT_OBJECT, None).await {
-            // Only a list tells a missing object from a missing bucket.
+            // Send a list request, because only that distinguishes a missing object from a missing bucket.
             Err(BackupError::Missing(_)) => {
                 return self.list_folder(META_FOLDER).await.and(Err(BackupError::NoRepository));
             }

@@ -21,7 +21,7 @@ const FLUSH_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a node checks that its earlier uploads have not vanished with their bucket.
 pub(crate) const IDENTITY_INTERVAL: Duration = Duration::from_secs(60);
 const UPLOADS_MAX: usize = 32;
-/// Large states that this node has not uploaded yet leave the other slots to small changes.
+/// Limit on concurrent first uploads of large states, so that the other slots stay free for small changes.
 const FIRST_UPLOADS_MAX: usize = UPLOADS_MAX / 2;
 const LARGE_LEN: u64 = 1024 * 1024;
 const BUNDLES_MAX: usize = 4;
@@ -40,7 +40,8 @@ pub struct Uploader {
     wake: Notify,
 }
 
-/// The parts of a head that call for a commit. A new term does even without a change, to fence the former owner.
+/// The parts of a head whose change requires a commit. A new term requires one even if the content is the same, to
+/// fence the former owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Revision {
     term: StateVersion,
@@ -203,14 +204,15 @@ impl Uploader {
         }
         entry.is_unrestored = writer.is_unrestored;
         if !writer.has_added_snapshot {
-            // Only a snapshot starts an interval, so that the repository shows when the next one is due.
+            // Without a new snapshot, don't wait for the interval. The last snapshot's time then always shows when the
+            // next upload is due.
             entry.not_before = entry.not_before.min(began + SCAN_INTERVAL);
         }
         entry.writer = Some(writer);
 
         match result {
             Ok(head) => {
-                // The next scan clears the time, unless the state has changed meanwhile.
+                // The next scan clears `pending_since`, unless the state has changed meanwhile.
                 entry.pending_since = Some(began);
                 entry.uploaded = Some(Revision::of(&head));
                 entry.failures = 0;

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 const CONFLICTS_MAX: usize = 3;
 /// An idle state's snapshots expire up to this much late, so that one commit drops many of them.
 const EXPIRY_DELAY_MAX_S: u64 = 24 * 3_600;
-/// An operator may delete the main generation through any node.
+/// How often a state outside the main generation is checked, since an operator may delete that generation through
+/// another node.
 const UNRESTORED_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What the writers of one node share.
@@ -45,7 +46,7 @@ impl Context {
 pub(crate) struct Writer {
     tip: Option<Box<Tip>>,
     blocks: Option<Box<KnownBlocks>>,
-    /// When the commits before this number may be deleted.
+    /// The time of the next garbage collection, and the first commit that it must keep.
     sweep: Option<(Instant, u64)>,
     next_check: Option<Instant>,
     /// Whether the state does not continue the main generation.
@@ -130,7 +131,7 @@ impl Writer {
             Box::pin(carry(context, tip, generation, mark)).await?;
         }
 
-        // One wrong clock must not expire snapshots.
+        // Use the earlier of the two clocks, so that one wrong clock can't expire snapshots.
         let now_s = context.repository.now_s().min(context.source.now_s());
         let expires_in_s = |replaced_s: u64| (replaced_s + context.history_s).saturating_sub(now_s);
         let has_expired = generation.snapshots.get(1).is_some_and(|next| expires_in_s(next.time_s) == 0);

@@ -1,6 +1,6 @@
 //! Spreads the cluster's membership.
 //!
-//! Spreads each node's address and phase with chitchat, over the peer connections. This crate makes no decisions: the
+//! chitchat carries each node's address and phase over the peer connections. This crate makes no decisions: the
 //! node's `membership` module passes the results to the cluster.
 
 mod carrier;
@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-/// With up to about ten nodes, a change reaches all of them after two or three rounds.
+/// The gossip interval. With up to about ten nodes, a change reaches all of them after two or three rounds.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// chitchat's phi grows linearly with silence: at 50, a node is suspected after 4.5 to 6 s. With a lower threshold,
 /// a stall of one second would be enough.

@@ -34,7 +34,7 @@ pub fn poll_read_more(
         if !buffer.is_empty() {
             buffer.extend_from_slice(scratch);
         } else if len > FIRST_READ_LEN / 2 {
-            // Saves the copy, and leaves less than half of the allocation unused.
+            // Taking the buffer avoids a copy, and leaves less than half of the allocation unused.
             *buffer = std::mem::replace(scratch, BytesMut::with_capacity(FIRST_READ_LEN));
         } else {
             *buffer = BytesMut::from(&scratch[..]); // allocates the exact size

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ringway_http::body::{BodyError, BodyStream, NextChunk, Stage, StageEffect, full};
 use std::task::{Context, Poll};
 
-/// The Python SDK's client rejects larger events.
+/// The default size limit of a buffered event. The Python SDK's client rejects larger events.
 const DEFAULT_BUFFERED_LEN_MAX: usize = 1024 * 1024;
 
 /// Rewrites the messages of an event stream. [`EventAdapter`] makes a [`Stage`] of it.

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn skips_every_block_of_rows() {
+    fn skips_all_blocks_of_typical_json_rows() {
         let rows = r#"{"id":1,"path":"C:\\a \"]\"","tags":[[],{}]},"#.repeat(BLOCK_LEN);
         let mut nesting = Nesting { depth: 1, ..Nesting::default() };
         let len = dispatch!(Level::new(), simd => nesting.skip_blocks(simd, rows.as_bytes(), usize::MAX));

@@ -142,7 +142,7 @@ pub fn to_single_line(json: Bytes) -> Bytes {
 
 /// Replaces invalid UTF-8 with U+FFFD, as clients do.
 pub fn to_utf8_lossy(text: Bytes) -> Bytes {
-    // Validation reads ASCII by words, and the lossy conversion by bytes.
+    // Validate first, because that is faster: it reads ASCII by words, and the lossy conversion by bytes.
     if str::from_utf8(&text).is_ok() { text } else { String::from_utf8_lossy(&text).into_owned().into() }
 }
 

@@ -90,7 +90,7 @@ struct WorkFields {
     status: Option<String>,
     ttl_ms: Option<f64>,
     poll_interval_ms: Option<f64>,
-    // The names of 2025-11-25. Aliases would reject a task that has both names.
+    // The field names of 2025-11-25. They are not serde aliases, which would reject a task that has both names.
     ttl: Option<f64>,
     poll_interval: Option<f64>,
 }
@@ -108,7 +108,8 @@ impl WorkReport {
             (None, Some("task")) => fields.new_task(),
             (None, Some("input_required")) => fields.request_state.map(Self::State),
             (None, None) if fields.task.is_some() => fields.task?.0.new_task(),
-            // In 2026-07-28 the last status includes the result. Before, that takes `tasks/result`.
+            // In 2026-07-28 the last status includes the result. In earlier revisions, the client must still call
+            // `tasks/result`.
             (None, Some(_)) | (Some("notifications/tasks"), _) => {
                 fields.done_if_status_in(&["completed", "failed", "cancelled"])
             }

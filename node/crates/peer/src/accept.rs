@@ -56,7 +56,8 @@ impl<H: Handler> PeerAcceptor<H> {
             };
             let acceptor = self.clone();
             if is_control(&incoming) {
-                // This core reads the socket and runs gossip, so each message would wake another core in vain.
+                // Stay on this core, which reads the socket and runs gossip. Each message would otherwise wake another
+                // core.
                 ringway_runtime::spawn(acceptor.serve_connection(incoming, handshake_slot));
             } else {
                 least_loaded.spawn(move || acceptor.serve_connection(incoming, handshake_slot));

@@ -18,7 +18,7 @@ impl Peers {
         received: mpsc::Sender<Bytes>,
         to_send: mpsc::Receiver<Bytes>,
     ) -> Option<()> {
-        // Not on the calls lane, where large transfers would delay calls.
+        // Avoid the calls lane, where large transfers would delay calls.
         let permit =
             self.reserve_stream(addr, Lane::Streams).await.ok().filter(|permit| permit.node() == to)?;
         let (send, recv) = permit.connection().open_bi().await.ok()?;

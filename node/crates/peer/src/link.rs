@@ -108,7 +108,7 @@ impl Peers {
     pub(super) fn is_suspect(&self, node: NodeRef) -> bool {
         let mut suspects = self.suspects.locked();
         let suspect_for = if self.endpoint.behind_proxy { SUSPECT_BEHIND_PROXY_FOR } else { SUSPECT_FOR };
-        // The map is small and mostly empty.
+        // A full scan is cheap, because the map is small and mostly empty.
         suspects.retain(|_, since| since.elapsed() < suspect_for);
         suspects.contains_key(&node)
     }

@@ -185,7 +185,7 @@ impl Peers {
         addr: SocketAddr,
         request: FetchFolder,
     ) -> Option<(FolderCopy, FrameReader)> {
-        // Not on the calls lane, where the transfer would delay calls.
+        // Avoid the calls lane, where the transfer would delay calls.
         let (fetched, reader) =
             self.call_streaming::<_, FolderFetched>(from, addr, Lane::Streams, &[request]).await?;
         Some((fetched.copy?, reader))

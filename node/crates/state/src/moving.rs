@@ -1,4 +1,4 @@
-//! Gives a caller's or a shared state another route or caller.
+//! Moves a caller's state or a shared state to another route or caller.
 //!
 //! The source is deleted last, after the target has its content and its history. The target's head records which
 //! version it has received, so a repeated move skips that step, and keeps the changes that were made at the target since.
@@ -14,7 +14,7 @@ use proto::wire::{
 };
 use ringway_runtime::boxed;
 
-/// How far [`move_state`] goes.
+/// Whether [`move_state`] also deletes the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveExtent {
     /// Keeps the source, as an interrupted move would.
@@ -111,7 +111,7 @@ async fn copy_content(
         let histories = source.head.histories();
         head.lineage.moved = Some(MoveMark { source: source.copy.id, histories, after: head.version });
         head.is_incomplete = source.head.is_incomplete;
-        // A client that has never used the target sees no change.
+        // Report a replacement only if the target had content, or if the source had one to report.
         head.is_replaced = head.root.is_some() || source.head.is_replaced;
         head.label.caller_name = label.caller_name.or(head.label.caller_name.take());
         if label.content == StateContent::Folder {
@@ -123,7 +123,7 @@ async fn copy_content(
         .kept_ms)
 }
 
-/// Describes a draft's version as ended now, if a history would keep it.
+/// Returns the history entry that a draft's version would get if it were replaced now, if any.
 fn end_version(states: &States, draft: &Draft) -> Option<PastVersion> {
     draft.recorder.next_timeline(states.holder(), &draft.head)?.previous
 }

@@ -1,4 +1,4 @@
-//! Tells whose the states are.
+//! Finds the route and the caller's name that belong to a state.
 
 use crate::disk::device::{Disk, FileSystem};
 use crate::disk::pack::{Pack, PackPath};

@@ -36,8 +36,9 @@ pub(super) fn predates_start(states: &States, head: &StateHead) -> bool {
     states.backup_since_term.get().is_some_and(|since| head.version.term <= *since)
 }
 
-/// Returns the newest head if it predates this process, and only old disks can hide a later one. After an ordinary
-/// takeover, the backup may have a later version that the former owner has never acknowledged.
+/// Returns the newest head if it predates this process, and a later head can exist only if the disks are outdated. That
+/// excludes takeovers: after an ordinary takeover, the backup may have a later version that the former owner has never
+/// acknowledged.
 pub(super) fn resumed_head(states: &States, survey: &StateSurvey) -> Option<StateHead> {
     let head = survey.newest().filter(|head| predates_start(states, head) && has_content(head))?;
     let has_copy =
@@ -146,7 +147,7 @@ impl Download {
         self.0.run(move |copy| copy.with_pack(|pack| pack.add_all(&chunks))).await
     }
 
-    /// Replaces or creates the state, unless its present head `is_kept`.
+    /// Replaces or creates the state, unless `is_kept` returns true for its present head.
     pub async fn restore(
         self,
         states: &States,
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn recreated_state_tells_of_its_deletion() {
+    async fn recreated_state_records_its_earlier_deletion() {
         let cluster = Cluster::new("ab");
         let first = save(cluster.node('a'), "first").await;
         operations::delete(cluster.node('a'), id()).await.expect("no fault");
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn head_records_a_restart_but_no_takeover() {
+    async fn head_records_resumption_after_restart_but_not_takeover() {
         for (names, killed, restarted, count) in
             [("b", "b", "b", 1), ("abc", "abc", "abc", 1), ("abc", "a", "", 0)]
         {

@@ -19,7 +19,7 @@ struct Destination {
     served: Arc<ServedRoutes>,
     /// `ROUTE` or `ROUTE:CALLER`.
     name: String,
-    /// Whether callers of the same name are the same, whatever authenticated them.
+    /// Whether callers are matched by name alone, regardless of how they authenticated.
     is_by_name: bool,
 }
 

@@ -189,7 +189,8 @@ impl OverloadDetector {
         self.old_queued = self.old_queued.saturating_sub(1);
         let backlog = self.backlog();
         let streak_time = now - *self.streak_began.get_or_insert(now);
-        // Time alone is not enough: on a slow node a burst lasts long, but fills the queue only once.
+        // The duration alone does not show an overload: on a slow node a burst lasts long, but fills the queue only
+        // once.
         let is_flood = if self.is_overloaded() {
             self.streak > BACKLOG || (self.streak > 2 * backlog && streak_time > BURST_TIME_MAX)
         } else {

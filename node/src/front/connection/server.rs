@@ -189,7 +189,7 @@ where
         let (read, since) = match exit {
             Some(FastPathExit::Hyper { read, since }) => (read, since),
             Some(FastPathExit::Closed) => return,
-            // A separate task needs less memory.
+            // Continue in a separate task, which needs less memory than this one.
             Some(FastPathExit::LongLived(response)) => {
                 return drop(self.tasks.spawn(long_lived::serve(socket, response)));
             }

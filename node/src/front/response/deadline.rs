@@ -28,7 +28,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 /// Timeout for a cancellation. Outlasts the search for a session's owner, which takes up to 15 s.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Limits the deadlines that outlive their client's connection. Each holds up to 64 KiB of headers.
+/// Limits the number of deadlines that outlive their client's connection. Each holds up to 64 KiB of headers.
 static DETACHED: Semaphore = Semaphore::const_new(1024);
 
 /// The deadline of one request. Calls that are unanswered when it is dropped are cancelled once it has passed.

@@ -173,7 +173,7 @@ pub(in crate::front) fn method_not_found(calls: &Calls) -> Response {
 /// Builds a cacheable JSON response.
 pub(in crate::front) fn document(document: &serde_json::Value) -> Response {
     let mut response = json_response(StatusCode::OK, Bytes::from(document.to_string()));
-    // Clients notice a changed configuration within minutes.
+    // Keep the cache time short, so that clients notice a changed configuration within minutes.
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=300"));
     response
 }

@@ -417,7 +417,7 @@ fn classify_attempt(result: Result<Response, RouteError>, is_standalone: bool) -
             AttemptAction::GiveUp
         }
         Ok(_) if is_standalone => AttemptAction::GiveUp,
-        // One unexpected rejection does not fail a pending call.
+        // Retry, because one unexpected rejection should not fail a pending call.
         Ok(_) => AttemptAction::Retry,
         Err(RouteError::Refused(
             Refusal::Gone(_) | Refusal::Undelivered { reason: Reason::OwnerLost, .. },

@@ -257,7 +257,7 @@ mod tests {
     use ringway_http::headers::EVENT_STREAM;
 
     #[test]
-    fn only_a_lone_answer_skips_the_stream_stages() {
+    fn only_single_event_response_skips_the_stream_stages() {
         let calls = mcp::peek(br#"{"jsonrpc":"2.0","id":7,"method":"m"}"#, false).expect("a request").calls;
         for (events, is_sole_answer) in [
             ("event: message\ndata: {'id':7,'result':{}}\n\n", true),

@@ -73,7 +73,7 @@ impl Front {
 
         let result = self.router.run(&request, Hop::Entry).await;
         let (head, result) = match result {
-            // The client can renew its token. A compressed stream can't be read.
+            // Forward these unchanged: the client can renew a rejected token, and a compressed stream can't be parsed.
             Ok(response)
                 if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
                     || (response.status().is_success() && mcp::is_compressed(response.headers())) =>

@@ -18,9 +18,9 @@ use tokio::time::timeout;
 
 /// Timeout for a response's head, and for each part of its body.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// An upload gets an additional second for this many bytes.
+/// The slowest upload rate that the timeout allows for, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 * 1024;
-/// Far above the size of a bundle, or of one page of a list.
+/// Size limit of a response. It is far above the size of a bundle, or of one page of a list.
 const RESPONSE_LEN_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Default)]

@@ -105,7 +105,7 @@ impl Bucket for RemoteBucket {
 }
 
 fn build(settings: &BackupSettings) -> std::result::Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>> {
-    // The uploader retries by itself, and operators want a quick error.
+    // Retry only briefly: the uploader has its own retries, and operators want a quick error.
     let retry =
         RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
     match &settings.target {
@@ -161,8 +161,8 @@ fn join(root: &Path, name: &str) -> Path {
     root.parts().chain(name.split('/').map(Into::into)).collect()
 }
 
-/// Uses the text, because the library has no error variants for failed lists. Omits the URL and most of the response,
-/// which may contain credentials.
+/// Classifies a library error by its text, because the library has no error variants for failed lists. The result omits
+/// the URL and most of the response, which may contain credentials.
 fn convert(error: Error) -> BackupError {
     if matches!(error, Error::AlreadyExists { .. } | Error::Precondition { .. }) {
         return BackupError::Conflict;

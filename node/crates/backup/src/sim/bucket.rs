@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Longer than several sweeps.
+/// The longest delay of a request. It outlasts several rounds of garbage collection.
 const DELAY_MAX: Duration = Duration::from_secs(150);
 
 pub(super) struct MemoryBucket {

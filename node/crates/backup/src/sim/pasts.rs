@@ -1,4 +1,4 @@
-//! States whose past is not a straight line: old disks, rollbacks and moves.
+//! Tests of states that return from outdated disks, pass through a rollback, or are moved.
 
 use super::tests::{CHUNK_LEN, ID, restorable_root, stored_len, uploaded};
 use super::world::{HISTORY, Node, Version, World, pass};
@@ -125,7 +125,7 @@ async fn damaged_source_does_not_stop_the_targets_backup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_store_does_not_give_the_target_later_data_of_the_source() {
+async fn move_does_not_copy_data_written_to_source_afterwards() {
     let (world, node, mut source) = uploaded(1).await;
     let moved = source.clone();
     source.delete();

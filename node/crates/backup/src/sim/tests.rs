@@ -88,7 +88,7 @@ async fn idle_states_cost_no_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_whether_a_version_is_uploaded() {
+async fn progress_shows_whether_a_version_is_uploaded() {
     let (world, node, mut state) = uploaded(1).await;
     let first = state.head.clone();
     node.store(ID, state.write(1, 1));
@@ -141,7 +141,7 @@ async fn only_the_right_key_replaces_a_lost_format_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn emptied_store_gets_idle_states_again() {
+async fn idle_states_are_uploaded_again_after_store_is_emptied() {
     for is_recreated in [false, true] {
         let (world, _node, state) = uploaded(3).await;
         pass(100).await;
@@ -200,7 +200,7 @@ async fn wrong_clock_neither_dates_nor_expires_snapshots() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_cluster_writes_aside_until_the_old_generation_is_deleted() {
+async fn new_generation_becomes_main_only_after_old_one_is_deleted() {
     let (world, _, old) = uploaded(20).await;
     let (node, mut new) = (world.start_node(0), Version::new(2));
     node.store(ID, new.write(0, 1));
@@ -267,7 +267,7 @@ async fn reads_format_1() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_commit_under_a_freed_name_is_a_conflict() {
+async fn late_commit_with_a_deleted_commits_number_is_a_conflict() {
     let (world, node, mut state) = uploaded(1).await;
     let mut stale = world.repository().read_tip(ID).await.expect("a tip");
     node.store(ID, state.write(0, 1));

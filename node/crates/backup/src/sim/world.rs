@@ -179,7 +179,7 @@ impl Source for Disk {
         self.clock.now_s().saturating_add_signed(self.skew_s)
     }
 
-    /// Leaves many gaps, so that garbage is frequent.
+    /// Drops many snapshots, so that objects often become garbage.
     fn thin(&self, times_s: &[u64], now_s: u64) -> Vec<bool> {
         times_s.iter().map(|time_s| time_s + 10 > now_s || time_s % 5 == 0).collect()
     }

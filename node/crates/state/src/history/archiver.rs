@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The versions of one tick share their syncs.
+/// How often pending versions are archived. The versions of one tick share their disk syncs.
 const TICK: Duration = Duration::from_secs(1);
 /// How often the summaries of idle files are checked. That needs neither the disk nor the network.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ fn load_file(
             pack.history().filter(|summary| summary.timeline == timeline)?;
             store.histories.get_or_create(store, id, &stored.head?)?.adopt(store, pack);
         }
-        // The next version would replace the file.
+        // Rename the unreadable file, because the next version would overwrite it.
         Err(error) => {
             let aside = history_path(store, format_args!("{id}{UNREADABLE_SUFFIX}")).ok()?;
             let (kept, timeline) = match store.disk.replace(&path.path, &aside.path) {
@@ -91,7 +91,7 @@ fn load_file(
     Some(())
 }
 
-/// Follows a commit to a state's `pack`. Returns the roots that a compaction must keep for the archiver.
+/// Records a commit to a state's `pack`. Returns the roots that a compaction must keep for the archiver.
 pub(crate) fn record_commit(
     store: &Arc<Store>,
     id: StateId,
@@ -141,7 +141,7 @@ pub(crate) async fn budget(holder: &Holder) -> Result<u64> {
     holder.store.run(move || Ok(store.histories.budget(&store))).await
 }
 
-/// Never returns.
+/// Archives pending versions, and drops old ones. Never returns.
 pub(super) async fn run(holder: &Holder) {
     let histories = &holder.store.histories;
     let mut were_active = BTreeSet::new();
@@ -212,7 +212,7 @@ pub(super) async fn close_if_many_are_open(holder: &Holder, file: &Arc<HistoryFi
     Ok(())
 }
 
-/// Catches up on a compaction that pending versions have prevented.
+/// Runs a compaction that had to wait until the pending versions were archived.
 fn compact_state(copy: &Arc<LocalCopy>, file: &HistoryFile) -> Result<()> {
     if !copy.read_status(|status| status.stored.has_data) {
         return Ok(());
@@ -220,7 +220,7 @@ fn compact_state(copy: &Arc<LocalCopy>, file: &HistoryFile) -> Result<()> {
     copy.add_to_open_packs();
     copy.with_pack(|pack| {
         pack.unpin();
-        // Any other user of the copy may have added chunks for its next commit.
+        // Compact only an unused copy: another user may have added chunks for its next commit.
         let is_unused = Arc::strong_count(copy) <= 2 && file.status().pending.is_empty();
         if let Some(root) = pack.stored().head.as_ref().and_then(|head| head.root).filter(|_| is_unused)
             && let VersionLookup::Complete(version) = chunks::load_version(pack, root)?
@@ -267,7 +267,7 @@ pub(super) async fn archive_pending(holder: &Holder, file: &Arc<HistoryFile>) ->
     holder.copy(file.id).run(archive).await.inspect_err(|_| file.status().pending.clear())
 }
 
-/// Locks the state's file for one chunk at a time, so that commits hardly wait.
+/// Locks the state's file for one chunk at a time, so that commits wait only briefly.
 fn copy_version(copy: &LocalCopy, file: &HistoryFile, root: ChunkHash) -> Result<()> {
     for _ in 0..ROUNDS_MAX {
         let VersionLookup::Missing(missing) = file.with_pack(|pack| chunks::load_version(pack, root))? else {

@@ -18,7 +18,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::time::Instant;
 
-/// Version 0.3.0 removes `.tmp` files when it starts. Otherwise a history would outlast a deletion after a rollback.
+/// The suffix ends in `.tmp` so that version 0.3.0 removes these files when it starts. Otherwise a history would remain
+/// when its state is deleted after a rollback.
 pub(crate) const HISTORY_SUFFIX: &str = ".history.tmp";
 /// Comes before [`HISTORY_SUFFIX`] in the name of a file that was unreadable at a start.
 pub(crate) const UNREADABLE_SUFFIX: &str = ".unreadable";
@@ -32,9 +33,9 @@ pub(crate) struct Summary {
     /// The chunk with the last [`Segment`].
     last_segment: Option<ChunkHash>,
     count: usize,
-    /// Equal for files with the same versions.
+    /// A digest of the versions, by which holders compare their files.
     pub(super) digest: u64,
-    /// The oldest ordinary version and the oldest replaced one.
+    /// The oldest ordinary version, and the oldest version that an operator has replaced.
     oldest: [Option<PastVersion>; 2],
     pub(super) last_saved_ms: u64,
     /// The file's size after it was last thinned.
@@ -108,7 +109,7 @@ pub(super) struct Share {
 pub(super) struct Failures {
     pub(super) since: Instant,
     pub(super) count: u32,
-    /// A drain does not rely on the failures from before it.
+    /// Whether the failures occurred during a drain. A drain ignores earlier failures.
     pub(super) is_draining: bool,
     /// Whether drains and readiness have stopped waiting for the holder.
     pub(super) is_lasting: bool,
@@ -162,7 +163,7 @@ impl HistoryFile {
         }
     }
 
-    /// Continues with the file of an earlier process.
+    /// Takes over the history file that an earlier process has left on the disk.
     pub(super) fn adopt(&self, store: &Store, pack: Pack) {
         self.update_status(store, Some(self.pack.locked().insert(pack)));
     }

@@ -1,4 +1,4 @@
-//! The owner's part of the history: dates each change, and names the version that it ends.
+//! The owner's part of the history: timestamps each change, and records the version that the change replaces.
 
 use crate::holder::Holder;
 use proto::wire::{PastVersion, StateHead, StateTimeline, TimelineId};

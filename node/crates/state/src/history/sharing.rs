@@ -60,14 +60,14 @@ pub(crate) async fn serve(
                 link.send_json(&Reply::Need).await?;
                 let offered = link.receive_json().await?;
                 match receive(holder, link, id, timeline, offered).await {
-                    // A retry would not help.
+                    // Don't report these errors to the sender, because a retry would not help.
                     Err(error @ (StateError::NoRoomForHistory | StateError::Damaged)) => {
                         tracing::warn!(state = %id, %error, "can't store the whole history that another node has sent");
                     }
                     received => received?,
                 }
             }
-            // A draining node may have sent its own history on already.
+            // A draining node does not confirm the transfer, because it may already have passed its own history on.
             if holder.network.is_draining() { Err(StateError::NoLease) } else { Ok(()) }
         }
     }
@@ -197,7 +197,8 @@ pub(crate) fn is_due(holder: &Holder, id: StateId, holder_nodes: &[NodeRef]) -> 
 pub(crate) fn is_handed_over(holder: &Holder) -> bool {
     let is_safe = |file: &Arc<HistoryFile>| {
         let nodes = recipients(holder, file.id);
-        // Other holders get new versions from the owner, which may keep writing.
+        // Wait for pending versions only if no other node is active. Other holders get new versions from the owner,
+        // which may keep writing.
         let is_alone = holder.network.others().iter().all(|peer| !peer.is_active);
         let is_unarchived = is_alone && !file.status().pending.is_empty();
         !is_unarchived && due_peers(holder, file, &nodes, false).is_empty()

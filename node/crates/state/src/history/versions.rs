@@ -154,7 +154,7 @@ pub async fn export_at(states: &States, id: StateId, time_ms: u64, is_forced: bo
 /// version does not count: the operator has confirmed one, which may have been dropped since.
 pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool) -> Result<Restored> {
     let versions = match Versions::list(states, id, false).await {
-        // Opening the state waits for absent nodes, and otherwise records the possible loss.
+        // Open the state first. That waits for absent nodes, and records the possible loss if they don't return.
         Err(StateError::MayBeOld(_)) => {
             states.open(id, OpenMode::Existing).await?.draft().await.save_head().await?;
             Versions::list(states, id, false).await?

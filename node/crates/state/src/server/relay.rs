@@ -332,7 +332,8 @@ impl Relay {
             ConnectError::NotStarted(cause) => {
                 if let Some(cause) = cause.filter(|_| launch.command.state.is_shared()) {
                     self.hubs.spawner().record_shared_start_failure(&launch, cause);
-                    // An error response would pass for the server's refusal. The bridge reports the recorded cause.
+                    // End the relay, because the client would mistake an error response for the server's refusal. The
+                    // bridge then reports the recorded cause.
                     if self.pending.iter().any(|request| request.is_handshake) {
                         return None;
                     }

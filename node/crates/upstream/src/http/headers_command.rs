@@ -68,7 +68,7 @@ impl HeadersCommand {
                 Some((ended, _)) => *ended + PAUSE,
                 None => asked,
             };
-            // In a task, so that the run outlives a request that gives up.
+            // Run the command in a task, so that the run outlives a request that gives up.
             let this = self.clone();
             ringway_runtime::spawn(async move {
                 sleep_until(start).await;

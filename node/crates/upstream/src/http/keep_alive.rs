@@ -198,7 +198,7 @@ fn parse_timeout(value: &[u8]) -> Option<Ms> {
     Some(seconds.trim().trim_matches('"').parse::<Ms>().ok()?.saturating_mul(1_000))
 }
 
-/// The clock of idle times.
+/// The clock that measures idle times.
 #[cfg(not(test))]
 pub(super) use ringway_os::clock::coarse_now as now;
 #[cfg(test)]

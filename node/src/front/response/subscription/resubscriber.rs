@@ -38,7 +38,7 @@ impl Resubscriber {
             routes: front.latest_routes.subscribe(),
             request: request.copy(Affinity::Anyone, request.uid),
             api_key: api_key.map(|key| [(AUTHORIZATION, key)].into_iter().collect()),
-            // Only one replica knows a task.
+            // A subscription to a task needs only the one replica that knows the task.
             listens_to_all: request.route.listens_to_all && !matches!(request.affinity, Affinity::Pinned(_)),
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Minimum time that a hub serves after its server's first response, so that competing clients all make progress. A
-/// slow start continues without its client, for the next attempt.
+/// slowly starting server keeps running after its client has left, so that the next attempt can use it.
 pub(super) const SERVE_TIME_MIN: Duration = Duration::from_millis(300);
 /// Sessions are not read while this many messages wait for the server.
 const OUTBOX_MAX: usize = 1_024;

@@ -116,7 +116,7 @@ impl H2Client {
         while self.is_enabled() {
             match self.checkout(is_bulk) {
                 SlotCheckout::Ready(slot) => return Ok(Negotiated::Http2(slot)),
-                // In a task, so that the connect outlives a cancelled request.
+                // Connect in a task, so that the connect outlives a cancelled request.
                 SlotCheckout::Connect(waiters) => {
                     return ringway_runtime::spawn(self.clone().add_connection(is_bulk, waiters)).await?;
                 }

@@ -13,14 +13,14 @@ use ringway_mcp::{self as mcp, NOT_SERVED};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a request is held to see whether the running call ends without the answer, and so has not asked.
+/// How long a server's request is held. If the running call ends meanwhile, the request did not come from that call.
 pub(super) const PROBATION: Duration = Duration::from_millis(500);
 /// How long a server's request waits for other callers' lookups to finish.
 const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFERRED_MAX: usize = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is known about the past of a server's process.
+/// Which callers a server's process has served, and whether it has sent requests outside calls.
 #[derive(Default)]
 pub(super) struct ProcessHistory {
     first_caller: Option<Principal>,
@@ -47,8 +47,8 @@ pub(super) struct Attribution {
     rivals: Vec<u64>,
 }
 
-/// A server's request that waits for its probation and its rivals. A lookup that finishes without the answer has not
-/// asked for it.
+/// A server's request that is held for [`PROBATION`], and until other callers' lookups have finished. A lookup that
+/// finishes without an answer can't have caused the request.
 pub(super) struct DeferredRequest {
     pub(super) request: ServerRequest,
     message: Bytes,
@@ -63,7 +63,8 @@ impl Hub {
         let mut task_paths = [&RELATED_TASK[..], &["params", "taskId"]].into_iter();
         if let Some(path) = task_paths.find(|path| mcp::value_at(message, path).is_some()) {
             let owner = self.owner_at(IdKind::Task, message, path);
-            // A task can ask before its creation is acknowledged. Any other unknown task may belong to anyone.
+            // A task can send a request before its creation is acknowledged. Any other unknown task may belong to
+            // anyone.
             if owner.is_some() || !calls.values().any(|call| call.creates_task) {
                 let session = owner?.session;
                 return Some(Attribution {

@@ -158,7 +158,7 @@ fn can_renumber_token(request: &Bytes) -> bool {
     if possible_values_at(request, &PROGRESS_TOKEN).is_empty() {
         return true;
     }
-    // No call has the number 0.
+    // Renumber with 0 as a trial, since no real call has that number.
     let Some((chunks, _)) = modern::renumber_request(request, 0) else { return false };
     possible_values_at(&chunks.concat(), &PROGRESS_TOKEN)
         .into_iter()

@@ -24,7 +24,7 @@ impl Hub {
     pub(super) fn send_own_request(&mut self, purpose: Purpose, mut params: Value) {
         let requests = &mut self.isolation.own_requests;
         requests.last_number += 1;
-        // The requests of clients reach the server with numbers as ids.
+        // A string id can't collide with the clients' requests, which get numeric ids.
         let id = format!("ringway-hub-{}", requests.last_number);
         requests.pending.insert(Id::Text(id.as_str().into()), purpose);
 

@@ -96,7 +96,7 @@ impl Isolation {
                 self.calls.remove(&number);
                 self.last_task_end = Some(Instant::now());
             }
-            // Servers report this status at once, while the work may continue.
+            // Servers report a cancellation at once, even if the work continues, so treat the task as abandoned.
             ("cancelled", _) => call.abandon(),
             ("input_required", Some(task)) => _ = task.needs_input_since.get_or_insert_with(Instant::now),
             (_, Some(task)) => task.needs_input_since = None,

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 /// How long abandoned work that may write has to finish, before the process is restarted.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(10);
-/// How long any other cancellation is withheld. Only a response proves that a call has stopped asking.
+/// How long any other cancellation is withheld. The delay lets the server respond, which is the only proof that the
+/// call will send no more requests.
 pub(super) const CANCEL_DELAY: Duration = Duration::from_secs(2);
 /// How long a server is assumed to keep working on a call after its cancellation.
 pub(super) const CANCELLED_LINGER: Duration = Duration::from_secs(60);
@@ -152,7 +153,7 @@ impl Hub {
         call.is_exclusive = self.is_serial && self.isolation.lists.may_write(call);
         call.abandon();
 
-        // A call that waits for an answer can't finish.
+        // Fail the server's open requests, because the call can't finish while it waits for an answer.
         let session = call.owner.session;
         let may_ask = |call: &TrackedCall| {
             call.owner.session == session && call.stage == CallStage::Running && needs_turn(&call.method)

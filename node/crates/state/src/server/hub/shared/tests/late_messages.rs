@@ -11,7 +11,7 @@ async fn start_second_call([server, ann, bob]: &mut [FrameLink; 3]) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn logs_are_withheld_with_one_notice_after_another_caller() {
+async fn second_caller_gets_one_notice_instead_of_logs() {
     let (mut links, _joins) = start(true).await;
     start_second_call(&mut links).await;
     let [server, _ann, mut bob] = links;
@@ -23,7 +23,7 @@ async fn logs_are_withheld_with_one_notice_after_another_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn question_that_no_call_awaits_makes_later_ones_doubtful() {
+async fn request_outside_calls_gets_later_requests_rejected() {
     for is_idle in [true, false] {
         let (mut links, _joins) = start(true).await;
         let response = json!({ "id": start_second_call(&mut links).await, "result": {} });

@@ -73,7 +73,7 @@ async fn question_reaches_its_caller_while_others_list_and_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancelled_read_keeps_its_turn_and_then_causes_doubt() {
+async fn cancelled_read_keeps_its_turn_and_then_prevents_attribution() {
     let ([mut server, ann, mut bob], _joins) = start(true).await;
     request(&ann, &mut server, "resources/read", json!({})).await;
     drop(ann);

@@ -98,7 +98,7 @@ async fn cancelled_or_neglected_task_restarts_the_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unpolled_task_blocks_no_question_of_parallel_calls() {
+async fn unpolled_task_does_not_block_questions_of_parallel_calls() {
     for status in ["completed", "input_required"] {
         let ([mut server, mut ann, mut bob], _joins) = start(false).await;
         start_task(&mut ann, &mut server).await;
@@ -121,7 +121,7 @@ async fn unfetched_result_delays_a_reload_only_briefly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn busy_server_has_its_tools_listed_until_they_change() {
+async fn busy_server_is_listed_from_cache_until_tools_change() {
     let (mut server, joins, _) = restarts::start_drainable(true, json!({ "tools": {} })).await;
     let [ann, mut bob] = [join(&joins, 1), join(&joins, 2)];
     let list = call(&ann, &mut server).await;
