@@ -71,7 +71,7 @@ pub(crate) async fn fetch(
     }
 }
 
-/// Returns a list without repeated keys.
+/// Fetches all pages of a member's list, and drops items with a repeated key.
 pub(crate) async fn fetch_items(
     member: &Member,
     kind: ListKind,

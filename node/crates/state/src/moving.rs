@@ -55,7 +55,7 @@ pub async fn move_state(
     let label = StateLabel { content: found.label.content, ..label.clone() };
     let source = states.open(from, OpenMode::Overwrite(&found.label)).await?;
     let target = states.open(to, OpenMode::Overwrite(&label)).await?;
-    // The fixed order keeps two opposite moves from waiting for each other.
+    // Lock the states in a fixed order, so that two moves in opposite directions can't deadlock.
     let (first, second) = if from < to { (&source, &target) } else { (&target, &source) };
     let _exclusive = (first.evict().await, second.evict().await);
     let (mut source, mut target) = (source.draft().await, target.draft().await);

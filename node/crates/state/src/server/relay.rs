@@ -319,7 +319,7 @@ impl Relay {
     /// Fails the pending requests after an attempt to connect, which started at `began`. Returns `None` if the relay
     /// must end.
     async fn fail_all(&mut self, error: ConnectError, began: Instant) -> Option<()> {
-        tracing::warn!(route = self.launch.route, caller = %self.join.caller, why = %error, "can't reach the server of a caller");
+        tracing::warn!(route = self.launch.route, caller = %self.join.caller, why = %error, "can't reach the stdio server that holds a caller's state");
         let launch = self.hubs.current_launch(&self.launch);
         let error = if launch.command.state.is_shared() {
             error

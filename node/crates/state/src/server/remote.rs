@@ -74,7 +74,7 @@ async fn resume_at(
         }
     };
 
-    tracing::info!(state = %state.id, node = %peer.name, "a session's server runs at another node");
+    tracing::info!(state = %state.id, node = %peer.name, "started a session's stdio server on another node");
     let (to, input) = mpsc::channel(MESSAGES_MAX);
     let (output, from) = mpsc::channel(MESSAGES_MAX);
     ringway_runtime::spawn(async move {
