@@ -11,6 +11,7 @@ use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
 use crate::decide::survey::{LOST_STORE, OwnershipClaim, StartingPoint, StateSurvey};
+use crate::decide::unverified;
 use proto::id::{NodeName, NodeRef, Nonce, Principal};
 use proto::wire::{StateHead, StateId, StateLabel, StateVersion};
 use ringway_config::{StateFolders, StatePolicy};
@@ -40,17 +41,6 @@ pub fn caller_state_id(route: &str, caller: Principal) -> StateId {
 
 pub fn random_state_id() -> StateId {
     StateId(random().expect("the system's random source works after start-up"))
-}
-
-/// Returns the history number of a state that is created in a cluster that [looks
-/// new](StateSurvey::is_cluster_pristine). The number is below any term, and decreases with time, so that an older copy
-/// of the state wins when its holders return.
-///
-/// Use this only until a node has been lost. From then on, history numbers must increase with time, because the lost
-/// node may return with an earlier creation that was never acknowledged.
-fn unverified_history(term: u64) -> u64 {
-    const YEAR_2001_MS: u64 = 1_000_000_000_000;
-    YEAR_2001_MS.saturating_sub(term / 10).max(1)
 }
 
 /// What the caller knows about a state that it opens.
@@ -404,7 +394,7 @@ impl States {
             Some(head) => head.clone(),
             None => self.empty_head(label.ok_or(StateError::NotFound)?),
         };
-        if may_have_lost || found.is_none() {
+        if may_have_lost || found.is_none() || survey.has_obsolete_tombstone() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
             head.lineage = found.or(deletion).map(StateHead::continued_lineage).unwrap_or_default();
             head.resumptions.extend(deletion.iter().flat_map(|deletion| &deletion.resumptions));
@@ -415,7 +405,7 @@ impl States {
         let is_first_use =
             matches!(mode, OpenMode::OrCreate(_)) && survey.newest().is_none() && !may_have_lost;
         if is_first_use && head.label.session.is_none() && survey.is_cluster_pristine() {
-            head.version.history = unverified_history(term);
+            head.version.history = unverified::history(term);
         }
         head.is_incomplete |= may_have_lost;
         Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, ..head })

@@ -7,3 +7,4 @@ pub(crate) mod rules;
 pub(crate) mod standing;
 pub mod survey;
 pub mod thinning;
+pub(crate) mod unverified;

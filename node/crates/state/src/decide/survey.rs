@@ -9,6 +9,7 @@
 //! Otherwise an absent node may have a newer version, and the new owner waits for it.
 
 use super::rules::Rule;
+use super::unverified;
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{StateHead, StateVersion, TimelineId};
 use ringway_decisions::records::BACKUPS;
@@ -235,7 +236,21 @@ impl StateSurvey {
     }
 
     pub fn newest(&self) -> Option<&StateHead> {
-        self.later_heads().chain(self.heads(|_| true)).max_by_key(|head| head.version)
+        self.all_heads().filter(|head| !self.is_obsolete_tombstone(head)).max_by_key(|head| head.version)
+    }
+
+    /// Returns whether a node has a tombstone from before the state's creation. The state then needs a new history,
+    /// because that node rejects the present one.
+    pub(crate) fn has_obsolete_tombstone(&self) -> bool {
+        self.all_heads().map(|head| head.version).max() != self.newest().map(|head| head.version)
+    }
+
+    fn is_obsolete_tombstone(&self, head: &StateHead) -> bool {
+        self.all_heads().any(|other| unverified::is_deletion_before(head, other))
+    }
+
+    fn all_heads(&self) -> impl Iterator<Item = &StateHead> {
+        self.later_heads().chain(self.heads(|_| true))
     }
 
     /// The newest version whose content can be fetched.

@@ -70,6 +70,24 @@ async fn seeds_with_empty_disks_do_not_overwrite_existing_state() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn earlier_deletion_spares_a_state_of_wiped_seeds() {
+    for reader in ['a', 'd'] {
+        let mut cluster = Cluster::new("def");
+        cluster.write('d', "deleted").await;
+        operations::delete(cluster.node('d'), id()).await.expect("deleted");
+        cluster.kill("def").await;
+        std::thread::sleep(Duration::from_millis(20)); // terms follow the wall clock
+        cluster.start("abc");
+        cluster.write('a', "new").await;
+        cluster.start("def");
+        cluster.maintain("abcdef").await;
+        assert_eq!(cluster.read(reader).await, "new");
+        cluster.write(reader, "newer").await;
+        assert_eq!(cluster.read('e').await, "newer");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unacknowledged_creation_does_not_overwrite_existing_state() {
     let mut cluster = Cluster::new("abc");
     cluster.maintain("abc").await;
