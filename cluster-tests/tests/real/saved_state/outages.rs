@@ -2,6 +2,7 @@
 
 use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::{Cluster, Plan, ports, wait_for, wait_until};
+use serde_json::json;
 
 use super::TIMEOUT;
 
@@ -15,6 +16,20 @@ async fn start_with_session() -> (Cluster, Client) {
     (cluster, client)
 }
 
+/// Like [`start_with_session`], but adds node c, detaches the disk of a, and waits until the session is served again.
+async fn start_with_failed_disk() -> (Cluster, Client) {
+    let (mut cluster, client) = start_with_session().await;
+    cluster.join("c").await.unwrap();
+    std::fs::rename(cluster.state_home("a"), cluster.state_home("detached")).unwrap();
+    let is_reported = async || {
+        let _ = client.read(cluster.listen("b")).await;
+        cluster.admin("a", "/readyz").await.unwrap().text().starts_with("disk")
+    };
+    wait_until("a reports its disk", TIMEOUT, is_reported).await;
+    wait_for("the session is served", TIMEOUT, async || client.read(cluster.listen("b")).await).await;
+    (cluster, client)
+}
+
 #[tokio::test]
 async fn sole_surviving_node_serves_reads_but_refuses_delete() {
     let (mut cluster, client) = start_with_session().await;
@@ -25,20 +40,19 @@ async fn sole_surviving_node_serves_reads_but_refuses_delete() {
 }
 
 #[tokio::test]
+async fn session_is_deleted_while_its_owners_disk_is_down() {
+    let (cluster, client) = start_with_failed_disk().await;
+    client.close(cluster.listen("b")).await.unwrap();
+    let listed = cluster.admin_json("b", "/v1/state").await.unwrap();
+    assert_eq!(listed["states"], json!([]));
+}
+
+#[tokio::test]
 async fn session_continues_while_its_owners_disk_is_down() {
-    let (mut cluster, client) = start_with_session().await;
-    cluster.join("c").await.unwrap();
-    let (disk, detached) = (cluster.state_home("a"), cluster.state_home("detached"));
-    std::fs::rename(&disk, &detached).unwrap();
-    let is_reported = async || {
-        let _ = client.read(cluster.listen("b")).await;
-        cluster.admin("a", "/readyz").await.unwrap().text().starts_with("disk")
-    };
-    wait_until("a reports its disk", TIMEOUT, is_reported).await;
-    wait_for("the session is served", TIMEOUT, async || client.read(cluster.listen("b")).await).await;
+    let (mut cluster, client) = start_with_failed_disk().await;
     client.write(cluster.listen("b"), 2).await.unwrap();
 
-    std::fs::rename(&detached, &disk).unwrap();
+    std::fs::rename(cluster.state_home("detached"), cluster.state_home("a")).unwrap();
     let is_ready = async || cluster.admin("a", "/readyz").await.unwrap().text() == "ready\n";
     wait_until("a is ready again", TIMEOUT, is_ready).await;
     client.write(cluster.listen("a"), 3).await.unwrap();

@@ -259,3 +259,20 @@ async fn unpolled_task_of_a_sessionless_server_passes_its_turn_on() {
     let polled = send("tasks/get", task, json!({"taskId": task})).await;
     assert_eq!(polled["result"]["status"], "completed", "the call has waited for the task: {polled}");
 }
+
+#[tokio::test]
+async fn removed_route_starts_no_process_after_its_state_has_moved() {
+    let script = notes_command().await;
+    let cluster = Plan::nodes(1).routes(&[shared_script(script.clone())]).start().await.unwrap();
+    let node = cluster.listen("a");
+    let old = Client::new(Server::File, None).at("/mcp").open(node).await.unwrap();
+    reload(&cluster, &shared_script(script).at("/team"), 1).await;
+    old.write(node, 1).await.unwrap();
+
+    let admin = cluster.node("a").admin_url("");
+    let arguments = ["state", "move", "/mcp", "/team", "--yes", "--admin", &admin];
+    binaries::run_ringway(&arguments).await.unwrap().assert_code(0);
+    let error = format!("{:#}", old.write(node, 2).await.unwrap_err());
+    assert!(error.contains("the route was removed"), "{error}");
+    assert_eq!(Client::new(Server::File, None).at("/team").read(node).await.unwrap(), [1]);
+}

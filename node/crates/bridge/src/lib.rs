@@ -42,6 +42,7 @@ use ringway_upstream::request::UpstreamRequest;
 use ringway_upstream::{LastError, Replica};
 use session_support::{SessionSupport, SessionSupportCache};
 use spares::Spares;
+use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use stdio::Children;
@@ -286,14 +287,18 @@ impl Upstreams {
     /// Applies the settings of stdio routes, and starts their spare children.
     pub fn configure(&self, served: &ServedRoutes) {
         let mut commands = Vec::new();
+        let mut removed = HashSet::new();
         for (index, route) in served.iter().enumerate() {
             let Some(command) = route.command() else { continue };
             self.states().set_policy(&route.path, command.state);
             self.launcher.configure(&route.path, command);
-            if !served.is_former(index) {
+            if served.is_former(index) {
+                removed.insert(route.path.clone());
+            } else {
                 commands.push((route.path.clone(), command.clone()));
             }
         }
+        self.launcher.set_removed_routes(removed);
         self.spares.configure(&self.launcher, commands.into_iter());
     }
 

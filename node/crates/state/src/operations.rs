@@ -305,7 +305,9 @@ pub async fn replace(
     let foreign_label =
         archived.take_if(|other| (&other.route, other.caller) != (&label.route, label.caller));
     let name = label.caller_name.clone().or(archived.and_then(|own| own.caller_name));
-    let set_name = |head: &mut StateHead| {
+    let adjust = |head: &mut StateHead| {
+        // No client has seen a state that the import creates.
+        head.is_replaced = head.root.is_some() || head.origin != Default::default();
         if let Some(name) = name {
             head.label.set_caller_name(&name);
         }
@@ -314,7 +316,7 @@ pub async fn replace(
     let volume = states.open(id, OpenMode::Overwrite(label)).await?;
     let _exclusive = volume.evict().await;
     let content = NewContent::Archive(Box::new(unpacked));
-    let undo = replace_content(states, &mut *volume.draft().await, content, set_name).await?;
+    let undo = replace_content(states, &mut *volume.draft().await, content, adjust).await?;
     Ok(Replaced { undo, foreign_label })
 }
 
@@ -358,6 +360,17 @@ pub(super) async fn replace_content(
         tracing::warn!(state = %draft.copy.id, "the history can't keep the version that an operator has replaced");
     }
     Ok(Undo { kept_ms: None, not_kept })
+}
+
+/// Deletes the state of a session that its client has ended, so that the session's id stays invalid.
+pub(super) async fn delete_session(states: &States, id: StateId) -> Result<()> {
+    let volume = match states.open(id, OpenMode::Existing).await {
+        Err(StateError::NotFound) => return Ok(()),
+        opened => opened?,
+    };
+    let mut draft = volume.draft().await;
+    draft.head.is_session_deleted = true;
+    draft.delete().await
 }
 
 pub async fn delete(states: &States, id: StateId) -> Result<()> {

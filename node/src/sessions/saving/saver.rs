@@ -10,7 +10,7 @@ use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel,
 use ringway_peer::Peers;
 use ringway_runtime::periodic;
 use ringway_state::Manifest;
-use ringway_state::{OpenMode, Result, StateError, States, Volume, handover};
+use ringway_state::{OpenMode, Result, StateError, States, Volume, handover, server};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -196,9 +196,12 @@ impl StateSaver {
     }
 
     async fn close(&self, state: &StateRef, why: GoneReason) -> Result<()> {
+        if why == GoneReason::Deleted {
+            return Box::pin(server::delete_session(&self.states, state.id)).await;
+        }
         match self.states.open(state.id, OpenMode::Existing).await {
             Err(StateError::NotFound) => Ok(()),
-            volume => close_state(&*volume?, why).await,
+            volume => start_retention(&*volume?).await,
         }
     }
 
@@ -262,12 +265,8 @@ impl StateSaver {
     }
 }
 
-async fn close_state(volume: &Volume, why: GoneReason) -> Result<()> {
-    if why == GoneReason::Deleted {
-        let mut draft = volume.draft().await;
-        draft.head.is_session_deleted = true;
-        return draft.delete().await;
-    }
+/// Removes an ended session's record from its state. A state without data is deleted at once.
+async fn start_retention(volume: &Volume) -> Result<()> {
     let _turn = volume.lock_exclusive().await;
     let mut draft = volume.draft().await;
     if draft.head.changes == 0 || draft.head.label.content == StateContent::RecordOnly {

@@ -102,7 +102,7 @@ impl Hubs {
         }
     }
 
-    /// Handles a [`JoinRequest`], starting a hub if needed, or a [`remote::ResumeRequest`].
+    /// Handles a [`JoinRequest`], starting a hub if needed, or a [`remote::RemoteRequest`].
     pub fn serve(self: Arc<Self>, route: String, mut link: FrameLink) -> BoxFuture<'static, ()> {
         boxed(async move {
             let Ok(first) = link.receive().await else { return };
@@ -181,9 +181,19 @@ impl Hubs {
             session: None,
             content,
         };
-        let volume = self.launcher.states.try_open(id, OpenMode::OrCreate(&label)).await?;
-        *running = None;
         let policy = launch.command.state;
+        // After a move, a removed route's process would take writes that nobody reads, and might lock out the new one.
+        let needs_state = policy.is_shared() && self.launcher.is_removed(&launch.route);
+        let mode = if needs_state { OpenMode::Existing } else { OpenMode::OrCreate(&label) };
+        let volume = match self.launcher.states.try_open(id, mode).await {
+            Err(StateError::NotFound) if needs_state => {
+                return Err(JoinError::Failed(
+                    "the route was removed, and its state was moved or deleted".into(),
+                ));
+            }
+            opened => opened?,
+        };
+        *running = None;
         let hub = if policy.is_shared() {
             Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
         } else {

@@ -8,7 +8,7 @@ use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +36,8 @@ pub struct Launcher {
     pub states: Arc<States>,
     /// The current command of each route.
     commands: Mutex<HashMap<String, watch::Sender<Arc<ChildCommand>>>>,
+    /// The routes that are no longer configured, but may still have sessions.
+    removed_routes: Mutex<HashSet<String>>,
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
@@ -47,6 +49,7 @@ impl Launcher {
             spawner,
             states,
             commands: Mutex::default(),
+            removed_routes: Mutex::default(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
         }
@@ -55,6 +58,14 @@ impl Launcher {
     /// Sets the command with which the route's next servers start.
     pub fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
         self.commands.locked().entry(route.to_owned()).or_default().send_replace(command.clone());
+    }
+
+    pub fn set_removed_routes(&self, routes: HashSet<String>) {
+        *self.removed_routes.locked() = routes;
+    }
+
+    pub(super) fn is_removed(&self, route: &str) -> bool {
+        self.removed_routes.locked().contains(route)
     }
 
     pub(super) fn command(&self, route: &str) -> Option<Arc<ChildCommand>> {

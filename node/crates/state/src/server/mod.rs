@@ -25,3 +25,4 @@ pub use hubs::Hubs;
 pub use launcher::{AddGate, Launcher, Server, ServerState};
 pub use process::{ChildControl, LaunchSpec, Spawner};
 pub use relay::{Translate, relay};
+pub use remote::delete_session;

@@ -1,14 +1,14 @@
-//! Runs a session's server at another node, while the disk of the session's owner is down.
+//! Has another node work on a session's state, while the disk of the session's owner is down.
 //!
 //! The session stays with its owner. The other node opens the state, and runs the gate and the child until the link
 //! between the two nodes closes or the session's owner ends.
 
 use super::launcher::{Launcher, Server, ServerState};
 use super::process::LaunchSpec;
-use crate::{FrameLink, StatePeer};
+use crate::{FrameLink, Result, StateError, StatePeer, States, operations};
 use bytes::Bytes;
 use proto::id::{NodeRef, RouteId};
-use proto::wire::{StateContent, StateRef, StateStream};
+use proto::wire::{StateContent, StateId, StateRef, StateStream};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,8 +23,15 @@ const OWNER_POLL: Duration = Duration::from_millis(250);
 
 /// The first frame of the link. Nodes before 0.4.0 can't parse the frame, and close the link.
 #[derive(Serialize, Deserialize)]
+pub(super) enum RemoteRequest {
+    Resume(ResumeRequest),
+    /// Answered with whether the deletion is stored.
+    DeleteSession(StateId),
+}
+
+#[derive(Serialize, Deserialize)]
 pub(super) struct ResumeRequest {
-    resume: StateRef,
+    state: StateRef,
     session_owner: NodeRef,
     env: BTreeMap<String, String>,
 }
@@ -35,17 +42,39 @@ enum ResumeReply {
     Failed(String),
 }
 
-/// Starts the server at the first active peer that can run it. Holders are asked first, since they have the data.
-pub(super) async fn resume(launcher: &Launcher, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
-    let holders = launcher.states.holder().head(state.id).map(|head| head.holders).unwrap_or_default();
-    let mut peers = launcher.states.network().others();
+/// Returns the active peers. The state's holders come first, since they have the data.
+fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
+    let holders = states.holder().head(id).map(|head| head.holders).unwrap_or_default();
+    let mut peers = states.network().others();
     peers.retain(|peer| peer.is_active);
     peers.sort_by_key(|peer| {
-        let rank = xxhash_rust::xxh3::xxh3_64_with_seed(&state.id.0, peer.node.tag.0.into());
+        let rank = xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, peer.node.tag.0.into());
         (!holders.contains(&peer.name), rank)
     });
+    peers
+}
 
-    for peer in &peers {
+/// Deletes the state of a session that its client has ended. Another node does so if this node's disk is down.
+pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
+    match operations::delete_session(states, id).await {
+        Err(StateError::DiskDown) => {}
+        deleted => return deleted,
+    }
+
+    for peer in candidates(states, id) {
+        // A deletion needs no route, and the session's route may have been removed.
+        let mut link = states.network().connect(peer.node, StateStream::Server(RouteId::from_path("")));
+        let _ = link.send_json(&RemoteRequest::DeleteSession(id)).await;
+        if link.receive_json().await.unwrap_or(false) {
+            return Ok(());
+        }
+    }
+    Err(StateError::DiskDown)
+}
+
+/// Starts the server at the first peer that can run it.
+pub(super) async fn resume(launcher: &Launcher, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
+    for peer in &candidates(&launcher.states, state.id) {
         if let Some(server) = resume_at(launcher, peer, launch, state).await {
             return Some(server);
         }
@@ -63,8 +92,8 @@ async fn resume_at(
     let network = launcher.states.network();
     let mut link = network.connect(peer.node, stream);
     let request =
-        ResumeRequest { resume: state.clone(), session_owner: network.me().node, env: launch.env.clone() };
-    link.send_json(&request).await.ok()?;
+        ResumeRequest { state: state.clone(), session_owner: network.me().node, env: launch.env.clone() };
+    link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let reply = timeout(launch.command.start_timeout, link.from.recv()).await.ok()??;
     let content = match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => content,
@@ -88,11 +117,21 @@ async fn resume_at(
     Some(Server { channel: Channel { to, from }, state: ServerState::Durable(state.id, content) })
 }
 
+pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteRequest, link: FrameLink) {
+    match request {
+        RemoteRequest::Resume(request) => run_server(launcher, route, request, link).await,
+        RemoteRequest::DeleteSession(id) => {
+            let is_deleted = operations::delete_session(&launcher.states, id).await.is_ok();
+            let _ = link.send_json(&is_deleted).await;
+        }
+    }
+}
+
 /// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
-pub(super) async fn serve(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
+async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
     let Some(command) = launcher.command(&route) else { return };
     let launch = LaunchSpec { route, command, env: request.env };
-    let (channel, content) = match launcher.resume_locally(&launch, &request.resume).await {
+    let (channel, content) = match launcher.resume_locally(&launch, &request.state).await {
         Ok(Server { channel, state: ServerState::Durable(_, content) }) => (channel, content),
         Ok(Server { state: ServerState::IfOffered(_), .. }) => return,
         Err(error) => {

@@ -222,6 +222,17 @@ async fn write_takes_the_space_of_the_history() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn import_is_reported_unless_it_creates_the_state() {
+    let script = Script::new(1, Duration::ZERO).await;
+    let (node, id) = (script.node(), state_id(ANN));
+    for has_existed in [false, true] {
+        operations::replace(&node, id, &label(ANN), UnpackedArchive::default()).await.expect("no fault");
+        assert_eq!(script.check_out(ANN).await.is_replaced, has_existed);
+        operations::delete(&node, id).await.expect("no fault");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn replaced_version_stays_for_a_week_without_state_history() {
     let script = Script::new(1, Duration::ZERO).await;
     let (node, id) = (script.node(), state_id(ANN));
