@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use hyper::{Method, StatusCode};
 use proto::wire::StateId;
-use ringway_backup::{BackupError, Repository, Selection};
+use ringway_backup::{BackupError, ListedGeneration, Repository, Selection};
 use ringway_http::body::channel_body;
 use ringway_http::response::Response;
 use ringway_runtime::boxed;
-use ringway_state::States;
 use ringway_state::offsite::{self, Download, DownloadedVersion};
 use ringway_state::operations::Undo;
+use ringway_state::{SHARED_CALLER, States};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -84,7 +84,7 @@ async fn execute(
         }
         return Ok(json_response(StatusCode::OK, &json!(listing)));
     }
-    let (id, _) = names::resolve(admin, &names::decode(name)).await?;
+    let id = resolve(admin, repository, &names::decode(name)).await?;
     repository.check().await?;
 
     let states = admin.backends.states();
@@ -102,6 +102,29 @@ async fn execute(
         _ => json!(repository.list_state(id).await?),
     };
     Ok(json_response(StatusCode::OK, &body))
+}
+
+/// Resolves a state's name. Only the backup may know a state whose route is not configured.
+async fn resolve(admin: &Admin, repository: &Repository, name: &str) -> anyhow::Result<StateId> {
+    let error = match names::resolve(admin, name).await {
+        Ok((id, _)) => return Ok(id),
+        Err(error) if name.starts_with('/') => error,
+        Err(error) => return Err(error.into()),
+    };
+
+    let is_named = |row: &ListedGeneration| match &row.caller_name {
+        Some(caller) => name.strip_prefix(&row.route).and_then(|rest| rest.strip_prefix(':')) == Some(caller),
+        None => name == row.route && row.caller == Some(SHARED_CALLER.to_string()),
+    };
+    let rows =
+        repository.list().await?.states.into_iter().filter(|row| row.caller.is_some() && is_named(row));
+    let mut ids: Vec<_> = rows.filter_map(|row| row.id.parse().ok()).collect();
+    ids.dedup();
+    match ids[..] {
+        [] => Err(error.into()),
+        [id] => Ok(id),
+        _ => anyhow::bail!("several states have this name: use an id from `ringway backup`"),
+    }
 }
 
 /// Responds with lines of progress, and a last line with the outcome. The restore has a task of its own, so that a

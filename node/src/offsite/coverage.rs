@@ -25,19 +25,23 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
+    /// Waits until the snapshots from which a move's source was restored belong to that source.
+    pub(crate) async fn wait_for_recorded_restore(&self, id: StateId) -> Result<()> {
+        let head = offsite::newest_head(&self.states, id).await?.ok_or(StateError::NotFound)?;
+        let late = "the state can't move until the backup has recorded its restore";
+        wait_until(late, || async { self.repository.has_recorded_restore(id, &head).await.unwrap_or(false) })
+            .await
+    }
+
     /// Waits until the backup has the present version of a move's target, with the source's snapshots.
     pub(crate) async fn wait_for_upload(&self, id: StateId) -> Result<()> {
         let head = offsite::newest_head(&self.states, id).await?.ok_or(StateError::NotFound)?;
-        let polling = async {
-            while !matches!(
-                self.repository.progress(id, &head, seconds_since_epoch().into()).await,
-                Ok(Progress::Uploaded)
-            ) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
         let late = "the target has the data, but the source stays until the target is in the backup";
-        Ok(timeout(UPLOAD_TIME, polling).await.map_err(|_| io::Error::other(late))?)
+        let is_uploaded = || async {
+            let progress = self.repository.progress(id, &head, seconds_since_epoch().into()).await;
+            matches!(progress, Ok(Progress::Uploaded))
+        };
+        wait_until(late, is_uploaded).await
     }
 
     /// Adds a problem for each state whose present version does not reach the backup in time, and names the states that
@@ -94,4 +98,14 @@ impl Coverage {
             .await
             .is_ok_and(|head| head.is_none_or(|head| head.root.is_none()))
     }
+}
+
+/// Polls `condition`, and fails with the message `late` after [`UPLOAD_TIME`].
+async fn wait_until<F: Future<Output = bool>>(late: &'static str, condition: impl Fn() -> F) -> Result<()> {
+    let polling = async {
+        while !condition().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    Ok(timeout(UPLOAD_TIME, polling).await.map_err(|_| io::Error::other(late))?)
 }

@@ -168,6 +168,29 @@ async fn move_keeps_its_source_until_the_target_is_uploaded() {
 }
 
 #[tokio::test]
+async fn restored_state_of_a_renamed_route_moves_with_its_snapshots() {
+    let folder = places::scratch("backup").unwrap();
+    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
+    let table = backup_table(folder.to_str().unwrap(), 1);
+    let ann = Client::new(Server::File, Some(&key));
+    let mut old = start_named(&format!("{routes}{table}"), &["a"]).await;
+    ann.write(old.listen("a"), 1).await.unwrap();
+    wait_for_listing(&old, &["ann 1"]).await;
+    ann.write(old.listen("a"), 2).await.unwrap();
+    old.terminate("a", TIMEOUT).await.unwrap();
+
+    let new = start_named(&(routes.replace("/file-caller", "/renamed") + &table), &["x"]).await;
+    let snapshots = async |route| {
+        let listing = new.admin_json("x", &format!("/v1/backup/%2F{route}:ann")).await.unwrap();
+        listing["states"][0]["snapshots"].as_array().cloned().unwrap()
+    };
+    let before = snapshots("file-caller").await;
+    command(&new, "backup restore /file-caller:ann --yes").await.assert_code(0);
+    command(&new, "state move /file-caller /renamed --yes").await.assert_code(0);
+    assert!(before.len() > 1 && snapshots("renamed").await.starts_with(&before));
+}
+
+#[tokio::test]
 async fn move_keeps_the_earlier_snapshots() {
     let folder = places::scratch("backup").unwrap();
     let (routes, [key, _]) = caller_routes(&[Server::File]).await;

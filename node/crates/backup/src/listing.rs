@@ -115,6 +115,13 @@ impl Repository {
         })
     }
 
+    /// Returns whether the state's own generation has adopted the snapshots of its last restore, if it had one.
+    pub async fn has_recorded_restore(&self, id: StateId, head: &StateHead) -> Result<bool> {
+        let Some(mark) = head.lineage.restored else { return Ok(true) };
+        let catalog = self.read_tip(id).await?.catalog;
+        Ok(catalog.find_own(head).is_some_and(|own| catalog.generations[own].version > mark.after))
+    }
+
     /// Deletes a generation, unless the cluster's `present` version continues it. Takes half a minute.
     pub async fn delete_generation(
         &self,

@@ -97,6 +97,7 @@ async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool
         let mut kept_ms = None;
         // Deleting the source deletes its backup too.
         if let Some(coverage) = coverage {
+            coverage.wait_for_recorded_restore(from).await?;
             kept_ms = run(MoveExtent::CopyOnly).await?.kept_ms;
             coverage.wait_for_upload(id).await?;
         }
