@@ -1,6 +1,7 @@
 //! `ringway check`: validates a configuration file.
 
 use super::runtime::CliError;
+use super::table;
 use proto::id::ClusterSecret;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_auth::named::is_principal_of;
@@ -35,7 +36,7 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
                 return Err(CliError::Usage(format!("{shown}: {error}")));
             }
             let noun = if config.routes.len() == 1 { "route" } else { "routes" };
-            println!("{shown}: valid, {} {noun}", config.routes.len());
+            table::print_line(&format!("{shown}: valid, {} {noun}", config.routes.len()));
             // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
             let secrets: Vec<_> = config.secrets.iter().map(ClusterSecret::fingerprint).collect();
             if let (Some(file), Some((used, others))) = (&config.secret_file, secrets.split_first()) {
@@ -101,5 +102,5 @@ fn describe_auth(route: &Route) -> String {
 }
 
 fn print_line(line: &str) {
-    println!("  {}", escape_unprintable(line));
+    table::print_line(&format!("  {}", escape_unprintable(line)));
 }
