@@ -10,7 +10,7 @@ use super::folder::working;
 use super::history::{archiver, file::HISTORY_SUFFIX, sharing};
 use super::network::{Network, Seeds, StatePeer};
 use super::transfer::StoreRequest;
-use crate::decide::survey::HolderReport;
+use crate::decide::survey::{HolderReport, is_unreported_loss};
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateHead, StateId, StateStream, StateVersion};
 use ringway_metrics::{Metrics, OutcomeLabels};
@@ -259,9 +259,7 @@ impl Holder {
             let next = head.clone();
             if copy.run(move |copy| copy.set_aside_if_diverged(&next)).await? {
                 self.count_outcome("lost");
-                // Don't report a loss twice: a forgotten node's earlier changes were reported as lost when the new
-                // history began.
-                if head.origin == Default::default() || own.saved_s * 1_000 > head.version.history {
+                if is_unreported_loss(head, &own) {
                     self.notify_owner_of_loss(id, head).await?;
                 }
             }

@@ -407,7 +407,7 @@ impl States {
         if is_first_use && head.label.session.is_none() && survey.is_cluster_pristine() {
             head.version.history = unverified::history(term);
         }
-        head.is_incomplete |= may_have_lost;
+        head.is_incomplete |= may_have_lost || survey.has_diverged_copy(&head);
         Ok(StateHead { version: StateVersion { term, seq: 0, ..head.version }, ..head })
     }
 

@@ -245,6 +245,11 @@ impl StateSurvey {
         self.all_heads().map(|head| head.version).max() != self.newest().map(|head| head.version)
     }
 
+    /// Returns whether a node still has a copy with changes that are lost if the state continues from `head`.
+    pub(crate) fn has_diverged_copy(&self, head: &StateHead) -> bool {
+        self.heads(|stored| stored.has_data).any(|other| is_unreported_loss(head, other))
+    }
+
     fn is_obsolete_tombstone(&self, head: &StateHead) -> bool {
         self.all_heads().any(|other| unverified::is_deletion_before(head, other))
     }
@@ -367,6 +372,13 @@ impl StateSurvey {
         };
         StartingPoint::From { head, may_have_lost }
     }
+}
+
+/// Returns whether `head` lacks changes of `other` that no client knows to be lost. A forgotten node's earlier changes
+/// were reported as lost when the new history began.
+pub(crate) fn is_unreported_loss(head: &StateHead, other: &StateHead) -> bool {
+    head.lacks_changes_of(other.version)
+        && (head.origin == Default::default() || other.saved_s * 1_000 > head.version.history)
 }
 
 #[cfg(test)]

@@ -70,6 +70,17 @@ async fn seeds_with_empty_disks_do_not_overwrite_existing_state() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_read_of_the_earlier_state_reports_the_loss() {
+    let mut cluster = Cluster::new("def");
+    cluster.write('d', "real").await;
+    cluster.kill("def").await;
+    cluster.start("abc");
+    cluster.write('a', "meanwhile").await;
+    cluster.start("def");
+    assert_eq!(cluster.read('d').await, "real, incomplete");
+}
+
+#[tokio::test(start_paused = true)]
 async fn earlier_deletion_spares_a_state_of_wiped_seeds() {
     for reader in ['a', 'd'] {
         let mut cluster = Cluster::new("def");

@@ -42,6 +42,8 @@ impl GatedCallKind {
 pub(super) struct GatedCall {
     pub(super) id: Box<RawValue>,
     pub(super) kind: GatedCallKind,
+    /// Whether the client expects a task, and would reject a tool's result as malformed.
+    pub(super) expects_task: bool,
     /// When the call entered its current stage.
     pub(super) since: Instant,
     /// When the call was sent to the server, in wall-clock time for comparison with file times.
@@ -51,10 +53,12 @@ pub(super) struct GatedCall {
 }
 
 impl GatedCall {
-    pub(super) fn new(id: &RawValue, kind: GatedCallKind) -> Self {
+    pub(super) fn new(id: &RawValue, kind: GatedCallKind, request: &[u8]) -> Self {
         Self {
             id: id.to_owned(),
             kind,
+            expects_task: mcp::work::may_concern_task(request)
+                && mcp::value_at(request, &["params", "task"]).is_some(),
             since: Instant::now(),
             started: SystemTime::now(),
             is_cancelled: false,
@@ -152,7 +156,7 @@ impl Gate {
 
     /// Fails a call with an error for the model. `response` is the server's result, if the call ran and was not undone.
     pub(super) async fn fail(&self, call: GatedCall, explanation: &str, response: Option<&[u8]>) {
-        if call.kind != GatedCallKind::Tool {
+        if call.kind != GatedCallKind::Tool || call.expects_task {
             let data = json!({ "reason": "state_unavailable", "mayHaveRun": response.is_some() });
             return self
                 .send_to_client(mcp::error_body(&Calls::One(call.id), NOT_SERVED, explanation, Some(&data)))

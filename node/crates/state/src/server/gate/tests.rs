@@ -326,3 +326,18 @@ async fn file_truncated_on_a_briefly_full_disk_is_not_saved() {
         assert_eq!(cluster.read('b').await, if lag.is_zero() { "first" } else { "first, incomplete" });
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_that_expects_a_task_gets_a_notice_as_an_error() {
+    let cluster = Cluster::new("a");
+    let mut checkout = cluster.check_out('a').await.expect("open");
+    checkout.begin_save().await.commit(None, true).await.expect("saved");
+    drop(checkout);
+
+    let mut harness = GateHarness::start(&cluster, false).await;
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": { "task": {} } });
+    harness.client.to.send(Bytes::from(call.to_string()).into()).await.expect("a gate");
+    let response: Value =
+        serde_json::from_slice(&harness.client.from.recv().await.expect("a response")).expect("JSON");
+    assert!(response["error"]["message"].as_str().expect("an error").contains("may be missing"));
+}

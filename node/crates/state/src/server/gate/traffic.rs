@@ -64,7 +64,7 @@ fn route_input(gate: &Gate, json: &Bytes) -> bool {
                     true
                 }
                 kind @ (GatedCallKind::Unheld | GatedCallKind::Tool | GatedCallKind::Other) => {
-                    state.queued.push_back((GatedCall::new(id, kind), json.clone()));
+                    state.queued.push_back((GatedCall::new(id, kind, json), json.clone()));
                     false
                 }
             }
