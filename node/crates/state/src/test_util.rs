@@ -200,6 +200,8 @@ impl Cluster {
         self.network_state().running.retain(|name, _| !names.contains(*name));
         self.nodes.retain(|name, _| !names.contains(*name));
         tokio::time::sleep(Duration::from_secs(100)).await;
+        // Terms and history numbers follow the wall clock, which must advance during an outage too.
+        std::thread::sleep(Duration::from_millis(20));
     }
 
     pub fn node(&self, name: char) -> &Arc<States> {

@@ -87,7 +87,6 @@ async fn earlier_deletion_spares_a_state_of_wiped_seeds() {
         cluster.write('d', "deleted").await;
         operations::delete(cluster.node('d'), id()).await.expect("deleted");
         cluster.kill("def").await;
-        std::thread::sleep(Duration::from_millis(20)); // terms follow the wall clock
         cluster.start("abc");
         cluster.write('a', "new").await;
         cluster.start("def");
