@@ -1,6 +1,7 @@
 //! Parses and prints points in time as people write them, in the local time zone.
 
 use jiff::civil::{DateTime, Time};
+use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, ZonedDateTime};
 use std::fmt;
 use std::str::FromStr;
@@ -33,14 +34,17 @@ impl FromStr for Moment {
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = Timestamp::from_millisecond(self.0.cast_signed()).unwrap_or(Timestamp::MAX);
-        time.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").fmt(f)
+        time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%.3f%:z").fmt(f)
     }
 }
 
 fn parse(text: &str, now: &ZonedDateTime) -> Result<Timestamp, MomentError> {
     // A printed time may be in the future, if the cluster's clocks are ahead of the local clock.
-    if let Ok(exact) = text.replace(" UTC", "Z").parse() {
+    if let Ok(exact) = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-").parse() {
         return Ok(exact);
+    }
+    if let Some(local) = text.strip_suffix(" UTC") {
+        return parse(local, &now.with_time_zone(TimeZone::UTC));
     }
     if let Some(span) = parse_span(text) {
         return now.checked_sub(span.abs()).map(|time| time.timestamp()).map_err(|_| MomentError::Unknown);
@@ -62,7 +66,10 @@ fn parse_span(text: &str) -> Option<Span> {
 }
 
 fn parse_local(text: &str, now: DateTime) -> Option<DateTime> {
-    let (day, time) = text.split_once(' ').unwrap_or((text, ""));
+    let (day, time) = match text.rsplit_once(' ') {
+        Some((time, day @ ("yesterday" | "today"))) => (day, time),
+        _ => text.split_once(' ').unwrap_or((text, "")),
+    };
     let date = match day {
         "yesterday" if time.is_empty() => return now.yesterday().ok(),
         "yesterday" => now.date().yesterday().ok()?,
@@ -75,6 +82,11 @@ fn parse_local(text: &str, now: DateTime) -> Option<DateTime> {
 }
 
 fn parse_time_of_day(text: &str) -> Option<Time> {
+    let text = match text {
+        "noon" => "12:00",
+        "midnight" => "0:00",
+        _ => text,
+    };
     ["%H:%M", "%H:%M:%S%.f", "%I:%M %p", "%I %p"].iter().find_map(|format| Time::strptime(format, text).ok())
 }
 
@@ -83,7 +95,7 @@ mod tests {
     use super::*;
 
     fn parse_in_berlin(text: &str) -> Result<String, MomentError> {
-        let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("valid");
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").expect("valid");
         let now = "2026-12-29T15:00Z".parse::<Timestamp>().expect("valid").to_zoned_datetime(zone);
         parse(text, &now).map(|time| time.strftime("%d %T").to_string())
     }
@@ -100,6 +112,11 @@ mod tests {
             ("yesterday", "28 15:00:00"),
             ("Yesterday 14:00", "28 13:00:00"),
             ("today at 2pm", "29 13:00:00"),
+            ("2pm yesterday", "28 13:00:00"),
+            ("noon", "29 11:00:00"),
+            ("midnight", "28 23:00:00"),
+            ("14:05 UTC", "29 14:05:00"),
+            ("2026-12-28 14:05 +02:00", "28 12:05:00"),
             ("9:05", "29 08:05:00"),
             ("14:05:30", "29 13:05:30"),
             ("2026-12-28", "27 23:00:00"),
