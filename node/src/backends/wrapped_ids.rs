@@ -18,7 +18,8 @@ use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::modern::{ExpectedIds, IdSpan, RequestIds};
-use ringway_mcp::{self as mcp, modern};
+use ringway_mcp::work::may_have_task_id_or_request_state;
+use ringway_mcp::{self as mcp, modern, sole_message};
 use ringway_upstream::Replica;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -90,9 +91,8 @@ impl Proxy {
 
         // Few responses have ids. Only a pinned request can get an error that must be rewritten.
         let is_pinned = matches!(request.affinity, Affinity::Pinned(_));
-        let may_change = |text: &[u8]| is_pinned || mcp::work::may_have_task_id_or_request_state(text);
         let is_tracked = is_sidecar(replica, &self.cluster);
-        if !is_tracked && response.body().as_full().is_some_and(|text| !may_change(text)) {
+        if !is_pinned && !is_tracked && is_complete_without_ids(&mut response) {
             return Ok(response);
         }
 
@@ -108,6 +108,7 @@ impl Proxy {
         // have persisted that work.
         wrapper.may_be_lost = response.extensions_mut().remove::<ForeignWork>().is_some() && is_pinned;
 
+        let may_change = |text: &[u8]| is_pinned || may_have_task_id_or_request_state(text);
         let rewrite = move |message: &[u8]| wrapper.rewrite(message);
         let response = rewrite_messages(response, request.route.body_len_max, may_change, rewrite).await?;
         if !is_tracked {
@@ -144,6 +145,13 @@ impl Proxy {
             return Vec::new();
         }
         lines
+    }
+}
+
+fn is_complete_without_ids(response: &mut Response) -> bool {
+    match sole_message::peek(response) {
+        Some(message) => !message.may_name_work(),
+        None => response.body().as_full().is_some_and(|body| !may_have_task_id_or_request_state(body)),
     }
 }
 

@@ -74,8 +74,8 @@ impl CallTracker {
     }
 
     /// Records the only message of the response, so that its body is not scanned again.
-    pub(super) fn record_sole_answer(&mut self, answer: &MessageSummary) {
-        self.outcomes.record_sole_answer(answer);
+    pub(super) fn record_sole_message(&mut self, message: &MessageSummary) {
+        self.outcomes.record_sole_message(message);
     }
 
     /// Reads a response's head, and its body if that is in memory. `took` is the time until the head.

@@ -37,9 +37,11 @@ pub fn responses(input: &[u8]) {
     let streamed = summaries(BodyFormat::Events, &chunks);
     assert_eq!(streamed, summaries(BodyFormat::Events, &[text]));
     check_long_values(text, &chunks);
-    for stream in [text, &[b"data: ", text, b"\n\n"].concat()] {
-        if let Some(sole) = mcp::summarize_sole_event(stream) {
-            assert_eq!([format!("{sole:?}")], *summaries(BodyFormat::Events, &[stream]));
+    let event = [b"data: ", text, b"\n\n"].concat();
+    for (format, body) in [(BodyFormat::Json, text), (BodyFormat::Events, text), (BodyFormat::Events, &event)]
+    {
+        if let Some(sole) = mcp::summarize_sole_message(format, body) {
+            assert_eq!([format!("{sole:?}")], *summaries(format, &[body]));
         }
     }
     let events = reference::events(text);

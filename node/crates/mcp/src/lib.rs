@@ -19,6 +19,7 @@ mod peek;
 mod raw_object;
 mod rpc;
 mod scan;
+pub mod sole_message;
 mod sse;
 mod summary;
 mod tool_list;
@@ -51,7 +52,7 @@ pub use sse::{
 };
 pub use summary::{
     BodyFormat, MessageSummary, ResponseOutcome, Summarizer, is_tool_list_prefix, summarize,
-    summarize_sole_event,
+    summarize_sole_message,
 };
 pub use tool_list::{ListFilter, UnparsableList};
 pub use tools::{repeatable_tools, requested_log_level, resource_uri};

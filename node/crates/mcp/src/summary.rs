@@ -41,7 +41,7 @@ impl BodyFormat {
 }
 
 /// The fields of one complete message.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct MessageSummary {
     /// The id as JSON; `None` if missing or null.
     id: Option<SmallVec<[u8; 16]>>,
@@ -56,6 +56,8 @@ pub struct MessageSummary {
     has_task: bool,
     /// Set if `resultType` says that the result is not final (2026-07-28).
     interim: Option<ResponseOutcome>,
+    has_task_id: bool,
+    /// `None` also if the id is too long.
     task_id: Option<Box<str>>,
     task_failed: bool,
     task_result: Option<ResponseOutcome>,
@@ -96,6 +98,11 @@ impl MessageSummary {
         self.task_id.as_deref()
     }
 
+    /// Returns `false` if the message gives its client neither a task id nor a request state.
+    pub fn may_name_work(&self) -> bool {
+        self.has_method || self.has_task_id || self.interim.is_some()
+    }
+
     /// Builds a minimal response with the same id and outcomes, for the node that writes the audit line.
     pub fn to_minimal_response(&self) -> Option<String> {
         let result = match self.outcome()? {
@@ -122,10 +129,16 @@ pub fn summarize(json: &[u8], on_message: impl FnMut(&MessageSummary)) {
     Summarizer::new(BodyFormat::Json).feed(json, on_message);
 }
 
-/// Summarizes an event stream that is exactly one event, with one message on one line. Returns `None` for any other.
-pub fn summarize_sole_event(stream: &[u8]) -> Option<MessageSummary> {
-    let event = split_events(stream).next().filter(|event| event.text.len() == stream.len())?;
-    let Cow::Borrowed(json) = event.data else { return None };
+/// Summarizes a body that is exactly one message, or one event with a message on one line. Returns `None` for any other.
+pub fn summarize_sole_message(format: BodyFormat, body: &[u8]) -> Option<MessageSummary> {
+    let json = match format {
+        BodyFormat::Json => body,
+        BodyFormat::Events => {
+            let event = split_events(body).next().filter(|event| event.text.len() == body.len())?;
+            let Cow::Borrowed(json) = event.data else { return None };
+            json
+        }
+    };
     let mut sole = None;
     let mut scanner = Scanner::default();
     let on_message = |summary: &mut _| sole = Some(std::mem::take(summary));
@@ -236,6 +249,7 @@ impl<F: FnMut(&mut MessageSummary)> Visitor for SummaryBuilder<'_, F> {
             (JsonField::Content, _) => summary.has_content = true,
             (JsonField::Tools, b'[') => summary.has_tools = true,
             (JsonField::Task, b'{') => summary.has_task = true,
+            (JsonField::TaskId, _) => summary.has_task_id = true,
             (JsonField::TaskResult, b'{') => summary.task_result = Some(ResponseOutcome::Success),
             (JsonField::TaskIsError, _) => summary.task_result = Some(ResponseOutcome::ToolError),
             _ => {}

@@ -43,15 +43,16 @@ impl Outcomes {
 
     pub(super) fn read_head(&mut self, status: StatusCode, headers: &Headers) {
         self.status = Some(status);
-        self.is_unreadable = mcp::is_compressed(headers);
+        self.is_unreadable |= mcp::is_compressed(headers);
         if !self.is_unreadable && !self.is_read {
             self.summarizer = Some(Summarizer::new(BodyFormat::from_headers(headers)));
         }
     }
 
     /// Records the only message of the response, before [`Self::read_head`].
-    pub(super) fn record_sole_answer(&mut self, answer: &MessageSummary) {
-        assign(&mut self.calls, answer);
+    pub(super) fn record_sole_message(&mut self, message: &MessageSummary) {
+        assign(&mut self.calls, message);
+        self.is_unreadable = is_invalid_response(message);
         self.is_read = true;
     }
 
@@ -61,7 +62,7 @@ impl Outcomes {
         let mut has_ended = false;
         summarizer.feed(chunk, |summary| {
             has_ended |= assign(calls, summary);
-            *is_unreadable |= summary.is_response() && summary.outcome().is_none();
+            *is_unreadable |= is_invalid_response(summary);
         });
         *is_unreadable |= summarizer.has_invalid_json();
         has_ended
@@ -102,6 +103,10 @@ impl Outcomes {
     }
 }
 
+fn is_invalid_response(summary: &MessageSummary) -> bool {
+    summary.is_response() && summary.outcome().is_none()
+}
+
 /// Assigns a response's outcome to the pending call with its id. Returns whether there was one.
 fn assign(calls: &mut [TrackedCall], summary: &MessageSummary) -> bool {
     let Some(outcome) = summary.outcome() else { return false };
@@ -129,15 +134,30 @@ mod tests {
         format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"{method}","params":{{"name":"a","taskId":"t"}}}}"#)
     }
 
+    /// Reads the response in chunks. Asserts that the summary of a sole message gives the same outcomes.
     fn outcome_words(request: &str, response: &str) -> String {
-        let mut outcomes =
-            Outcomes::new(mcp::read_calls(request.as_bytes(), true).expect("JSON-RPC").1.calls);
+        let new = || Outcomes::new(mcp::read_calls(request.as_bytes(), true).expect("JSON-RPC").1.calls);
+        let words = |outcomes: Outcomes| {
+            outcomes.calls_to_report().map(|(_, outcome)| outcome.as_str()).collect::<Vec<_>>().join(" ")
+        };
         let media_type = if response.starts_with("data:") { EVENT_STREAM } else { JSON };
-        outcomes.read_head(StatusCode::OK, &Headers::from_iter([(header::CONTENT_TYPE, media_type)]));
-        for chunk in response.replace('X', &"x".repeat(300_000)).as_bytes().chunks(16_000) {
-            outcomes.read_chunk(chunk);
+        let headers = Headers::from_iter([(header::CONTENT_TYPE, media_type)]);
+        let body = response.replace('X', &"x".repeat(300_000)).into_bytes();
+
+        let mut streamed = new();
+        streamed.read_head(StatusCode::OK, &headers);
+        for chunk in body.chunks(16_000) {
+            streamed.read_chunk(chunk);
         }
-        outcomes.calls_to_report().map(|(_, outcome)| outcome.as_str()).collect::<Vec<_>>().join(" ")
+        let expected = words(streamed);
+
+        if let Some(message) = mcp::summarize_sole_message(BodyFormat::from_headers(&headers), &body) {
+            let mut whole = new();
+            whole.record_sole_message(&message);
+            whole.read_head(StatusCode::OK, &headers);
+            assert_eq!(words(whole), expected, "{response}");
+        }
+        expected
     }
 
     #[test]

@@ -23,7 +23,7 @@ use ringway_http::headers::{name, parse_length};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
-use ringway_mcp::{Calls, IdHash, MessageSummary, modern};
+use ringway_mcp::{Calls, IdHash, MessageSummary, modern, sole_message};
 use ringway_runtime::out_of_line;
 use std::future::poll_fn;
 
@@ -50,14 +50,13 @@ pub(super) fn is_complete_success(response: &Response, request: &RoutedRequest) 
 
 /// Returns the summary of a complete event stream whose only event answers the call. Such a stream needs neither a
 /// rescue nor event ids.
-pub(super) fn sole_answer(response: &Response, calls: &Calls) -> Option<MessageSummary> {
-    let (Calls::One(id), Some(events)) = (calls, response.body().as_full()) else { return None };
-    let headers = response.headers();
-    if !response.status().is_success() || !mcp::is_event_stream(headers) || mcp::is_compressed(headers) {
+pub(super) fn sole_answer(response: &mut Response, calls: &Calls) -> Option<MessageSummary> {
+    let Calls::One(id) = calls else { return None };
+    if !response.status().is_success() || !mcp::is_event_stream(response.headers()) {
         return None;
     }
     let id = IdHash::from_json(id.get().as_bytes());
-    mcp::summarize_sole_event(events)
+    sole_message::take(response)
         .filter(|answer| answer.response_id() == Some(id) && answer.outcome().is_some())
 }
 
@@ -275,7 +274,7 @@ mod tests {
         ] {
             let mut response = Response::new(full(events.replace('\'', "\"")));
             response.headers_mut().insert(header::CONTENT_TYPE, EVENT_STREAM);
-            assert_eq!(sole_answer(&response, &calls).is_some(), is_sole_answer, "{events:?}");
+            assert_eq!(sole_answer(&mut response, &calls).is_some(), is_sole_answer, "{events:?}");
         }
     }
 }

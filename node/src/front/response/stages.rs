@@ -18,6 +18,7 @@ use ringway_http::body::with_guard;
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
+use ringway_mcp::sole_message;
 use ringway_metrics::{ANSWERED, ServedBy};
 use ringway_runtime::out_of_line;
 use std::pin::pin;
@@ -57,11 +58,16 @@ impl Front {
                 self.keep_subscribed(response, &request, api_key)
             };
             if rescue::is_complete_success(&response, &request) {
+                if let Some(tracker) = tracker
+                    && let Some(message) = sole_message::take(&mut response)
+                {
+                    tracker.record_sole_message(&message);
+                }
                 return Ok(response);
             }
-            if let Some(answer) = rescue::sole_answer(&response, &calls) {
+            if let Some(answer) = rescue::sole_answer(&mut response, &calls) {
                 if let Some(tracker) = tracker {
-                    tracker.record_sole_answer(&answer);
+                    tracker.record_sole_message(&answer);
                 }
                 response.headers_mut().remove(CONTENT_LENGTH); // the owner may have prefixed the event's id
                 return Ok(response);
