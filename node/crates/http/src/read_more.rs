@@ -13,7 +13,7 @@ pub const READ_LEN: usize = 64 * 1024;
 pub const FIRST_READ_LEN: usize = 256 * 1024;
 
 thread_local! {
-    static SCRATCH: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(FIRST_READ_LEN));
+    static SCRATCH: RefCell<BytesMut> = RefCell::default();
 }
 
 /// Appends up to `len_max` newly read bytes to `buffer` and returns their count, or 0 at EOF.
@@ -29,13 +29,14 @@ pub fn poll_read_more(
 ) -> Poll<io::Result<usize>> {
     SCRATCH.with_borrow_mut(|scratch| {
         scratch.clear();
+        scratch.reserve(len_max); // reclaims the memory of a large response that has been sent, while it is in the cache
         let mut room = (&mut *scratch).limit(len_max);
         let len = ready!(pin!(connection.read_buf(&mut room)).poll(cx))?;
         if !buffer.is_empty() {
             buffer.extend_from_slice(scratch);
         } else if len > FIRST_READ_LEN / 2 {
-            // Taking the buffer avoids a copy, and leaves less than half of the allocation unused.
-            *buffer = std::mem::replace(scratch, BytesMut::with_capacity(FIRST_READ_LEN));
+            // Sharing the allocation avoids a copy, and leaves less than half of it unused.
+            *buffer = scratch.split();
         } else {
             *buffer = BytesMut::from(&scratch[..]); // allocates the exact size
         }
@@ -61,5 +62,21 @@ mod tests {
         for (buffer, (byte, len)) in buffers.iter().zip(reads) {
             assert!(*buffer == vec![byte; len] && buffer.capacity() < 2 * len, "{len} bytes");
         }
+    }
+
+    #[test]
+    fn large_read_reuses_the_memory_of_a_dropped_one() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let mut read = |source: &[u8], len_max| {
+            let mut buffer = BytesMut::new();
+            assert!(poll_read_more(&mut &*source, &mut buffer, len_max, &mut cx).is_ready());
+            buffer
+        };
+        let large = vec![b'x'; FIRST_READ_LEN / 2 + 1];
+        let first = read(&large, FIRST_READ_LEN);
+        let address = first.as_ptr();
+        assert_eq!(read(b"small", READ_LEN), "small");
+        drop(first);
+        assert_eq!(read(&large, FIRST_READ_LEN).as_ptr(), address);
     }
 }
