@@ -6,13 +6,14 @@ use proto::wire::{
     CodecError, FRAME_HEAD_LEN, FrameHead, FrameKind, StreamCode, WireMessage, WireVersion, codec,
 };
 use quinn::{ReadError, RecvStream, SendStream, VarInt, WriteError};
-use ringway_http::body::{BodyError, BodyStream, poll_body};
-use ringway_http::body::{full, with_guard, with_prefix};
+use ringway_http::body::{BodyError, BodyStream, full, poll_body, with_guard};
 use ringway_http::budget::{BUDGET, BudgetPriority};
 use ringway_http::headers::Headers;
 use ringway_http::join::split_small_body;
 use ringway_http::payload::RequestBody;
+use ringway_http::read_more::FIRST_READ_LEN;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use tokio_util::sync::CancellationToken;
@@ -262,25 +263,38 @@ impl FrameReader {
         })
     }
 
-    /// Returns the rest of the stream as a body in memory if it has arrived in one chunk, as most responses do. Otherwise
+    /// Returns the rest of the stream as a body in memory if all of it has arrived, as most responses have. Otherwise
     /// returns a streamed body, which holds `guard`.
     pub(super) fn into_guarded_body(mut self, guard: impl Send + Unpin + 'static) -> BodyStream {
-        if self.buffered.is_empty() {
-            return with_guard(self.into_body(), guard);
-        }
-        let first = std::mem::take(&mut self.buffered);
-        let next = pin!(self.read_chunk()).poll(&mut Context::from_waker(Waker::noop()));
-        let rest = match next {
-            Poll::Ready(Ok(None)) => return full(first),
-            Poll::Ready(Ok(Some(second))) => with_prefix(second, self.into_body()),
-            Poll::Pending => self.into_body(),
-            // quinn reports a reset only once.
-            Poll::Ready(Err(error)) => {
-                let error = body_error(error);
-                poll_body(move |_| Poll::Ready(Some(Err(error))))
+        let mut arrived = SmallVec::<[Bytes; 4]>::new();
+        let mut len = 0;
+        let mut rest = loop {
+            if len > FIRST_READ_LEN {
+                break self.into_body();
+            }
+            let next = pin!(self.read_chunk()).poll(&mut Context::from_waker(Waker::noop()));
+            match next {
+                Poll::Ready(Ok(Some(chunk))) => {
+                    len += chunk.len();
+                    arrived.push(chunk);
+                }
+                Poll::Ready(Ok(None)) if arrived.len() == 1 => return full(arrived.remove(0)),
+                Poll::Ready(Ok(None)) => return full(arrived.concat()),
+                Poll::Pending => break self.into_body(),
+                // quinn reports a reset only once.
+                Poll::Ready(Err(error)) => {
+                    let error = body_error(error);
+                    break poll_body(move |_| Poll::Ready(Some(Err(error))));
+                }
             }
         };
-        with_guard(with_prefix(first, rest), guard)
+
+        let mut arrived = arrived.into_iter();
+        let body = poll_body(move |cx| match arrived.next() {
+            Some(chunk) => Poll::Ready(Some(Ok(chunk))),
+            None => rest.poll_chunk(cx),
+        });
+        with_guard(body, guard)
     }
 
     pub(super) async fn read_exact(&mut self, len: usize) -> Result<Bytes, FrameError> {
@@ -355,23 +369,23 @@ mod tests {
 
     #[tokio::test]
     async fn fully_received_body_is_buffered() {
-        let Arrival { mut send, reader, connection: _open } = arrival().await;
-        send.finish().expect("an open stream");
-        send.stopped().await.expect("an acknowledgement");
-        assert_eq!(reader.into_guarded_body(()).as_full().expect("a full body"), "first");
+        for rest in [String::new(), "x".repeat(15_000)] {
+            let Arrival { mut send, reader, connection: _open } = arrival().await;
+            send.write_all(rest.as_bytes()).await.expect("a reader");
+            send.finish().expect("an open stream");
+            send.stopped().await.expect("an acknowledgement");
+            assert_eq!(*reader.into_guarded_body(()).as_full().expect("a full body"), format!("first{rest}"));
+        }
     }
 
     #[tokio::test]
-    async fn body_continues_after_its_first_chunk() {
-        for has_arrived in [false, true] {
-            let Arrival { mut send, reader, connection: _open } = arrival().await;
-            send.write_all(b", second").await.expect("a reader");
-            send.finish().expect("an open stream");
-            if has_arrived {
-                send.stopped().await.expect("an acknowledgement");
-            }
-            assert_eq!(collect(reader.into_guarded_body(())).await.expect("a whole body"), "first, second");
-        }
+    async fn body_continues_after_the_chunks_that_have_arrived() {
+        let Arrival { mut send, reader, connection: _open } = arrival().await;
+        send.write_all(b", second").await.expect("a reader");
+        let body = reader.into_guarded_body(());
+        send.write_all(b", third").await.expect("a reader");
+        send.finish().expect("an open stream");
+        assert_eq!(collect(body).await.expect("a whole body"), "first, second, third");
     }
 
     #[tokio::test]
