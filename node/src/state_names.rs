@@ -5,12 +5,12 @@ use crate::cluster_queries::ClusterQueries;
 use proto::id::Principal;
 use ringway_auth::named::is_principal_of;
 use ringway_config::ServedRoutes;
-use ringway_runtime::{BoxFuture, boxed};
+use ringway_runtime::{BoxFuture, boxed, periodic};
 use ringway_state::names::{NameSource, known_labels};
 use ringway_state::orphans::OrphanCheck;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const RELOAD_POLL: Duration = Duration::from_secs(2);
 /// A node with an empty disk learns of states only after its start.
@@ -42,7 +42,7 @@ pub(crate) async fn warn_of_orphans(backends: Arc<Backends>) -> anyhow::Result<(
 
         let checked_at = Instant::now();
         while Arc::ptr_eq(&served, &backends.served_routes()) && checked_at.elapsed() < CHECK_INTERVAL {
-            sleep(RELOAD_POLL).await;
+            periodic::sleep(RELOAD_POLL).await;
         }
     }
 }

@@ -186,7 +186,7 @@ async fn maintain_lease(
     let mut timer = pin!(sleep_until(last_tick));
     loop {
         let next_beat = periodic::next_after(last_tick);
-        if timer.deadline() > last_tick + TICK && !runner.cluster.is_lease_idle() {
+        if timer.deadline() > last_tick + TICK && control.is_empty() && !runner.cluster.is_lease_idle() {
             timer.as_mut().reset(last_tick + TICK);
         }
         tokio::select! {

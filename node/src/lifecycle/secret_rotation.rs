@@ -14,6 +14,7 @@ use ringway_config as config;
 use ringway_metrics::{Metrics, SecretLabels, SecretUseLabels, StrangerLabels};
 use ringway_os::file_watch::WatchedFiles;
 use ringway_peer::{PeerChannel, PeerEndpoint};
+use ringway_runtime::periodic;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,7 +56,7 @@ impl SecretRotation {
         }
 
         let mut snapshot = CounterSnapshot::default();
-        let mut ticks = tokio::time::interval(COUNT_EVERY);
+        let mut ticks = periodic::interval(COUNT_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut warnings = WarningState::default();
         loop {

@@ -7,6 +7,7 @@ use proto::wire::Phase;
 use ringway_decisions::seeds::{self, SeedProbe};
 use ringway_gossip::{SeedResolution, SeedResolver};
 use ringway_peer::{PeerProbeResult, Peers};
+use ringway_runtime::periodic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ pub(crate) async fn check_seeds(
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
         cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, alone_at });
         let pause = if cluster.phase() == Phase::Joining { JOINING_POLL_INTERVAL } else { POLL_INTERVAL };
-        let _ = tokio::time::timeout(pause, changes.changed()).await;
+        let _ = periodic::timeout(pause, changes.changed()).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use proto::id::RouteId;
 use proto::wire::RouteCalls;
 use ringway_runtime::MutexExt;
+use ringway_runtime::periodic;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -40,7 +41,7 @@ impl RecentCalls {
 
     /// Samples the totals. Never returns.
     pub async fn run(&self) {
-        let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+        let mut ticks = periodic::interval(SAMPLE_INTERVAL);
         loop {
             ticks.tick().await;
             self.sample();

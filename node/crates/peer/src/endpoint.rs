@@ -33,8 +33,8 @@ const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 /// backed off may miss a moment in which beats get through.
 const IDLE_MARGIN: Duration = Duration::from_secs(10);
 /// The QUIC keep-alive interval. Also bounds how long a connection takes to resume after a silence, when
-/// retransmissions have backed off to seconds.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// retransmissions have backed off to seconds. The [timer](super::runtime) adds up to 100 ms.
+const KEEP_ALIVE: Duration = Duration::from_millis(900);
 /// The initial round-trip estimate, for nodes at one site. With quinn's default of 333 ms, losing a connection's first
 /// packet would cost a second.
 const INITIAL_RTT: Duration = Duration::from_millis(20);

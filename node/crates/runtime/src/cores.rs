@@ -4,11 +4,13 @@
 //!
 //! Core 0 is the runtime that calls [`start`]. Before that call, as in tests, it is the only one.
 
+use crate::periodic;
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::future::{Future, pending};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::SystemTime;
 use std::{io, thread};
 use tokio::runtime::{Builder, Handle};
 
@@ -38,6 +40,7 @@ fn start_runtime(core: usize) -> io::Result<Handle> {
     let handle = runtime.handle().clone();
     thread::Builder::new().name(format!("core-{core}")).spawn(move || {
         CURRENT_CORE.set(core);
+        periodic::align(SystemTime::now());
         runtime.block_on(pending::<()>()); // until the process ends
     })?;
     Ok(handle)

@@ -8,7 +8,7 @@
 
 use std::cell::Cell;
 use std::time::{Duration, SystemTime};
-use tokio::time::{Instant, Sleep, Timeout};
+use tokio::time::{Instant, Interval, Sleep, Timeout};
 
 /// The distance between two points of the grid.
 pub const STEP: Duration = Duration::from_millis(100);
@@ -27,6 +27,16 @@ pub fn align(now: SystemTime) {
 pub fn next_after(time: Instant) -> Instant {
     let since_origin = ORIGIN.get().map_or(Duration::ZERO, |origin| time - origin);
     time + STEP - past_point(since_origin)
+}
+
+/// Delays `deadline` to the grid's next point.
+pub fn round_up(deadline: Instant) -> Instant {
+    if ORIGIN.get().is_some() { next_after(deadline) } else { deadline }
+}
+
+/// Creates an interval whose ticks are on the grid, if `period` is a multiple of [`STEP`].
+pub fn interval(period: Duration) -> Interval {
+    tokio::time::interval_at(round_up(Instant::now()), period)
 }
 
 /// Sleeps for `period`, give or take half a [`STEP`].
@@ -57,10 +67,11 @@ mod tests {
     async fn deadlines_move_to_nearest_point() {
         let origin = Instant::now();
         let deadline_ms = |period| (deadline(Duration::from_millis(period)) - origin).as_millis();
-        assert_eq!(deadline_ms(230), 230);
+        assert_eq!((deadline_ms(230), round_up(origin)), (230, origin));
         tokio::time::advance(Duration::from_millis(30)).await;
         align(SystemTime::UNIX_EPOCH + Duration::from_millis(7_230));
         assert_eq!([10, 100, 230, 500].map(deadline_ms), [40, 100, 300, 500]);
         assert_eq!(next_after(origin + STEP), origin + 2 * STEP);
+        assert_eq!(interval(STEP).tick().await, origin + STEP);
     }
 }

@@ -16,11 +16,11 @@ use proto::id::NodeName;
 use proto::wire::{StateHead, StateId, StateVersion};
 use ringway_decisions::records::BACKUPS;
 use ringway_decisions::zones;
-use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use ringway_runtime::{BoxFuture, MutexExt, boxed, periodic};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const TICK: Duration = Duration::from_millis(500);
 /// How often copies are checked while membership is stable and no work is due.
@@ -150,7 +150,7 @@ impl Maintenance {
                 let due = self.maintain_all().await;
                 next_pass = due.unwrap_or(next_pass + RETRY_MAX).min(Instant::now() + IDLE_CHECK_INTERVAL);
             }
-            sleep(TICK).await;
+            periodic::sleep(TICK).await;
         }
         handover::run(&self.states).await
     }
@@ -279,7 +279,7 @@ fn holders<'a>(status: &'a CopyStatus, nodes: &'a [StatePeer]) -> impl Iterator<
 /// Gives up this node's states while its disk is down. Never returns.
 async fn watch_disk(states: &States) {
     loop {
-        sleep(TICK).await;
+        periodic::sleep(TICK).await;
         states.store().probe().await;
         if states.store().is_down() {
             tracing::error!(
@@ -287,7 +287,7 @@ async fn watch_disk(states: &States) {
             );
             while states.store().is_down() {
                 states.holder().evict_all();
-                sleep(TICK).await;
+                periodic::sleep(TICK).await;
                 states.store().probe().await;
             }
             tracing::info!("the disk of state_dir works again");

@@ -4,6 +4,7 @@
 use super::Replica;
 use proto::wire::Ms;
 use ringway_os::clock;
+use ringway_runtime::periodic;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -24,7 +25,7 @@ pub(super) async fn probe_unlisted(list_replicas: impl Fn() -> Option<Vec<Arc<Re
         for replica in replicas.into_iter().filter(|replica| is_due(replica, round)) {
             probes.spawn(probe(replica));
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        periodic::sleep(PROBE_INTERVAL).await;
         while probes.try_join_next().is_some() {}
     }
 }

@@ -11,10 +11,11 @@ use crate::transfer::ROUNDS_MAX;
 use crate::{Result, StateError, Store};
 use proto::id::NodeRef;
 use proto::wire::{ChunkHash, PastVersion, StateId};
+use ringway_runtime::periodic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// How often pending versions are archived. The versions of one tick share their disk syncs.
 const TICK: Duration = Duration::from_secs(1);
@@ -149,7 +150,7 @@ pub(super) async fn run(holder: &Holder) {
     let mut next_warning = Instant::now();
     loop {
         histories.wait_for_any().await;
-        sleep(TICK).await;
+        periodic::sleep(TICK).await;
         let mut active = histories.take_active();
         if reviewed_at.elapsed() >= REVIEW_INTERVAL {
             reviewed_at = Instant::now();

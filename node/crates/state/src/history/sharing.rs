@@ -12,12 +12,13 @@ use crate::transfer::{self, Reply, StoreRequest};
 use crate::{FrameLink, Result, StateError, StatePeer, States};
 use proto::id::NodeRef;
 use proto::wire::{PastVersion, StateId, TimelineId};
+use ringway_runtime::periodic;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Nothing waits for a holder that has failed this often and for [`WAIT_MAX`], because the holder may run 0.3.0 or have
@@ -131,7 +132,7 @@ pub(super) async fn run(client: &HolderClient) {
     loop {
         histories.wait_for_any().await;
         let is_draining = holder.network.is_draining();
-        sleep(if is_draining { TICK / 5 } else { TICK }).await;
+        periodic::sleep(if is_draining { TICK / 5 } else { TICK }).await;
         let mut files: Vec<_> =
             histories.take_unshared().into_iter().filter_map(|id| histories.get(id)).collect();
         let mut is_review = false;
