@@ -1,7 +1,7 @@
 //! The holder role: stores copies of states, and reports on them.
 
 use super::clock::PeerClocks;
-use super::copy::LocalCopy;
+use super::copy::{CopyStatus, LocalCopy};
 use super::decide::rules::Rule;
 use super::decide::standing::{Observation, Standing, Tenure};
 use super::disk::store::Store;
@@ -118,6 +118,13 @@ impl Holder {
     pub(super) fn copies(&self) -> impl Iterator<Item = Arc<LocalCopy>> {
         let mut after = None;
         std::iter::from_fn(move || self.copies_after(after, 1).pop().inspect(|copy| after = Some(copy.id)))
+    }
+
+    /// Visits the status of every copy, much faster than [`Self::copies`]. `visit` must take no lock.
+    pub(super) fn visit_statuses(&self, mut visit: impl FnMut(StateId, &CopyStatus)) {
+        for (id, copy) in self.copies.locked().iter() {
+            copy.read_status(|status| visit(*id, status));
+        }
     }
 
     /// Returns up to `len` copies in the order of their ids.

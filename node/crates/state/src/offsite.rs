@@ -65,15 +65,13 @@ pub fn visit_duties(states: &States, mut visit: impl FnMut(StateId, &StateHead))
         let first = head.holders.iter().find(|name| nodes.iter().any(|node| node.name == **name));
         first.is_none_or(|name| *name == nodes[0].name)
     };
-    for copy in states.holder().copies() {
-        copy.read_status(|status| {
-            if let Some(head) = status.stored.head.as_ref().filter(|head| has_content(head))
-                && (head.root.is_none() || (status.stored.has_data && is_first(head)))
-            {
-                visit(copy.id, head);
-            }
-        });
-    }
+    states.holder().visit_statuses(|id, status| {
+        if let Some(head) = status.stored.head.as_ref().filter(|head| has_content(head))
+            && (head.root.is_none() || (status.stored.has_data && is_first(head)))
+        {
+            visit(id, head);
+        }
+    });
 }
 
 /// Returns a state's newest head. Fails if an absent node may have a newer one.

@@ -54,13 +54,10 @@ pub(super) async fn persist(states: &States) -> Result<()> {
     roster.peers.sort();
     roster.peers.dedup_by(|(name, _), (other_name, _)| name == other_name);
 
-    let homes: BTreeSet<_> = states
-        .holder()
-        .copies()
-        .filter_map(|copy| copy.session())
-        .map(|(_, home)| home)
-        .chain([me.node])
-        .collect();
+    let mut homes = BTreeSet::from([me.node]);
+    states.holder().visit_statuses(|_, status| {
+        homes.extend(status.stored.head.as_ref().and_then(|head| head.label.session).map(|(_, home)| home));
+    });
     let ended = homes
         .into_iter()
         .filter(|home| home.tag == me.node.tag || ended_before.contains(home) || network.has_ended(*home));
