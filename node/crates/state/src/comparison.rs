@@ -60,7 +60,12 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         let differences = match client.request(peer, &StoreRequest::Compare(page)).await? {
             Reply::Differences(differences) => differences,
             Reply::Failed(_) => return read_list(client, peer, tenure).await,
-            Reply::Reports(_) | Reply::Outcomes(_) | Reply::Need | Reply::Done | Reply::Fenced => {
+            Reply::Reports(_)
+            | Reply::Census(_)
+            | Reply::Outcomes(_)
+            | Reply::Need
+            | Reply::Done
+            | Reply::Fenced => {
                 return Err(StateError::Fenced);
             }
         };

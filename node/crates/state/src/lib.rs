@@ -12,7 +12,7 @@
 //! | [`server`] | runs that server, and holds its results until the state is saved |
 //! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
 //! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; name the caller of a state; give a state another route or caller |
-//! | [`handover`], [`restoration`] | keep the copies through a node's drain, and through its return with an empty disk |
+//! | [`handover`], [`restoration`], [`census`] | keep the copies through a node's drain, and through its return with an empty disk |
 //! | [`offsite`] | reads and restores versions for the backup in object storage |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
@@ -32,6 +32,7 @@
 //! | blank | started with an empty disk, and not in contact with its cluster yet |
 
 mod batch;
+mod census;
 mod checkout;
 mod client;
 mod clock;

@@ -6,7 +6,7 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::FrameLink;
 use super::transfer::{self, Reply, StoreRequest};
-use super::{batch, comparison, history};
+use super::{batch, census, comparison, history};
 use proto::id::NodeRef;
 use proto::wire::{StateContent, StateHead, StateId};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
@@ -48,6 +48,7 @@ impl Holder {
             StoreRequest::List { after } => {
                 return reports(self.copies_after(after, PAGE_SIZE).iter().map(|copy| copy.id).collect());
             }
+            StoreRequest::Census { after } => return Ok(Reply::Census(census::page(self, after))),
             StoreRequest::Compare(page) => {
                 return comparison::compare_page(self, page).map(Reply::Differences);
             }

@@ -3,8 +3,8 @@
 //! A rollout replaces the next node as soon as this one is ready. Without the wait, each step would remove a copy of the
 //! states that had not been restored yet.
 
-use super::operations;
 use super::states::States;
+use super::{census, operations};
 use crate::decide::survey::StateSurvey;
 use proto::id::NodeName;
 use proto::wire::StateId;
@@ -22,6 +22,8 @@ pub const WAIT_MAX: Duration = Duration::from_secs(300);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_MIN: Duration = Duration::from_millis(25);
 const POLL_MAX: Duration = Duration::from_secs(1);
+/// The longest pause between two listings.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How far the cluster has restored the copies that were missing when this node started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,7 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
     let began = Instant::now();
     let mut progressed_at = began;
     let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
+    let mut pause = Duration::ZERO;
     // `None` until all live nodes have responded. The set only shrinks, so new states don't prolong the wait.
     let mut waiting: Option<BTreeSet<StateId>> = None;
     while began.elapsed() < WAIT_MAX && progressed_at.elapsed() < STALL_TIMEOUT {
@@ -79,8 +82,10 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
         }
 
         let before = waiting.as_ref().map(BTreeSet::len);
+        let has_all_copies = poll_census(states, pause).await;
         let polled_at = Instant::now();
-        let (mut lacking, is_complete) = list_under_replicated(states).await;
+        let (mut lacking, is_complete) =
+            if has_all_copies { (BTreeSet::new(), true) } else { list_under_replicated(states).await };
         if let Some(waiting) = &waiting {
             lacking.retain(|id| waiting.contains(id));
         }
@@ -106,13 +111,30 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
             progressed_at = Instant::now();
         }
         // Each poll lists all states at all nodes, which must leave time for the copying.
-        sleep(backoff.next_delay().max((polled_at.elapsed() * 10).min(STALL_TIMEOUT / 12))).await;
+        pause = backoff.next_delay().max((polled_at.elapsed() * 10).min(PAUSE_MAX));
     }
 
     tracing::warn!(
         states = waiting.map(|waiting| waiting.len()),
         "ready, although saved states may lack copies; see `ringway state` before you replace another node"
     );
+}
+
+/// Returns `true` as soon as all states have their copies. Gives up after `pause`, or later if states are so many that
+/// a listing would take long: after a join, copies are often stale only until their holders have compared their lists.
+async fn poll_census(states: &States, pause: Duration) -> bool {
+    let began = Instant::now();
+    loop {
+        let polled_at = Instant::now();
+        if census::has_all_copies(&states.client).await {
+            return true;
+        }
+        let took = polled_at.elapsed();
+        if began.elapsed() >= pause.max((took * 30).min(PAUSE_MAX)) {
+            return false;
+        }
+        sleep((took * 3).max(pause / 4).clamp(POLL_MIN, POLL_MAX)).await;
+    }
 }
 
 /// Returns the states that should get more copies, and whether all live nodes have responded.

@@ -1,5 +1,6 @@
 //! Messages between stores, and version transfer, in which the receiver requests the chunks that it lacks.
 
+use super::census::CensusPage;
 use super::copy::LocalCopy;
 use super::disk::chunks::{self, CompleteVersion, VersionLookup};
 use super::disk::pack::Pack;
@@ -29,6 +30,8 @@ pub(super) enum StoreRequest {
     Find(Nonce),
     /// Requests one page of reports on all states.
     List { after: Option<StateId> },
+    /// Requests one page of the ids of all states with data. Since 0.4.0.
+    Census { after: Option<StateId> },
     /// Claims a state, and requests a report on it.
     Claim {
         id: StateId,
@@ -82,6 +85,7 @@ pub(super) enum Reply {
     /// Requests chunks: a frame of hashes follows. The peer sends one frame per hash, empty if it lacks the chunk.
     Need,
     Differences(Differences),
+    Census(CensusPage),
     /// Whether each step of a batch has succeeded.
     Outcomes(Vec<bool>),
     Done,
@@ -169,7 +173,7 @@ impl Reply {
             Self::Done => Ok(Vec::new()),
             Self::Fenced => Err(StateError::Fenced),
             Self::Failed(reason) => Err(io::Error::other(reason).into()),
-            Self::Need | Self::Differences(_) | Self::Outcomes(_) => {
+            Self::Need | Self::Differences(_) | Self::Census(_) | Self::Outcomes(_) => {
                 Err(io::Error::other("unexpected reply").into())
             }
         }

@@ -1,10 +1,11 @@
 //! Drains, and restarts with an empty disk.
 
 use crate::disk::manifest::Manifest;
+use crate::holder::PAGE_SIZE;
 use crate::maintenance::{Maintenance, update_gauges};
 use crate::restoration::{Restoration, STALL_TIMEOUT};
 use crate::test_util::{Cluster, ROUTE};
-use crate::{OpenMode, caller_state_id, handover};
+use crate::{OpenMode, caller_state_id, census, handover};
 use proptest::prelude::*;
 use proto::id::Principal;
 use proto::wire::{StateId, StateLabel};
@@ -156,6 +157,29 @@ async fn empty_node_is_unready_until_it_has_its_copies() {
     restoration.wait_for(|progress| *progress == Restoration::Ended).await.expect("an end");
     assert!(began.elapsed() < STALL_TIMEOUT);
     assert_eq!(cluster.holders("abc"), "abc");
+}
+
+#[tokio::test(start_paused = true)]
+async fn census_needs_three_current_copies_on_active_nodes() {
+    let mut cluster = Cluster::new("abc");
+    cluster.write('a', "one").await;
+    for number in 0..PAGE_SIZE as u16 {
+        // Entries without data, which move the state to the second page.
+        cluster.node('b').holder().copy(StateId(u128::from(number).to_be_bytes()));
+    }
+    let has_all_copies = async |cluster: &Cluster| census::has_all_copies(&cluster.node('a').client).await;
+    assert!(has_all_copies(&cluster).await);
+
+    cluster.network_state().silent.push('c');
+    assert!(!has_all_copies(&cluster).await);
+    cluster.network_state().silent.clear();
+    cluster.start("d");
+    assert!(has_all_copies(&cluster).await);
+    cluster.network_state().draining.push('c');
+    assert!(!has_all_copies(&cluster).await);
+    cluster.network_state().draining.clear();
+    cluster.restart_empty('c');
+    assert!(!has_all_copies(&cluster).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,71 @@
+//! Counts the copies of all states from lists of ids, which cost a small part of a [listing](super::operations::list).
+
+use super::client::HolderClient;
+use super::history::sharing;
+use super::holder::{Holder, PAGE_SIZE};
+use super::network::StatePeer;
+use super::transfer::{Reply, StoreRequest};
+use proto::wire::StateId;
+use ringway_decisions::records::BACKUPS;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use tokio::task::JoinSet;
+
+/// Some of the states whose data a node has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct CensusPage {
+    /// The states, each with whether the node's copy is current.
+    copies: Vec<(StateId, bool)>,
+    /// Whether another holder has yet to get the history of any state.
+    is_sharing_history: bool,
+    /// Where the next page begins, if there is one.
+    next_after: Option<StateId>,
+}
+
+pub(super) fn page(holder: &Holder, after: Option<StateId>) -> CensusPage {
+    let tenure = holder.serving_tenure();
+    let copies = holder.copies_after(after, PAGE_SIZE);
+    let next_after = copies.get(PAGE_SIZE - 1).map(|copy| copy.id);
+    let mut page = CensusPage { next_after, ..CensusPage::default() };
+    for copy in copies {
+        let holder_nodes = copy.read_status(|status| {
+            let is_current = tenure.is_some() && status.current_in == tenure;
+            page.copies.extend(status.stored.has_data.then_some((copy.id, is_current)));
+            status.holder_nodes.clone()
+        });
+        page.is_sharing_history |= sharing::is_due(holder, copy.id, &holder_nodes);
+    }
+    page
+}
+
+/// Returns `true` only if every state certainly has all its copies on active nodes.
+pub(super) async fn has_all_copies(client: &HolderClient) -> bool {
+    let nodes = client.live_nodes();
+    let wanted = nodes.iter().filter(|peer| peer.is_active).count().min(BACKUPS + 1);
+    let lists: JoinSet<_> = nodes.into_iter().map(|peer| list_copies(client.clone(), peer)).collect();
+
+    let mut counts = HashMap::<_, usize>::new();
+    for list in lists.join_all().await {
+        let Some(list) = list else { return false };
+        for (id, counts_as_copy) in list {
+            *counts.entry(id).or_default() += usize::from(counts_as_copy);
+        }
+    }
+    counts.into_values().all(|count| count >= wanted)
+}
+
+/// Returns the states whose data `peer` has, each with whether its copy counts. Returns `None` if the peer is still
+/// sharing history, is silent, or is older than 0.4.0.
+async fn list_copies(client: HolderClient, peer: StatePeer) -> Option<Vec<(StateId, bool)>> {
+    let mut copies = Vec::new();
+    let mut after = None;
+    loop {
+        let reply = client.request(&peer, &StoreRequest::Census { after }).await.ok()?;
+        let Reply::Census(page @ CensusPage { is_sharing_history: false, .. }) = reply else { return None };
+        copies.extend(page.copies.into_iter().map(|(id, is_current)| (id, is_current && peer.is_active)));
+        after = page.next_after;
+        if after.is_none() {
+            return Some(copies);
+        }
+    }
+}
