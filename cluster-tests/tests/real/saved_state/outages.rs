@@ -1,10 +1,14 @@
 //! Tests what a session with saved state is told while nodes or disks are down.
 
+use std::path::Path;
+
 use cluster_tests::chaos::state::{Client, Scope, Server};
-use cluster_tests::real::{Cluster, Plan, ports, wait_for, wait_until};
+use cluster_tests::real::mcp::{self, Session};
+use cluster_tests::real::{Cluster, Plan, http, ports, wait_for, wait_until};
 use serde_json::json;
 
 use super::TIMEOUT;
+use crate::prepare::api_keys;
 
 /// Starts nodes a and b, with a session at a that has written the number 1.
 async fn start_with_session() -> (Cluster, Client) {
@@ -58,6 +62,44 @@ async fn session_continues_while_its_owners_disk_is_down() {
     client.write(cluster.listen("a"), 3).await.unwrap();
     cluster.kill_and_detect("a").await.unwrap();
     assert_eq!(client.read(cluster.listen("c")).await.unwrap(), [1, 2, 3]);
+}
+
+/// Returns whether a server in `dir` has truncated its notes for a write.
+fn is_writing(dir: &Path) -> bool {
+    let mut entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    std::fs::metadata(dir.join("notes")).is_ok_and(|notes| notes.len() == 0)
+        || entries.any(|entry| is_writing(&entry.path()))
+}
+
+#[tokio::test]
+async fn drain_waits_for_a_call_that_runs_for_a_node_with_a_failed_disk() {
+    let (cluster, client) = start_with_failed_disk().await;
+    let listed = cluster.admin_json("b", "/v1/state").await.unwrap();
+    let runner = listed["states"][0]["owner"].as_str().unwrap();
+    let entry = cluster.listen(if runner == "b" { "c" } else { "b" });
+    let drain = async {
+        wait_until("the call runs", TIMEOUT, async || is_writing(&cluster.state_home(runner))).await;
+        cluster.begin_drain(runner, TIMEOUT).await
+    };
+    tokio::try_join!(client.call(entry, "write", json!({"n": 2, "pause_ms": 12_000})), drain).unwrap();
+    assert_eq!(wait_for("the session is served", TIMEOUT, async || client.read(entry).await).await, [1, 2]);
+}
+
+#[tokio::test]
+async fn callers_session_gets_the_cause_of_a_failed_disk() {
+    let ([key], file) = api_keys(["ann"]).await;
+    let route = Server::File.route(Scope::Caller, &[]).await.unwrap().toml("sandbox", "false");
+    let cluster =
+        Plan::nodes(1).routes(&[route.table("auth", &[("api_keys", &file)])]).start().await.unwrap();
+    let url = format!("http://{}{}", cluster.listen("a"), Server::File.path(Scope::Caller));
+    let session = Session::open_as(http::Client::with_token(&key), &url).await.unwrap();
+    std::fs::rename(cluster.state_home("a"), cluster.state_home("detached")).unwrap();
+    wait_for("the error has the cause", TIMEOUT, async || {
+        let reply = session.post(&url, &mcp::call(1, "read", json!({}))).await?.reply()?;
+        anyhow::ensure!(reply["error"]["data"]["stateFailure"] == "Disk", "{reply}");
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test]

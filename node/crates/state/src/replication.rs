@@ -239,7 +239,7 @@ impl Replication {
             peer.is_active && !is_paused && !self.backups.contains(peer) && !self.filling.contains(&peer.node)
         });
         others.sort_by_cached_key(|peer| {
-            (self.failed.get(&peer.node).copied(), placement::rank(self.copy.id, head, peer))
+            (self.failed.get(&peer.node).copied(), placement::rank(self.copy.id, &head.holders, peer))
         });
 
         // A backup in a new zone replaces an existing backup once it has received its copy. While the state has no

@@ -244,9 +244,15 @@ impl Hubs {
         }
     }
 
-    /// Waits until the calls and open work of all hubs have finished, or no active node remains.
+    /// Waits for the calls that this node runs for other nodes, and until the calls and open work of all hubs have
+    /// finished or no active node remains.
     pub async fn wait_drained(&self) {
-        while self.slots.locked().iter().any(|(id, slot)| slot.strong_count() > 0 && self.heir(*id).is_some())
+        while !self.launcher.remote_calls.is_empty()
+            || self
+                .slots
+                .locked()
+                .iter()
+                .any(|(id, slot)| slot.strong_count() > 0 && self.heir(*id).is_some())
         {
             sleep(DRAIN_POLL).await;
         }
@@ -264,12 +270,7 @@ impl Hubs {
         if self.network().me().is_active && !self.launcher.states.store().is_down() {
             return None;
         }
-        let holders = self.launcher.states.holder().head(id).map(|head| head.holders).unwrap_or_default();
-        let active_peers = self.network().others().into_iter().filter(|peer| peer.is_active);
-        let rank = |tag: u32| xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, tag.into());
-        active_peers
-            .max_by_key(|peer| (holders.contains(&peer.name), rank(peer.node.tag.0)))
-            .map(|peer| peer.name)
+        remote::candidates(&self.launcher.states, id).into_iter().next().map(|peer| peer.name)
     }
 }
 

@@ -41,6 +41,8 @@ pub struct Launcher {
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
+    /// The running calls of the servers that this node runs for [other nodes](remote).
+    pub(super) remote_calls: TaskTracker,
 }
 
 impl Launcher {
@@ -52,6 +54,7 @@ impl Launcher {
             removed_routes: Mutex::default(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
+            remote_calls: TaskTracker::new(),
         }
     }
 

@@ -5,6 +5,7 @@ use super::hubs::Hubs;
 use super::join::{ConnectError, JoinRequest};
 use super::process::LaunchSpec;
 use super::profile::{Profile, downgrade_response, requested_revision};
+use super::remote::pipe;
 use crate::FrameLink;
 use bytes::Bytes;
 use proto::id::Principal;
@@ -370,11 +371,7 @@ fn with_id(message: &Bytes, id: u64) -> Bytes {
 }
 
 fn into_link(Channel { to: server, from }: Channel) -> FrameLink {
-    let (to, mut input) = mpsc::channel::<Bytes>(OUTBOX_MAX);
-    ringway_runtime::spawn(async move {
-        while let Some(message) = input.recv().await
-            && server.send(message.into()).await.is_ok()
-        {}
-    });
+    let (to, input) = mpsc::channel(OUTBOX_MAX);
+    ringway_runtime::spawn(pipe(input, server, |json: Bytes| json.into()));
     FrameLink { to, from }
 }

@@ -5,16 +5,22 @@
 
 use super::launcher::{Launcher, Server, ServerState};
 use super::process::LaunchSpec;
+use crate::decide::placement;
 use crate::{FrameLink, Result, StateError, StatePeer, States, operations};
 use bytes::Bytes;
 use proto::id::{NodeRef, RouteId};
 use proto::wire::{StateContent, StateId, StateRef, StateStream};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_mcp::{Id, NotificationTarget, Rpc};
+use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// The capacity of the channels between a session and its link, which has buffers of its own.
 const MESSAGES_MAX: usize = 2;
@@ -43,14 +49,11 @@ enum ResumeReply {
 }
 
 /// Returns the active peers. The state's holders come first, since they have the data.
-fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
+pub(super) fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
     let holders = states.holder().head(id).map(|head| head.holders).unwrap_or_default();
     let mut peers = states.network().others();
     peers.retain(|peer| peer.is_active);
-    peers.sort_by_key(|peer| {
-        let rank = xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, peer.node.tag.0.into());
-        (!holders.contains(&peer.name), rank)
-    });
+    peers.sort_by_key(|peer| placement::rank(id, &holders, peer));
     peers
 }
 
@@ -121,8 +124,11 @@ pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteReq
     match request {
         RemoteRequest::Resume(request) => run_server(launcher, route, request, link).await,
         RemoteRequest::DeleteSession(id) => {
-            let is_deleted = operations::delete_session(&launcher.states, id).await.is_ok();
-            let _ = link.send_json(&is_deleted).await;
+            let deleted = operations::delete_session(&launcher.states, id).await;
+            if let Err(error) = &deleted {
+                tracing::warn!(state = %id, %error, "can't delete a session's state for a node whose disk is down");
+            }
+            let _ = link.send_json(&deleted.is_ok()).await;
         }
     }
 }
@@ -146,16 +152,49 @@ async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, 
         }
     };
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
+        let calls = RunningCalls { tracker: &launcher.remote_calls, tokens: Mutex::default() };
         tokio::select! {
-            () = pipe(link.from, channel.to, ServerBoundMessage::from) => {}
-            () = pipe(channel.from, link.to, Bytes::from) => {}
+            () = pipe(link.from, channel.to, |json| calls.on_client_message(json).into()) => {}
+            () = pipe(channel.from, link.to, |json| calls.on_server_message(json)) => {}
             () = owner_ended => {}
         }
     }
 }
 
+/// Counts a server's unanswered requests in `tracker`, so that a drain of this node waits for them.
+struct RunningCalls<'a> {
+    tracker: &'a TaskTracker,
+    tokens: Mutex<HashMap<Id, TaskTrackerToken>>,
+}
+
+impl RunningCalls<'_> {
+    fn on_client_message(&self, json: Bytes) -> Bytes {
+        match Rpc::read(&json) {
+            Ok(Rpc::Request { id, .. }) => {
+                self.tokens.locked().insert(Id::from_raw(id), self.tracker.token())
+            }
+            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
+                self.tokens.locked().remove(&id)
+            }
+            Ok(Rpc::Notification { .. } | Rpc::Response { .. }) | Err(_) => None,
+        };
+        json
+    }
+
+    fn on_server_message(&self, json: Bytes) -> Bytes {
+        if let Ok(Rpc::Response { id }) = Rpc::read(&json) {
+            self.tokens.locked().remove(&Id::from_raw(id));
+        }
+        json
+    }
+}
+
 /// Forwards messages until either channel closes.
-async fn pipe<In, Out>(mut from: mpsc::Receiver<In>, to: mpsc::Sender<Out>, convert: fn(In) -> Out) {
+pub(super) async fn pipe<In, Out>(
+    mut from: mpsc::Receiver<In>,
+    to: mpsc::Sender<Out>,
+    convert: impl Fn(In) -> Out,
+) {
     loop {
         let message = tokio::select! {
             message = from.recv() => message,
