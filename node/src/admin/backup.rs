@@ -106,10 +106,9 @@ async fn execute(
 
 /// Resolves a state's name. Only the backup may know a state whose route is not configured.
 async fn resolve(admin: &Admin, repository: &Repository, name: &str) -> anyhow::Result<StateId> {
-    let error = match names::resolve(admin, name).await {
+    let error = match names::look_up(admin, name).await? {
         Ok((id, _)) => return Ok(id),
-        Err(error) if name.starts_with('/') => error,
-        Err(error) => return Err(error.into()),
+        Err(error) => error,
     };
 
     let is_named = |row: &ListedGeneration| match &row.caller_name {

@@ -21,23 +21,31 @@ pub(super) fn id_of(label: &StateLabel) -> Result<StateId> {
 /// Resolves a state id, a session id, `ROUTE:CALLER`, or the route of a shared state. Also returns the label with which
 /// the state would be created.
 pub(in crate::admin) async fn resolve(admin: &Admin, name: &str) -> Result<(StateId, Option<StateLabel>)> {
+    look_up(admin, name).await?
+}
+
+/// Like [`resolve`]. The inner error means that the name has a route, but certainly names no state in the cluster.
+pub(in crate::admin) async fn look_up(
+    admin: &Admin,
+    name: &str,
+) -> Result<Result<(StateId, Option<StateLabel>)>> {
     let served = admin.backends.served_routes();
     if let Ok(id) = name.parse() {
-        return Ok((id, None));
+        return Ok(Ok((id, None)));
     }
     if let Some(nonce) = Nonce::from_session_id(name) {
         let (own, label) = admin.backends.states().find(nonce).await?.ok_or(StateError::NotFound)?;
         let is_shared = served.iter().any(|route| route.path == label.route && route.has_shared_state());
         let caller = if is_shared { Some(SHARED_CALLER) } else { label.caller };
         let caller = caller.filter(|_| label.content == StateContent::RecordOnly);
-        return Ok((caller.map_or(own, |caller| caller_state_id(&label.route, caller)), None));
+        return Ok(Ok((caller.map_or(own, |caller| caller_state_id(&label.route, caller)), None)));
     }
 
     match label_for_name(&served, name) {
-        Ok(label) => Ok((id_of(&label)?, Some(label))),
+        Ok(label) => Ok(Ok((id_of(&label)?, Some(label)))),
         // The state's route may be gone.
         Err(error) if name.starts_with('/') => {
-            Ok((find_named(&list_labels(admin).await?, name)?.ok_or(error)?, None))
+            Ok(find_named(&list_labels(admin).await?, name)?.map(|id| (id, None)).ok_or(error))
         }
         Err(error) => Err(error),
     }
