@@ -302,7 +302,9 @@ impl StateSurvey {
     pub fn lacks_copies(&self, active: &[NodeName], is_forgotten: impl Fn(&NodeName) -> bool) -> bool {
         let can_copy = match self.decide(None, is_forgotten) {
             StartingPoint::From { head, .. } => head.is_some(),
-            StartingPoint::WaitFor(_) | StartingPoint::Damaged => false,
+            // A list has no report from a holder that has returned with an empty disk.
+            StartingPoint::WaitFor(nodes) => nodes.iter().all(|name| active.contains(name)),
+            StartingPoint::Damaged => false,
         };
         let is_copy = |report: &&HolderReport| {
             report.is_current && report.stored.has_data && active.contains(&report.node)

@@ -160,6 +160,21 @@ async fn empty_node_is_unready_until_it_has_its_copies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn empty_node_is_unready_while_the_only_copy_is_not_current() {
+    let mut cluster = Cluster::new("ab");
+    let id = cluster.save_text('b', 1, "one").await;
+    cluster.network_state().lapsed.push('b');
+    cluster.restart_empty('a');
+    let mut restoration = Restoration::watch(cluster.node('a'));
+    sleep(STALL_TIMEOUT / 2).await;
+    assert_eq!(*restoration.borrow(), Restoration::Copying(1));
+
+    let _maintenance = cluster.spawn_maintenance('b');
+    restoration.wait_for(|progress| *progress == Restoration::Ended).await.expect("an end");
+    assert!(cluster.node('a').holder().copy(id).status().stored.has_data);
+}
+
+#[tokio::test(start_paused = true)]
 async fn census_needs_three_current_copies_on_active_nodes() {
     let mut cluster = Cluster::new("abc");
     cluster.write('a', "one").await;

@@ -90,6 +90,7 @@ fn state_lacks_copies_only_if_more_can_be_made() {
     let busy = [HolderReport { is_open: true, ..current("a") }, current("b"), current("c")];
     assert!(!lacks(&busy, "bcd") && lacks(&busy, "cde"), "a is draining, and still has a call");
     assert!(!lacks(&[copy("a", 5, "abc")], "ad"), "the state waits for b and c");
+    assert!(lacks(&[copy("a", 5, "ab")], "ab"), "b has returned with an empty disk");
 }
 
 fn decide(reports: &[HolderReport], expected: &str, forgotten: &str) -> String {
