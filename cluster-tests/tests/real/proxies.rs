@@ -108,6 +108,18 @@ async fn http_2_cookie_headers_are_joined() {
 }
 
 #[tokio::test]
+async fn http_2_error_response_to_head_has_no_body() {
+    let recorder = Recorder::start().await.unwrap();
+    let authority = Authority::new();
+    let config = format!("{}{}", authority.renew(), Route::plain("/x", &recorder.url()));
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let client = http::Client::with_tls(authority.client(&["h2"]));
+    let response = client.request("HEAD", &cluster.node("a").url("/nothing"), &[], "").await.unwrap();
+    assert_eq!(response.status, 404);
+    assert_eq!(response.text(), "");
+}
+
+#[tokio::test]
 async fn plain_route_passes_event_stream_unchanged() {
     let upstream = RawUpstream::bind().await;
     let cluster = Plan::nodes(1).routes(&[Route::plain("/x", &upstream.url(""))]).start().await.unwrap();

@@ -10,11 +10,11 @@ use crate::front::state::{Front, OpenStreamGuard};
 use crate::front::tool_lists::ToolView;
 use crate::router::RouteError;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
-use hyper::{StatusCode, Version};
+use hyper::{Method, StatusCode, Version};
 use proto::wire::{Reason, Refusal};
 use ringway_config::Endpoint;
 use ringway_decisions::routing::Hop;
-use ringway_http::body::with_guard;
+use ringway_http::body::{full, with_guard};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
@@ -116,6 +116,9 @@ impl Front {
             add_cors_headers(&mut response, origin);
         }
         self.close_if_leaving(&mut response, record.version);
+        if record.version == Version::HTTP_2 && record.method == Method::HEAD {
+            *response.body_mut() = full(""); // hyper omits the body only over HTTP/1
+        }
 
         // 7. Count, log and trace the request.
         let took = self.report(&mut response, outcome, record);
