@@ -1,7 +1,8 @@
 //! A hub's event loop: dispatches the messages of both sides, and decides when the hub closes.
 
 use super::{
-    Hub, HubCall, HubSession, NewSession, SERVER_REQUEST_TIMEOUT, SessionNumber, release, restore_call_ids,
+    HandshakeState, Hub, HubCall, HubSession, NewSession, SERVER_REQUEST_TIMEOUT, SessionNumber, release,
+    restore_call_ids,
 };
 use crate::FrameLink;
 use bytes::Bytes;
@@ -77,13 +78,17 @@ impl Hub {
                 }
                 () = sleep_until(isolation_deadline.unwrap_or(may_close_at)), if isolation_deadline.is_some() => {}
                 Ok(permit) = to.reserve(), if !self.outbox.is_empty() => {
-                    has_request = true;
+                    if !std::mem::replace(&mut has_request, true) && !is_draining {
+                        may_close_at = start_deadline; // a response is coming now, however slowly the server starts
+                    }
                     permit.send(self.outbox.pop_front().unwrap_or_default().into());
                 }
                 message = from.recv() => {
                     let Some(message) = message else { return self.handle_exit(joins) };
-                    may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
                     self.handle_server_message(&message).await;
+                    if !matches!(self.handshake, HandshakeState::Sent(..)) {
+                        may_close_at = may_close_at.min(Instant::now() + SERVE_TIME_MIN);
+                    }
                 }
                 (session, message) = next_message(&mut self.sessions), if self.outbox.len() < OUTBOX_MAX => match message {
                     Some(message) => self.handle_session_message(session, message).await,

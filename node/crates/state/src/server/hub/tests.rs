@@ -166,6 +166,26 @@ async fn server_request_goes_to_running_call_and_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn session_makes_its_call_at_a_slow_server_while_another_client_waits() {
+    let (mut server, joins) = spawn_hub(Hub::new(Profile::default(), true));
+    let mut session = join(&joins, 1);
+    drop(joins);
+    sleep(SERVE_TIME_MIN / 10).await;
+    send(&session, json!({ "id": 1, "method": "initialize" })).await;
+    sleep(Duration::from_secs(5)).await;
+    send(&server, json!({ "method": "notifications/message", "params": { "data": "starting" } })).await;
+    next(&mut session).await;
+    sleep(Duration::from_secs(10)).await;
+    respond_to_next(&mut server).await;
+    assert_eq!(next(&mut session).await["id"], 1);
+
+    send(&session, json!({ "id": 2, "method": "tools/call" })).await;
+    respond_to_next(&mut server).await;
+    assert_eq!(next(&mut session).await["id"], 2);
+    assert_eq!(timeout(Duration::from_secs(1), session.from.recv()).await, Ok(Some(Bytes::new())));
+}
+
+#[tokio::test(start_paused = true)]
 async fn server_that_got_no_request_delays_neither_a_drain_nor_another_client() {
     for is_drain in [true, false] {
         let (to, _input) = mpsc::channel(1);
