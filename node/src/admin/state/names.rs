@@ -24,7 +24,7 @@ pub(in crate::admin) async fn resolve(admin: &Admin, name: &str) -> Result<(Stat
     look_up(admin, name).await?
 }
 
-/// Like [`resolve`]. The inner error means that the name has a route, but certainly names no state in the cluster.
+/// Like [`resolve`]. The inner error means that `name` begins with `/`, and no configured route or stored state matches.
 pub(in crate::admin) async fn look_up(
     admin: &Admin,
     name: &str,

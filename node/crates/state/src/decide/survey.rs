@@ -302,7 +302,7 @@ impl StateSurvey {
     pub fn lacks_copies(&self, active: &[NodeName], is_forgotten: impl Fn(&NodeName) -> bool) -> bool {
         let can_copy = match self.decide(None, is_forgotten) {
             StartingPoint::From { head, .. } => head.is_some(),
-            // A list has no report from a holder that has returned with an empty disk.
+            // An active holder is not absent. The holder lists no report if it has returned with an empty disk.
             StartingPoint::WaitFor(nodes) => nodes.iter().all(|name| active.contains(name)),
             StartingPoint::Damaged => false,
         };

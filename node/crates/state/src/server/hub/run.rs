@@ -79,7 +79,7 @@ impl Hub {
                 () = sleep_until(isolation_deadline.unwrap_or(may_close_at)), if isolation_deadline.is_some() => {}
                 Ok(permit) = to.reserve(), if !self.outbox.is_empty() => {
                     if !std::mem::replace(&mut has_request, true) && !is_draining {
-                        may_close_at = start_deadline; // a response is coming now, however slowly the server starts
+                        may_close_at = start_deadline; // wait for the first response, however slowly the server starts
                     }
                     permit.send(self.outbox.pop_front().unwrap_or_default().into());
                 }
