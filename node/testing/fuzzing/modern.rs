@@ -7,11 +7,11 @@ use proto::id::WrapKind;
 use ringway_http::body::{Stage, full};
 use ringway_http::headers::AsFieldValue;
 use ringway_http::headers::Headers;
-use ringway_mcp::EventAdapter;
 use ringway_mcp::modern::{
     ExpectedIds, MirroredParams, RequestIds, decode_header, encode_value, has_required_meta, header_mismatch,
     message_target, renumber_request, restore_ids, splice, with_rewritten_ids,
 };
+use ringway_mcp::{EventAdapter, is_json};
 use serde_json::Value;
 
 pub(super) const TOKENS: &[&str] = &[
@@ -115,7 +115,11 @@ fn check_response_ids(body: &[u8], parsed: &FullParse) {
 
 /// Checks renumbering request ids and restoring them in responses.
 fn check_renumbering(body: &[u8], parsed: &FullParse) {
-    let _ = (message_target(body), has_required_meta(body));
+    let _ = has_required_meta(body);
+    if !is_json(body) {
+        return;
+    }
+    let _ = message_target(body);
     let body = Bytes::copy_from_slice(body);
     let (_, original_ids) =
         renumber_request(&Bytes::from_static(br#"{"id":"x","params":{"_meta":{"progressToken":9}}}"#), 7)

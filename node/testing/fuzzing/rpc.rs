@@ -2,7 +2,7 @@
 
 use super::reference::{FullParse, JsonEntries, parse_fully};
 use bytes::Bytes;
-use ringway_mcp::{self as mcp, CallKind, Calls, Id, Method, Rpc, RpcParseError, peek};
+use ringway_mcp::{self as mcp, CallKind, Calls, Id, Json, Method, Rpc, RpcParseError, peek};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -39,7 +39,38 @@ pub(super) const TOKENS: &[&str] = &[
     "-0.5",
 ];
 
+/// Longer inputs are not padded.
+const PADDED_LEN_MAX: usize = 2_048;
+
 pub fn rpc(body: &[u8]) {
+    check_body(body);
+    if body.len() <= PADDED_LEN_MAX {
+        check_skipping(body);
+    }
+}
+
+/// Checks the parsers' other method, which skips through long messages with vector instructions.
+fn check_skipping(body: &[u8]) {
+    let padding = "x".repeat(1_024 + 2 * body.len());
+    if let Some(entries) = body.strip_prefix(b"{") {
+        check_body(&[format!(r#"{{"padding":"{padding}","#).as_bytes(), entries].concat());
+    }
+
+    let string = [b"\"", padding.as_bytes(), body, padding.as_bytes(), b"\""].concat();
+    let is_valid = str::from_utf8(&string).is_ok_and(|text| serde_json::from_str::<&RawValue>(text).is_ok());
+    assert_eq!(mcp::is_json(&string), is_valid);
+
+    if mcp::is_json(body) {
+        let spaced = [body, &[b' '; 1_024]].concat();
+        let read = |json| {
+            let name = mcp::possible_values_at(json, &["params", "name"]);
+            format!("{:?} {:?} {name:?}", Rpc::read(json).ok(), peek(json, true).ok())
+        };
+        assert_eq!(read(Json::valid(&spaced)), read(body.into()));
+    }
+}
+
+fn check_body(body: &[u8]) {
     let parsed = parse_fully(body);
     let text = std::str::from_utf8(body).unwrap_or_default();
     for batches in [false, true] {

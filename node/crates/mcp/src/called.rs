@@ -1,8 +1,9 @@
 //! Parses the calls in a request once, for tool rules, rate limits, the audit trail and metrics.
 
 use super::id_hash::IdHash;
+use super::json::Json;
 use super::limits::{DEPTH_MAX, ExceededLimit, LIST_LEN_MAX, NAME_LEN_MAX, is_deeper_than};
-use super::object::{BoundedVec, for_each_entry, is_lookalike, range_of, unquote, value_at};
+use super::object::{BoundedVec, fold_entries, is_lookalike, range_of, unquote, value_at};
 use super::params::{CallParams, Target};
 use super::peek::{self, Envelope, MessageInfo, RpcParseError};
 use serde::de::IgnoredAny;
@@ -77,7 +78,7 @@ pub fn read_calls(body: &[u8], allows_batches: bool) -> Result<(MessageInfo, Req
         return Err(RpcParseError::Exceeds(ExceededLimit::Depth));
     }
     let mut intent = RequestIntent::default();
-    let message = peek::peek_with(body, allows_batches, |envelope| intent.add(envelope, body))?;
+    let message = peek::peek_with(body.into(), allows_batches, |envelope| intent.add(envelope, body))?;
     for call in &mut intent.calls {
         call.id.take_if(|id| message.calls.has_duplicate(*id));
     }
@@ -96,9 +97,7 @@ pub fn is_login_body(body: &[u8]) -> bool {
     if body.first().is_none_or(|first| first.is_ascii_alphabetic() || *first == b'-') {
         return true;
     }
-    let Ok(text) = std::str::from_utf8(body) else { return false };
-    let mut has_method = false;
-    for_each_entry(text, |key, _| has_method |= is_lookalike(key, "method")).is_ok() && !has_method
+    fold_entries(body.into(), |has_method, key, _| *has_method |= is_lookalike(key, "method")) == Some(false)
 }
 
 impl RequestIntent {
@@ -123,7 +122,7 @@ impl RequestIntent {
             self.has_ambiguous_method = true;
         } else if method == "subscriptions/listen"
             && let Some(notifications) = params.notifications
-            && let Some(ids) = value_at(notifications.get().as_bytes(), &["taskIds"])
+            && let Some(ids) = value_at(Json::from_raw(notifications), &["taskIds"])
             && let Ok(BoundedVec::<IgnoredAny, LIST_LEN_MAX>(None)) = serde_json::from_str(ids)
         {
             return Err(ExceededLimit::TaskIds);

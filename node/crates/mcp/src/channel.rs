@@ -1,4 +1,6 @@
 //! A channel of JSON-RPC messages to and from one MCP server.
+//!
+//! Senders validate the messages that come from outside, so receivers read them as [valid JSON](crate::Json::valid).
 
 use bytes::Bytes;
 use ringway_http::headers::Headers;

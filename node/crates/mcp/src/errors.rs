@@ -1,9 +1,12 @@
 //! JSON-RPC errors that Ringway generates.
 
+use super::object::{may_have_key, value_at};
 use super::{Calls, RpcParseError};
 use bytes::Bytes;
+use memchr::memmem::Finder;
 use serde_json::json;
 use serde_json::value::RawValue;
+use std::sync::LazyLock;
 
 pub(crate) const PARSE_ERROR: i64 = -32700;
 pub const INVALID_REQUEST: i64 = -32600;
@@ -74,7 +77,8 @@ pub fn tool_errors(calls: &Calls, text: &str, is_modern: bool) -> Bytes {
 
 /// Returns the code of a JSON-RPC error response.
 pub fn error_code(message: &[u8]) -> Option<i64> {
-    super::value_at(message, &["error", "code"])?.parse().ok()
+    static KEY: LazyLock<[Finder<'static>; 1]> = LazyLock::new(|| [Finder::new("\"error\"")]);
+    may_have_key(message, &*KEY).then(|| value_at(message, &["error", "code"]))??.parse().ok()
 }
 
 /// Copies a server's error for each rejected call, since servers often omit the id. Returns `None` if the body holds no

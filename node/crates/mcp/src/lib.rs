@@ -8,6 +8,7 @@ pub mod channel;
 mod errors;
 mod event_stage;
 mod id_hash;
+mod json;
 mod limits;
 mod malformed;
 pub mod modern;
@@ -35,6 +36,7 @@ pub use errors::{
 };
 pub use event_stage::{EventAdapter, EventOverflow, EventStage};
 pub use id_hash::IdHash;
+pub use json::{Json, is_json, to_text};
 pub use limits::{EVENT_LEN_MAX, is_deeper_than};
 pub use malformed::error_for_malformed;
 pub use object::{possible_values_at, value_at};

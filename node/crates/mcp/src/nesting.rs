@@ -7,7 +7,7 @@ use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, u8x64};
 
 /// A block has one byte for each bit of a mask. The first byte is the lowest bit.
-const BLOCK_LEN: usize = 64;
+pub(super) const BLOCK_LEN: usize = 64;
 /// The first and the last block of a value are walked, so a shorter chunk has too little to skip.
 const SKIPPED_LEN_MIN: usize = 4 * BLOCK_LEN;
 
@@ -163,7 +163,7 @@ pub(super) fn find_quote_in_prefix(text: &[u8]) -> Option<usize> {
 
 /// Returns the bytes that a backslash escapes, and whether the next block's first byte is one of them.
 #[inline(always)]
-fn escaped_bytes(backslashes: u64, is_first_escaped: bool) -> (u64, bool) {
+pub(super) fn escaped_bytes(backslashes: u64, is_first_escaped: bool) -> (u64, bool) {
     const ODD_BITS: u64 = 0xaaaa_aaaa_aaaa_aaaa;
     let first = u64::from(is_first_escaped);
     if backslashes & (backslashes << 1 | first) == 0 {

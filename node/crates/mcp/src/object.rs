@@ -1,8 +1,9 @@
 //! Reads parts of a JSON document without building a tree, which can take a hundred times the document's size.
 
+use super::json::{Json, JsonError, to_text};
 use memchr::memmem::Finder;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -30,9 +31,12 @@ impl Deref for BorrowedText<'_> {
 }
 
 /// Parses a JSON object. Rejects invalid UTF-8 even in parts that serde would skip.
-pub(super) fn parse_object<'a, T: Deserialize<'a>>(json: &'a [u8]) -> serde_json::Result<T> {
-    let text = std::str::from_utf8(json).map_err(serde::de::Error::custom)?;
-    serde_json::from_str(text).map(|Object(parsed)| parsed)
+pub(super) fn parse_object<'a, T: Deserialize<'a>>(json: impl Into<Json<'a>>) -> serde_json::Result<T> {
+    match json.into().parse() {
+        Ok(Object(parsed)) => Ok(parsed),
+        Err(JsonError::NotUtf8(error)) => Err(serde::de::Error::custom(error)),
+        Err(JsonError::Serde(error)) => Err(error),
+    }
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
@@ -93,60 +97,73 @@ pub(super) fn may_have_key(json: &[u8], starts: &[Finder<'_>]) -> bool {
     starts.iter().any(|start| start.find(json).is_some()) || ESCAPE.find_iter(json).any(escapes_letter)
 }
 
-/// Calls `on_entry` with the key and value of every entry of an object, including repeated keys.
-pub(super) fn for_each_entry<'a>(
-    json: &'a str,
-    on_entry: impl FnMut(&[u8], &'a RawValue),
-) -> serde_json::Result<()> {
-    let mut deserializer = serde_json::Deserializer::from_str(json);
-    deserializer.deserialize_map(EntryVisitor(on_entry))?;
-    deserializer.end()
+/// Folds the key and value of every entry of an object into a `T`, including repeated keys.
+pub(super) fn fold_entries<'a, T: Default>(
+    json: Json<'a>,
+    on_entry: impl Fn(&mut T, &[u8], &'a RawValue),
+) -> Option<T> {
+    json.parse_with(EntryVisitor(&on_entry, PhantomData)).ok()
 }
 
-struct EntryVisitor<F>(F);
+struct EntryVisitor<'f, F, T>(&'f F, PhantomData<T>);
 
-impl<'de, F: FnMut(&[u8], &'de RawValue)> Visitor<'de> for EntryVisitor<F> {
-    type Value = ();
+impl<F, T> Clone for EntryVisitor<'_, F, T> {
+    fn clone(&self) -> Self {
+        Self(self.0, PhantomData)
+    }
+}
+
+impl<'de, T: Default, F: Fn(&mut T, &[u8], &'de RawValue)> DeserializeSeed<'de> for EntryVisitor<'_, F, T> {
+    type Value = T;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<T, D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de, T: Default, F: Fn(&mut T, &[u8], &'de RawValue)> Visitor<'de> for EntryVisitor<'_, F, T> {
+    type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
+        let mut folded = T::default();
         while let Some((RawText(key), value)) = map.next_entry()? {
-            self.0(&key, value);
+            self.0(&mut folded, &key, value);
         }
-        Ok(())
+        Ok(folded)
     }
 }
 
 /// Returns the raw JSON at a path of keys. For duplicate keys the last wins.
-pub fn value_at<'a>(json: &'a [u8], path: &[impl AsRef<str>]) -> Option<&'a str> {
-    path.iter().try_fold(std::str::from_utf8(json).ok()?, |json, wanted| {
-        let mut found = None;
-        let parsed = for_each_entry(json, |key, value| {
-            if key == wanted.as_ref().as_bytes() {
-                found = Some(value.get());
-            }
-        });
-        parsed.ok().and(found)
-    })
+pub fn value_at<'a>(json: impl Into<Json<'a>>, path: &[impl AsRef<str>]) -> Option<&'a str> {
+    let found = path.iter().try_fold(json.into(), |json, wanted| value_of(json, wanted.as_ref()))?;
+    to_text(found.bytes()).ok()
+}
+
+fn value_of<'a>(object: Json<'a>, wanted: &str) -> Option<Json<'a>> {
+    fold_entries(object, |found, key, value| {
+        if key == wanted.as_bytes() {
+            *found = Some(Json::from_raw(value));
+        }
+    })?
 }
 
 /// Returns every value that some parser might read at a path of keys, given duplicate and lookalike keys.
-pub fn possible_values_at<'a>(json: &'a [u8], path: &[&str]) -> Vec<&'a str> {
-    let mut values = Vec::from_iter(std::str::from_utf8(json).ok());
+pub fn possible_values_at<'a>(json: impl Into<Json<'a>>, path: &[&str]) -> Vec<&'a str> {
+    let mut values = vec![json.into()];
     for wanted in path {
         let wanted = wanted.to_ascii_lowercase();
-        for object in std::mem::take(&mut values) {
-            let _ = for_each_entry(object, |key, value| {
-                if is_lookalike(key, &wanted) {
-                    values.push(value.get());
-                }
-            });
-        }
+        let collect = |found: &mut Vec<_>, key: &[u8], value| {
+            if is_lookalike(key, &wanted) {
+                found.push(Json::from_raw(value));
+            }
+        };
+        values = values.into_iter().filter_map(|object| fold_entries(object, collect)).flatten().collect();
     }
-    values
+    values.into_iter().filter_map(|value| to_text(value.bytes()).ok()).collect()
 }
 
 /// Returns the byte range of `value` in the `text` that it borrows from.

@@ -1,6 +1,7 @@
 //! Reads the method, kind and ids of a POST body, and skips the rest.
 
 use super::id_hash::IdHash;
+use super::json::{Json, JsonError};
 use super::limits::{BATCH_LEN_MAX, ExceededLimit};
 use super::object::{BorrowedText, BoundedVec, is_lookalike};
 use super::params::CallParams;
@@ -153,17 +154,21 @@ impl<'de, P: Deserialize<'de>> Visitor<'de> for Envelope<'de, P> {
 }
 
 /// Parses a body's envelope. `allows_batches` is whether the request's revision allows batches.
-pub fn peek(body: &[u8], allows_batches: bool) -> Result<MessageInfo, RpcParseError> {
+pub fn peek<'a>(body: impl Into<Json<'a>>, allows_batches: bool) -> Result<MessageInfo, RpcParseError> {
+    peek_body(body.into(), allows_batches)
+}
+
+fn peek_body(body: Json<'_>, allows_batches: bool) -> Result<MessageInfo, RpcParseError> {
     peek_with(body, allows_batches, |_| Ok(()))
 }
 
 /// Like [`peek`], and passes every message to `on_message`.
 pub(super) fn peek_with(
-    body: &[u8],
+    body: Json<'_>,
     allows_batches: bool,
     mut on_message: impl FnMut(&Envelope<'_, CallParams<'_>>) -> Result<(), ExceededLimit>,
 ) -> Result<MessageInfo, RpcParseError> {
-    let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
+    let first = body.bytes().iter().find(|byte| !byte.is_ascii_whitespace());
     if first != Some(&b'[') {
         let envelope = parse(body)?;
         let message = parse_message(&envelope)?;
@@ -254,15 +259,12 @@ impl Calls {
     }
 }
 
-pub(super) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, RpcParseError> {
-    // serde does not validate skipped parts, and invalid UTF-8 could crash a child process that reads text lines.
-    let text =
-        std::str::from_utf8(body).map_err(|error| RpcParseError::NotJson(format!("not UTF-8: {error}")))?;
-    serde_json::from_str(text).map_err(|error| match error.classify() {
-        serde_json::error::Category::Data => RpcParseError::Invalid("not a JSON-RPC 2.0 message"),
-        serde_json::error::Category::Io
-        | serde_json::error::Category::Syntax
-        | serde_json::error::Category::Eof => RpcParseError::NotJson(error.to_string()),
+pub(super) fn parse<'a, T: Deserialize<'a>>(body: Json<'a>) -> Result<T, RpcParseError> {
+    body.parse().map_err(|error| match error {
+        // Invalid UTF-8 could crash a child process that reads text lines.
+        JsonError::NotUtf8(error) => RpcParseError::NotJson(format!("not UTF-8: {error}")),
+        JsonError::Serde(error) if error.is_data() => RpcParseError::Invalid("not a JSON-RPC 2.0 message"),
+        JsonError::Serde(error) => RpcParseError::NotJson(error.to_string()),
     })
 }
 

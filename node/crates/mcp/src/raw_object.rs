@@ -1,5 +1,6 @@
 //! Edits one level of a JSON object. Values stay text, so numbers keep their precision and no tree is built.
 
+use crate::json::Json;
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use serde::de::DeserializeOwned;
@@ -15,7 +16,7 @@ pub struct RawObject<'a>(BTreeMap<String, Cow<'a, str>>);
 impl<'a> RawObject<'a> {
     /// Returns `None` unless `json` is an object.
     pub fn parse(json: &'a str) -> Option<Self> {
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+        let fields: BTreeMap<String, &RawValue> = Json::from(json).parse().ok()?;
         Some(Self(fields.into_iter().map(|(key, value)| (key, value.get().into())).collect()))
     }
 

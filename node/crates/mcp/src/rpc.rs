@@ -1,5 +1,6 @@
 //! Parses a single JSON-RPC message: its kind, and the request that it belongs to.
 
+use super::json::{Json, to_text};
 use super::limits::LIST_LEN_MAX;
 use super::object::{BorrowedText, BoundedVec, Object, may_have_key, parse_object, value_at};
 use super::peek::{Envelope, RpcParseError, parse};
@@ -20,10 +21,9 @@ pub enum Id {
 
 impl Id {
     pub fn from_raw(raw: &RawValue) -> Self {
-        match serde_json::from_str::<String>(raw.get()) {
-            Ok(text) => Self::Text(text.into()),
-            Err(_) => Self::Number(raw.get().into()),
-        }
+        // Check the quote first, because serde formats a message for each error.
+        let text = raw.get().starts_with('"').then(|| serde_json::from_str(raw.get()).ok()).flatten();
+        text.map_or_else(|| Self::Number(raw.get().into()), Self::Text)
     }
 }
 
@@ -77,7 +77,11 @@ struct CancelledParams<'a> {
 
 impl<'a> Rpc<'a> {
     /// Parses one message.
-    pub fn read(json: &'a [u8]) -> Result<Self, RpcParseError> {
+    pub fn read(json: impl Into<Json<'a>>) -> Result<Self, RpcParseError> {
+        Self::parse(json.into())
+    }
+
+    fn parse(json: Json<'a>) -> Result<Self, RpcParseError> {
         let Envelope { jsonrpc, id, method, params, .. } = parse::<Envelope<'_>>(json)?;
         if jsonrpc.as_deref() != Some("2.0") {
             return Err(RpcParseError::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
@@ -117,7 +121,7 @@ fn notification_target(method: &str, params: &RawValue) -> NotificationTarget {
 
 /// Parses parameters, or returns `None` and leaves it to the receiver to reject them.
 fn read_params<'a, T: Deserialize<'a>>(params: &'a RawValue) -> Option<T> {
-    parse_object(params.get().as_bytes()).ok()
+    parse_object(Json::from_raw(params)).ok()
 }
 
 /// Splits a body into its messages, without copying.
@@ -126,7 +130,7 @@ pub fn split_batch(body: &Bytes) -> Result<Vec<Bytes>, RpcParseError> {
     if first != Some(&b'[') {
         return Ok(vec![body.clone()]);
     }
-    let BoundedVec::<&RawValue, LIST_LEN_MAX>(batch) = parse(body)?;
+    let BoundedVec::<&RawValue, LIST_LEN_MAX>(batch) = parse(body.into())?;
     let batch = batch.ok_or(RpcParseError::Invalid("the batch is too long"))?;
     Ok(batch.into_iter().map(|message| body.slice_ref(message.get().as_bytes())).collect())
 }
@@ -142,8 +146,8 @@ pub fn to_single_line(json: Bytes) -> Bytes {
 
 /// Replaces invalid UTF-8 with U+FFFD, as clients do.
 pub fn to_utf8_lossy(text: Bytes) -> Bytes {
-    // Validate first, because that is faster: it reads ASCII by words, and the lossy conversion by bytes.
-    if str::from_utf8(&text).is_ok() { text } else { String::from_utf8_lossy(&text).into_owned().into() }
+    // Validate first, because the lossy conversion reads one byte at a time.
+    if to_text(&text).is_ok() { text } else { String::from_utf8_lossy(&text).into_owned().into() }
 }
 
 /// Returns whether the response says that the call continues as a task (2025-11-25, tasks).

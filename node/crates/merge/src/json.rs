@@ -1,8 +1,11 @@
 //! Reads and edits single values of a JSON-RPC message. All other bytes pass unchanged.
+//!
+//! All input is [valid](Json::valid): a client's message was validated on arrival, and a member's by
+//! [`Messages`](crate::reply::Messages).
 
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
-use ringway_mcp::value_at;
+use ringway_mcp::{Json, to_text, value_at};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -13,19 +16,20 @@ pub(crate) const REQUEST_TOKEN: &[&str] = &["params", "_meta", "progressToken"];
 pub(crate) const PROGRESS_TOKEN: &[&str] = &["params", "progressToken"];
 
 pub(crate) fn string_at(json: &[u8], path: &[&str]) -> Option<String> {
-    serde_json::from_str(value_at(json, path)?).ok()
+    serde_json::from_str(value_at(Json::valid(json), path)?).ok()
 }
 
 /// Returns the elements of the array at `path`, if there is one.
 pub(crate) fn elements<'a>(json: &'a [u8], path: &[&str]) -> Vec<&'a str> {
-    let array = value_at(json, path).and_then(|array| serde_json::from_str::<Vec<&RawValue>>(array).ok());
+    let array = value_at(Json::valid(json), path)
+        .and_then(|array| serde_json::from_str::<Vec<&RawValue>>(array).ok());
     array.into_iter().flatten().map(RawValue::get).collect()
 }
 
 /// Returns the message as text if it contains `needle`. Much faster than parsing.
 pub(crate) fn as_text_if_contains<'a>(json: &'a [u8], needle: &str) -> Option<&'a str> {
     memchr::memmem::find(json, needle.as_bytes())?;
-    std::str::from_utf8(json).ok()
+    to_text(json).ok()
 }
 
 /// Replaces parts of `text`, which must borrow from it and not overlap.
@@ -48,7 +52,7 @@ fn offset_of(part: &str, text: &[u8]) -> usize {
 
 /// Replaces the value at `path`, if there is one.
 pub(crate) fn replace(json: Bytes, path: &[&str], new: impl FnOnce(&str) -> String) -> Bytes {
-    let Some(old) = value_at(&json, path) else { return json };
+    let Some(old) = value_at(Json::valid(&json), path) else { return json };
     let start = offset_of(old, &json);
     BUDGET.count_copy([&json[..start], new(old).as_bytes(), &json[start + old.len()..]].concat().into())
 }

@@ -14,7 +14,7 @@ use ringway_config::{MergedMember, Route};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::channel::ClientRequestInfo;
-use ringway_mcp::{Id, NotificationTarget, Rpc, result_body};
+use ringway_mcp::{Id, Json, NotificationTarget, Rpc, result_body};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -79,7 +79,7 @@ impl Merger {
     /// request that carried the message, if any.
     pub fn handle(&mut self, json: &Bytes, origin: Option<ClientRequestInfo>) {
         let (headers, refusal) = origin.map(|origin| (origin.headers, origin.auth_failure)).unzip();
-        let Ok(rpc) = Rpc::read(json) else { return };
+        let Ok(rpc) = Rpc::read(Json::valid(json)) else { return };
         if let Some(headers) = &headers {
             self.share_new_token(headers);
             self.context.set_latest_headers(headers);

@@ -4,7 +4,7 @@ use crate::list_cache::ListKind;
 use crate::member::Member;
 use crate::{json, marks, task_ids};
 use bytes::Bytes;
-use ringway_mcp::{NotificationTarget, Rpc};
+use ringway_mcp::{Json, NotificationTarget, Rpc};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 
@@ -12,7 +12,7 @@ impl Member {
     /// Sends a member's message to the client, with ids that are unique across members.
     pub(crate) async fn relay(&self, json: Bytes) {
         let mut json = self.client_tasks.for_client(json, &self.path);
-        let wrapped: &[&[&str]] = match Rpc::read(&json) {
+        let wrapped: &[&[&str]] = match Rpc::read(Json::valid(&json)) {
             Ok(Rpc::Request { method, .. }) => {
                 self.startup.send_modify(|startup| startup.wants_roots |= method == "roots/list");
                 &[json::ID, json::REQUEST_TOKEN]

@@ -146,8 +146,10 @@ impl Messages {
         }
     }
 
+    /// Queues a message or a batch, unless it is invalid JSON.
     fn push(&mut self, json: Bytes) {
-        let messages = mcp::split_batch(&mcp::to_utf8_lossy(json)).unwrap_or_default();
+        let json = Some(mcp::to_utf8_lossy(json)).filter(|json| mcp::is_json(json));
+        let messages = json.and_then(|json| mcp::split_batch(&json).ok()).unwrap_or_default();
         self.ready.extend(messages.into_iter().map(|json| SourceMessage { json, event_id: None }));
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
-use ringway_mcp::{Id, NOT_SERVED, ReadEventError, ResumableStream, Rpc, StreamStep, error_code};
+use ringway_mcp::{Id, Json, NOT_SERVED, ReadEventError, ResumableStream, Rpc, StreamStep, error_code};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::pin::pin;
@@ -71,7 +71,7 @@ impl Member {
         }
 
         let body = Messages::new(response).next().await.unwrap_or_default();
-        match Rpc::read(&request.json) {
+        match Rpc::read(Json::valid(&request.json)) {
             Ok(Rpc::Request { id, .. }) if !is_denial(status) && is_response(&body, &Id::from_raw(id)) => {
                 Ok(body)
             }
@@ -98,7 +98,7 @@ impl Member {
         request: &Message,
         mut stream: ResumableStream<Messages>,
     ) -> Result<Bytes, Failure> {
-        let Ok(Rpc::Request { id, method, .. }) = Rpc::read(&request.json) else {
+        let Ok(Rpc::Request { id, method, .. }) = Rpc::read(Json::valid(&request.json)) else {
             return Err(Failure::unanswered());
         };
 
@@ -180,5 +180,5 @@ impl Member {
 }
 
 fn is_response(json: &[u8], request: &Id) -> bool {
-    matches!(Rpc::read(json), Ok(Rpc::Response { id }) if Id::from_raw(id) == *request)
+    matches!(Rpc::read(Json::valid(json)), Ok(Rpc::Response { id }) if Id::from_raw(id) == *request)
 }

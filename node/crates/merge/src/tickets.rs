@@ -11,7 +11,7 @@ use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use hyper::header::HeaderValue;
 use proto::wire::MemberSession;
-use ringway_mcp::{Id, value_at};
+use ringway_mcp::{Id, Json, value_at};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -34,8 +34,8 @@ pub(crate) struct CallIds<'a> {
 impl<'a> CallIds<'a> {
     pub(crate) fn read(request: &'a [u8]) -> Option<Self> {
         Some(Self {
-            id: value_at(request, json::ID)?,
-            token: value_at(request, json::REQUEST_TOKEN).unwrap_or("null"),
+            id: value_at(Json::valid(request), json::ID)?,
+            token: value_at(Json::valid(request), json::REQUEST_TOKEN).unwrap_or("null"),
         })
     }
 }

@@ -11,7 +11,7 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger};
-use ringway_mcp::{self as mcp, Calls, Id, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Calls, Id, Json, NotificationTarget, Rpc};
 use ringway_merge::{Checkpoint, Ledger};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
@@ -223,7 +223,7 @@ impl BridgedSession {
         stream: Option<StreamNo>,
     ) -> Result<(), BridgeSendError> {
         // Invalid JSON-RPC was rejected earlier.
-        let Ok(rpc) = Rpc::read(message) else { return Ok(()) };
+        let Ok(rpc) = Rpc::read(Json::valid(message)) else { return Ok(()) };
         let outgoing = ServerBoundMessage { json: mcp::to_single_line(message.clone()), origin };
         let permit = self.reserve().await.ok_or(BridgeSendError::Ended { may_have_run: false })?;
         self.update(|state, now| {
@@ -348,7 +348,7 @@ impl BridgedSession {
 
         // A 2025-03-26 server may respond in batches.
         let parts = mcp::split_batch(message).unwrap_or_default();
-        let parsed: Vec<_> = parts.iter().map(|part| Rpc::read(part)).collect();
+        let parsed: Vec<_> = parts.iter().map(|part| Rpc::read(Json::valid(part))).collect();
         let malformed =
             || parts.iter().zip(&parsed).filter(|(_, parsed)| parsed.is_err()).map(|(part, _)| part);
         if parsed.is_empty() || malformed().next().is_some() {

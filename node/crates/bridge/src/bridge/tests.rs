@@ -520,7 +520,9 @@ async fn messages_that_are_not_json_rpc_are_ignored() {
     let mut call = client.call(json!(1)).await;
     call.expect_priming().await;
     server.recv().await;
-    for noise in ["Server listening", "", "{}", "[]", r#"{"jsonrpc":"2.0","id":null,"error":{"code":1}}"#] {
+    for noise in
+        [r#""Server listening""#, "", "{}", "[]", r#"{"jsonrpc":"2.0","id":null,"error":{"code":1}}"#]
+    {
         server.send(noise).await;
     }
     server.send("{\"jsonrpc\":\"2.0\",\n\"id\":1,\"result\":{}}").await;

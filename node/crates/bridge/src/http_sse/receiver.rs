@@ -82,8 +82,16 @@ impl SseReceiver {
             if event.is_endpoint {
                 continue;
             }
-            pending_posts.record_replies(&event.data);
-            if output.send(event.data).await.is_err() {
+            let message = if mcp::is_json(&event.data) {
+                pending_posts.record_replies(&event.data);
+                event.data
+            } else if let Some(error) = mcp::error_for_malformed(&event.data) {
+                error
+            } else {
+                tracing::debug!("dropped an event from the server that is not JSON");
+                continue;
+            };
+            if output.send(message).await.is_err() {
                 return;
             }
         }

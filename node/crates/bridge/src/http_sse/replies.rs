@@ -2,7 +2,7 @@
 //! after the reply, so a POST that fails then must not produce a second response.
 
 use bytes::Bytes;
-use ringway_mcp::{self as mcp, Calls, Id, Rpc};
+use ringway_mcp::{self as mcp, Calls, Id, Json, Rpc};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use std::collections::HashMap;
@@ -49,7 +49,7 @@ impl PendingPosts {
             return; // the usual case: servers accept a call before they reply
         }
         for part in mcp::split_batch(message).unwrap_or_default() {
-            if let Ok(Rpc::Response { id }) = Rpc::read(&part) {
+            if let Ok(Rpc::Response { id }) = Rpc::read(Json::valid(&part)) {
                 posts.open.remove(&Id::from_raw(id));
             }
         }

@@ -12,7 +12,7 @@ use ringway_http::cookies::Cookies;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, Calls, Rpc};
+use ringway_mcp::{self as mcp, Calls, Json, Rpc};
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use serde_json::value::RawValue;
@@ -77,7 +77,8 @@ impl SseSender {
 
             let Some(message) = message else { return };
             let is_initialized = is_initialized(&message.json);
-            let calls = mcp::peek(&message.json, true).map(|message| message.calls).unwrap_or_default();
+            let calls =
+                mcp::peek(Json::valid(&message.json), true).map(|message| message.calls).unwrap_or_default();
             if posts.len() >= CALLS_MAX && !matches!(calls, Calls::None) {
                 self.fail_calls(calls.ids().to_vec(), Refusal::not_run(Reason::Overloaded), output).await;
                 continue;
@@ -181,5 +182,5 @@ impl SseSender {
 }
 
 fn is_initialized(json: &[u8]) -> bool {
-    matches!(Rpc::read(json), Ok(Rpc::Notification { method, .. }) if method == "notifications/initialized")
+    matches!(Rpc::read(Json::valid(json)), Ok(Rpc::Notification { method, .. }) if method == "notifications/initialized")
 }

@@ -168,6 +168,16 @@ async fn messages_go_both_ways() {
 }
 
 #[tokio::test]
+async fn only_valid_json_leaves_the_pipe() {
+    let (server, mut pipe) = FakeSseServer::opened(ENDPOINT).await;
+    let rows = "1,".repeat(7_500);
+    server.send_event("data: Server listening\n\n").await;
+    server.send_event(&format!("data: {{\"jsonrpc\":\"2.0\",\"id\":7,\"result\":[{rows}NaN]}}\n\n")).await;
+    let error: serde_json::Value = recv(&mut pipe).await.expect("a message").parse().expect("JSON");
+    assert_eq!((&error["id"], &error["error"]["data"]["reason"]), (&json!(7), &json!("upstream_invalid")));
+}
+
+#[tokio::test]
 async fn slow_post_does_not_block_later_messages() {
     let (mut server, mut pipe) = FakeSseServer::opened(ENDPOINT).await;
     send(&pipe, r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#).await;

@@ -6,7 +6,9 @@ use super::link::CallError;
 use super::session::Session;
 use super::subscriptions::Subscriptions;
 use crate::pipe::ServerBoundMessage;
-use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, METHOD_NOT_FOUND, NotificationTarget, Rpc};
+use ringway_mcp::{
+    self as mcp, INVALID_PARAMS, Id, Json, LOG_LEVELS, METHOD_NOT_FOUND, NotificationTarget, Rpc,
+};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use std::collections::HashMap;
@@ -51,7 +53,7 @@ pub(super) async fn run(
         if let Some(origin) = &message.origin {
             session.headers.locked().clone_from(&origin.headers);
         }
-        match Rpc::read(&message.json) {
+        match Rpc::read(Json::valid(&message.json)) {
             Ok(Rpc::Request { id, method, .. }) => {
                 let (cancel, cancelled) = oneshot::channel();
                 running.insert(Id::from_raw(id), cancel);
@@ -96,7 +98,7 @@ impl Dispatcher {
 
     async fn answer(&self, method: &str, request: &[u8], call: &mut Call<'_>) -> Result<String, CallError> {
         let invalid = || CallError::new(INVALID_PARAMS, "Invalid params");
-        let params = mcp::value_at(request, &["params"]).filter(|json| *json != "null");
+        let params = mcp::value_at(Json::valid(request), &["params"]).filter(|json| *json != "null");
         let params = RawObject::parse(params.unwrap_or("{}")).ok_or_else(invalid)?;
         let text = |key| params.get::<String>(key).ok_or_else(invalid);
         match method {

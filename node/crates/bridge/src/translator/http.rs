@@ -13,7 +13,7 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::modern::MirroredParams;
 use ringway_mcp::{
-    self as mcp, EventReader, INVALID_PARAMS, INVALID_REQUEST, ReadEventError, Rpc, UNSUPPORTED_VERSION,
+    self as mcp, EventReader, INVALID_PARAMS, INVALID_REQUEST, Json, ReadEventError, Rpc, UNSUPPORTED_VERSION,
 };
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -74,7 +74,7 @@ impl HttpLink {
     ) -> Result<Bytes, Refusal> {
         headers.remove(SESSION_ID);
         headers.insert(header::ACCEPT, JSON_OR_EVENTS);
-        self.mirrored.locked().write_headers(&body, &mut headers);
+        self.mirrored.locked().write_headers(Json::valid(&body), &mut headers);
         self.cookies.locked().add_to_request(&mut headers);
 
         // Send `server/discover` to one replica only: for a new session, the node itself tries the others.

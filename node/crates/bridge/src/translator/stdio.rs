@@ -6,7 +6,7 @@ use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_mcp::modern::{MessageTarget, message_target};
-use ringway_mcp::{self as mcp, Rpc};
+use ringway_mcp::{self as mcp, Json, Rpc};
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -79,7 +79,7 @@ impl Drop for CancelGuard<'_> {
 }
 
 async fn handle_message(message: Bytes, pending: &PendingRequests, output: &Output) {
-    let rpc = Rpc::read(&message);
+    let rpc = Rpc::read(Json::valid(&message));
     let error = rpc.is_err().then(|| mcp::error_for_malformed(&message)).flatten();
     let message = error.as_ref().unwrap_or(&message);
     let subscription = match message_target(message) {

@@ -1,5 +1,6 @@
 //! The `_meta` fields that every request must have (2026-07-28, "`_meta`").
 
+use crate::json::Json;
 use crate::object::{Object, parse_object};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -24,7 +25,7 @@ struct RequiredMeta {
 }
 
 /// Returns whether a request has the `_meta` fields that servers require.
-pub fn has_required_meta(body: &[u8]) -> bool {
+pub fn has_required_meta<'a>(body: impl Into<Json<'a>>) -> bool {
     let call = parse_object::<MetaRequest>(body).ok();
     let meta = call.and_then(|call| call.params?.0.meta);
     meta.is_some_and(|Object(meta)| meta.version.is_some() && meta.capabilities.is_some())

@@ -3,6 +3,7 @@
 
 use super::header::{encode_value, try_decode_header};
 use super::{METHOD, NAME};
+use crate::json::Json;
 use crate::limits::LIST_LEN_MAX;
 use crate::object::{BoundedVec, Object, parse_object, value_at};
 use hyper::header::HeaderName;
@@ -66,7 +67,11 @@ struct VersionMeta {
 
 /// Returns an error message if the headers don't match the body. A body without a revision passes, for the server to
 /// reject. An ambiguous body (duplicate key, invalid string) is an error, since the server might parse it differently.
-pub fn header_mismatch(headers: &Headers, body: &[u8], params: &MirroredParams) -> Option<String> {
+pub fn header_mismatch<'a>(
+    headers: &Headers,
+    body: impl Into<Json<'a>>,
+    params: &MirroredParams,
+) -> Option<String> {
     let checked = || -> serde_json::Result<Option<String>> {
         let MirroredRequest { method, params: request_params } = parse_object(body)?;
         let Some((method, Object(request_params))) = method.zip(request_params) else { return Ok(None) };
@@ -182,7 +187,7 @@ struct ToolSchema<'a> {
 
 impl MirroredParams {
     /// Replaces the mirrored headers of a request with the values from its body.
-    pub fn write_headers(&self, body: &[u8], headers: &mut Headers) {
+    pub fn write_headers<'a>(&self, body: impl Into<Json<'a>>, headers: &mut Headers) {
         headers.retain(|name| !name.as_str().starts_with(PARAM_HEADER_PREFIX));
         headers.remove(NAME);
         let Ok(MirroredRequest { method: Some(method), params: Some(Object(request_params)) }) =

@@ -1,6 +1,7 @@
 //! Renumbers requests that share one connection to a server: their ids and progress tokens come from different clients
-//! and may collide.
+//! and may collide. All messages must be [valid JSON](Json::valid).
 
+use crate::json::Json;
 use crate::object::{Object, parse_object, range_of};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -81,7 +82,7 @@ struct ServerMessageFields<'a> {
 /// Replaces a request's id and progress token with `number`, and also returns the originals. Returns `None` if the body
 /// is not a request.
 pub fn renumber_request(body: &Bytes, number: u64) -> Option<(Vec<Bytes>, OriginalIds)> {
-    let ClientRequestFields { id, params } = parse_object(body).ok()?;
+    let ClientRequestFields { id, params } = parse_object(Json::valid(body)).ok()?;
     let Object(meta) = parse_params(params).meta.unwrap_or_default();
     let original_ids = OriginalIds {
         id: id.to_owned(),
@@ -95,7 +96,9 @@ pub fn renumber_request(body: &Bytes, number: u64) -> Option<(Vec<Bytes>, Origin
 
 /// Determines which request a server's message belongs to.
 pub fn message_target(message: &[u8]) -> MessageTarget {
-    let Ok(fields) = parse_object::<ServerMessageFields<'_>>(message) else { return MessageTarget::Nothing };
+    let Ok(fields) = parse_object::<ServerMessageFields<'_>>(Json::valid(message)) else {
+        return MessageTarget::Nothing;
+    };
     let response = |to| MessageTarget::Response { to, is_error: fields.error.is_some() };
     match (fields.method.as_deref(), fields.id) {
         (None, id) => id.and_then(parse_number).map_or(MessageTarget::Nothing, response),
@@ -117,7 +120,9 @@ pub fn message_target(message: &[u8]) -> MessageTarget {
 
 /// Restores a request's original id and progress token in a server's message.
 pub fn restore_ids(message: &Bytes, original_ids: &OriginalIds) -> Vec<Bytes> {
-    let Ok(fields) = parse_object::<ServerMessageFields<'_>>(message) else { return vec![message.clone()] };
+    let Ok(fields) = parse_object::<ServerMessageFields<'_>>(Json::valid(message)) else {
+        return vec![message.clone()];
+    };
     let id = Bytes::copy_from_slice(original_ids.id.get().as_bytes());
     let token = original_ids
         .token
@@ -144,7 +149,7 @@ pub fn restore_ids(message: &Bytes, original_ids: &OriginalIds) -> Vec<Bytes> {
 
 /// Parses the parameters, treating malformed ones as empty.
 fn parse_params(params: Option<&RawValue>) -> IdParams<'_> {
-    params.and_then(|params| parse_object(params.get().as_bytes()).ok()).unwrap_or_default()
+    params.and_then(|params| parse_object(Json::from_raw(params)).ok()).unwrap_or_default()
 }
 
 fn parse_number(raw: &RawValue) -> Option<u64> {
@@ -232,7 +237,7 @@ mod tests {
             (r#"{"method":"notifications/cancelled","params":{"requestId":7}}"#, "Cancel(7)"),
             (r#"{"method":"notifications/cancelled","params":{"requestId":"7"}}"#, "Nothing"),
             (r#"{"id":"7","result":{}}"#, "Nothing"),
-            ("nonsense", "Nothing"),
+            (r#""not an object""#, "Nothing"),
         ] {
             assert_eq!(format!("{:?}", message_target(message.as_bytes())), target, "{message}");
         }

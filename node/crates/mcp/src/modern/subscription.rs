@@ -1,7 +1,7 @@
 //! Parses the messages on a `subscriptions/listen` stream.
 
 use crate::limits::LIST_LEN_MAX;
-use crate::object::{BorrowedText, BoundedVec, for_each_entry, parse_object, value_at};
+use crate::object::{BorrowedText, BoundedVec, fold_entries, parse_object, value_at};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -65,9 +65,8 @@ impl SubscriptionMessage {
 impl AcknowledgedFilter {
     fn read(json: &[u8]) -> Self {
         let id = value_at(json, &["params", "_meta", SUBSCRIPTION_ID]).map(str::to_owned);
-        let mut accepted = Self { id, ..Self::default() };
         let filter = value_at(json, &["params", "notifications"]).unwrap_or_default();
-        let _ = for_each_entry(filter, |key, value| {
+        let accepted = fold_entries(filter.into(), |accepted: &mut Self, key, value| {
             let list = LISTS.iter().find(|(list, _)| list.as_bytes() == key).map(|(_, method)| *method);
             match (list, value.get()) {
                 (_, "false" | "null" | "[]") => {}
@@ -81,7 +80,7 @@ impl AcknowledgedFilter {
                 },
             }
         });
-        accepted
+        Self { id, ..accepted.unwrap_or_default() }
     }
 
     /// Returns whether [`Self::notifications`] can replace all missed messages. It can't for tasks, whose notifications

@@ -5,7 +5,7 @@ use crate::{json, marks};
 use bytes::Bytes;
 use hyper::header::HeaderName;
 use ringway_mcp::modern::{MirroredParams, decode_header, encode_value};
-use ringway_mcp::value_at;
+use ringway_mcp::{Json, value_at};
 use serde_json::{Map, Value};
 
 pub(super) const VERSION: &str = "io.modelcontextprotocol/protocolVersion";
@@ -18,18 +18,18 @@ pub(crate) struct Envelope(pub(super) String);
 
 impl Envelope {
     pub(super) fn read(request: &[u8]) -> Self {
-        let meta = value_at(request, &["params", "_meta"]).unwrap_or_default().as_bytes();
+        let meta = value_at(Json::valid(request), &["params", "_meta"]).unwrap_or_default().as_bytes();
         let field = |key: &str| Some((key.to_owned(), serde_json::from_str(value_at(meta, &[key])?).ok()?));
         Self(Value::from(KEYS.into_iter().filter_map(field).collect::<Map<_, _>>()).to_string())
     }
 
     /// Adds the `_meta` to a request of Ringway's own, and makes the headers of any request match its body.
     pub(crate) fn complete(&self, request: &mut MemberRequest) {
-        let is_own = value_at(&request.body, &["params", "_meta"]).is_none();
+        let is_own = value_at(Json::valid(&request.body), &["params", "_meta"]).is_none();
         if is_own {
             request.body = add_fields(request.body.clone(), "params", &format!(r#""_meta":{}"#, self.0));
         }
-        MirroredParams::default().write_headers(&request.body, &mut request.headers);
+        MirroredParams::default().write_headers(Json::valid(&request.body), &mut request.headers);
         // These headers contain the call's arguments, so send them only to the member that serves the call.
         let arguments =
             request.client_headers.iter().filter(|(name, _)| name.as_str().starts_with(PARAM_HEADER));

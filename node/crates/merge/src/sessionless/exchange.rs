@@ -8,7 +8,7 @@ use crate::reply::{Failure, Messages};
 use crate::task_ids;
 use bytes::Bytes;
 use hyper::StatusCode;
-use ringway_mcp::{Id, Rpc};
+use ringway_mcp::{Id, Json, Rpc};
 use ringway_runtime::MutexExt;
 use std::sync::Mutex;
 use tokio::sync::mpsc;
@@ -31,7 +31,9 @@ impl Exchange {
 
     /// Returns the member's response. Dropping the future cancels the request.
     pub(crate) async fn request(&self, mount: &Mount, request: &Message) -> Result<Bytes, Failure> {
-        let Ok(Rpc::Request { id, .. }) = Rpc::read(&request.json) else { return Err(Failure::unanswered()) };
+        let Ok(Rpc::Request { id, .. }) = Rpc::read(Json::valid(&request.json)) else {
+            return Err(Failure::unanswered());
+        };
         let member = &mount.member;
         let response = member.post(None, request).await;
         *self.status.locked() = response.status();
@@ -41,7 +43,7 @@ impl Exchange {
 
         let mut messages = Messages::new(response);
         while let Some(json) = messages.next().await {
-            match Rpc::read(&json) {
+            match Rpc::read(Json::valid(&json)) {
                 Ok(Rpc::Response { id: other }) if Id::from_raw(other) == Id::from_raw(id) => {
                     messages.discard(&member.context);
                     return Ok(request_state::wrap(json, &member.path));

@@ -20,7 +20,7 @@ use ringway_http::body::full;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::modern::{MirroredParams, has_required_meta, header_mismatch};
-use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Rpc};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Json, Rpc};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ impl SessionlessServer {
         if client.route.sessionless == Some(false) {
             return None;
         }
-        let Rpc::Request { id, method, .. } = Rpc::read(json).ok()? else {
+        let Rpc::Request { id, method, .. } = Rpc::read(Json::valid(json)).ok()? else {
             // Accept and drop notifications: 2026-07-28 has none that a member needs.
             let mut accepted = Response::new(full(""));
             *accepted.status_mut() = StatusCode::ACCEPTED;
@@ -100,7 +100,7 @@ impl SessionlessServer {
 /// Checks the `_meta` and headers of a request. Members get rewritten headers, so they can't find a mismatch themselves.
 fn validate(id: &RawValue, headers: &Headers, request: &[u8]) -> Result<(), ErrorResponse> {
     let error = |code, message: &str, data: Option<&Value>| Err(ErrorResponse::new(id, code, message, data));
-    if !has_required_meta(request) {
+    if !has_required_meta(Json::valid(request)) {
         return error(
             mcp::INVALID_PARAMS,
             "params._meta lacks the protocol version or the client's capabilities",
@@ -108,7 +108,7 @@ fn validate(id: &RawValue, headers: &Headers, request: &[u8]) -> Result<(), Erro
         );
     }
 
-    if let Some(cause) = header_mismatch(headers, request, &MirroredParams::default()) {
+    if let Some(cause) = header_mismatch(headers, Json::valid(request), &MirroredParams::default()) {
         return error(mcp::HEADER_MISMATCH, &format!("Header mismatch: {cause}"), None);
     }
     let requested = json::string_at(request, &["params", "_meta", VERSION]).unwrap_or_default();

@@ -183,6 +183,18 @@ async fn each_request_gets_exactly_one_response() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn long_result_is_passed_on_only_if_it_is_valid_json() {
+    let server = Server::with_tools("", &[]).script(|request| {
+        let (id, last) = (&request.json["id"], request.json["params"]["name"].as_str()?);
+        let result = format!(r#"{{"rows":[{}{last}]}}"#, "1,".repeat(7_500));
+        Some(events(format!("data: {{\"jsonrpc\":\"2.0\",\"id\":{id},\"result\":{result}}}\n\n")))
+    });
+    let mut session = World::new([server]).connect().await;
+    assert_eq!(session.call("true").await["result"]["rows"][7_500], true);
+    assert_eq!(session.call("NaN").await["error"]["data"]["mayHaveRun"], true);
+}
+
+#[tokio::test(start_paused = true)]
 async fn members_get_only_methods_that_they_announce() {
     let mut bare = Server::with_tools("a_", &[]);
     bare.initialize_result["capabilities"] = json!({ "tasks": {} });

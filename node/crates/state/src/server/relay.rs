@@ -12,7 +12,7 @@ use proto::id::Principal;
 use proto::wire::Reason;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_mcp::work_ledger::WorkLedger;
-use ringway_mcp::{self as mcp, Calls, Id, NOT_SERVED, NotificationTarget, Rpc, modern};
+use ringway_mcp::{self as mcp, Calls, Id, Json, NOT_SERVED, NotificationTarget, Rpc, modern};
 use ringway_runtime::BoxFuture;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -125,7 +125,7 @@ impl Relay {
             tokio::select! {
                 input = self.input.recv() => {
                     let message = input?.json;
-                    match Rpc::read(&message) {
+                    match Rpc::read(Json::valid(&message)) {
                         Ok(Rpc::Request { id, method, .. }) if method == "ping" => {
                             self.output.send(mcp::result_body(id, &json!({}))).await.ok()?;
                         }
@@ -241,7 +241,7 @@ impl Relay {
             message = downgrade_response(&requested_revision(initialize), message);
         }
 
-        if let (Some(work), Ok(rpc)) = (&mut self.successor_work, Rpc::read(&message))
+        if let (Some(work), Ok(rpc)) = (&mut self.successor_work, Rpc::read(Json::valid(&message)))
             && work.on_server_message(&rpc, &message)
             && let Some(lost) = mcp::work::lost_work_error(&message)
         {
@@ -256,7 +256,7 @@ impl Relay {
 
     /// Removes the request that a server's message ends. Returns whether to forward the message.
     fn complete_pending(&mut self, message: &Bytes) -> bool {
-        match Rpc::read(message) {
+        match Rpc::read(Json::valid(message)) {
             Ok(Rpc::Response { id }) => self.remove_pending(&Id::from_raw(id)),
             Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. })
                 if self.initialize.is_none() =>
@@ -273,7 +273,7 @@ impl Relay {
 
     /// Records the parts of a client's message that may have to be replayed.
     fn record_for_replay(&mut self, message: &Bytes) {
-        let method = match Rpc::read(message) {
+        let method = match Rpc::read(Json::valid(message)) {
             Ok(Rpc::Request { id, method, .. }) => {
                 if let Some(work) = &mut self.successor_work {
                     work.on_request(|| Id::from_raw(id), message);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use proto::id::{NodeRef, RouteId};
 use proto::wire::{StateContent, StateId, StateRef, StateStream};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
-use ringway_mcp::{Id, NotificationTarget, Rpc};
+use ringway_mcp::{Id, Json, NotificationTarget, Rpc};
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -169,7 +169,7 @@ struct RunningCalls<'a> {
 
 impl RunningCalls<'_> {
     fn on_client_message(&self, json: Bytes) -> Bytes {
-        match Rpc::read(&json) {
+        match Rpc::read(Json::valid(&json)) {
             Ok(Rpc::Request { id, .. }) => {
                 self.tokens.locked().insert(Id::from_raw(id), self.tracker.token())
             }
@@ -182,7 +182,7 @@ impl RunningCalls<'_> {
     }
 
     fn on_server_message(&self, json: Bytes) -> Bytes {
-        if let Ok(Rpc::Response { id }) = Rpc::read(&json) {
+        if let Ok(Rpc::Response { id }) = Rpc::read(Json::valid(&json)) {
             self.tokens.locked().remove(&Id::from_raw(id));
         }
         json

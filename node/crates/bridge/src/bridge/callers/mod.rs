@@ -15,7 +15,7 @@ use ringway_config::{EVICTABLE_AFTER, Route};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{ForeignWork, OpenWork};
-use ringway_mcp::{self as mcp, Calls, modern};
+use ringway_mcp::{self as mcp, Calls, Json, modern};
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
 use server::{CallHandle, CallerServer};
@@ -82,7 +82,7 @@ impl CallerServers {
         };
         let call = server.call(body, post.kind).await?;
         let names_foreign_work = call.names_foreign_work;
-        let mut response = build_response(call, format, modern::has_required_meta(body)).await?;
+        let mut response = build_response(call, format, modern::has_required_meta(Json::valid(body))).await?;
         if names_foreign_work {
             response.extensions_mut().insert(ForeignWork);
         }

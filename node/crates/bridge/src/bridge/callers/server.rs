@@ -7,7 +7,7 @@ use ringway_http::headers::Headers;
 use ringway_mcp::modern::{self, MirroredParams};
 use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, Routed};
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numeric_id};
-use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Json, METHOD_NOT_FOUND, NotificationTarget, Rpc};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -129,7 +129,7 @@ impl CallerServer {
     }
 
     pub(super) fn header_mismatch(&self, headers: &Headers, body: &[u8]) -> Option<String> {
-        modern::header_mismatch(headers, body, &self.state.locked().mirrored)
+        modern::header_mismatch(headers, Json::valid(body), &self.state.locked().mirrored)
     }
 
     pub(super) async fn call(
@@ -166,7 +166,9 @@ impl CallerServer {
     /// Sends a client's notification. Cancellations are dropped: their ids were renumbered, and clients cancel by
     /// disconnecting.
     pub(super) async fn notify(&self, body: &Bytes) -> Result<(), Refusal> {
-        if let Ok(Rpc::Notification { target: NotificationTarget::Cancelled(_), .. }) = Rpc::read(body) {
+        if let Ok(Rpc::Notification { target: NotificationTarget::Cancelled(_), .. }) =
+            Rpc::read(Json::valid(body))
+        {
             return Ok(());
         }
         let permit = tokio::time::timeout(NOTIFY_TIMEOUT, self.reserve()).await;

@@ -5,7 +5,7 @@
 
 use super::state::{Gate, GateState};
 use crate::{PendingSave, Processes, Result};
-use ringway_mcp::value_at;
+use ringway_mcp::{Json, value_at};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -83,8 +83,9 @@ pub(super) fn holds_full_disk_error(gate: &Gate) -> bool {
 
 /// Returns whether a response is an error that quotes the system's message for a full disk.
 pub(super) fn reports_full_disk(response: &[u8]) -> bool {
-    let is_error = value_at(response, &["error"]).is_some()
-        || value_at(response, &["result", "isError"]) == Some("true");
+    let json = Json::valid(response);
+    let is_error =
+        value_at(json, &["error"]).is_some() || value_at(json, &["result", "isError"]) == Some("true");
     if !is_error {
         return false;
     }

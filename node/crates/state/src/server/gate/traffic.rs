@@ -5,7 +5,7 @@ use super::state::{Gate, GatedCall, GatedCallKind};
 use super::text::{REVISION, TextState};
 use bytes::Bytes;
 use ringway_mcp::channel::ServerBoundMessage;
-use ringway_mcp::{self as mcp, Id, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Id, Json, NotificationTarget, Rpc};
 use std::time::SystemTime;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ pub(super) async fn read_client(
 
 /// Tracks or queues a client's message. Returns whether to forward it now.
 fn route_input(gate: &Gate, json: &Bytes) -> bool {
-    match Rpc::read(json) {
+    match Rpc::read(Json::valid(json)) {
         Ok(Rpc::Request { id, method, .. }) => gate.update(|state| {
             if !state.is_used && state.modern_revision.is_none() {
                 state.modern_revision = mcp::value_at(json, &["params", "_meta", REVISION])
@@ -135,8 +135,11 @@ pub(super) async fn start_queued_calls(gate: &Gate, text: &TextState<'_>) {
 pub(super) async fn read_server(gate: &Gate, mut output: mpsc::Receiver<Bytes>) {
     while let Some(line) = output.recv().await {
         for message in mcp::split_batch(&line).unwrap_or_default() {
-            let message =
-                if Rpc::read(&message).is_ok() { Some(message) } else { mcp::error_for_malformed(&message) };
+            let message = if Rpc::read(Json::valid(&message)).is_ok() {
+                Some(message)
+            } else {
+                mcp::error_for_malformed(&message)
+            };
             if let Some(message) = message.filter(|message| route_output(gate, message)) {
                 gate.send_to_client(message).await;
             }
@@ -154,7 +157,7 @@ pub(super) async fn read_server(gate: &Gate, mut output: mpsc::Receiver<Bytes>) 
 
 /// Tracks or holds a server's message. Returns whether to forward it now.
 fn route_output(gate: &Gate, message: &Bytes) -> bool {
-    let Ok(Rpc::Response { id: raw }) = Rpc::read(message) else { return true };
+    let Ok(Rpc::Response { id: raw }) = Rpc::read(Json::valid(message)) else { return true };
     let id = Id::from_raw(raw);
     let now = Instant::now();
     gate.update(|state| {

@@ -8,7 +8,7 @@ use crate::FrameLink;
 use bytes::Bytes;
 use ringway_mcp::channel::Channel;
 use ringway_mcp::multiplexer::Routed;
-use ringway_mcp::{Id, NotificationTarget, Rpc};
+use ringway_mcp::{Id, Json, NotificationTarget, Rpc};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::task::Poll;
@@ -135,7 +135,7 @@ impl Hub {
             return;
         }
 
-        match Rpc::read(&message) {
+        match Rpc::read(Json::valid(&message)) {
             Ok(Rpc::Request { id, .. }) if self.is_closing => {
                 self.held.push((session, Id::from_raw(id), message.clone()))
             }
@@ -164,7 +164,7 @@ impl Hub {
         if self.is_shared {
             return self.route_shared(message).await;
         }
-        if let Ok(rpc) = Rpc::read(message) {
+        if let Ok(rpc) = Rpc::read(Json::valid(message)) {
             self.work.on_server_message(&rpc, message);
         }
 

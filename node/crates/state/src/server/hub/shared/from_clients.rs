@@ -8,7 +8,7 @@ use super::{
 };
 use bytes::Bytes;
 use proto::wire::Reason;
-use ringway_mcp::{self as mcp, Calls, Id, NotificationTarget, Rpc, modern, possible_values_at};
+use ringway_mcp::{self as mcp, Calls, Id, Json, NotificationTarget, Rpc, modern, possible_values_at};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ impl Hub {
         let is_asked = |id: Id| {
             self.calls.unanswered().any(|(request, asked)| asked.session == session && request.id() == id)
         };
-        match Rpc::read(message) {
+        match Rpc::read(Json::valid(message)) {
             Ok(Rpc::Request { id, method, .. }) => {
                 self.enqueue(session, id, &method, message).await;
                 false
@@ -122,7 +122,7 @@ impl Hub {
         }
 
         // An unknown request state may come from an earlier process, and still be valid.
-        let states = possible_values_at(request, &["params", "requestState"]);
+        let states = possible_values_at(Json::valid(request), &["params", "requestState"]);
         for state in states.into_iter().filter_map(|json| serde_json::from_str::<String>(json).ok()) {
             if owners.get(IdKind::RequestState, &state).is_some()
                 && !owners.claim(IdKind::RequestState, &state, owner)
@@ -150,12 +150,12 @@ impl Hub {
 
 /// Counts the keys that a lenient server might take for the id or the method.
 fn count_ids_and_methods(message: &[u8]) -> usize {
-    ["id", "method"].into_iter().map(|key| possible_values_at(message, &[key]).len()).sum()
+    ["id", "method"].into_iter().map(|key| possible_values_at(Json::valid(message), &[key]).len()).sum()
 }
 
 /// Returns `false` if a progress token would reach the server unchanged, where it could match another caller's call.
 fn can_renumber_token(request: &Bytes) -> bool {
-    if possible_values_at(request, &PROGRESS_TOKEN).is_empty() {
+    if possible_values_at(Json::valid(request), &PROGRESS_TOKEN).is_empty() {
         return true;
     }
     // Renumber with 0 as a trial, since no real call has that number.
@@ -167,16 +167,16 @@ fn can_renumber_token(request: &Bytes) -> bool {
 
 /// Returns all tasks that a server might read from a request, or `None` if an id is missing or malformed.
 fn named_tasks(method: &str, request: &[u8]) -> Option<Vec<String>> {
-    let ids = possible_values_at(request, &["params", "taskId"]);
+    let ids = possible_values_at(Json::valid(request), &["params", "taskId"]);
     if ids.is_empty() && method.starts_with("tasks/") && method != "tasks/list" {
         return None;
     }
 
     let mut tasks = Vec::new();
-    for id in ids.into_iter().chain(possible_values_at(request, &RELATED_TASK)) {
+    for id in ids.into_iter().chain(possible_values_at(Json::valid(request), &RELATED_TASK)) {
         tasks.push(serde_json::from_str(id).ok()?);
     }
-    for list in possible_values_at(request, &["params", "notifications", "taskIds"]) {
+    for list in possible_values_at(Json::valid(request), &["params", "notifications", "taskIds"]) {
         tasks.extend(serde_json::from_str::<Option<Vec<String>>>(list).ok()?.unwrap_or_default());
     }
     Some(tasks)

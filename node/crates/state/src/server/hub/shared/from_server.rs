@@ -11,7 +11,7 @@ use crate::server::hub::{
 use bytes::Bytes;
 use ringway_mcp::multiplexer::{NumberedCall, Routed, ServerRequest};
 use ringway_mcp::work::WorkReport;
-use ringway_mcp::{self as mcp, Id, METHOD_NOT_FOUND, NOT_SERVED, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Id, Json, METHOD_NOT_FOUND, NOT_SERVED, NotificationTarget, Rpc};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -20,7 +20,7 @@ const LOG_NOTICE: &str = "This server is shared, and its log messages don't say 
 
 impl Hub {
     pub(in crate::server::hub) async fn route_shared(&mut self, message: &Bytes) {
-        let Ok(rpc) = Rpc::read(message) else { return };
+        let Ok(rpc) = Rpc::read(Json::valid(message)) else { return };
         match &rpc {
             Rpc::Response { id } => {
                 self.isolation.has_responded = true;

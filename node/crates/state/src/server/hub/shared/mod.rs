@@ -24,7 +24,7 @@ use bytes::Bytes;
 use lists::KnownLists;
 use own_requests::OwnRequests;
 use owners::{Owner, Owners};
-use ringway_mcp::{self as mcp, Id, LOG_LEVELS};
+use ringway_mcp::{self as mcp, Id, Json, LOG_LEVELS};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -143,12 +143,12 @@ fn needs_turn(method: &str) -> bool {
 }
 
 fn parse_at<T: DeserializeOwned>(message: &[u8], path: &[&str]) -> Option<T> {
-    serde_json::from_str(mcp::value_at(message, path)?).ok()
+    serde_json::from_str(mcp::value_at(Json::valid(message), path)?).ok()
 }
 
 fn elements_at<'a>(message: &'a [u8], path: &[&str]) -> Vec<&'a str> {
-    let elements =
-        mcp::value_at(message, path).and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok());
+    let elements = mcp::value_at(Json::valid(message), path)
+        .and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok());
     elements.into_iter().flatten().map(RawValue::get).collect()
 }
 

@@ -5,7 +5,7 @@
 
 use super::tasks::RunningTask;
 use super::{HandshakeState, Hub, Isolation, Owner, QueuedRequest, SessionNumber, needs_turn, parse_at};
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, Json};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -127,7 +127,7 @@ impl Hub {
         if let Some(task) = &named_task {
             self.isolation.record_task_request(task, method, owner);
         }
-        let tool = match mcp::possible_values_at(request, &["params", "name"])[..] {
+        let tool = match mcp::possible_values_at(Json::valid(request), &["params", "name"])[..] {
             [name] if method == "tools/call" => serde_json::from_str(name).ok(),
             _ => None,
         };
@@ -136,7 +136,7 @@ impl Hub {
             method: method.to_owned(),
             tool,
             named_task,
-            creates_task: mcp::value_at(request, &["params", "task"]).is_some(),
+            creates_task: mcp::value_at(Json::valid(request), &["params", "task"]).is_some(),
             started_task: None,
             is_exclusive: false,
             stage: CallStage::Running,
