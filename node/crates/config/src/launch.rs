@@ -99,8 +99,9 @@ impl ChildCommand {
 
     pub(super) fn sources(&self) -> Vec<ValueSource> {
         let texts = [&self.program].into_iter().chain(&self.arguments).chain(self.env.values());
-        let templates: Vec<_> =
-            texts.chain(&self.cwd).chain(&self.env_file).map(|text| self.template(text)).collect();
+        // This runs for each request, so parse only the texts that may have a reference.
+        let texts = texts.chain(&self.cwd).chain(&self.env_file).filter(|text| text.contains('$'));
+        let templates: Vec<_> = texts.map(|text| self.template(text)).collect();
         let env_file = self.env_file.as_ref().and_then(|text| self.expand_path(text, None).ok());
         templates.iter().flat_map(Template::sources).cloned().chain(env_file.map(ValueSource::File)).collect()
     }

@@ -158,8 +158,12 @@ async fn read_stdout(
             }
         }
 
+        let reading = async {
+            stdout.readable().await?;
+            stdout.read_buf(lines.read_buffer()).await
+        };
         let read = tokio::select! {
-            read = stdout.read_buf(lines.read_buffer()) => read,
+            read = reading => read,
             () = sink.wait_receiver_closed() => {
                 sink.output_tx = None;
                 signals.stop.cancel();
@@ -193,7 +197,7 @@ impl MessageSink<'_> {
         yield_if_large(line.len()).await;
         let message = match parse_message(line.clone()) {
             Some(message) => {
-                if std::str::from_utf8(&line).is_err() {
+                if mcp::to_text(&line).is_err() {
                     self.invalid_output
                         .log(&line, "a message is not UTF-8: replacing the invalid bytes")
                         .await;

@@ -2,17 +2,13 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer};
-use serde::de::IgnoredAny;
 
-/// The minimum read size, and the buffer size of an idle session.
-const READ_LEN: usize = 8 * 1024;
+/// The capacity of a pipe, so that most lines take one read and one copy.
+const READ_LEN: usize = 64 * 1024;
 
 /// A line exceeds the limit. The splitter does not recover from this.
 #[derive(Debug, PartialEq)]
 pub struct LineTooLong;
-
-/// The read size within a long line: the capacity of a pipe.
-const LONG_READ_LEN: usize = 64 * 1024;
 
 /// Splits bytes into lines. Each line is a copy, so that it does not keep the read buffer alive.
 #[derive(Debug)]
@@ -27,9 +23,9 @@ impl LineSplitter {
         Self { buffer: BytesMut::new(), line: MessageBuffer::for_response(BodyFormat::Json), len_max }
     }
 
-    /// Returns the buffer to read into, with spare capacity.
+    /// Returns the buffer to read into. Call this only when data is ready, so that an idle session holds no buffer.
     pub fn read_buffer(&mut self) -> &mut BytesMut {
-        self.buffer.reserve(self.line.len().clamp(READ_LEN, LONG_READ_LEN));
+        self.buffer.reserve(READ_LEN);
         &mut self.buffer
     }
 
@@ -43,14 +39,11 @@ impl LineSplitter {
 
         self.line.push(&self.buffer[..len]);
         if end.is_none() {
-            self.buffer.clear();
+            self.buffer = BytesMut::new();
             return Ok(None);
         }
 
         self.buffer.advance(len + 1);
-        if self.line.len() > READ_LEN {
-            self.buffer = BytesMut::from(&self.buffer[..]); // frees the larger buffer
-        }
         Ok(Some(self.line.take_for_replay()))
     }
 
@@ -65,9 +58,7 @@ impl LineSplitter {
 /// between tokens), which other parsers treat as line breaks.
 pub fn parse_message(line: Bytes) -> Option<Bytes> {
     let line = mcp::to_utf8_lossy(line);
-    let text = std::str::from_utf8(&line).ok()?;
-    serde_json::from_str::<IgnoredAny>(text).ok()?;
-    Some(mcp::to_single_line(line.slice_ref(text.trim_ascii().as_bytes())))
+    mcp::is_json(&line).then(|| mcp::to_single_line(line.slice_ref(line.trim_ascii())))
 }
 
 /// Splits bytes into text lines, truncated to a length that suits a log.
@@ -148,12 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn buffer_shrinks_after_long_line() {
+    fn buffer_is_freed_between_reads() {
         let mut lines = LineSplitter::new(1024 * 1024);
         lines.read_buffer().extend_from_slice(&[b'x'; 1024 * 1024]);
         lines.read_buffer().extend_from_slice(b"\nnext");
         assert_eq!(lines.next_line().map(|line| line.map(|line| line.len())), Ok(Some(1024 * 1024)));
-        assert!(lines.read_buffer().capacity() < LONG_READ_LEN);
+        assert_eq!((lines.next_line(), lines.buffer.capacity()), (Ok(None), 0));
         assert_eq!(lines.into_remainder(), &b"next"[..]);
     }
 
