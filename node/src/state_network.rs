@@ -73,7 +73,9 @@ impl Network for StateNetwork {
     }
 
     fn is_forgotten(&self, name: &NodeName) -> bool {
-        self.cluster.forgotten().contains(Tag::from_name(self.peers.cluster_name().as_str(), name))
+        // Check for the usual empty list first: every poll of the store asks about each node, and a tag is a hash.
+        let forgotten = self.cluster.forgotten();
+        !forgotten.is_empty() && forgotten.contains(Tag::from_name(self.peers.cluster_name().as_str(), name))
     }
 
     fn has_ended(&self, node: NodeRef) -> bool {

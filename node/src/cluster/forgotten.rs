@@ -58,6 +58,10 @@ impl ForgottenNodes {
         self.all.locked().iter().any(covers)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.locked().is_empty()
+    }
+
     pub(crate) fn count(&self) -> usize {
         let tags: std::collections::BTreeSet<_> = self.all.locked().iter().map(|last| last.tag).collect();
         tags.into_iter().filter(|tag| self.contains(*tag)).count()

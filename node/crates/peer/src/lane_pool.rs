@@ -46,6 +46,8 @@ struct PooledConnection {
     in_flight: AtomicUsize,
     /// The highest number of concurrent streams so far.
     peak: AtomicUsize,
+    /// The number of checks that have found the connection idle since its last request began.
+    unused_checks: AtomicUsize,
     packets: Mutex<PacketCounts>,
 }
 
@@ -121,13 +123,17 @@ impl LanePool {
         }
     }
 
-    /// Retires all idle connections but one spare, whose stream peak must not exceed [`PEAK_STREAMS_MAX`].
-    pub(super) fn retire_unneeded(&self) {
+    /// Retires all idle connections but one spare, whose stream peak must not exceed [`PEAK_STREAMS_MAX`]. The spare
+    /// is retired too after `unused_checks_max` calls of this method without a request.
+    pub(super) fn retire_unneeded(&self, unused_checks_max: usize) {
         let mut open = self.open.locked();
         let mut has_spare = false;
         let unneeded = open.extract_if(.., |pooled| {
             let is_idle = pooled.in_flight.load(Ordering::Relaxed) == 0;
-            let is_spare = is_idle && !has_spare && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX;
+            let is_spare = is_idle
+                && !has_spare
+                && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX
+                && pooled.unused_checks.fetch_add(1, Ordering::Relaxed) < unused_checks_max;
             has_spare |= is_spare;
             is_idle && !is_spare
         });
@@ -216,7 +222,7 @@ impl PooledConnection {
     fn new(
         OutgoingConnection { connection, version, ack, presented_keys: proof }: OutgoingConnection,
     ) -> Arc<Self> {
-        let (in_flight, peak, packets) = Default::default();
+        let (in_flight, peak, unused_checks, packets) = Default::default();
         Arc::new(Self {
             connection,
             version,
@@ -224,6 +230,7 @@ impl PooledConnection {
             presented_keys: proof,
             in_flight,
             peak,
+            unused_checks,
             packets,
         })
     }
@@ -234,6 +241,7 @@ impl PooledConnection {
         if in_flight > self.peak.load(Ordering::Relaxed) {
             self.peak.store(in_flight, Ordering::Relaxed);
         }
+        self.unused_checks.store(0, Ordering::Relaxed);
         PeerStreamPermit { pooled: self.clone() }
     }
 
