@@ -17,7 +17,7 @@ use super::cores::CoreSet;
 use super::load::{self, CONNECTIONS, Expect};
 use super::nodes::Nodes;
 use super::report::{self, Figure, Goal, Report, RunInfo, Spread};
-use super::shape::Shape;
+use super::shape::{SIZES, Shape};
 use super::{backend, builds, children, slow_clock};
 use cluster_tests::real::cluster::{Cluster, Plan};
 use cluster_tests::real::keep_alive::Client;
@@ -227,19 +227,27 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     Ok(())
 }
 
-/// Counts a local call of each shape. Large forwarded results depend on QUIC's timers, which the slow clocks stop.
+/// Counts a local call of each shape, and calls with large arguments. Large forwarded results depend on QUIC's timers, which the slow clocks stop.
 async fn count_mix(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyhow::Result<()> {
     const MIX: &str = "instructions of the mix";
-    for shape in Shape::all() {
+    let (at, session) = (nodes.cluster.listen(ENTRY), &nodes.own[0]);
+    let results =
+        Shape::all().map(|shape| (shape.to_string(), load::shaped_call(at, session, shape), shape.len));
+    let is_usual = |shape: &Shape| shape.len == SIZES[1] && shape.has_session && !shape.is_event_stream;
+    let arguments = Shape::all().filter(is_usual).map(|shape| {
+        let request = load::call_with(at, session, "echo", &shape.response());
+        (format!("arguments of {shape}"), request, backend::RESPONSE_LEN)
+    });
+    for (setting, request, len) in results.chain(arguments) {
         let call = Call {
-            name: shape.to_string().replace(", ", "-").replace(' ', ""),
-            request: load::shaped_call(nodes.cluster.listen(ENTRY), &nodes.own[0], shape),
-            expect: Expect::FramedResult { len: shape.len, hops: Some("0") },
+            name: setting.replace(", ", "-").replace(' ', ""),
+            request,
+            expect: Expect::FramedResult { len, hops: Some("0") },
             rounds: 1,
             count: MIX_CALLS,
         };
         let [counted] = meter.count(&call, CONNECTIONS, [ENTRY]).await?;
-        let figure = Figure::new(MIX, shape.to_string(), "local", "per call");
+        let figure = Figure::new(MIX, setting, "local", "per call");
         report.row(figure.clone(), "instructions", counted.instructions());
         report.row(figure, "allocations", counted.allocations());
     }

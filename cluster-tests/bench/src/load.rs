@@ -44,6 +44,11 @@ pub(super) fn sized_call(at: SocketAddr, session: &str, len: usize) -> Arc<[u8]>
     post(at, &headers, &call_body(&text))
 }
 
+/// Builds a call of `tool` with these `arguments`, whose response has `RESPONSE_LEN` bytes.
+pub(super) fn call_with(at: SocketAddr, session: &str, tool: &str, arguments: &str) -> Arc<[u8]> {
+    post(at, &session_headers(session), &tool_call_body(tool, arguments))
+}
+
 /// Builds a tool call of the mix. `session` is unused if the shape has none.
 pub(super) fn shaped_call(at: SocketAddr, session: &str, shape: Shape) -> Arc<[u8]> {
     let wanted = format!("{}: {}\r\n", backend::SHAPE_HEADER, shape.index());
@@ -64,7 +69,11 @@ fn session_headers(session: &str) -> String {
 }
 
 fn call_body(text: &str) -> String {
-    let params = format!(r#"{{"name":"echo","arguments":{{"text":"{text}"}}}}"#);
+    tool_call_body("echo", &format!(r#"{{"text":"{text}"}}"#))
+}
+
+fn tool_call_body(tool: &str, arguments: &str) -> String {
+    let params = format!(r#"{{"name":"{tool}","arguments":{arguments}}}"#);
     format!(r#"{{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{params}}}"#)
 }
 
