@@ -1,7 +1,6 @@
 //! Parses the calls in a request once, for tool rules, rate limits, the audit trail and metrics.
 
 use super::id_hash::IdHash;
-use super::json::Json;
 use super::limits::{DEPTH_MAX, ExceededLimit, LIST_LEN_MAX, NAME_LEN_MAX, is_deeper_than};
 use super::object::{BoundedVec, fold_entries, is_lookalike, range_of, unquote, value_at};
 use super::params::{CallParams, Target};
@@ -122,7 +121,7 @@ impl RequestIntent {
             self.has_ambiguous_method = true;
         } else if method == "subscriptions/listen"
             && let Some(notifications) = params.notifications
-            && let Some(ids) = value_at(Json::from_raw(notifications), &["taskIds"])
+            && let Some(ids) = value_at(notifications, &["taskIds"])
             && let Ok(BoundedVec::<IgnoredAny, LIST_LEN_MAX>(None)) = serde_json::from_str(ids)
         {
             return Err(ExceededLimit::TaskIds);
@@ -150,7 +149,7 @@ impl ParsedCall {
             },
             is_ambiguous: target.is_ambiguous || name.is_empty() || name.contains(&0) || text.is_none(),
             id: None,
-            arguments: params.arguments.map(|arguments| range_of(arguments, body)),
+            arguments: params.arguments.map(|arguments| range_of(arguments.get(), body)),
         })
     }
 }

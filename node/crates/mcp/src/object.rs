@@ -1,11 +1,10 @@
 //! Reads parts of a JSON document without building a tree, which can take a hundred times the document's size.
 
-use super::json::{Json, JsonError, to_text};
+use super::json::{Json, JsonError, Raw, to_text};
 use memchr::memmem::Finder;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
@@ -100,7 +99,7 @@ pub(super) fn may_have_key(json: &[u8], starts: &[Finder<'_>]) -> bool {
 /// Folds the key and value of every entry of an object into a `T`, including repeated keys.
 pub(super) fn fold_entries<'a, T: Default>(
     json: Json<'a>,
-    on_entry: impl Fn(&mut T, &[u8], &'a RawValue),
+    on_entry: impl Fn(&mut T, &[u8], Raw<'a>),
 ) -> Option<T> {
     json.parse_with(EntryVisitor(&on_entry, PhantomData)).ok()
 }
@@ -113,7 +112,7 @@ impl<F, T> Clone for EntryVisitor<'_, F, T> {
     }
 }
 
-impl<'de, T: Default, F: Fn(&mut T, &[u8], &'de RawValue)> DeserializeSeed<'de> for EntryVisitor<'_, F, T> {
+impl<'de, T: Default, F: Fn(&mut T, &[u8], Raw<'de>)> DeserializeSeed<'de> for EntryVisitor<'_, F, T> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<T, D::Error> {
@@ -121,7 +120,7 @@ impl<'de, T: Default, F: Fn(&mut T, &[u8], &'de RawValue)> DeserializeSeed<'de> 
     }
 }
 
-impl<'de, T: Default, F: Fn(&mut T, &[u8], &'de RawValue)> Visitor<'de> for EntryVisitor<'_, F, T> {
+impl<'de, T: Default, F: Fn(&mut T, &[u8], Raw<'de>)> Visitor<'de> for EntryVisitor<'_, F, T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -146,7 +145,7 @@ pub fn value_at<'a>(json: impl Into<Json<'a>>, path: &[impl AsRef<str>]) -> Opti
 fn value_of<'a>(object: Json<'a>, wanted: &str) -> Option<Json<'a>> {
     fold_entries(object, |found, key, value| {
         if key == wanted.as_bytes() {
-            *found = Some(Json::from_raw(value));
+            *found = Some(Json::from(value));
         }
     })?
 }
@@ -158,7 +157,7 @@ pub fn possible_values_at<'a>(json: impl Into<Json<'a>>, path: &[&str]) -> Vec<&
         let wanted = wanted.to_ascii_lowercase();
         let collect = |found: &mut Vec<_>, key: &[u8], value| {
             if is_lookalike(key, &wanted) {
-                found.push(Json::from_raw(value));
+                found.push(Json::from(value));
             }
         };
         values = values.into_iter().filter_map(|object| fold_entries(object, collect)).flatten().collect();
@@ -167,9 +166,9 @@ pub fn possible_values_at<'a>(json: impl Into<Json<'a>>, path: &[&str]) -> Vec<&
 }
 
 /// Returns the byte range of `value` in the `text` that it borrows from.
-pub(super) fn range_of(value: &RawValue, text: &[u8]) -> Range<usize> {
-    let start = value.get().as_ptr().addr() - text.as_ptr().addr();
-    start..start + value.get().len()
+pub(super) fn range_of(value: &str, text: &[u8]) -> Range<usize> {
+    let start = value.as_ptr().addr() - text.as_ptr().addr();
+    start..start + value.len()
 }
 
 /// The elements of an array, or `None` if it has more than `MAX`.
@@ -209,7 +208,7 @@ mod tests {
         #[serde(borrow)]
         name: Option<BorrowedText<'a>>,
         #[serde(borrow)]
-        rest: Option<&'a RawValue>,
+        rest: Option<Raw<'a>>,
     }
 
     #[test]

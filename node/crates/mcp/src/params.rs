@@ -1,8 +1,8 @@
 //! Reads the fields of a request's `params` that name and describe a call, in the same pass as its envelope.
 
+use super::json::Raw;
 use super::object::{is_lookalike, unquote};
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
 use std::fmt;
 
 /// The parameters of interest. The method may follow them in the message, so they cover every kind of call.
@@ -11,8 +11,8 @@ pub(super) struct CallParams<'a> {
     pub(super) name: Target<'a>,
     pub(super) uri: Target<'a>,
     pub(super) task_id: Target<'a>,
-    pub(super) arguments: Option<&'a RawValue>,
-    pub(super) notifications: Option<&'a RawValue>,
+    pub(super) arguments: Option<Raw<'a>>,
+    pub(super) notifications: Option<Raw<'a>>,
 }
 
 /// A parameter that names the target of a call.
@@ -26,7 +26,7 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     /// Records a field if some parser would treat its key as `own_key`.
-    fn record(&mut self, own_key: &str, key: &[u8], value: &'a RawValue) {
+    fn record(&mut self, own_key: &str, key: &[u8], value: Raw<'a>) {
         let is_exact = key == own_key.as_bytes();
         if is_exact || is_lookalike(key, own_key) {
             self.is_ambiguous |= !is_exact || self.json.is_some_and(|json| json != value.get());
@@ -38,7 +38,7 @@ impl<'a> Target<'a> {
 }
 
 impl<'a> CallParams<'a> {
-    fn record(&mut self, key: &[u8], value: &'a RawValue) {
+    fn record(&mut self, key: &[u8], value: Raw<'a>) {
         match key {
             b"arguments" => self.arguments = Some(value),
             b"notifications" => self.notifications = Some(value),
@@ -67,7 +67,7 @@ impl<'de> Visitor<'de> for CallParams<'de> {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         // A raw key may hold half of a surrogate pair, which JavaScript and Python accept.
-        while let Some((key, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+        while let Some((key, value)) = map.next_entry::<Raw<'_>, Raw<'_>>()? {
             match key.get() {
                 // The keys of nearly every call need no unescaping.
                 r#""name""# => self.name.record("name", b"name", value),

@@ -1,7 +1,7 @@
 //! Reads the method, kind and ids of a POST body, and skips the rest.
 
 use super::id_hash::IdHash;
-use super::json::{Json, JsonError};
+use super::json::{Json, JsonError, Raw};
 use super::limits::{BATCH_LEN_MAX, ExceededLimit};
 use super::object::{BorrowedText, BoundedVec, is_lookalike};
 use super::params::CallParams;
@@ -100,7 +100,7 @@ impl fmt::Display for RpcParseError {
     }
 }
 
-pub(super) struct Envelope<'a, P = &'a RawValue> {
+pub(super) struct Envelope<'a, P = Raw<'a>> {
     pub(super) jsonrpc: Option<BorrowedText<'a>>,
     pub(super) id: Option<&'a RawValue>,
     pub(super) method: Option<BorrowedText<'a>>,

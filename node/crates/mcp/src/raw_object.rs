@@ -1,11 +1,10 @@
 //! Edits one level of a JSON object. Values stay text, so numbers keep their precision and no tree is built.
 
-use crate::json::Json;
+use crate::json::{Json, Raw};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -16,7 +15,7 @@ pub struct RawObject<'a>(BTreeMap<String, Cow<'a, str>>);
 impl<'a> RawObject<'a> {
     /// Returns `None` unless `json` is an object.
     pub fn parse(json: &'a str) -> Option<Self> {
-        let fields: BTreeMap<String, &RawValue> = Json::from(json).parse().ok()?;
+        let fields: BTreeMap<String, Raw<'_>> = Json::from(json).parse().ok()?;
         Some(Self(fields.into_iter().map(|(key, value)| (key, value.get().into())).collect()))
     }
 

@@ -1,6 +1,6 @@
 //! Parses a single JSON-RPC message: its kind, and the request that it belongs to.
 
-use super::json::{Json, to_text};
+use super::json::{Json, Raw, to_text};
 use super::limits::LIST_LEN_MAX;
 use super::object::{BorrowedText, BoundedVec, Object, may_have_key, parse_object, value_at};
 use super::peek::{Envelope, RpcParseError, parse};
@@ -104,7 +104,7 @@ impl<'a> Rpc<'a> {
     }
 }
 
-fn notification_target(method: &str, params: &RawValue) -> NotificationTarget {
+fn notification_target(method: &str, params: Raw<'_>) -> NotificationTarget {
     let found = match method {
         "notifications/progress" => read_params::<ProgressTokenField<'_>>(params)
             .and_then(|params| params.progress_token)
@@ -120,8 +120,8 @@ fn notification_target(method: &str, params: &RawValue) -> NotificationTarget {
 }
 
 /// Parses parameters, or returns `None` and leaves it to the receiver to reject them.
-fn read_params<'a, T: Deserialize<'a>>(params: &'a RawValue) -> Option<T> {
-    parse_object(Json::from_raw(params)).ok()
+fn read_params<'a, T: Deserialize<'a>>(params: Raw<'a>) -> Option<T> {
+    parse_object(params).ok()
 }
 
 /// Splits a body into its messages, without copying.

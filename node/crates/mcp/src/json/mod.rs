@@ -4,11 +4,13 @@
 //! which needs only a few fields. So a long message is validated once, and then read with a [`Skimmer`].
 
 mod long_strings;
+mod raw;
 mod skimmer;
+
+pub(crate) use raw::Raw;
 
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, IgnoredAny};
-use serde_json::value::RawValue;
 use skimmer::Skimmer;
 use std::marker::PhantomData;
 use std::str::Utf8Error;
@@ -29,6 +31,12 @@ impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a T> for Json<'a> {
     }
 }
 
+impl<'a> From<Raw<'a>> for Json<'a> {
+    fn from(raw: Raw<'a>) -> Self {
+        Self { bytes: raw.get().as_bytes(), is_known_valid: true }
+    }
+}
+
 impl<'a> Json<'a> {
     /// Wraps JSON that was validated before, such as a client's request or a message from a [`Channel`]. Empty input is
     /// allowed too, and fails to parse.
@@ -40,10 +48,6 @@ impl<'a> Json<'a> {
     pub fn valid(bytes: &'a [u8]) -> Self {
         debug_assert!(bytes.is_empty() || is_json(bytes), "this input has not been validated");
         Self { bytes, is_known_valid: true }
-    }
-
-    pub(crate) fn from_raw(raw: &'a RawValue) -> Self {
-        Self { bytes: raw.get().as_bytes(), is_known_valid: true }
     }
 
     pub(crate) fn bytes(self) -> &'a [u8] {

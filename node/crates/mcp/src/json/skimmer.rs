@@ -1,18 +1,17 @@
-//! A serde deserializer for valid JSON, which jumps over the values that its visitor ignores or keeps as raw text.
+//! A serde deserializer for valid JSON, which jumps over the values that its visitor ignores or keeps as
+//! [`Raw`](super::Raw) text.
 //!
 //! The skimmer only steps through objects. `serde_json` parses their keys and all other values that a visitor reads.
 
+use super::raw;
 use crate::nesting::Nesting;
 use serde::Deserializer;
-use serde::de::value::{BorrowedStrDeserializer, MapDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde_json::de::StrRead;
 use serde_json::{Error, Result};
 
 /// Deeper objects are left to `serde_json`, which limits the recursion.
 const DEPTH_MAX: usize = 4;
-/// The name by which a `RawValue` asks a deserializer for a value's text.
-const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
 /// For invalid JSON, a skimmer may return any error or any part of the text.
 pub(super) struct Skimmer<'de> {
@@ -91,11 +90,11 @@ impl<'de> Deserializer<'de> for &mut Skimmer<'de> {
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
-        if name != RAW_VALUE {
-            return visitor.visit_newtype_struct(self);
+        if name == raw::NAME {
+            visitor.visit_borrowed_str(self.take_value()?)
+        } else {
+            self.delegate()?.deserialize_newtype_struct(name, visitor)
         }
-        let text = BorrowedStrDeserializer::new(self.take_value()?);
-        visitor.visit_map(MapDeserializer::new(std::iter::once((RAW_VALUE, text))))
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {

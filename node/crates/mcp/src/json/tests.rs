@@ -4,6 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
 /// Returns a string whose escapes cross the borders of blocks at every offset.
@@ -57,7 +58,7 @@ fn document() -> impl Strategy<Value = String> {
 #[expect(dead_code, reason = "compared through Debug")]
 struct Fields<'a> {
     #[serde(borrow)]
-    a: Option<&'a RawValue>,
+    a: Option<Raw<'a>>,
     #[serde(borrow)]
     b: Option<Box<Object<Fields<'a>>>>,
 }
@@ -132,7 +133,7 @@ fn typical_text_results_leave_little_for_serde_json() {
 fn skimmer_does_not_validate_skipped_values() {
     let fields =
         Object::<Fields<'_>>::deserialize(&mut Skimmer::new(r#"{"c":[?],"a":{?}}"#)).expect("an object");
-    assert_eq!(fields.0.a.map(RawValue::get), Some("{?}"));
+    assert_eq!(fields.0.a.map(Raw::get), Some("{?}"));
 }
 
 #[test]

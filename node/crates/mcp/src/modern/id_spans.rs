@@ -167,7 +167,11 @@ pub fn splice(text: &[u8], replacements: impl Iterator<Item = (Range<usize>, Str
 /// Returns the spans of those values that are strings. The values must borrow from `text`.
 fn value_spans(found: Vec<(WrapKind, Option<&RawValue>)>, text: &[u8]) -> Vec<IdSpan> {
     let to_span = |kind, value: &RawValue| {
-        Some(IdSpan { kind, range: range_of(value, text), text: serde_json::from_str(value.get()).ok()? })
+        Some(IdSpan {
+            kind,
+            range: range_of(value.get(), text),
+            text: serde_json::from_str(value.get()).ok()?,
+        })
     };
     found.into_iter().filter_map(|(kind, value)| to_span(kind, value?)).collect()
 }

@@ -3,7 +3,7 @@
 
 use super::header::{encode_value, try_decode_header};
 use super::{METHOD, NAME};
-use crate::json::Json;
+use crate::json::{Json, Raw};
 use crate::limits::LIST_LEN_MAX;
 use crate::object::{BoundedVec, Object, parse_object, value_at};
 use hyper::header::HeaderName;
@@ -43,7 +43,7 @@ struct RequestParams<'a> {
     #[serde(borrow)]
     task_id: Option<&'a RawValue>,
     #[serde(borrow)]
-    arguments: Option<&'a RawValue>,
+    arguments: Option<Raw<'a>>,
 }
 
 impl RequestParams<'_> {
@@ -91,7 +91,7 @@ fn compare_headers(
     };
     let name = request_params.mirrored_name(method)?;
     let mirrored = name.as_ref().filter(|_| method == "tools/call").and_then(|name| params.0.get(name));
-    let arguments = request_params.arguments.map_or("", RawValue::get);
+    let arguments = request_params.arguments.map_or("", Raw::get);
     let plain =
         |header: &HeaderName, value: &str| value_mismatch(headers, header, value, |text| text == value);
     Ok(plain(&ringway_http::headers::PROTOCOL_VERSION.into(), version)
@@ -203,7 +203,7 @@ impl MirroredParams {
 
         let Ok(Some(name)) = request_params.mirrored_name(&method) else { return };
         headers.insert(NAME, encode_value(&name));
-        let arguments = request_params.arguments.map_or("", RawValue::get);
+        let arguments = request_params.arguments.map_or("", Raw::get);
         for (header, path) in self.0.get(&name).filter(|_| method == "tools/call").into_iter().flatten() {
             let json = value_at(arguments.as_bytes(), path);
             if let Some(json) = json.filter(|json| *json != "null" && !json.starts_with(['[', '{'])) {

@@ -1,7 +1,7 @@
 //! Renumbers requests that share one connection to a server: their ids and progress tokens come from different clients
 //! and may collide. All messages must be [valid JSON](Json::valid).
 
-use crate::json::Json;
+use crate::json::{Json, Raw};
 use crate::object::{Object, parse_object, range_of};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -40,7 +40,7 @@ struct ClientRequestFields<'a> {
     #[serde(borrow)]
     id: &'a RawValue,
     #[serde(borrow)]
-    params: Option<&'a RawValue>,
+    params: Option<Raw<'a>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -72,11 +72,11 @@ struct ServerMessageFields<'a> {
     #[serde(borrow)]
     method: Option<std::borrow::Cow<'a, str>>,
     #[serde(borrow)]
-    params: Option<&'a RawValue>,
+    params: Option<Raw<'a>>,
     #[serde(borrow)]
-    result: Option<&'a RawValue>,
+    result: Option<Raw<'a>>,
     #[serde(borrow)]
-    error: Option<&'a RawValue>,
+    error: Option<Raw<'a>>,
 }
 
 /// Replaces a request's id and progress token with `number`, and also returns the originals. Returns `None` if the body
@@ -90,7 +90,7 @@ pub fn renumber_request(body: &Bytes, number: u64) -> Option<(Vec<Bytes>, Origin
         wants_logs: meta.log_level.is_some(),
     };
     let id_values = [Some(id), meta.progress_token].into_iter().flatten();
-    let ranges = id_values.map(|raw| (range_of(raw, body), Bytes::from(number.to_string())));
+    let ranges = id_values.map(|raw| (range_of(raw.get(), body), Bytes::from(number.to_string())));
     Some((replace_ranges(body, ranges.collect()), original_ids))
 }
 
@@ -142,14 +142,14 @@ pub fn restore_ids(message: &Bytes, original_ids: &OriginalIds) -> Vec<Bytes> {
         message,
         id_values
             .into_iter()
-            .map(|(raw, replacement)| (range_of(raw, message), replacement.clone()))
+            .map(|(raw, replacement)| (range_of(raw.get(), message), replacement.clone()))
             .collect(),
     )
 }
 
 /// Parses the parameters, treating malformed ones as empty.
-fn parse_params(params: Option<&RawValue>) -> IdParams<'_> {
-    params.and_then(|params| parse_object(Json::from_raw(params)).ok()).unwrap_or_default()
+fn parse_params(params: Option<Raw<'_>>) -> IdParams<'_> {
+    params.and_then(|params| parse_object(params).ok()).unwrap_or_default()
 }
 
 fn parse_number(raw: &RawValue) -> Option<u64> {
