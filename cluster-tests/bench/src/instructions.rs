@@ -227,7 +227,8 @@ async fn measure(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyho
     Ok(())
 }
 
-/// Counts a local call of each shape, and calls with large arguments. Large forwarded results depend on QUIC's timers, which the slow clocks stop.
+/// Counts a local call of each shape, and calls with large arguments. Large forwarded results depend on QUIC's timers,
+/// which the slow clocks stop.
 async fn count_mix(meter: &Meter<'_>, nodes: &Nodes, report: &mut Report) -> anyhow::Result<()> {
     const MIX: &str = "instructions of the mix";
     let (at, session) = (nodes.cluster.listen(ENTRY), &nodes.own[0]);

@@ -44,7 +44,7 @@ pub(super) fn sized_call(at: SocketAddr, session: &str, len: usize) -> Arc<[u8]>
     post(at, &headers, &call_body(&text))
 }
 
-/// Builds a call of `tool` with these `arguments`, whose response has `RESPONSE_LEN` bytes.
+/// Builds a call of `tool` with these `arguments`.
 pub(super) fn call_with(at: SocketAddr, session: &str, tool: &str, arguments: &str) -> Arc<[u8]> {
     post(at, &session_headers(session), &tool_call_body(tool, arguments))
 }

@@ -15,7 +15,7 @@ use skimmer::Skimmer;
 use std::marker::PhantomData;
 use std::str::Utf8Error;
 
-/// `serde_json` alone is faster for shorter texts.
+/// Shorter texts have too little to skip, and are parsed by `serde_json` alone.
 const SKIMMED_LEN_MIN: usize = 1_024;
 
 /// The input of a parser. Any bytes convert to it, and are validated when they are parsed.

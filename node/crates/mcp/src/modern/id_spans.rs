@@ -1,6 +1,5 @@
 //! Finds and replaces task ids and request states in messages of 2026-07-28 (SEP-2663, SEP-2322).
 
-use crate::json::Json;
 use crate::limits::LIST_LEN_MAX;
 use crate::object::{BoundedVec, Object, parse_object, range_of};
 use crate::work::may_have_task_id_or_request_state;
@@ -41,9 +40,8 @@ pub struct RequestIds {
 
 impl RequestIds {
     /// Finds the ids in `body`. The result is empty if the body is not a request.
-    pub fn read<'a>(body: impl Into<Json<'a>>) -> Self {
-        let body = body.into();
-        parse_object::<TaskRequest<'_>>(body).map(|call| call.find_ids(body.bytes())).unwrap_or_default()
+    pub fn read(body: &[u8]) -> Self {
+        parse_object::<TaskRequest<'_>>(body).map(|call| call.find_ids(body)).unwrap_or_default()
     }
 }
 
