@@ -11,8 +11,8 @@ pub(super) const CASE: &str = "idle";
 
 /// The cluster sizes, each with its goal in percent of a core.
 const GOALS: [(usize, f64); 2] = [(3, 0.4), (30, 1.0)];
-/// Rounds that are not measured. In a full run, they outlast the connections that a join opens, which close after 30 s.
-const SETTLING_ROUNDS: u32 = 26;
+/// Rounds that are not measured, in which the nodes still connect to each other.
+const SETTLING_ROUNDS: u32 = 6;
 
 pub(super) async fn measure(bench: &Bench, report: &mut Report) -> anyhow::Result<()> {
     let backend = children::backend().await?;

@@ -46,8 +46,6 @@ struct PooledConnection {
     in_flight: AtomicUsize,
     /// The highest number of concurrent streams so far.
     peak: AtomicUsize,
-    /// The number of checks that have found the connection idle since its last request began.
-    unused_checks: AtomicUsize,
     packets: Mutex<PacketCounts>,
 }
 
@@ -123,17 +121,13 @@ impl LanePool {
         }
     }
 
-    /// Retires all idle connections but one spare, whose stream peak must not exceed [`PEAK_STREAMS_MAX`]. The spare
-    /// is retired too after `unused_checks_max` calls of this method without a request.
-    pub(super) fn retire_unneeded(&self, unused_checks_max: usize) {
+    /// Retires all idle connections but one spare, whose stream peak must not exceed [`PEAK_STREAMS_MAX`].
+    pub(super) fn retire_unneeded(&self) {
         let mut open = self.open.locked();
         let mut has_spare = false;
         let unneeded = open.extract_if(.., |pooled| {
             let is_idle = pooled.in_flight.load(Ordering::Relaxed) == 0;
-            let is_spare = is_idle
-                && !has_spare
-                && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX
-                && pooled.unused_checks.fetch_add(1, Ordering::Relaxed) < unused_checks_max;
+            let is_spare = is_idle && !has_spare && pooled.peak.load(Ordering::Relaxed) <= PEAK_STREAMS_MAX;
             has_spare |= is_spare;
             is_idle && !is_spare
         });
@@ -222,7 +216,7 @@ impl PooledConnection {
     fn new(
         OutgoingConnection { connection, version, ack, presented_keys: proof }: OutgoingConnection,
     ) -> Arc<Self> {
-        let (in_flight, peak, unused_checks, packets) = Default::default();
+        let (in_flight, peak, packets) = Default::default();
         Arc::new(Self {
             connection,
             version,
@@ -230,7 +224,6 @@ impl PooledConnection {
             presented_keys: proof,
             in_flight,
             peak,
-            unused_checks,
             packets,
         })
     }
@@ -241,7 +234,6 @@ impl PooledConnection {
         if in_flight > self.peak.load(Ordering::Relaxed) {
             self.peak.store(in_flight, Ordering::Relaxed);
         }
-        self.unused_checks.store(0, Ordering::Relaxed);
         PeerStreamPermit { pooled: self.clone() }
     }
 

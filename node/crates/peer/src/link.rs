@@ -28,10 +28,6 @@ const SUSPECT_FOR: Duration = Duration::from_millis(300);
 /// sooner.
 const SUSPECT_BEHIND_PROXY_FOR: Duration = Duration::from_secs(2);
 
-/// The streams lane closes after this many checks, one per second, without a request. Every node uses that lane when it
-/// joins, and many never again.
-pub(super) const UNUSED_CHECKS_MAX: usize = 30;
-
 /// The connections to all peers.
 #[derive(Debug)]
 pub struct Peers {
@@ -252,8 +248,7 @@ impl PeerLink {
             endpoint.report_silence(self.addr);
         }
         pool.close_idle_retired();
-        // The calls lane stays open: a call that waits for a handshake with a hung node could outlast the takeover.
-        pool.retire_unneeded(if lane == Lane::Streams { UNUSED_CHECKS_MAX } else { usize::MAX });
+        pool.retire_unneeded();
     }
 
     /// Closes the connections to nodes that are gone. Returns whether any open connection remains.

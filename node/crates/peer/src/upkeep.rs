@@ -2,8 +2,7 @@
 //!
 //! When the cluster's secrets change, each connection is replaced. In-flight requests on the old one run to completion,
 //! unless the peer's secret was removed: then both ends enforce a time limit (`endpoint::wait_for_revocation`), so one end with
-//! the new secrets suffices. Surplus connections are closed after a load peak, and the streams lane when it has long
-//! been unused.
+//! the new secrets suffices. Surplus connections are closed after a load peak.
 
 use super::link::{PeerLink, Peers};
 use proto::wire::Lane;
@@ -56,7 +55,6 @@ async fn maintain_link(peers: Arc<Peers>, link: Arc<PeerLink>) {
 #[cfg(test)]
 mod tests {
     use super::super::lane_pool::PEAK_STREAMS_MAX;
-    use super::super::link::UNUSED_CHECKS_MAX;
     use super::super::{LifelineEvent, Lifelines};
     use super::*;
     use crate::test_support::{Node, TEST_TIMEOUT, node, relay, secrets, use_fast_clock, wait_until};
@@ -168,31 +166,6 @@ mod tests {
         drop(slots);
         timeout(TEST_TIMEOUT, peaked.closed()).await.expect("the connection closes");
         assert!(peers.reserve_stream(b.addr, Lane::Streams).await.is_ok());
-    }
-
-    #[tokio::test]
-    async fn closes_only_the_streams_lane_when_long_unused() {
-        let (a, b) = (node("a", &[1]), node("b", &[1]));
-        let peers = Peers::new(a.endpoint.clone());
-        let check = async |times| {
-            for _ in 0..times {
-                peers.maintain_all_links().await;
-            }
-        };
-        let reserve = async || peers.reserve_stream(b.addr, Lane::Streams).await.expect("a peer");
-        let calls = connection(&peers, &b).await;
-        let open_stream = reserve().await;
-        let streams = open_stream.connection().clone();
-        check(2 * UNUSED_CHECKS_MAX).await;
-        drop(open_stream);
-        for _ in 0..2 {
-            check(UNUSED_CHECKS_MAX).await;
-            assert_eq!(reserve().await.connection().stable_id(), streams.stable_id());
-        }
-
-        check(UNUSED_CHECKS_MAX + 3).await;
-        assert!(streams.close_reason().is_some() && calls.close_reason().is_none());
-        assert!(reserve().await.connection().close_reason().is_none());
     }
 
     #[tokio::test]
