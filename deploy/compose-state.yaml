@@ -6,7 +6,7 @@
 # volume instead of using `--scale`. `docker compose down` keeps the state; `down --volumes` deletes it.
 
 x-node: &node
-  image: ringway:0.4.0
+  image: ringway:0.5.0
   environment:
     RINGWAY_SECRET: ${RINGWAY_SECRET:?see compose.yaml; use the same secret each time}
     RINGWAY_DRAIN_TIMEOUT: ${DRAIN_MINUTES:-1}m
@@ -36,7 +36,7 @@ services:
 
   # Your MCP server in place of the demo's.
   mcp:
-    image: ringway:0.4.0
+    image: ringway:0.5.0
     command: ["mcp-demo", "--http", "0.0.0.0:3001"]
     healthcheck:
       disable: true

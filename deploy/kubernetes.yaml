@@ -15,7 +15,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 spec:
   podSelector:
     matchLabels:
@@ -42,7 +42,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -59,7 +59,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 data:
   node.toml: upstream = ["http://ringway-servers:3001/mcp"]
 
@@ -73,7 +73,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 spec:
   type: ClusterIP
   selector:
@@ -91,7 +91,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -112,7 +112,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 spec:
   clusterIP: None
   selector:
@@ -129,7 +129,7 @@ metadata:
   labels:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
 spec:
   serviceName: ringway-peers
   replicas: 3
@@ -144,7 +144,7 @@ spec:
       labels:
         app.kubernetes.io/instance: ringway
         app.kubernetes.io/name: ringway
-        app.kubernetes.io/version: 0.4.0
+        app.kubernetes.io/version: 0.5.0
       annotations:
         checksum/config: 44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
@@ -188,7 +188,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: ringway
-          image: "ringway:0.4.0"
+          image: "ringway:0.5.0"
           imagePullPolicy: IfNotPresent
           args: [node]
           env:
