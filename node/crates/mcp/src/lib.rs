@@ -18,6 +18,7 @@ mod object;
 mod params;
 mod peek;
 mod raw_object;
+mod resources;
 mod rpc;
 mod scan;
 pub mod sole_message;
@@ -42,6 +43,7 @@ pub use malformed::error_for_malformed;
 pub use object::{possible_values_at, value_at};
 pub use peek::{Calls, MessageInfo, Method, RpcParseError, is_streaming_method, peek};
 pub use raw_object::RawObject;
+pub use resources::subscription_covers;
 pub use ringway_http::headers::PROTOCOL_VERSION;
 pub use rpc::{
     Id, NotificationTarget, Rpc, SESSION_STATE, creates_task, negotiated_revision, result_body, split_batch,

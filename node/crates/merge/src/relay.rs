@@ -105,7 +105,7 @@ pub(crate) fn updates_for_client<'a>(
     let mut marked_fit = None;
     for subscription in subscriptions {
         let own_uri = marks::own_uri(subscription);
-        if uri.starts_with(own_uri) {
+        if ringway_mcp::subscription_covers(own_uri, &uri) {
             let fit = if own_uri == subscription { &mut plain_fit } else { &mut marked_fit };
             *fit = Some(own_uri.len()).max(*fit);
         }

@@ -138,9 +138,13 @@ impl Hub {
 
     fn fail_server_requests(&mut self, is_selected: impl Fn(&PendingServerRequest) -> bool) {
         for request in self.calls.take_unanswered(is_selected) {
-            self.work.on_answer(request.id());
-            self.outbox.push_back(request.reject(NOT_SERVED, "The client did not respond"));
+            self.reject(request, NOT_SERVED, "The client did not respond");
         }
+    }
+
+    fn reject(&mut self, request: ServerRequest, code: i64, text: &str) {
+        self.work.on_answer(request.id());
+        self.outbox.push_back(request.reject(code, text));
     }
 
     async fn handle_request(&mut self, session: SessionNumber, method: &str, message: &Bytes) {
@@ -199,7 +203,9 @@ impl Hub {
             self.running_calls().find(|call| self.is_serial && call.is_tool).map(|call| call.session);
         let latest_caller = self.calling_sessions().next_back();
         let newest_session = self.sessions.keys().next_back().copied();
-        let Some(session) = serial_caller.or(latest_caller).or(newest_session) else { return };
+        let Some(session) = serial_caller.or(latest_caller).or(newest_session) else {
+            return self.reject(request, NOT_SERVED, "The client has disconnected");
+        };
 
         self.calls.await_answer(
             request,
@@ -220,12 +226,15 @@ impl Hub {
     /// Returns the subscribers for a resource's update, and all sessions for any other notification.
     fn notification_receivers(&self, message: &[u8]) -> BTreeSet<SessionNumber> {
         let is_update = mcp::value_at(message, &["method"]) == Some(r#""notifications/resources/updated""#);
-        let Some(uri) = mcp::resource_uri(message).filter(|_| is_update) else {
-            return self.sessions.keys().copied().collect();
-        };
+        if is_update { self.subscribers(message) } else { self.sessions.keys().copied().collect() }
+    }
 
-        let is_subscribed =
-            |session: &HubSession| session.subscriptions.iter().any(|prefix| uri.starts_with(prefix));
+    /// Returns the sessions whose subscriptions cover the resource that `update` names.
+    fn subscribers(&self, update: &[u8]) -> BTreeSet<SessionNumber> {
+        let uri = mcp::resource_uri(update).unwrap_or_default();
+        let is_subscribed = |session: &HubSession| {
+            session.subscriptions.iter().any(|subscribed| mcp::subscription_covers(subscribed, &uri))
+        };
         self.sessions
             .iter()
             .filter(|(_, session)| is_subscribed(session))

@@ -161,11 +161,15 @@ impl Hub {
     }
 
     async fn handle_server_message(&mut self, message: &Bytes) {
-        if self.is_shared {
-            return self.route_shared(message).await;
-        }
-        if let Ok(rpc) = Rpc::read(Json::valid(message)) {
-            self.work.on_server_message(&rpc, message);
+        match Rpc::read(Json::valid(message)) {
+            // The hub is the server's client. One session may have been abandoned while others use the server.
+            Ok(Rpc::Request { id, method, .. }) if method == "ping" => {
+                return self.outbox.push_back(ringway_mcp::result_body(id, &serde_json::json!({})));
+            }
+            Ok(rpc) if self.is_shared => return self.route_shared(rpc, message).await,
+            Ok(rpc) => _ = self.work.on_server_message(&rpc, message),
+            Err(_) if self.is_shared => return,
+            Err(_) => {}
         }
 
         let receivers: BTreeSet<_> = match self.calls.route(message) {

@@ -138,6 +138,38 @@ async fn subscription_lasts_until_last_unsubscribe() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn update_skips_subscriber_of_similar_uri() {
+    let ([mut server, mut one, mut two], _joins) = start_hub().await;
+    for (session, uri) in [(&mut one, "note://1"), (&mut two, "note://10")] {
+        send(session, json!({ "id": 1, "method": "resources/subscribe", "params": { "uri": uri } })).await;
+        respond_to_next(&mut server).await;
+        next(session).await;
+    }
+
+    for uri in ["note://10", "note://1/title"] {
+        send(&server, json!({ "method": "notifications/resources/updated", "params": { "uri": uri } })).await;
+    }
+    assert_eq!(next(&mut one).await["params"]["uri"], "note://1/title");
+    assert_eq!(next(&mut two).await["params"]["uri"], "note://10");
+    assert_eq!(next(&mut two).await, Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hub_answers_pings() {
+    let ([mut server, _one, mut two], _joins) = start_hub().await;
+    send(&server, json!({ "id": 7, "method": "ping" })).await;
+    assert_eq!(next(&mut server).await, json!({ "jsonrpc": "2.0", "id": 7, "result": {} }));
+    assert_eq!(next(&mut two).await, Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_request_fails_without_sessions() {
+    let (mut server, _joins) = spawn_hub(Hub::new(Profile::default(), true));
+    send(&server, json!({ "id": 7, "method": "roots/list" })).await;
+    assert_eq!(next(&mut server).await["error"]["code"], NOT_SERVED);
+}
+
+#[tokio::test(start_paused = true)]
 async fn closing_hub_finishes_only_running_calls() {
     let ([mut server, mut one, mut two], joins) = start_hub().await;
     send(&one, json!({ "id": 1, "method": "tools/call" })).await;

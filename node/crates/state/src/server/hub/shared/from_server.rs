@@ -11,7 +11,7 @@ use crate::server::hub::{
 use bytes::Bytes;
 use ringway_mcp::multiplexer::{NumberedCall, Routed, ServerRequest};
 use ringway_mcp::work::WorkReport;
-use ringway_mcp::{self as mcp, Id, Json, METHOD_NOT_FOUND, NOT_SERVED, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Id, METHOD_NOT_FOUND, NOT_SERVED, NotificationTarget, Rpc};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -19,8 +19,7 @@ const LOG_NOTICE: &str = "This server is shared, and its log messages don't say 
     withholds them, because the server has had other callers.";
 
 impl Hub {
-    pub(in crate::server::hub) async fn route_shared(&mut self, message: &Bytes) {
-        let Ok(rpc) = Rpc::read(Json::valid(message)) else { return };
+    pub(in crate::server::hub) async fn route_shared(&mut self, rpc: Rpc<'_>, message: &Bytes) {
         match &rpc {
             Rpc::Response { id } => {
                 self.isolation.has_responded = true;
@@ -32,9 +31,6 @@ impl Hub {
                 self.isolation.record_task_status(message, &["params"]);
             }
             Rpc::Notification { method, .. } => self.forget_changed_list(method),
-            Rpc::Request { id, method, .. } if method == "ping" => {
-                return self.outbox.push_back(mcp::result_body(id, &json!({})));
-            }
             Rpc::Request { .. } => {}
         }
 
@@ -167,11 +163,7 @@ impl Hub {
                 | "notifications/resources/list_changed",
                 _,
             ) => self.sessions.keys().copied().collect(),
-            ("notifications/resources/updated", _) => {
-                let uri = mcp::resource_uri(message).unwrap_or_default();
-                let subscribers = self.sessions.iter().filter(|(_, session)| is_subscribed(session, &uri));
-                subscribers.map(|(number, _)| *number).collect()
-            }
+            ("notifications/resources/updated", _) => Vec::from_iter(self.subscribers(message)),
             ("notifications/elicitation/complete", _) => {
                 let owner = self.owner_at(IdKind::Elicitation, message, &["params", "elicitationId"]);
                 Vec::from_iter(owner.map(|owner| owner.session))
@@ -248,17 +240,4 @@ impl Hub {
             .await_answer(request, PendingServerRequest { session, since: Instant::now(), progress_token });
         self.send_to_session(session, message).await;
     }
-
-    pub(super) fn reject(&mut self, request: ServerRequest, code: i64, text: &str) {
-        self.work.on_answer(request.id());
-        self.outbox.push_back(request.reject(code, text));
-    }
-}
-
-/// Returns whether a session has subscribed to a resource, or to one that contains it.
-fn is_subscribed(session: &HubSession, uri: &str) -> bool {
-    session.subscriptions.iter().any(|parent| {
-        let rest = uri.strip_prefix(parent);
-        rest.is_some_and(|rest| rest.is_empty() || parent.ends_with('/') || rest.starts_with(['/', '#', '?']))
-    })
 }
