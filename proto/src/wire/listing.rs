@@ -189,6 +189,9 @@ impl WireMessage for ListSessions {
     const KIND: FrameKind = FrameKind::ListSessions;
 }
 
+/// The value of [`Field::ListedMembers`]: the members of each merged session, with its index in the list.
+pub(super) type MembersField = Vec<(u32, Vec<Nonce>)>;
+
 /// The value of [`Field::Servers`]: each server's status, with the index of its session in the list.
 pub(super) type ServersField = Vec<(u32, ServerReport)>;
 
@@ -216,8 +219,7 @@ impl WireMessage for SessionsListed {
                 report.server = server;
             }
         }
-        for (index, members) in fields.get::<Vec<(u32, Vec<Nonce>)>>(Field::ListedMembers).unwrap_or_default()
-        {
+        for (index, members) in fields.get::<MembersField>(Field::ListedMembers).unwrap_or_default() {
             if let Some(session) = self.sessions.get_mut(index as usize) {
                 session.members = members;
             }

@@ -65,6 +65,21 @@ fn v0_3_additions_are_unchanged() {
     assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_3_0.txt"));
 }
 
+#[test]
+fn v0_4_additions_are_unchanged() {
+    let mut tracer = tracer();
+    let additions = additions!(tracer:
+        StoreCallCounts, CallCountsStored, GetRouteCalls, RouteCallsListed, GetStderr, StderrListed, GetCallerNames,
+        CallerNamesListed, StoreLists, ListsStored;
+        Field::ExpectedVerdicts => Vec<Verdict>,
+        Field::ListedMembers => listing::MembersField,
+        Field::ExportsState => bool,
+        Field::WantsTranslation => bool,
+        Field::CallerValues => CallerValueMap,
+    );
+    assert_unchanged(&(additions + &format_added_types(tracer)), include_str!("released_0_4_0.txt"));
+}
+
 /// Formats the traced types that 0.1.0 lacks.
 fn format_added_types(tracer: Tracer) -> String {
     let earlier = registry();

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod checker;
+mod golden;
 mod pasts;
 mod seeds;
 mod tests;

@@ -251,21 +251,6 @@ async fn refuses_another_key_and_unconditional_writes() {
     assert!(matches!(prepare(super::world::key()).await, Err(BackupError::NoConditionalWrites)));
 }
 
-/// The file holds each object's name and content, as 0.4.0 writes them. It must never change.
-#[tokio::test]
-async fn reads_format_1() {
-    let world = World::new(0);
-    for (name, hex) in include_str!("format-1.txt").lines().filter_map(|line| line.split_once(' ')) {
-        let byte = |index| u8::from_str_radix(&hex[index..index + 2], 16).expect("hexadecimal");
-        let data = (0..hex.len()).step_by(2).map(byte).collect();
-        world.bucket.memory.objects.locked().insert(name.to_owned(), (data, 0));
-    }
-    let state = world.repository().list().await.expect("a list").states.remove(0);
-    assert_eq!((&*state.route, state.caller_name.as_deref()), ("/file-caller", Some("ann")));
-    let verified = world.repository().verify(state.id.parse().expect("an id")).await;
-    assert_eq!(verified.expect("intact").snapshots, 1);
-}
-
 #[tokio::test(start_paused = true)]
 async fn late_commit_with_a_deleted_commits_number_is_a_conflict() {
     let (world, node, mut state) = uploaded(1).await;

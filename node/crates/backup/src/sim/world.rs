@@ -40,7 +40,7 @@ pub(super) struct Disk {
 #[derive(Clone, Default)]
 pub(super) struct Version {
     pub(super) head: StateHead,
-    hashes: Vec<ChunkHash>,
+    pub(super) hashes: Vec<ChunkHash>,
     data: BTreeMap<ChunkHash, Bytes>,
 }
 

@@ -1,5 +1,8 @@
 //! One state's history on this node: a [pack](crate::disk::pack) with whole versions, and a linked list of them.
 
+#[cfg(test)]
+mod tests;
+
 use crate::decide::aging::{Aging, VERSIONS_MAX};
 use crate::disk::chunks::{self, VersionLookup};
 use crate::disk::pack::{CHUNKS_START, PREFIX_LEN, Pack, PackPath};
