@@ -13,6 +13,7 @@ use anyhow::{Context as _, ensure};
 use proto::id::ClusterSecret;
 use serde_json::{Value, json};
 
+use super::cpu::{self, Reservation};
 use super::http::{self, HttpResponse};
 use super::process::{Process, Ready, STATE_HOME, wrapped_command};
 use super::route::Route;
@@ -107,8 +108,9 @@ impl Plan {
         self
     }
 
-    /// Starts the nodes and waits until membership has converged.
+    /// Reserves [CPU](cpu) for the nodes, starts them and waits until membership has converged.
     pub async fn start(self) -> anyhow::Result<Cluster> {
+        let reservation = cpu::reserve_nodes(self.nodes.max(1)).await;
         let dir = places::scratch("cluster")?;
         if let Some(config) = &self.config {
             std::fs::write(dir.join("ringway.toml"), config).context("writing the config")?;
@@ -116,7 +118,7 @@ impl Plan {
         let count = self.nodes;
         let secret = dir.join("cluster.key");
         write_secret(&secret)?;
-        let mut cluster = Cluster { plan: self, dir, secret, nodes: BTreeMap::new() };
+        let mut cluster = Cluster { plan: self, dir, secret, nodes: BTreeMap::new(), _cpu: reservation };
         for name in ('a'..='z').take(count) {
             cluster.add(&name.to_string(), &[]).await?;
         }
@@ -135,14 +137,16 @@ pub struct Node {
     pub peer: SocketAddr,
     /// The admin API address.
     pub admin: SocketAddr,
+    _cpu: Reservation,
 }
 
 impl Node {
-    fn new(process: Process, ready_line: &str) -> anyhow::Result<Node> {
+    fn new(process: Process, ready_line: &str, reservation: Reservation) -> anyhow::Result<Node> {
         let (name, [listen, peer, admin]) = parse_ready_line(ready_line)?;
         ensure!(name == process.name(), "the ready line names another node: {ready_line}");
-        Ok(Node { process, listen, peer, admin })
+        Ok(Node { process, listen, peer, admin, _cpu: reservation })
     }
+
     /// Returns the URL of `path` on the client port.
     pub fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.listen)
@@ -161,6 +165,7 @@ pub struct Cluster {
     /// Unique per cluster, so that port reuse cannot merge two test clusters.
     secret: PathBuf,
     nodes: BTreeMap<String, Node>,
+    _cpu: Reservation,
 }
 
 impl Cluster {
@@ -415,8 +420,9 @@ impl Cluster {
         }
         let ready = Ready::Stdout("ringway ready ");
         let deadline = self.plan.ready_deadline.unwrap_or(READY_DEADLINE);
+        let reservation = cpu::count_running_node().await;
         let (process, line) = Process::spawn(name, command, &self.dir, ready, deadline).await?;
-        Node::new(process, &line)
+        Node::new(process, &line, reservation)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_tests::real::cpu::reserve_nodes;
 use cluster_tests::real::process::die_with_parent;
 use cluster_tests::real::{Cost, binaries};
 use tokio::process::Command;
@@ -122,6 +123,8 @@ async fn chaos(arguments: &str) -> String {
 
 /// Runs `chaos`, asserts that it succeeds and returns its report.
 async fn run(arguments: &str, more: &[&str]) -> String {
+    let nodes = arguments.split(' ').skip_while(|word| *word != "--nodes").nth(1);
+    let _cpu = reserve_nodes(nodes.map_or(3, |count| count.parse().unwrap())).await;
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
     chaos.args(arguments.split(' ')).args(more);
     chaos.arg("--ringway").arg(binaries::ringway().await.unwrap());
