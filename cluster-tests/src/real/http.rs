@@ -75,17 +75,24 @@ impl HttpResponse {
 pub struct Client {
     tls: Option<https::Client>,
     authorization: Option<String>,
+    /// Overrides [`RESPONSE_TIMEOUT`].
+    timeout: Option<Duration>,
 }
 
 impl Client {
     /// Returns a client that uses TLS whatever the URL's scheme, with the HTTP version that ALPN negotiates.
     pub fn with_tls(tls: https::Client) -> Client {
-        Client { tls: Some(tls), authorization: None }
+        Client { tls: Some(tls), ..Client::default() }
     }
 
     /// Returns a client that sends a bearer token or an API key.
     pub fn with_token(token: &str) -> Client {
-        Client { tls: None, authorization: Some(format!("Bearer {token}")) }
+        Client { authorization: Some(format!("Bearer {token}")), ..Client::default() }
+    }
+
+    /// Returns a client for requests that a node holds for longer than [`RESPONSE_TIMEOUT`].
+    pub fn with_timeout(timeout: Duration) -> Client {
+        Client { timeout: Some(timeout), ..Client::default() }
     }
 
     /// Sends a request and reads the whole response.
@@ -98,9 +105,10 @@ impl Client {
     ) -> anyhow::Result<HttpResponse> {
         let whole =
             async { HttpResponse::read(Box::pin(self.send(method, url, headers, body.into())).await?).await };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, whole).await {
+        let timeout = self.timeout.unwrap_or(RESPONSE_TIMEOUT);
+        match tokio::time::timeout(timeout, whole).await {
             Ok(answer) => answer.with_context(|| format!("{method} {url}")),
-            Err(_) => bail!("{method} {url}: no complete answer within {RESPONSE_TIMEOUT:?}"),
+            Err(_) => bail!("{method} {url}: no complete answer within {timeout:?}"),
         }
     }
 
@@ -112,11 +120,11 @@ impl Client {
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
     ) -> anyhow::Result<Stream> {
-        let response =
-            tokio::time::timeout(RESPONSE_TIMEOUT, Box::pin(self.send(method, url, headers, body.into())))
-                .await
-                .map_err(|_| anyhow::anyhow!("{method} {url}: no head within {RESPONSE_TIMEOUT:?}"))?
-                .with_context(|| format!("{method} {url}"))?;
+        let timeout = self.timeout.unwrap_or(RESPONSE_TIMEOUT);
+        let response = tokio::time::timeout(timeout, Box::pin(self.send(method, url, headers, body.into())))
+            .await
+            .map_err(|_| anyhow::anyhow!("{method} {url}: no head within {timeout:?}"))?
+            .with_context(|| format!("{method} {url}"))?;
         let (head, body) = response.into_parts();
         Ok(Stream {
             status: head.status.as_u16(),

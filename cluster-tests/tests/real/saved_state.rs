@@ -40,6 +40,12 @@ async fn state_survives_upgrade_from_0_3_0_and_rollback() {
     upgrade_and_roll_back("0.3.0").await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn state_survives_upgrade_from_0_4_0_and_rollback() {
+    upgrade_and_roll_back("0.4.0").await;
+}
+
 /// Replaces each node of a released version with the current one, and back, while some states are being written.
 async fn upgrade_and_roll_back(version: &str) {
     let _cpu = Cost::HalfCore.reserve().await;
@@ -90,6 +96,16 @@ async fn upgrade_and_roll_back(version: &str) {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn reads_state_dirs_and_exports_of_0_3_0() {
+    read_state_dirs_and_exports("0.3.0").await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn reads_state_dirs_and_exports_of_0_4_0() {
+    read_state_dirs_and_exports("0.4.0").await;
+}
+
+async fn read_state_dirs_and_exports(version: &str) {
     let _cpu = Cost::HalfCore.reserve().await;
     let servers = [Server::File, Server::Tools, Server::Capability];
     let (key, key_line) = api_key("ann").await.unwrap();
@@ -101,7 +117,7 @@ async fn reads_state_dirs_and_exports_of_0_3_0() {
             server.route(Scope::Caller, &[]).await.unwrap().toml("sandbox", "false").toml("auth", &auth),
         );
     }
-    let release = prepared::ringway("0.3.0").unwrap();
+    let release = prepared::ringway(version).unwrap();
     let mut cluster = Plan::nodes(3).routes(&routes).program(release).start().await.unwrap();
     let mut clients = Vec::new();
     for server in servers {

@@ -108,7 +108,9 @@ async fn state_is_exported_deleted_and_imported() {
     assert_eq!((&entry["route"], &entry["copies"]), (&json!(alice.path()), &json!(["a", "b"])));
     let id = entry["id"].as_str().unwrap();
     let name = format!("{}:alice", alice.path());
-    assert!(run_state_command(&cluster, "b", &["list"]).await.unwrap().contains(id));
+    // Just after its start, a node may still report its seeds as missing.
+    let list = async || run_state_command(&cluster, "b", &["list"]).await.map_err(anyhow::Error::msg);
+    assert!(wait_for("a complete list", TIMEOUT, list).await.contains(id));
     bob.write(node, 7).await.unwrap();
 
     let file = cluster.dir().join("export").display().to_string();

@@ -23,25 +23,29 @@ const CURRENT_VERSION: &str = env!("CARGO_PKG_VERSION");
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn upgrades_from_0_1_0_and_rolls_back() {
-    let _cpu = Cost::HalfCore.reserve().await;
     upgrade_three_nodes("0.1.0").await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn upgrades_from_0_2_0_and_rolls_back() {
-    let _cpu = Cost::HalfCore.reserve().await;
     upgrade_three_nodes("0.2.0").await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway, Node.js and Python"]
 async fn upgrades_from_0_3_0_and_rolls_back() {
-    let _cpu = Cost::HalfCore.reserve().await;
     upgrade_three_nodes("0.3.0").await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn upgrades_from_0_4_0_and_rolls_back() {
+    upgrade_three_nodes("0.4.0").await;
+}
+
 async fn upgrade_three_nodes(version: &str) {
+    let _cpu = Cost::HalfCore.reserve().await;
     let release = prepared::ringway(version).unwrap();
     let (cluster, _upstreams) = start_cluster(3, &release).await;
     let names = cluster.names();
@@ -103,9 +107,19 @@ async fn nodes_of_0_1_0_take_over_from_current() {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn takeovers_work_with_0_2_0_and_0_3_0() {
+    take_over_both_ways(&["0.2.0", "0.3.0"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn takeovers_work_with_0_4_0() {
+    take_over_both_ways(&["0.4.0"]).await;
+}
+
+async fn take_over_both_ways(releases: &[&str]) {
     let _cpu = Cost::HalfCore.reserve().await;
     let current = ringway().await.unwrap();
-    for version in ["0.2.0", "0.3.0"] {
+    for version in releases {
         let release = prepared::ringway(version).unwrap();
         assert_takeover(version, &release, &current).await;
         assert_takeover(version, &current, &release).await;

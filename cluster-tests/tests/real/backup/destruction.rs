@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::store::Store;
 use super::{LAG, TIMEOUT, caller_routes, command, read_restored, start_named, verify_without_node};
 
+const FAILURES: &str = "ringway_backup_failures_total";
 const LOSS_MAX: Duration = Duration::from_secs(10);
 const SERVERS: [Server; 2] = [Server::Memory, Server::Sqlite];
 
@@ -34,14 +35,15 @@ async fn restores_a_destroyed_cluster() {
 
 #[tokio::test]
 #[ignore = "needs SeaweedFS and server-memory"]
-async fn restores_after_a_minute_without_the_store() {
+async fn restores_after_an_outage_of_the_store() {
     let _cpu = Cost::QuarterCore.reserve().await;
     let store = Store::start().await;
     let scenario = Scenario::start(&store.table(store.address)).await;
+    let before = scenario.cluster.metric_total(FAILURES, &[]).await.unwrap();
     store.process.freeze().unwrap();
-    sleep(Duration::from_secs(60)).await;
+    scenario.cluster.wait_for_total(FAILURES, &[], |count| count >= before + SERVERS.len() as f64).await;
     scenario.wait_for_writes().await;
-    assert!(scenario.lag_s().await >= 55.0);
+    scenario.cluster.wait_for_total(LAG, &[], |lag_s| lag_s > LOSS_MAX.as_secs_f64()).await;
     store.process.thaw().unwrap();
     scenario.destroy_and_restore().await;
 }
@@ -150,10 +152,6 @@ impl Scenario {
         scenario
     }
 
-    async fn lag_s(&self) -> f64 {
-        self.cluster.metric_total(LAG, &[]).await.unwrap()
-    }
-
     async fn wait_for_writes(&self) {
         for mut log in self.writers.iter().map(|writer| writer.acknowledged.clone()) {
             let count = log.borrow().len();
@@ -176,8 +174,12 @@ impl Scenario {
     }
 
     async fn destroy_and_restore(mut self) {
-        // So every write up to now must survive.
-        sleep(LOSS_MAX).await;
+        // The check of the loss can fail only if the writes span more than the allowed loss.
+        let due = Instant::now() + LOSS_MAX;
+        for mut log in self.writers.iter().map(|writer| writer.acknowledged.clone()) {
+            let written = log.wait_for(|log| log.last().is_some_and(|(_, time)| *time > due));
+            timeout(TIMEOUT, written).await.unwrap().unwrap();
+        }
         let destroyed_at = Instant::now();
         for name in self.cluster.names() {
             self.cluster.kill(&name).await.unwrap();

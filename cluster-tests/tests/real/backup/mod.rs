@@ -2,6 +2,7 @@
 
 mod destruction;
 mod store;
+mod versions;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use anyhow::ensure;
 use cluster_tests::chaos::state::{Client, Scope, Server};
 use cluster_tests::real::binaries::{CommandOutput, run_ringway};
 use cluster_tests::real::issuer::api_key;
-use cluster_tests::real::{Cluster, Plan, places, wait_for};
+use cluster_tests::real::{Cluster, Plan, http, places, wait_for};
 use proto::id::ClusterSecret;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,7 +31,7 @@ async fn caller_routes(servers: &[Server]) -> (String, [String; 2]) {
     (routes, [ann.0, bob.0])
 }
 
-fn backup_table(url: &str, key: u8) -> String {
+pub(crate) fn backup_table(url: &str, key: u8) -> String {
     format!("[backup]\nurl = {url:?}\nkey = {:?}\n", ClusterSecret::from_entropy([key; 32]).to_text())
 }
 
@@ -268,9 +269,10 @@ async fn verify_reports_a_recent_change_that_no_node_uploads() {
     cluster.add("a", &[]).await.unwrap();
     cluster.settled().await.unwrap();
 
-    // The owner still runs without `[backup]`. The change becomes due within the request's timeout.
+    // The owner still runs without `[backup]`. The response comes when the change is 30 s overdue.
     ann.write(cluster.listen("b"), 2).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(20)).await;
-    let listing = cluster.admin_json("a", "/v1/backup?verify=1").await.unwrap();
+    let url = cluster.node("a").admin_url("/v1/backup?verify=1");
+    let response = http::Client::with_timeout(TIMEOUT).request("GET", &url, &[], "").await;
+    let listing = response.unwrap().json().unwrap();
     assert!(listing["problems"].to_string().contains("lacks the present version"), "{listing}");
 }

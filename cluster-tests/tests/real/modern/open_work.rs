@@ -1,9 +1,10 @@
 //! Tests what happens to the tasks and request states of stdio servers when their node drains or dies.
 
 use cluster_tests::real::mcp::{self, assert_error, call, initialize};
-use cluster_tests::real::{Cluster, Plan, Route, places, wait_for};
+use cluster_tests::real::{Cluster, Plan, Route, places, wait_for, wait_until};
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::net::TcpStream;
 
 use super::{TIMEOUT, send};
 use crate::prepare::api_keys;
@@ -120,7 +121,16 @@ async fn drain_keeps_children_until_their_work_is_done() {
         Ok(())
     })
     .await;
-    tokio::time::sleep(Duration::from_secs(4)).await; // longer than the drain of an idle node
+
+    // An idle node stops reporting what it waits for as soon as it has closed its client port.
+    let is_closed = async || TcpStream::connect(cluster.listen("a")).await.is_err();
+    wait_until("the client port is closed", TIMEOUT, is_closed).await;
+    let report = async || cluster.admin_json("a", "/v1/drain").await.unwrap()["waits_for"].take();
+    let earlier = report().await;
+    wait_until("the drain's next report", TIMEOUT, async || report().await != earlier).await;
+    let waits_for = report().await;
+    assert!(waits_for["tasks"].as_u64() > Some(0) && waits_for["questions"] == 2, "{waits_for}");
+
     for work in &all {
         for reply in work.finish().await {
             assert_eq!(reply["result"]["status"], "completed", "{}: {reply}", work.client.url);

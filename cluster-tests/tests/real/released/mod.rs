@@ -12,6 +12,7 @@ mod gateway;
 mod help;
 mod metrics;
 mod operators;
+mod recovery;
 mod shape;
 mod words;
 
@@ -47,8 +48,10 @@ async fn released_interfaces_still_exist() {
     if let Some(program) = std::env::var_os("RINGWAY_RELEASED_PROGRAM") {
         use_ringway(program.into()).unwrap();
     }
-    let (mut offered, gateway) = tokio::join!(cluster::interface(), gateway::interface());
+    let (mut offered, gateway, recovery) =
+        tokio::join!(cluster::interface(), gateway::interface(), recovery::interface());
     offered.extend(gateway);
+    offered.extend(recovery);
     offered.extend(durable::interface().await);
     offered.extend(help::interface().await);
     offered.extend(metrics::documented_metrics());
@@ -80,6 +83,7 @@ async fn released_configs_are_still_valid() {
     let dir = &authority.dir;
     std::fs::copy(&issuer.file, dir.join("jwks.json")).unwrap();
     std::fs::write(dir.join("admin.token"), "0123456789abcdef").unwrap();
+    std::fs::write(dir.join("server.env"), "MODE=test\n").unwrap();
     std::fs::write(dir.join("cluster.key"), run_ringway(&["secret"]).await.unwrap().stdout).unwrap();
     std::fs::write(dir.join("api-keys"), api_key("alice").await.unwrap().1).unwrap();
     let files = released("toml");

@@ -1,8 +1,8 @@
 //! Lists the failure reasons that appear in `data.reason` of error -31001, in logs and in metrics.
 
-use proto::wire::{GoneReason, Limit, Reason};
+use proto::wire::{CommandFailure, GoneReason, Limit, Reason, StartFailure, StateFailure};
 
-const REASONS: [Reason; 13] = [
+const REASONS: [Reason; 19] = [
     Reason::OwnerLost,
     Reason::OwnerUnreachable,
     Reason::OwnerBroke,
@@ -16,6 +16,12 @@ const REASONS: [Reason; 13] = [
     Reason::NoUpstream,
     Reason::Limited(Limit::RouteSessions),
     Reason::KeysUnknown,
+    Reason::NotStarted { cause: StartFailure::NotFound, is_broken: false },
+    Reason::NotStarted { cause: StartFailure::Exited(1), is_broken: true },
+    Reason::NoHeaders(CommandFailure::TimedOut),
+    Reason::CallerUnknown,
+    Reason::CallTimeout,
+    Reason::StateUnavailable(StateFailure::Disk),
 ];
 
 const GONE: [GoneReason; 9] = [

@@ -38,11 +38,12 @@ async fn one_command_brings_back_a_deleted_graph() {
     let ann = ann.open(cluster.listen("a")).await.unwrap();
     ann.write(node, 1).await.unwrap();
     ann.write(node, 2).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(60)).await; // the graph must be a minute old
+    let name = format!("{}:ann", ann.path());
+    let before = version_times(&cluster, &name).await.pop().unwrap();
     ann.call(node, "delete_entities", json!({"entityNames": ["notes"]})).await.unwrap();
     assert_eq!(ann.read(node).await.unwrap(), [0; 0]);
 
-    run_state(&cluster, &["restore", &format!("{}:ann", ann.path()), "--at", "1 minute ago", "--yes"]).await;
+    run_state(&cluster, &["restore", &name, "--at", &before, "--yes"]).await;
     assert!(ann.read(node).await.unwrap_err().to_string().contains(NOTICE));
     assert_eq!(ann.read(node).await.unwrap(), [1, 2]);
     assert!(cluster.drain("a", TIMEOUT).await.unwrap().success());
@@ -140,5 +141,35 @@ async fn rollback_to_0_3_0_loses_only_the_history() {
         let files = std::fs::read_dir(cluster.state_home("a").join("ringway/store-1")).unwrap();
         assert!(files.flatten().all(|file| !file.file_name().to_string_lossy().contains("history")));
         run_state(&cluster, &["import", &format!("{name}{}", notes.len()), &archive, "--yes"]).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn history_survives_upgrade_from_0_4_0_and_rollback() {
+    let (route, ann) = route_for_ann(Server::File).await;
+    let release = prepared::ringway("0.4.0").unwrap();
+    let plan = Plan::nodes(2).routes(&[route.text("state_history", "1d")]).program(release.clone());
+    let mut cluster = plan.start().await.unwrap();
+    let name = format!("{}:ann", ann.path());
+
+    let mut notes = Vec::new();
+    for (number, program) in [(1, binaries::ringway().await.unwrap()), (2, release)] {
+        ann.write(cluster.listen("a"), number).await.unwrap();
+        notes.push(number);
+        let before = version_times(&cluster, &name).await.pop().unwrap();
+        // The state's own file names the previous version, so it takes two changes to need the history file.
+        for mistake in [8, 9] {
+            ann.write(cluster.listen("a"), mistake).await.unwrap();
+        }
+
+        cluster.set_program(program);
+        for node in ["a", "b"] {
+            assert!(cluster.terminate(node, TIMEOUT).await.unwrap().success());
+            cluster.join(node).await.unwrap();
+        }
+        run_state(&cluster, &["restore", &name, "--at", &before, "--yes"]).await;
+        assert!(ann.read(cluster.listen("a")).await.unwrap_err().to_string().contains(NOTICE));
+        assert_eq!(ann.read(cluster.listen("a")).await.unwrap(), notes);
     }
 }
