@@ -1,41 +1,39 @@
 //! Finds output schemas that version 1 of the TypeScript SDK may fail to compile, which fails its whole list of tools.
-//!
-//! The check errs towards refusing, since a tool also works without its output schema.
 
+use crate::patterns::is_pattern;
+use crate::schema_refs::SchemaRefs;
 use serde_json::Value;
+use std::collections::HashSet;
 
 const TYPES: [&str; 7] = ["array", "boolean", "integer", "null", "number", "object", "string"];
 
+/// Checks every subschema that `root` uses. The SDK does not compile unused definitions.
 pub(crate) fn compiles(root: &Value) -> bool {
-    is_schema(root, root)
-}
-
-fn is_schema(schema: &Value, root: &Value) -> bool {
-    let Some(keywords) = schema.as_object() else { return schema.is_boolean() };
-    keywords.iter().all(|(keyword, value)| is_valid_keyword(keyword, value, schema, root))
-}
-
-fn is_valid_keyword(keyword: &str, value: &Value, schema: &Value, root: &Value) -> bool {
-    let is_subschema = |value: &Value| is_schema(value, root);
-    let is_schema_list = || value.as_array().is_some_and(|all| all.iter().all(is_subschema));
-    let is_type = |name: &Value| TYPES.iter().any(|known| name == known);
-
-    match keyword {
-        "type" => value.as_array().map_or(is_type(value), |names| names.iter().all(is_type)),
-        "nullable" => value.is_boolean() && schema["type"].as_str().is_some_and(|name| name != "null"),
-        "$ref" => value.as_str().and_then(|target| root.pointer(target.strip_prefix('#')?)).is_some(),
-        "pattern" => value.as_str().is_some_and(is_pattern),
-        "enum" => value.as_array().is_some_and(|values| !values.is_empty()),
-        "required" => value.is_array(),
-        "uniqueItems" => value.is_boolean(),
-        "format" | "$id" | "$schema" => value.is_string(),
-        "id" | "$async" => false,
-        "minimum" | "maximum" | "exclusiveMinimum" | "exclusiveMaximum" | "multipleOf" => value.is_number(),
-        "minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties" => {
-            value.is_number()
+    let refs = SchemaRefs::new(root);
+    let mut pending = vec![root];
+    let mut checked = HashSet::new();
+    while let Some(schema) = pending.pop() {
+        if schema.is_boolean() || !checked.insert(std::ptr::from_ref(schema)) {
+            continue;
         }
-        "allOf" | "anyOf" | "oneOf" => is_schema_list(),
-        "items" => is_schema_list() || is_subschema(value),
+        let Some(keywords) = schema.as_object() else { return false };
+        for (keyword, value) in keywords {
+            let used = match keyword.as_str() {
+                "$ref" => refs.target_of(schema).map(|target| vec![target]),
+                _ => subschemas(keyword, value),
+            };
+            let Some(used) = used.filter(|_| is_valid_keyword(keyword, value, schema)) else { return false };
+            pending.extend(used);
+        }
+    }
+    true
+}
+
+/// Returns the schemas that a keyword applies, or `None` if its value has the wrong type.
+fn subschemas<'a>(keyword: &str, value: &'a Value) -> Option<Vec<&'a Value>> {
+    Some(match keyword {
+        "allOf" | "anyOf" | "oneOf" => value.as_array()?.iter().collect(),
+        "items" => value.as_array().map_or_else(|| vec![value], |items| items.iter().collect()),
         "not"
         | "if"
         | "then"
@@ -43,114 +41,36 @@ fn is_valid_keyword(keyword: &str, value: &Value, schema: &Value, root: &Value) 
         | "contains"
         | "propertyNames"
         | "additionalItems"
-        | "additionalProperties" => is_subschema(value),
-        "properties" | "$defs" | "definitions" => {
-            value.as_object().is_some_and(|map| map.values().all(is_subschema))
+        | "additionalProperties" => vec![value],
+        "properties" | "patternProperties" => value.as_object()?.values().collect(),
+        "dependencies" => value.as_object()?.values().filter(|one| !one.is_array()).collect(),
+        _ => Vec::new(),
+    })
+}
+
+fn is_valid_keyword(keyword: &str, value: &Value, schema: &Value) -> bool {
+    let types = || match schema.get("type") {
+        Some(Value::Array(names)) => names.as_slice(),
+        name => name.map(std::slice::from_ref).unwrap_or_default(),
+    };
+
+    match keyword {
+        "type" => types().iter().all(|name| TYPES.iter().any(|known| name == known)),
+        "nullable" => value.as_bool().is_some_and(|is_nullable| {
+            !types().is_empty() && (is_nullable || types().iter().all(|name| name != "null"))
+        }),
+        "pattern" => value.as_str().is_some_and(is_pattern),
+        "enum" => value.as_array().is_some_and(|values| !values.is_empty()),
+        "required" => value.is_array(),
+        "uniqueItems" => value.is_boolean(),
+        "format" | "$id" | "$schema" => value.is_string(),
+        "id" => false,
+        "$async" => value == false,
+        "minimum" | "maximum" | "exclusiveMinimum" | "exclusiveMaximum" | "multipleOf" => value.is_number(),
+        "minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties" => {
+            value.is_number()
         }
-        "dependencies" => {
-            value.as_object().is_some_and(|map| map.values().all(|one| one.is_array() || is_subschema(one)))
-        }
-        "patternProperties" => value
-            .as_object()
-            .is_some_and(|map| map.iter().all(|(key, one)| is_pattern(key) && is_subschema(one))),
+        "patternProperties" => value.as_object().is_some_and(|map| map.keys().all(|key| is_pattern(key))),
         _ => true,
-    }
-}
-
-/// Returns whether `pattern` has only common syntax that JavaScript accepts with the `u` flag.
-fn is_pattern(pattern: &str) -> bool {
-    PatternReader(pattern).read().is_some()
-}
-
-/// Holds the unread part of a pattern. Methods return `None` for syntax that JavaScript may refuse.
-struct PatternReader<'a>(&'a str);
-
-/// An escape or a plain character.
-enum Atom {
-    Character(char),
-    /// A set of characters, such as `\d`.
-    Set,
-}
-
-impl PatternReader<'_> {
-    fn read(mut self) -> Option<()> {
-        // Whether a quantifier may follow each open group.
-        let mut groups = Vec::new();
-        while !self.0.is_empty() {
-            if self.skip(&["(?=", "(?!", "(?<=", "(?<!"]) {
-                groups.push(false);
-            } else if self.skip(&["(?:", "("]) {
-                groups.push(true);
-            } else if self.skip(&[")"]) {
-                if groups.pop()? {
-                    self.quantifier()?;
-                }
-            } else if self.skip(&["[^", "["]) {
-                self.class()?;
-                self.quantifier()?;
-            } else if self.0.starts_with(['*', '+', '?', '{', '}', ']']) || self.0.starts_with(r"\-") {
-                return None;
-            } else if !self.skip(&["^", "$", "|", r"\b", r"\B"]) {
-                self.atom()?;
-                self.quantifier()?;
-            }
-        }
-        groups.is_empty().then_some(())
-    }
-
-    /// Reads a quantifier, if one follows.
-    fn quantifier(&mut self) -> Option<()> {
-        if self.skip(&["{"]) {
-            let (bounds, rest) = self.0.split_once('}')?;
-            let (min, max) = bounds.split_once(',').unwrap_or((bounds, ""));
-            let min: u32 = min.parse().ok()?;
-            if bounds.contains('+') || (!max.is_empty() && min > max.parse().ok()?) {
-                return None;
-            }
-            self.0 = rest;
-        } else if !self.skip(&["*", "+", "?"]) {
-            return Some(());
-        }
-        self.skip(&["?"]);
-        Some(())
-    }
-
-    /// Reads a character class after its opening bracket.
-    fn class(&mut self) -> Option<()> {
-        while !self.skip(&["]"]) {
-            let first = self.atom()?;
-            if !self.0.starts_with("-]") && self.skip(&["-"]) {
-                match (first, self.atom()?) {
-                    (Atom::Character(first), Atom::Character(last)) if first <= last => {}
-                    _ => return None,
-                }
-            }
-        }
-        Some(())
-    }
-
-    fn atom(&mut self) -> Option<Atom> {
-        if self.skip(&[r"\d", r"\D", r"\s", r"\S", r"\w", r"\W", r"\n", r"\r", r"\t", r"\p{L}", r"\p{N}"]) {
-            return Some(Atom::Set);
-        }
-        for (start, len) in [(r"\x", 2), (r"\u", 4)] {
-            if self.skip(&[start]) {
-                let (digits, rest) = self.0.split_at_checked(len).filter(|_| !self.0.starts_with('+'))?;
-                self.0 = rest;
-                return char::from_u32(u32::from_str_radix(digits, 16).ok()?).map(Atom::Character);
-            }
-        }
-
-        let is_escaped = self.skip(&[r"\"]);
-        let character = self.0.chars().next()?;
-        self.0 = &self.0[character.len_utf8()..];
-        (!is_escaped || r"^$\.*+?()[]{}|/-".contains(character)).then_some(Atom::Character(character))
-    }
-
-    /// Skips the first of `tokens` that comes next. Returns whether any does.
-    fn skip(&mut self, tokens: &[&str]) -> bool {
-        let Some(rest) = tokens.iter().find_map(|token| self.0.strip_prefix(token)) else { return false };
-        self.0 = rest;
-        true
     }
 }

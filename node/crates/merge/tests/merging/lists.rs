@@ -197,14 +197,48 @@ async fn prefix_rule_does_not_allow_other_members_tools() {
 
 #[tokio::test(start_paused = true)]
 async fn output_schema_that_may_not_compile_is_removed() {
-    let valid = [r"^(?!\.)([a-z0-9_'+\-\.]*)@(?:\w{2,}|[^\u0000-\x1f-]+?){1,3}$", ""];
+    let (wide, deep) = ("a|".repeat(16_000), "(".repeat(16_000));
+    let valid = [
+        r"^(?!\.)([a-z0-9_'+\-\.]*)@(?:\w{2,}|[^\u0000-\x1f-]+?){1,3}$",
+        "",
+        r"\p{Lu}\P{Script=Greek}",
+        r"(?<x>a)\k<x>\1",
+        r"[\t-\r\b(?i:{-|]\u{1F600}\ud83d\ude00\0\f\b",
+        &wide,
+    ];
     let invalid = [
-        r"[a-z\_]", "(?P<x>a)", "(?i)a", r"a\Z", r"a\-b", r"[\w-.]", "[z-a]", "a{,2}", "a++", "(a", "[a",
+        r"[a-z\_]",
+        "(?P<x>a)",
+        "(?i)a",
+        r"a\Z",
+        r"a\-b",
+        r"[\w-.]",
+        "[z-a]",
+        "a{,2}",
+        "a++",
+        "(a",
+        "[a",
         "{x}",
+        r"\p{Nope}",
+        r"\2(a)",
+        r"\b+",
+        "a|*",
+        "(?i:a)",
+        "(?<x>a)|(?<x>b)",
+        &deep,
     ];
     let mut cases = vec![
         (json!({ "$ref": "#" }), true),
         (json!({ "type": ["string", "null"], "default": { "type": "int" } }), true),
+        (json!({ "type": ["string", "number"], "nullable": true }), true),
+        (json!({ "$ref": "#/properties/id/$defs/A%3CB%3E", "$defs": { "A<B>": {} } }), true),
+        (json!({ "$ref": "#a", "$defs": { "A": { "$anchor": "a" }, "unused": { "type": "int" } } }), true),
+        (json!({ "$id": "Tree", "items": { "$ref": "Tree" } }), true),
+        (json!({ "$id": "urn:a:b", "items": { "$ref": "#/$defs/A" }, "$defs": { "A": {} } }), true),
+        (json!({ "$ref": "http://json-schema.org/draft-07/schema#" }), true),
+        (json!({ "$ref": "https://example.test/schema" }), false),
+        (json!({ "$ref": "#/properties/id/other", "other": { "type": "int" } }), false),
+        (json!({ "type": "null", "nullable": false }), false),
         (json!({ "$ref": "#/$defs/Missing" }), false),
         (json!({ "items": { "type": "int" } }), false),
         (json!({ "required": true }), false),
