@@ -3,6 +3,7 @@
 mod access;
 mod continuity;
 mod sdks;
+mod server_requests;
 
 use std::time::Duration;
 

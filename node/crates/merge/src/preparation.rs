@@ -78,6 +78,8 @@ async fn prepare(client: Client, path: String, probes: Vec<Probe>) {
     }
 }
 
+/// A probe answers only pings. A list that waits for roots or other input depends on the client, and must time out
+/// instead of being cached.
 async fn run_probe(client: Client, path: &str, probe: Probe) -> Result<(), Failure> {
     let context = Arc::new(Context::new(client, Ledger::new(&[]), &mpsc::channel(1).0));
     context.initialize.get_or_init(|| probe.initialize());

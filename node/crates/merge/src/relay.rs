@@ -1,16 +1,36 @@
-//! Passes a member's requests and notifications on to the client.
+//! Passes a member's requests and notifications on to the client, and answers the member's pings.
 
+use crate::context::Message;
 use crate::list_cache::ListKind;
 use crate::member::Member;
 use crate::{json, marks, task_ids};
 use bytes::Bytes;
-use ringway_mcp::{Json, NotificationTarget, Rpc};
+use proto::wire::MemberSession;
+use ringway_mcp::{Json, NotificationTarget, Rpc, result_body};
 use ringway_runtime::MutexExt;
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long the response to a ping may delay the member's further messages.
+const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Member {
+    /// Handles a message that the member has sent in `session`.
+    ///
+    /// The merger is the member's client, and answers its pings: the real client may have no stream open. The response
+    /// bypasses the outbox, which is not served during the handshake and marks the member as used.
+    pub(crate) async fn receive(&self, session: Option<&MemberSession>, json: Bytes) {
+        let pong = match Rpc::read(Json::valid(&json)) {
+            Ok(Rpc::Request { id, method, .. }) if method == "ping" => result_body(id, &json!({})),
+            Ok(_) | Err(_) => return self.relay(json.clone()).await,
+        };
+        let pong = Message { json: pong, headers: self.context.latest_headers() };
+        let _ = timeout(PONG_TIMEOUT, Box::pin(self.post(session, &pong))).await;
+    }
+
     /// Sends a member's message to the client, with ids that are unique across members.
-    pub(crate) async fn relay(&self, json: Bytes) {
+    async fn relay(&self, json: Bytes) {
         let mut json = self.client_tasks.for_client(json, &self.path);
         let wrapped: &[&[&str]] = match Rpc::read(Json::valid(&json)) {
             Ok(Rpc::Request { method, .. }) => {

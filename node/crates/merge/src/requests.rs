@@ -130,7 +130,7 @@ impl Member {
                 }
                 StreamStep::Message(json) => {
                     self.send_checkpoint(checkpoint(&stream.last_event_id, false)).await;
-                    self.relay(json).await;
+                    self.receive(session, json).await;
                 }
                 StreamStep::Ended(Some(ReadEventError::TooLarge)) => return Err(Failure::too_large()),
                 // A cancelled request gets no response, and its task is about to be dropped.

@@ -326,7 +326,7 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
         match stream.next().await {
             StreamStep::Connect => attempted_at = Instant::now(),
             StreamStep::Message(json) => {
-                member.relay(json).await;
+                member.receive(Some(session), json).await;
                 continue;
             }
             StreamStep::Ended(_) => continue,

@@ -231,12 +231,15 @@ impl BridgedSession {
                 return Err(BridgeSendError::Ended { may_have_run: false });
             }
             match (&rpc, stream) {
-                (Rpc::Request { id, token, .. }, Some(stream)) => {
+                (Rpc::Request { id, token, method }, Some(stream)) => {
                     state
                         .streams
                         .add_call(stream, id, token.clone())
                         .map_err(BridgeSendError::CallRejected)?;
                     state.work.on_request(|| Id::from_raw(id), message);
+                    if method == "tools/call" {
+                        state.streams.move_waiting_requests(stream, now.into_std());
+                    }
                 }
                 // Drop a response to an unknown request, except in a merged session: there, a member may have sent the
                 // request through the previous owner.
@@ -387,6 +390,9 @@ impl BridgedSession {
         for id in effects.failed_requests {
             state.fail_server_request(id);
         }
+        for id in effects.pings {
+            state.respond_to_server(mcp::result_body(&id, &serde_json::json!({})));
+        }
 
         let is_due_earlier =
             state.streams.deadline().is_some_and(|due| due_before.is_none_or(|before| due < before));
@@ -416,9 +422,13 @@ impl BridgedSessionState {
     fn fail_server_request(&mut self, id: Box<RawValue>) {
         self.work.on_answer(Id::from_raw(&id));
         let error = mcp::error_body(&Calls::One(id), INTERNAL_ERROR, "The client can't be reached", None);
-        let sent = self.to_server.as_ref().map(|to| to.try_send(error.into()));
+        self.respond_to_server(error);
+    }
+
+    fn respond_to_server(&self, response: Bytes) {
+        let sent = self.to_server.as_ref().map(|to| to.try_send(response.into()));
         if !matches!(sent, Some(Ok(()))) {
-            tracing::debug!("can't fail the server's request: the server is not reading its input");
+            tracing::debug!("can't answer the server's request: the server is not reading its input");
         }
     }
 }

@@ -100,6 +100,18 @@ impl FramedMessage {
         Self::Whole(event.freeze())
     }
 
+    /// Returns the message of an event, which is its last line.
+    fn event_data(&self) -> Bytes {
+        match self {
+            Self::Whole(event) => {
+                let mut lines = event[..event.len() - EVENT_END.len()].rsplit(|byte| *byte == b'\n');
+                event
+                    .slice_ref(lines.next().and_then(|line| line.strip_prefix(b"data: ")).unwrap_or_default())
+            }
+            Self::Parts { message, .. } => message.clone(),
+        }
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::Whole(text) => text.len(),
@@ -336,6 +348,19 @@ impl BridgedStream {
         self.cost -= self.unread_cost;
         self.unread_cost = 0;
         self.events.split_off(read).into_iter().filter_map(|event| event.request_id)
+    }
+
+    /// Removes the server's unread requests, and returns them with their ids.
+    pub(super) fn take_unread_requests(&mut self) -> Vec<(Box<RawValue>, Bytes)> {
+        let mut requests = Vec::new();
+        self.events.retain_mut(|event| {
+            let Some(id) = event.request_id.take_if(|_| event.seq > self.read) else { return true };
+            self.cost -= event.cost();
+            self.unread_cost -= event.cost();
+            requests.push((id, event.text.event_data()));
+            false
+        });
+        requests
     }
 
     /// Drops the oldest unread notification, and returns whether there was one.

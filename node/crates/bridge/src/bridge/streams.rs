@@ -2,6 +2,7 @@
 //! Does no IO: time is an argument, and side effects are returned as [`StreamEffects`].
 
 mod retention;
+mod server_requests;
 mod tickets;
 
 use super::stream::{
@@ -36,6 +37,8 @@ pub(super) struct StreamEffects {
     pub(super) wake: Vec<ReaderId>,
     /// The ids of the server's requests that no client will receive.
     pub(super) failed_requests: Vec<Box<RawValue>>,
+    /// The ids of the server's pings that the bridge answers, because no client is reading.
+    pub(super) pings: Vec<Box<RawValue>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +84,8 @@ pub(super) struct Streams {
     ended: VecDeque<(Instant, StreamNo)>,
     evicted: VecDeque<EvictedStream>,
     standalone_was_read: bool,
+    /// When the requests on the standalone stream fail, unless it gets its first reader.
+    listener_deadline: Option<Instant>,
     sends_priming: bool,
     usage: BufferUsage,
     last_stream: u64,
@@ -105,6 +110,7 @@ impl Streams {
             ended: VecDeque::new(),
             evicted: VecDeque::new(),
             standalone_was_read: false,
+            listener_deadline: None,
             sends_priming: false,
             usage: BufferUsage::default(),
             last_stream: STANDALONE.0,
@@ -215,6 +221,7 @@ impl Streams {
 
     fn listen_standalone(&mut self, after: Option<u64>, now: Instant) -> ListenOutcome {
         self.standalone_was_read = true;
+        self.listener_deadline = None;
         ListenOutcome::Stream(STANDALONE, self.attach(STANDALONE, after, now))
     }
 
@@ -273,15 +280,7 @@ impl Streams {
     pub(super) fn handle_message(&mut self, rpc: &Rpc<'_>, message: Bytes, now: Instant) {
         match rpc {
             Rpc::Response { id, .. } => self.handle_response(&Id::from_raw(id), message, now),
-            Rpc::Request { id, .. } => {
-                let stream_no = self.guess_stream();
-                if self.server_requests.len() < IN_FLIGHT_MAX {
-                    self.server_requests.insert(Id::from_raw(id), (stream_no, (*id).to_owned()));
-                    self.enqueue(stream_no, message, Some(id), now);
-                } else {
-                    self.fail_server_request((*id).to_owned());
-                }
-            }
+            Rpc::Request { id, method, .. } => self.handle_server_request(id, method, message, now),
             Rpc::Notification { method, target: about } => {
                 let stream_no = match about {
                     NotificationTarget::Progress(token) => match self.tokens.get(token) {

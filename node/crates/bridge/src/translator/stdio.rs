@@ -1,7 +1,7 @@
 //! Exchanges requests with the session's own child process.
 
 use super::json;
-use super::link::{BROKEN, CallContext, Output, UNREACHABLE, send_detached};
+use super::link::{BROKEN, CallContext, CallError, Output, UNREACHABLE, send_detached};
 use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
 use proto::wire::Refusal;
@@ -39,9 +39,10 @@ impl StdioLink {
     ) -> Self {
         let (pending, exited) = (Arc::<PendingRequests>::default(), CancellationToken::new());
         let (requests, exit) = (pending.clone(), exited.clone());
+        let to_server = to.clone();
         let reader = ringway_runtime::spawn(async move {
             while let Some(message) = from.recv().await {
-                handle_message(message, &requests, &output).await;
+                handle_message(message, &requests, &output, &to_server).await;
             }
             exit.cancel();
         });
@@ -78,8 +79,23 @@ impl Drop for CancelGuard<'_> {
     }
 }
 
-async fn handle_message(message: Bytes, pending: &PendingRequests, output: &Output) {
+async fn handle_message(
+    message: Bytes,
+    pending: &PendingRequests,
+    output: &Output,
+    to_server: &mpsc::Sender<ServerBoundMessage>,
+) {
     let rpc = Rpc::read(Json::valid(&message));
+    // This revision has no requests from servers, but a server that sends one would wait for the response.
+    if let Ok(Rpc::Request { id, method, .. }) = &rpc {
+        let response = if method == "ping" {
+            mcp::result_body(id, &serde_json::json!({}))
+        } else {
+            CallError::new(mcp::METHOD_NOT_FOUND, "Method not found").into_response((*id).to_owned())
+        };
+        return drop(to_server.try_send(response.into()));
+    }
+
     let error = rpc.is_err().then(|| mcp::error_for_malformed(&message)).flatten();
     let message = error.as_ref().unwrap_or(&message);
     let subscription = match message_target(message) {

@@ -314,3 +314,13 @@ fn structured_output_becomes_an_object() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn server_requests_get_a_response() {
+    let (_client, mut server) = open(json!({})).await;
+    for (method, outcome) in [("ping", "result"), ("roots/list", "error")] {
+        server.send(json!({"id": 7, "method": method})).await;
+        let response = decode(&timeout(LONG, server.input.recv()).await.expect(method).expect(method).json);
+        assert!(response["id"] == 7 && response[outcome].is_object(), "{response}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Opening, keeping, resuming and losing the members' sessions.
 
-use crate::world::{SECOND, Server, World, result, status, tool};
+use crate::world::{SECOND, Server, World, events, result, status, tool};
 use ringway_http::headers::{PROTOCOL_VERSION, SESSION_ID};
 use ringway_merge::MemberEvent;
 use serde_json::json;
@@ -85,6 +85,29 @@ async fn member_without_get_stream_is_kept_alive_by_pings() {
     let mut session = world.connect().await;
     assert!(session.messages_after(70).await.is_empty());
     assert_eq!(["GET", "ping"].map(|method| world.received("/a", method).len()), [1, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn merger_answers_pings_on_every_stream() {
+    let world = World::new([Server::with_tools("", &["t"]).script(|request| {
+        let result = json!({ "protocolVersion": "2025-11-25", "capabilities": { "tools": {} } });
+        let ping = json!({ "jsonrpc": "2.0", "id": request.method, "method": "ping" });
+        let response = json!({ "jsonrpc": "2.0", "id": request.json["id"], "result": result });
+        let mut response = events(format!("data: {ping}\n\ndata: {response}\n\n"));
+        response.headers_mut().insert(SESSION_ID, hyper::header::HeaderValue::from_static("s"));
+        matches!(&*request.method, "initialize" | "tools/call").then_some(response)
+    })]);
+    world.server("/a", |server| server.sessions.insert("s".into()));
+    let mut session = world.connect().await;
+    session.call("t").await;
+    world.emit("/a", json!({ "id": "GET", "method": "ping" }));
+
+    assert!(session.messages_after(1).await.is_empty());
+    let pongs: Vec<_> = world.received("/a", "POST").into_iter().map(|pong| pong.json).collect();
+    assert_eq!(
+        pongs,
+        ["initialize", "tools/call", "GET"].map(|id| json!({ "jsonrpc": "2.0", "id": id, "result": {} }))
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,7 +48,7 @@ impl Streams {
         let stalled = || self.streams.values().filter_map(BridgedStream::stalled_since).min();
         let stalled = self.is_full().then(stalled).flatten().map(|since| since + STALL_TIMEOUT);
         let standalone_expiry = self.standalone().idle_since().map(|since| since + RETENTION_TIME);
-        [cancelled, ended, stalled, standalone_expiry].into_iter().flatten().min()
+        [cancelled, ended, stalled, standalone_expiry, self.listener_deadline].into_iter().flatten().min()
     }
 
     /// Expires the cancellations, retained events and stalled readers that are due at `now`.
@@ -69,6 +69,9 @@ impl Streams {
             }
         }
 
+        if self.listener_deadline.is_some_and(|deadline| deadline <= now) {
+            self.fail_waiting_requests();
+        }
         if self.standalone().idle_since().is_some_and(|since| since + RETENTION_TIME <= now) {
             self.update_stream(STANDALONE, BridgedStream::drop_read);
         }

@@ -1,5 +1,6 @@
 use super::super::stream::FramedMessage;
 use super::retention::{EVICTED_MAX, PENDING_LEN_MAX, RETAINED_LEN_MAX, STALL_TIMEOUT};
+use super::server_requests::LISTENER_TIMEOUT;
 use super::*;
 use ringway_mcp as mcp;
 use serde_json::json;
@@ -239,6 +240,53 @@ fn server_cancellation_follows_its_request_stream() {
     assert_eq!(harness.read(first), [server_request("7"), cancels.into(), "Nothing".into()]);
     assert_eq!(harness.read(second), ["Nothing"]);
     assert!(!harness.streams.complete_server_request(raw("7")), "the request was withdrawn");
+}
+
+#[test]
+fn bridge_answers_ping_only_without_reader() {
+    let ping = r#"{"jsonrpc":"2.0","id":7,"method":"ping"}"#;
+    let mut harness = Harness::new();
+    harness.server_sends(ping);
+    assert_eq!(harness.streams.take_effects().pings.len(), 1);
+
+    let standalone = harness.listen(None);
+    harness.server_sends(ping);
+    assert!(harness.streams.take_effects().pings.is_empty());
+    assert_eq!(harness.read(standalone), [ping, "Nothing"]);
+}
+
+#[test]
+fn server_request_fails_if_client_never_listens() {
+    let mut harness = Harness::new();
+    harness.server_sends(&server_request("7"));
+    harness.server_sends(TOOLS);
+    harness.streams.handle_timeouts(harness.streams.deadline().expect("a deadline"));
+    assert_eq!(harness.failed_request_ids(), ["7"]);
+
+    harness.server_sends(&server_request("8"));
+    let interrupted = harness.listen(None);
+    harness.detach(interrupted);
+    harness.server_sends(&server_request("9"));
+    harness.streams.handle_timeouts(harness.now + 10 * LISTENER_TIMEOUT);
+    let standalone = harness.listen(None);
+    assert_eq!(harness.read(standalone), [TOOLS, &server_request("8"), &server_request("9"), "Nothing"]);
+}
+
+#[test]
+fn waiting_request_moves_to_next_event_stream() {
+    let mut harness = Harness::new();
+    harness.server_sends(&server_request("7"));
+    let calls = [("1", ResponseFormat::Json), ("2", ResponseFormat::Events)].map(|(id, format)| {
+        let call = harness.call(id, None, format);
+        harness.streams.move_waiting_requests(call.stream, harness.now);
+        harness.read(call)
+    });
+    assert_eq!(calls.concat(), ["Nothing", &server_request("7"), "Nothing"]);
+
+    harness.streams.handle_timeouts(harness.now + LISTENER_TIMEOUT);
+    assert!(harness.is_usage_consistent() && harness.streams.complete_server_request(raw("7")));
+    let standalone = harness.listen(None);
+    assert_eq!(harness.read(standalone), ["Nothing"]);
 }
 
 #[test]
