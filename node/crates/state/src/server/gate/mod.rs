@@ -5,18 +5,22 @@
 
 mod rewrites;
 mod saver;
+mod space;
 mod state;
 #[cfg(test)]
 mod tests;
 mod text;
 mod traffic;
 
+use crate::disk::device::DiskSpace;
 use crate::server::process::ChildControl;
 use crate::{Checkout, Result};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use saver::Saver;
+use space::{MeasureSpace, SpaceMonitor};
 use state::{Gate, GateState};
+use std::path::Path;
 use std::sync::Arc;
 use text::TextState;
 use tokio::sync::{mpsc, watch};
@@ -44,6 +48,14 @@ pub(super) fn spawn_gate(
     server: GatedServer,
     checkout: impl Future<Output = Result<Checkout>> + Send + 'static,
 ) -> Channel {
+    spawn_gate_with(server, checkout, DiskSpace::of)
+}
+
+fn spawn_gate_with(
+    server: GatedServer,
+    checkout: impl Future<Output = Result<Checkout>> + Send + 'static,
+    measure: MeasureSpace,
+) -> Channel {
     let (to, input) = mpsc::channel(INPUT_MAX);
     let (to_client, from) = mpsc::channel(OUTPUT_MAX);
     ringway_runtime::spawn(async move {
@@ -63,18 +75,21 @@ pub(super) fn spawn_gate(
             ..GateState::default()
         }));
         let text = TextState::new(&gate, command, configured, &checkout);
+        let folder = checkout.path().map(|path| Path::new(path).into());
+        let space = SpaceMonitor { gate: &gate, folder, measure };
         let evicted = checkout.evicted();
         let traffic = async {
             tokio::join!(
                 traffic::read_client(&gate, input, evicted),
                 traffic::start_queued_calls(&gate, &text),
-                traffic::read_server(&gate, channel.from)
+                traffic::read_server(&gate, channel.from),
+                space.run()
             )
         };
         tokio::select! {
             biased;
             _ = traffic => {}
-            () = Box::pin(Saver::new(&gate, &text, checkout, control).run()) => {}
+            () = Box::pin(Saver::new(&gate, &text, &space, checkout, control).run()) => {}
         }
     });
     Channel { to, from }

@@ -3,9 +3,9 @@
 //! Many servers truncate a file and then rewrite it. A save between the two steps would lose the content, so a file
 //! that has shrunk is suspect.
 
+use super::space::SpaceMonitor;
 use super::state::{Gate, GateState};
 use crate::{PendingSave, Processes, Result};
-use ringway_mcp::{Json, value_at};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -30,6 +30,7 @@ pub(super) enum ScanOutcome {
 /// no result depends on this save.
 pub(super) async fn scan(
     gate: &Gate,
+    space: &SpaceMonitor<'_>,
     save: &mut PendingSave<'_>,
     processes: &Arc<dyn Processes>,
     is_optional: bool,
@@ -49,9 +50,8 @@ pub(super) async fn scan(
             return Ok((ScanOutcome::Consistent, held_count));
         }
 
-        // A call has reported a full disk, so its write may have truncated the file, even if the disk has space again
-        // now.
-        if holds_full_disk_error(gate) {
+        // A write on a full disk may have truncated the file, even if the disk has space again now.
+        if space.explains_failed_call().await {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
 
@@ -75,22 +75,6 @@ pub(super) async fn scan(
         }
         let _ = timeout(REWRITE_POLL, gate.wait_until(|state| state.held.len() > held_count)).await;
     }
-}
-
-pub(super) fn holds_full_disk_error(gate: &Gate) -> bool {
-    gate.read(|state| state.held.iter().any(|(_, response)| reports_full_disk(response)))
-}
-
-/// Returns whether a response is an error that quotes the system's message for a full disk.
-pub(super) fn reports_full_disk(response: &[u8]) -> bool {
-    let json = Json::valid(response);
-    let is_error =
-        value_at(json, &["error"]).is_some() || value_at(json, &["result", "isError"]) == Some("true");
-    if !is_error {
-        return false;
-    }
-    let text = String::from_utf8_lossy(response).to_ascii_lowercase();
-    text.contains("no space left on device") || text.contains("disk quota exceeded")
 }
 
 /// Returns whether a file was truncated recently, but before any held call started.

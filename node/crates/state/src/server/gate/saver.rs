@@ -1,6 +1,7 @@
 //! Saves a server's state, and releases the results that waited for it.
 
 use super::rewrites::{self, ScanOutcome};
+use super::space::{SpaceMonitor, holds_failed_call, is_failure};
 use super::state::{Gate, GateState};
 use super::text::TextState;
 use crate::server::process::ChildControl;
@@ -22,6 +23,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(8);
 pub(super) struct Saver<'a> {
     gate: &'a Gate,
     text: &'a TextState<'a>,
+    space: &'a SpaceMonitor<'a>,
     checkout: Checkout,
     control: ChildControl,
     next_poll: Instant,
@@ -36,6 +38,7 @@ impl<'a> Saver<'a> {
     pub(super) fn new(
         gate: &'a Gate,
         text: &'a TextState<'a>,
+        space: &'a SpaceMonitor<'a>,
         checkout: Checkout,
         control: ChildControl,
     ) -> Self {
@@ -48,6 +51,7 @@ impl<'a> Saver<'a> {
         Self {
             gate,
             text,
+            space,
             checkout,
             control,
             next_poll,
@@ -172,7 +176,7 @@ impl<'a> Saver<'a> {
         if is_folder_due {
             let is_optional = !has_results && self.failing_since.is_none();
             let (outcome, held) =
-                rewrites::scan(gate, &mut save, &self.control.processes, is_optional).await?;
+                rewrites::scan(gate, self.space, &mut save, &self.control.processes, is_optional).await?;
             match outcome {
                 ScanOutcome::Skipped => return Ok(()),
                 ScanOutcome::MayBeTorn => self.torn_at = Some(Instant::now()),
@@ -231,7 +235,7 @@ impl<'a> Saver<'a> {
             gate.read(|state| (state.held.len() + state.running.len() > 0, state.lagging_since.is_some()));
 
         // On a full disk the server's own write may have failed halfway.
-        let may_be_torn = (has_calls && !is_lagging) || rewrites::holds_full_disk_error(gate);
+        let may_be_torn = (has_calls && !is_lagging) || holds_failed_call(gate);
         let is_undone =
             matches!(error, StateError::TooLarge(_) | StateError::NodeFull | StateError::FolderGone)
                 || (error.is_disk_full() && may_be_torn);
@@ -256,7 +260,10 @@ impl<'a> Saver<'a> {
         let (held, running, queued) =
             gate.update(|state| (take(&mut state.held), take(&mut state.running), take(&mut state.queued)));
 
-        for call in held.into_iter().chain(queued).map(|(call, _)| call).chain(running.into_values()) {
+        for (call, response) in held {
+            gate.fail(call, &failure_text, Some(&response[..]).filter(|response| is_failure(response))).await;
+        }
+        for call in queued.into_iter().map(|(call, _)| call).chain(running.into_values()) {
             gate.fail(call, &failure_text, None).await;
         }
         ControlFlow::Break(())

@@ -50,6 +50,8 @@ pub(super) struct GatedCall {
     pub(super) started: SystemTime,
     /// Whether the call was cancelled. The server may still be working on it, but will probably not respond.
     pub(super) is_cancelled: bool,
+    /// Whether the state's disk was nearly full during the call.
+    pub(super) saw_low_space: bool,
 }
 
 impl GatedCall {
@@ -62,6 +64,7 @@ impl GatedCall {
             since: Instant::now(),
             started: SystemTime::now(),
             is_cancelled: false,
+            saw_low_space: false,
         }
     }
 }
@@ -84,6 +87,8 @@ pub(super) struct GateState {
     /// Whether new calls are blocked because the folder is being scanned.
     pub(super) is_paused: bool,
     pub(super) is_serial: bool,
+    /// Whether the state's disk was nearly full when it was last measured.
+    pub(super) is_space_low: bool,
     /// Until this time, results are forwarded without waiting for a save (`max_state_lag`).
     pub(super) may_lag_until: Option<Instant>,
     /// When the first unsaved result was forwarded.
@@ -154,7 +159,7 @@ impl Gate {
         }
     }
 
-    /// Fails a call with an error for the model. `response` is the server's result, if the call ran and was not undone.
+    /// Fails a call with an error for the model. `response` is the server's result, if that is still true.
     pub(super) async fn fail(&self, call: GatedCall, explanation: &str, response: Option<&[u8]>) {
         if call.kind != GatedCallKind::Tool || call.expects_task {
             let data = json!({ "reason": "state_unavailable", "mayHaveRun": response.is_some() });

@@ -22,6 +22,11 @@ struct GateHarness {
     interrupted: CancellationToken,
 }
 
+/// Reports a full disk while a marker exists beside the folder.
+fn measure_space(folder: &Path) -> Option<DiskSpace> {
+    Some(DiskSpace { total: 1 << 30, free: if folder.with_extension("full").exists() { 0 } else { 1 << 29 } })
+}
+
 impl GateHarness {
     async fn start(cluster: &Cluster, offers_state: bool) -> Self {
         Self::start_with(cluster, offers_state, Arc::default()).await
@@ -45,7 +50,7 @@ impl GateHarness {
             interrupted: interrupted.clone(),
         };
         Self {
-            client: spawn_gate(server, async { Ok(checkout) }),
+            client: spawn_gate_with(server, async { Ok(checkout) }, measure_space),
             stdin,
             stdout,
             file,
@@ -76,6 +81,20 @@ impl GateHarness {
             fs::write(&self.file, content).expect("written");
         }
         self.respond(&id.into(), "result", json!({})).await;
+    }
+
+    async fn fill_disk_briefly(&self) {
+        let marker = self.file.parent().expect("a folder").with_extension("full");
+        fs::write(&marker, "").expect("written");
+        sleep(Duration::from_millis(200)).await;
+        fs::remove_file(marker).expect("removed");
+        sleep(Duration::from_millis(200)).await;
+    }
+
+    async fn truncate_and_fail(&self, id: u64, error: &str) {
+        fs::write(&self.file, "f").expect("truncated");
+        let content = json!([{ "type": "text", "text": error }]);
+        self.respond(&id.into(), "result", json!({ "content": content, "isError": true })).await;
     }
 
     /// Waits for the next result, and returns "ok" or the error's text.
@@ -317,14 +336,29 @@ async fn file_truncated_on_a_briefly_full_disk_is_not_saved() {
             start_with_saved_file(StatePolicy { lag, ..StatePolicy::default() }).await;
         assert_eq!(harness.run(1, None).await, "ok");
         harness.call(2).await;
-        fs::write(&harness.file, "").expect("truncated");
-        let content = json!([{ "type": "text", "text": "ENOSPC: no space left on device, write" }]);
-        harness.respond(&2.into(), "result", json!({ "content": content, "isError": true })).await;
+        harness.fill_disk_briefly().await;
+        harness.truncate_and_fail(2, "can't write").await;
 
         assert!(harness.result().await.contains("back at its last saved state"));
         drop(harness);
         assert_eq!(cluster.read('b').await, if lag.is_zero() { "first" } else { "first, incomplete" });
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_about_another_disk_undoes_nothing() {
+    let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
+    harness.call(1).await;
+    harness.fill_disk_briefly().await;
+    harness.complete(1, Some("fir")).await;
+    assert_eq!(harness.result().await, "ok", "a successful call has written all of its file");
+
+    let error = "build host: ENOSPC: no space left on device";
+    harness.call(2).await;
+    harness.truncate_and_fail(2, error).await;
+    assert_eq!(harness.result().await, error);
+    drop(harness);
+    assert_eq!(cluster.read('b').await, "f");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Forwards messages through a gate.
 
-use super::rewrites::reports_full_disk;
+use super::space::is_failure;
 use super::state::{Gate, GatedCall, GatedCallKind};
 use super::text::{REVISION, TextState};
 use bytes::Bytes;
@@ -121,9 +121,13 @@ pub(super) async fn start_queued_calls(gate: &Gate, text: &TextState<'_>) {
                     state.unheld.insert(id);
                 } else {
                     state.is_used = true;
-                    state
-                        .running
-                        .insert(id, GatedCall { since: Instant::now(), started: SystemTime::now(), ..call });
+                    let call = GatedCall {
+                        since: Instant::now(),
+                        started: SystemTime::now(),
+                        saw_low_space: state.is_space_low,
+                        ..call
+                    };
+                    state.running.insert(id, call);
                 }
             });
             gate.send_to_server(request).await;
@@ -170,8 +174,8 @@ fn route_output(gate: &Gate, message: &Bytes) -> bool {
             return true;
         }
         let Some(call) = state.running.remove(&id) else { return false }; // cancelled long ago
-        // A call that has hit a full disk may have truncated a file, so its result waits for the scan.
-        if state.may_lag_until.is_some_and(|until| now < until) && !reports_full_disk(message) {
+        // A failed call may have truncated a file on a full disk, so its result waits for the scan.
+        if state.may_lag_until.is_some_and(|until| now < until) && !is_failure(message) {
             state.lagging_since.get_or_insert(now);
             return true;
         }
