@@ -3,7 +3,9 @@
 use super::runtime::CliError;
 use anyhow::Context;
 use ringway_text::escape_unprintable;
+use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 pub(super) fn run(file: &Path, merge: Option<&str>) -> Result<(), CliError> {
@@ -12,7 +14,15 @@ pub(super) fn run(file: &Path, merge: Option<&str>) -> Result<(), CliError> {
     let (path, bytes) = read(file).map_err(|error| CliError::Usage(message(&error.to_string())))?;
     let imported = ringway_config::import(&path, &bytes, merge)
         .map_err(|error| CliError::Usage(message(&error.to_string())))?;
-    io::stdout().write_all(imported.toml.as_bytes()).context("can't write the configuration")?;
+    let is_appending = has_content(io::stdout());
+    let toml = if is_appending { &imported.routes_toml } else { &imported.toml };
+    io::stdout().write_all(toml.as_bytes()).context("can't write the configuration")?;
+    if is_appending {
+        eprintln!(
+            "{}",
+            message("added only routes, which follow the existing file's edition: run `ringway check`")
+        );
+    }
     for warning in &imported.warnings {
         eprintln!("{}", message(warning));
     }
@@ -20,6 +30,12 @@ pub(super) fn run(file: &Path, merge: Option<&str>) -> Result<(), CliError> {
         eprintln!("{}", message(ringway_config::LOCAL_FILES));
     }
     Ok(())
+}
+
+/// Returns whether `output` is a file with content, as after `>>`. TOML would add a setting to its last route.
+fn has_content(output: impl AsFd) -> bool {
+    let metadata = output.as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata());
+    metadata.is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
 }
 
 /// Returns a file's absolute path and its content. Standard input and pipes count as files of the current directory.
@@ -37,6 +53,14 @@ fn read(file: &Path) -> io::Result<(PathBuf, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_file_with_content_is_appended_to() {
+        assert!(has_content(File::open(std::env::current_exe().expect("a path")).expect("readable")));
+        let (_reader, mut pipe) = io::pipe().expect("a pipe");
+        pipe.write_all(b"text").expect("writable");
+        assert!(!has_content(pipe));
+    }
 
     #[test]
     fn piped_input_uses_current_directory_as_base() {

@@ -1,7 +1,11 @@
-//! Converts the `mcpServers` file of an MCP client into a configuration. Runs nothing, and reads neither the variables
+//! Converts the servers in an MCP client's file into a configuration. Runs nothing, and reads neither the variables
 //! nor the files that the servers refer to.
 
+mod codex;
+mod entry;
 mod error;
+mod formats;
+mod home;
 mod known_servers;
 mod restrictions;
 mod secrets;
@@ -11,20 +15,21 @@ mod tests;
 mod toml_text;
 mod values;
 
+use crate::Edition;
 use crate::merge::MEMBERS_MAX;
-use crate::pasted::paste_hint;
 pub use error::ImportError;
-use jsonc_parser::ParseOptions;
 use proto::id::RouteId;
 use restrictions::{check_enabled, unconverted_keys};
 use ringway_text::{decode_text, escape_unprintable};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
-use values::{Converter, Inputs};
+use values::{Converter, Dialect, Inputs};
 
-const PREAMBLE: &str = r#"# Written by `ringway import`. Any copied value may be a secret, also where no comment says so.
-#
+const TITLE: &str =
+    "# Written by `ringway import`. Any copied value may be a secret, also where no comment says so.\n";
+
+const NODE_SETTINGS: &str = r#"
 # Settings of the node belong here, above the routes. All clients of a route use its server's tokens:
 # set `auth` before other people can reach this node.
 # auth = { api_keys = "api-keys" }  # from `ringway api-key NAME >> api-keys`
@@ -34,6 +39,8 @@ const PREAMBLE: &str = r#"# Written by `ringway import`. Any copied value may be
 # peer = "0.0.0.0:7400"
 # seeds = ["10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"]
 # secret_file = "secret"  # from `ringway secret`, the same on all hosts
+#
+# A command's home folder starts empty. If it needs files such as .npmrc, name them in its route's `home_files`.
 "#;
 
 /// The warning about commands without `state`.
@@ -47,6 +54,8 @@ const SERVER_LISTS: [&str; 4] = ["/mcpServers", "/servers", "/mcp/servers", "/co
 #[derive(Debug)]
 pub struct Imported {
     pub toml: String,
+    /// `toml` without the settings of the node, to append to an existing configuration.
+    pub routes_toml: String,
     /// Servers that were left out, and settings that need a review. `toml` has them as comments.
     pub warnings: Vec<String>,
     /// Whether [`LOCAL_FILES`] applies.
@@ -56,9 +65,9 @@ pub struct Imported {
 /// Converts the content of the file at the absolute `path`. With `merged_path`, adds a route that merges the others.
 ///
 /// # Errors
-/// If the file is not JSON, or has no server that can be converted.
+/// If the file is neither JSON nor TOML, or has no server that can be converted.
 pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Imported, ImportError> {
-    let file = parse(decode_text(bytes)?)?;
+    let (file, dialect) = formats::parse(decode_text(bytes)?)?;
     let folder = path.parent().unwrap_or(path);
     // Claude Code keeps the settings of each project in the user's file.
     let projects = file["projects"].as_object().into_iter().flatten();
@@ -76,8 +85,8 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
         // Claude Code's files name the project's own folder, which may be hidden.
         let workspace =
             if index > 0 || path.ends_with(".mcp.json") { folder } else { values::workspace_of(folder) };
-        for (name, entry, is_opencode) in servers(scope) {
-            let mut converter = Converter::new(folder, workspace, is_opencode, &mut inputs);
+        for (name, entry, dialect) in servers(scope, dialect) {
+            let mut converter = Converter::new(folder, workspace, dialect, &mut inputs);
             converter.is_project = index > 0 || !is_user_file(path);
             match check_enabled(scope, name).and_then(|()| server::convert(name, entry, &mut converter)) {
                 Ok(settings) => {
@@ -121,37 +130,16 @@ pub fn import(path: &Path, bytes: &[u8], merged_path: Option<&str>) -> Result<Im
         .chain(has_commands.then_some(LOCAL_FILES))
         .map(|warning| comment(&format!("Warning: {warning}")))
         .collect();
-    Ok(Imported { toml: format!("{PREAMBLE}\n{comments}{routes}"), warnings, has_commands })
-}
-
-/// Parses a client's file. Servers at the top level, as in a plugin's file, are moved under `mcpServers`.
-fn parse(text: &str) -> Result<Value, ImportError> {
-    // Editors end a comment at a lone CR, and the parser does not.
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // Disable the parser's extended string escapes, which would silently drop the backslashes of unescaped Windows
-    // paths.
-    let options = ParseOptions { allow_extended_string_escapes: false, ..ParseOptions::default() };
-    let file: Value = jsonc_parser::parse_to_serde_value(&text, &options).map_err(|error| {
-        let line = text.lines().nth(error.line_display() - 1).unwrap_or_default();
-        ImportError::Json { cause: error, hint: paste_hint(line) }
-    })?;
-
-    let is_server = |entry: &Value| {
-        entry["command"].is_array()
-            || ["command", "url", "httpUrl", "serverUrl"].iter().any(|key| entry[key].is_string())
-    };
-    // A client's settings have other commands too, such as Claude Code's status line.
-    let is_server = |entry: &Value| is_server(entry) && entry["type"] != "command";
-    let has_list = SERVER_LISTS
-        .iter()
-        .chain(&["/mcp", "/projects"])
-        .any(|list| file.pointer(list).is_some_and(|list| !is_server(list)));
-    match file.as_object() {
-        Some(entries) if !has_list && entries.values().any(is_server) => {
-            Ok(serde_json::json!({ "mcpServers": entries }))
-        }
-        _ => Ok(file),
-    }
+    let edition = format!(
+        "edition = \"{}\"  # leave this line out if you add the routes to another file\n",
+        Edition::LATEST
+    );
+    Ok(Imported {
+        toml: format!("{TITLE}{edition}{NODE_SETTINGS}\n{comments}{routes}"),
+        routes_toml: format!("\n{TITLE}{comments}{routes}"),
+        warnings,
+        has_commands,
+    })
 }
 
 /// Returns whether a file holds a user's settings for all projects.
@@ -201,13 +189,13 @@ fn merged_route(
     Ok(format!("{}merge = [\n{members}]\n", header(path)))
 }
 
-/// Returns each server's name and entry, and whether the entry is in opencode's syntax.
-fn servers(scope: &Value) -> impl Iterator<Item = (&String, &Value, bool)> {
+/// Returns each server's name, entry and dialect.
+fn servers(scope: &Value, dialect: Dialect) -> impl Iterator<Item = (&String, &Value, Dialect)> {
     let entries =
         |pointer: &'static str| scope.pointer(pointer).and_then(Value::as_object).into_iter().flatten();
     let opencode = entries("/mcp").filter(|(name, entry)| *name != "servers" && entry.is_object());
-    let others = SERVER_LISTS.into_iter().flat_map(entries).map(|(name, entry)| (name, entry, false));
-    others.chain(opencode.map(|(name, entry)| (name, entry, true)))
+    let others = SERVER_LISTS.into_iter().flat_map(entries).map(move |(name, entry)| (name, entry, dialect));
+    others.chain(opencode.map(|(name, entry)| (name, entry, Dialect::Opencode)))
 }
 
 /// Derives an unused path from a server's name, and marks it as used.

@@ -14,6 +14,10 @@ pub enum ImportError {
     Decode(#[from] DecodeError),
     #[error("invalid JSON: {cause}{hint}")]
     Json { cause: ParseError, hint: PasteHint },
+    #[error("invalid TOML on line {line}: {cause}{hint}")]
+    Toml { cause: String, line: usize, hint: PasteHint },
+    #[error("this looks like {0}; the import reads a client's JSON file, or Codex's config.toml")]
+    Format(&'static str),
     #[error("found no servers at the top level or under mcpServers, servers, mcp or context_servers")]
     NoServers,
     #[error("no server can be converted: {}", .warnings.join("; "))]
@@ -47,7 +51,7 @@ pub(super) enum SkipReason {
     HeaderName(String),
     #[error("the header {0} has a control character or a literal ${{")]
     HeaderValue(String),
-    #[error("its headersHelper can't be quoted")]
+    #[error("its command for headers can't be quoted")]
     HeadersHelper,
     #[error("its tool filter {0:?} can't be converted")]
     ToolFilter(String),
@@ -61,4 +65,10 @@ pub(super) enum SkipReason {
     NotList(String),
     #[error("{0} has a value that is not a string")]
     NotString(String),
+    #[error("{0} is not a positive number")]
+    NotPositive(&'static str),
+    #[error("{0} must name environment variables, without their values")]
+    NotVariable(&'static str),
+    #[error("Codex runs it in a remote environment")]
+    RemoteEnvironment,
 }

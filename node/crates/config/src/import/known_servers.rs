@@ -2,19 +2,30 @@
 
 use super::toml_text::format_value;
 
+const BROWSER_PACKAGES: [&str; 4] = ["playwright-mcp", "server-playwright", "chrome-devtools-mcp", PUPPETEER];
+const PUPPETEER: &str = "server-puppeteer";
+const PUPPETEER_OPTIONS: &str = "PUPPETEER_LAUNCH_OPTIONS";
+/// Options that give all callers one profile or one running browser, in the form of [`option_name`].
+const SHARED_BROWSER_OPTIONS: [&str; 7] =
+    ["userdatadir", "storagestate", "cdpendpoint", "extension", "browserurl", "wsendpoint", "autoconnect"];
+
 /// Returns comments for the end of a route, if `command` starts a well-known server. The route must write its `env` as
 /// dotted keys, because TOML can't add to an inline table.
-pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table) -> Option<String> {
-    // A container sees neither the state folder nor the variables.
-    if ["docker", "podman"].contains(&command.first()?.rsplit('/').next()?) {
+pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table, has_cwd: bool) -> Option<String> {
+    if runs_elsewhere(command) || shared_browser_warning(command, env).is_some() {
         return None;
     }
     let (replaced, mut settings) = if find_package(command, "server-memory").is_some() {
         let settings = "# env.MEMORY_FILE_PATH = \"{state}/graph.jsonl\"\n# serial_calls = true\n";
         (env.contains_key("MEMORY_FILE_PATH").then_some("env.MEMORY_FILE_PATH"), settings.to_owned())
+    } else if is_browser(command) {
+        browser_settings(command, env)?
     } else {
         (Some("command"), format!("# command = {}\n", format_value(&command_with_state(command)?.into())))
     };
+    if has_cwd && is_browser(command) {
+        settings += "# Files that the browser saves go to `cwd`, which all callers share. Remove it unless the command needs it.\n";
+    }
     if ringway_os::sys::current().check_sandbox().is_err() {
         settings +=
             "# sandbox = false  # this host has no sandbox, so a server can read other callers' state\n";
@@ -26,6 +37,68 @@ pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table) -> O
          # set `auth` at the top, uncomment these lines{removal}:\n\
          # state = \"caller\"  # or \"shared\", with or without `auth`: the same data for all callers\n{settings}"
     ))
+}
+
+/// Returns a warning if an option makes all callers use the same browser profile.
+pub(super) fn shared_browser_warning(command: &[String], env: &toml::Table) -> Option<String> {
+    if !is_browser(command) {
+        return None;
+    }
+    let launch_options = puppeteer_options(env).unwrap_or_default();
+    let flags = command.iter().filter(|word| word.starts_with("--"));
+    let mut options =
+        flags.chain(env.keys()).chain(launch_options.keys()).filter_map(|word| word.split('=').next());
+    let option = options.find(|option| SHARED_BROWSER_OPTIONS.contains(&option_name(option).as_str()))?;
+    Some(format!("{option} gives all callers the same browser logins: remove it, and import the file again"))
+}
+
+/// Returns whether the server runs in a container or on another host, with other folders and variables.
+pub(super) fn runs_elsewhere(command: &[String]) -> bool {
+    ["docker", "podman", "kubectl", "ssh"].contains(&program_name(command))
+}
+
+pub(super) fn program_name(command: &[String]) -> &str {
+    command.first().and_then(|program| program.rsplit('/').next()).unwrap_or_default()
+}
+
+/// Returns whether a browser's entry names no file. In the project's folder, all callers would share its screenshots.
+pub(super) fn is_self_contained_browser(command: &[String], env: &toml::Table) -> bool {
+    let others = command.iter().filter(|word| !is_browser(std::slice::from_ref(*word))).map(String::as_str);
+    let mut values = others.chain(env.values().filter_map(toml::Value::as_str));
+    is_browser(command)
+        && ["npx", "bunx"].contains(&program_name(command))
+        && !values.any(|value| value.contains(['.', '/']))
+}
+
+fn is_browser(command: &[String]) -> bool {
+    command.iter().any(|word| word.contains("@playwright/mcp"))
+        || BROWSER_PACKAGES.iter().any(|package| find_package(command, package).is_some())
+}
+
+/// Returns the key to replace and the lines that put a browser's profile into the state. Playwright and Chrome DevTools
+/// keep it in the home folder, which is saved. Puppeteer's default profile is temporary.
+fn browser_settings(command: &[String], env: &toml::Table) -> Option<(Option<&'static str>, String)> {
+    if command.iter().chain(env.keys()).any(|word| option_name(word.trim_end_matches("=true")) == "isolated")
+    {
+        return None; // the user wants no profile
+    }
+    if find_package(command, PUPPETEER).is_none() {
+        return Some((None, String::new()));
+    }
+    let mut options = puppeteer_options(env)?;
+    options.insert("userDataDir".to_owned(), "{state}/profile".into());
+    let options = format_value(&serde_json::Value::from(options).to_string().into());
+    let replaced = env.contains_key(PUPPETEER_OPTIONS).then_some("env.PUPPETEER_LAUNCH_OPTIONS");
+    Some((replaced, format!("# env.{PUPPETEER_OPTIONS} = {options}\n")))
+}
+
+fn puppeteer_options(env: &toml::Table) -> Option<serde_json::Map<String, serde_json::Value>> {
+    serde_json::from_str(env.get(PUPPETEER_OPTIONS).and_then(toml::Value::as_str).unwrap_or("{}")).ok()
+}
+
+/// Gives `--user-data-dir`, `--userDataDir` and `PLAYWRIGHT_MCP_USER_DATA_DIR` one name.
+fn option_name(option: &str) -> String {
+    option.trim_start_matches("PLAYWRIGHT_MCP_").replace(['-', '_'], "").to_ascii_lowercase()
 }
 
 /// Points a server that takes its data's path as an argument at the state folder.

@@ -1,22 +1,19 @@
 //! Converts one server's entry into the settings of a route.
 
+use super::entry::Entry;
 use super::error::SkipReason;
-use super::known_servers::suggest_state_settings;
-use super::toml_text::{format_key, format_value};
-use super::values::Converter;
+use super::known_servers::{
+    is_self_contained_browser, runs_elsewhere, shared_browser_warning, suggest_state_settings,
+};
+use super::toml_text::{format_key, format_value, toml_line};
+use super::values::{Converter, Dialect};
+use super::{codex, home};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
 use crate::template::{Segment, Template};
 use hyper::header::{HeaderName, HeaderValue};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::path::Path;
-use toml::Value as Toml;
-
-const HEADERS_HELPER: &str =
-    "the node will run the command of headersHelper in a shell: review headers_command";
-
-/// A server's entry. Keys are removed as they are converted.
-struct Entry(Map<String, Value>);
 
 /// Returns the route's settings as lines of TOML, or the reason to leave the server out.
 pub(super) fn convert(
@@ -42,13 +39,15 @@ pub(super) fn convert(
         return Err(SkipReason::Sandboxed);
     }
 
+    let is_codex = converter.dialect == Dialect::Codex;
+    let timeouts = if is_codex { codex::normalize(&mut entry, converter)? } else { String::new() };
     let kind = entry.string(&["type", "transport", "transportType"])?;
     let kind = kind.map(|kind| kind.to_ascii_lowercase().replace(['-', '_'], ""));
     let has_url = ["httpUrl", "url", "serverUrl"].iter().any(|key| entry.0.contains_key(*key));
     let settings = match kind.as_deref() {
         None if !has_url => command(&mut entry, converter)?,
         Some("stdio" | "local") => command(&mut entry, converter)?,
-        None | Some("remote") => upstream(name, &mut entry, None, converter)?,
+        None | Some("remote") => upstream(name, &mut entry, is_codex.then_some(false), converter)?,
         Some("http" | "streamablehttp") => upstream(name, &mut entry, Some(false), converter)?,
         Some("sse") => upstream(name, &mut entry, Some(true), converter)?,
         Some(other) => return Err(SkipReason::Transport(other.to_owned())),
@@ -62,7 +61,7 @@ pub(super) fn convert(
         let keys: Vec<_> = entry.0.keys().map(String::as_str).collect();
         converter.note(format!("Not converted: {}.", keys.join(", ")));
     }
-    Ok(settings + &rules)
+    Ok(settings + &timeouts + &rules)
 }
 
 /// Takes the program and its arguments.
@@ -83,7 +82,7 @@ fn command_words(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Vec
     let program = program.to_ascii_lowercase();
     if ["cmd", "powershell", "wsl"].contains(&program.as_str())
         || [".exe", ".cmd", ".bat"].iter().any(|suffix| program.ends_with(suffix))
-        || words.iter().any(|word| word.get(1..3) == Some(":\\"))
+        || words.iter().any(|word| has_windows_path(word))
     {
         return Err(SkipReason::WindowsCommand);
     }
@@ -93,17 +92,33 @@ fn command_words(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Vec
     Ok(words)
 }
 
+/// Finds a path with a drive letter, also as the value of an option, as in `type=bind,src=C:\data`.
+fn has_windows_path(word: &str) -> bool {
+    word.split(['=', ',']).any(|part| match part.trim_start_matches(['"', '\'']).as_bytes() {
+        [drive, b':', b'\\', ..] => drive.is_ascii_alphabetic(),
+        [_, b':', b'/', b'/', ..] => false, // a URL
+        // `v:/data` may be a volume's name and its mount point.
+        [drive, b':', b'/', ..] => drive.is_ascii_uppercase() || *drive == b'c',
+        _ => false,
+    })
+}
+
 fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, SkipReason> {
     converter.has_command = true;
     let words = command_words(entry, converter)?;
     let variables = entry.pairs(&["env", "environment"])?;
+    let expand_tilde = |value| if runs_elsewhere(&words) { value } else { home::expand_tilde(value) };
     let mut env = toml::Table::new();
+    if converter.dialect == Dialect::Codex {
+        env = codex::forwarded_variables(entry, &variables, converter)?;
+    }
     for (name, value) in &variables {
-        env.insert(name.clone(), converter.convert_named(name, value)?.1.into());
+        env.insert(name.clone(), expand_tilde(converter.convert_named(name, value)?.1).into());
     }
 
     let is_relative = words.iter().any(|word| word.starts_with("./") || word.starts_with("../"));
-    let cwd = entry.string(&["cwd"])?.or((converter.is_project || is_relative).then(String::new));
+    let needs_project = converter.is_project && !is_self_contained_browser(&words, &env);
+    let cwd = entry.string(&["cwd"])?.or((needs_project || is_relative).then(String::new));
     let cwd = cwd.map(|cwd| converter.convert_path(&cwd)).transpose()?;
     let env_file = entry.string(&["envFile"])?.filter(|path| !path.is_empty());
     let env_file = env_file.map(|path| converter.convert_path(&path)).transpose()?;
@@ -118,11 +133,13 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
     for (index, word) in words.iter().enumerate() {
         let is_flag = word.starts_with('-');
         let name = if is_flag { "" } else { flag };
-        converted.push(converter.convert(&format!("Argument {index}"), name, word)?.1);
+        converted.push(expand_tilde(converter.convert(&format!("Argument {index}"), name, word)?.1));
         flag = if is_flag && !word.contains('=') { word.as_str() } else { "" };
     }
 
-    let offer = suggest_state_settings(&converted, &env);
+    converter.warnings.extend(shared_browser_warning(&converted, &env));
+    let home_files = home::home_files(&converted, &env, converter);
+    let offer = suggest_state_settings(&converted, &env, cwd.is_some());
     let env: String = match offer {
         Some(_) => env
             .into_iter()
@@ -134,6 +151,7 @@ fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, S
         + &env
         + &toml_line("env_file", env_file)
         + &toml_line("cwd", cwd)
+        + &home_files
         + &offer.unwrap_or_default())
 }
 
@@ -159,8 +177,29 @@ fn upstream(
         converter.note("The transport is a guess, because the URL ends in /sse.");
     }
 
+    let mut headers = convert_headers(entry.pairs(&["headers"])?, converter)?;
+    if converter.dialect == Dialect::Codex {
+        converter.dialect = Dialect::Common;
+        for (name, value) in convert_headers(codex::credential_headers(entry)?, converter)? {
+            headers.retain(|other, _| !other.eq_ignore_ascii_case(&name));
+            headers.insert(name, value);
+        }
+        converter.dialect = Dialect::Codex;
+    }
+
+    let helper = headers_helper(entry, name, &url, converter)?;
+    Ok(toml_line("upstream", Some(url))
+        + &toml_line("transport", is_sse.unwrap_or(looks_like_sse).then_some("sse"))
+        + &toml_line("headers", Some(headers).filter(|headers| !headers.is_empty()))
+        + &helper)
+}
+
+fn convert_headers(
+    pairs: Vec<(String, String)>,
+    converter: &mut Converter<'_>,
+) -> Result<toml::Table, SkipReason> {
     let mut headers = toml::Table::new();
-    for (name, value) in entry.pairs(&["headers"])? {
+    for (name, value) in pairs {
         let parsed: HeaderName = name.parse().map_err(|_| SkipReason::HeaderName(name.clone()))?;
         if is_reserved_header(&parsed) {
             converter.note(format!("Ringway itself sets the header {name}."));
@@ -174,25 +213,24 @@ fn upstream(
         }
         headers.insert(name, text.into());
     }
-
-    let helper = headers_helper(entry, name, &url, converter)?;
-    Ok(toml_line("upstream", Some(url))
-        + &toml_line("transport", is_sse.unwrap_or(looks_like_sse).then_some("sse"))
-        + &toml_line("headers", Some(headers).filter(|headers| !headers.is_empty()))
-        + &helper)
+    Ok(headers)
 }
 
-/// Converts Claude Code's `headersHelper`. The shell expands all variables, so that no value is read as code.
+/// Converts a command that prints headers. The shell expands all variables, so that no value is read as code.
 fn headers_helper(
     entry: &mut Entry,
     name: &str,
     url: &str,
     converter: &mut Converter<'_>,
 ) -> Result<String, SkipReason> {
-    let Some(script) = entry.string(&["headersHelper"])?.filter(|script| !script.trim().is_empty()) else {
+    let is_codex = converter.dialect == Dialect::Codex;
+    let key = if is_codex { "http_headers_helper" } else { "headersHelper" };
+    let Some(script) = entry.string(&[key])?.filter(|script| !script.trim().is_empty()) else {
         return Ok(String::new());
     };
-    converter.warnings.insert(HEADERS_HELPER.to_owned());
+    converter
+        .warnings
+        .insert(format!("the node will run the command of {key} in a shell: review headers_command"));
     let literal = |text: &str| {
         Template(vec![Segment::Text(text.to_owned())]).to_text().ok_or(SkipReason::HeadersHelper)
     };
@@ -209,7 +247,7 @@ fn headers_helper(
     let cwd =
         (converter.is_project || script.contains("./")).then(|| converter.convert_path("")).transpose()?;
     Ok(toml_line("headers_command", Some(vec!["sh", "-c", &literal(&script)?]))
-        + &toml_line("env", Some(env))
+        + &toml_line("env", Some(env).filter(|_| !is_codex))
         + &toml_line("cwd", cwd))
 }
 
@@ -268,47 +306,4 @@ fn is_tool_filter(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let words = ["allowed", "block", "deni", "deny", "disable", "enable", "exclude", "filter", "include"];
     key == "tools" || (key.contains("tool") && words.iter().any(|word| key.contains(word)))
-}
-
-fn toml_line(key: &str, value: Option<impl Into<Toml>>) -> String {
-    value.map(|value| format!("{key} = {}\n", format_value(&value.into()))).unwrap_or_default()
-}
-
-impl Entry {
-    /// Removes the first of the `synonyms` that is present.
-    fn take(&mut self, synonyms: &[&str]) -> Option<(String, Value)> {
-        synonyms.iter().find_map(|key| self.0.remove_entry(*key))
-    }
-
-    fn string(&mut self, synonyms: &[&str]) -> Result<Option<String>, SkipReason> {
-        self.take(synonyms).map(|(key, value)| scalar(&key, value)).transpose()
-    }
-
-    /// Takes an array of strings, or a single string.
-    fn list(&mut self, synonyms: &[&str]) -> Result<Option<Vec<String>>, SkipReason> {
-        let Some((key, value)) = self.take(synonyms) else { return Ok(None) };
-        let items = match value {
-            Value::Array(items) => items,
-            Value::String(_) => vec![value],
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => {
-                return Err(SkipReason::NotList(key));
-            }
-        };
-        items.into_iter().map(|item| scalar(&key, item)).collect::<Result<_, _>>().map(Some)
-    }
-
-    fn pairs(&mut self, synonyms: &[&str]) -> Result<Vec<(String, String)>, SkipReason> {
-        let Some((key, value)) = self.take(synonyms) else { return Ok(Vec::new()) };
-        let Value::Object(pairs) = value else { return Err(SkipReason::NotObject(key)) };
-        let pairs = pairs.into_iter().filter(|(_, value)| !value.is_null());
-        pairs.map(|(name, value)| Ok((name, scalar(&key, value)?))).collect()
-    }
-}
-
-fn scalar(key: &str, value: Value) -> Result<String, SkipReason> {
-    match value {
-        Value::String(text) => Ok(text),
-        Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
-        Value::Null | Value::Array(_) | Value::Object(_) => Err(SkipReason::NotString(key.to_owned())),
-    }
 }

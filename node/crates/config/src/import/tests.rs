@@ -1,5 +1,6 @@
 //! Tests of the conversion of clients' files.
 
+mod codex;
 mod projects;
 
 use super::*;
@@ -142,6 +143,8 @@ fn skipped_servers_are_reported_with_a_reason() {
         (json!({ "command": "x", "includeTools": ["a", "b"], "enabledTools": ["a"] }), "enabledTools"),
         (json!({ "command": "x", "sandboxEnabled": true }), "sandbox"),
         (json!({ "command": "x", "excludeTools": { "rm": true } }), "excludeTools"),
+        (json!({ "command": "docker", "args": ["--mount", r"type=bind,src=C:\a,dst=/a"] }), "Windows"),
+        (json!({ "command": "x", "args": ["--dir=D:/a"] }), "Windows"),
         (json!({ "command": "cmd", "args": ["/c", "x"] }), "Windows"),
         (json!({ "command": "x", "args": ["$${A}"] }), "right before"),
         (json!({ "command": "x", "args": ["${A:-${B}}"] }), "nests"),
@@ -277,6 +280,13 @@ fn errors_name_the_cause() {
         ("{\n\"mcpServers\": ]", "line 2"),
         (r#"{ "servers": { "a": { "command": "a\qb" } } }"#, "invalid JSON"),
         ("", "no servers"),
+        ("# mine\nmcpServers:\n  - command: a=b", "YAML"),
+        ("<?xml version=\"1.0\"?>\n<servers/>", "XML"),
+        ("codex mcp add a --env A=b -- x", "shell command"),
+        ("[[route]]\npath = '/a'", "configuration of Ringway"),
+        ("model = 'm'", "TOML without [mcp_servers.NAME]"),
+        ("[mcp_servers.a]\ncommand = x", "invalid TOML on line 2"),
+        ("```toml\n[mcp_servers.a]\n```", "Markdown fence"),
         ("```json\n{}\n```", "Markdown fence"),
         (r#"{ "statusLine": { "type": "command", "command": "x" } }"#, "no servers"),
         (r#"{ "servers": { "a": 1 } }"#, "not an object"),

@@ -3,6 +3,10 @@
 use ringway_text::is_unprintable;
 use toml::Value;
 
+pub(super) fn toml_line(key: &str, value: Option<impl Into<Value>>) -> String {
+    value.map(|value| format!("{key} = {}\n", format_value(&value.into()))).unwrap_or_default()
+}
+
 pub(super) fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => quote(text),

@@ -7,6 +7,17 @@ use crate::template::{Segment, Template, ValueSource};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+/// A client's notation for variables.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    /// `${NAME}` and its variants.
+    Common,
+    /// `{env:NAME}` and `{file:PATH}`.
+    Opencode,
+    /// All values are literal, and keys of their own name variables.
+    Codex,
+}
+
 /// The variables that stand for VS Code's inputs, in all servers of a file.
 #[derive(Default)]
 pub(super) struct Inputs {
@@ -35,8 +46,7 @@ pub(super) struct Converter<'a> {
     folder: &'a str,
     /// The project's folder, in which the client starts commands.
     workspace: &'a str,
-    /// opencode writes `{env:NAME}` and `{file:PATH}`.
-    is_opencode: bool,
+    pub(super) dialect: Dialect,
     inputs: &'a mut Inputs,
     /// Variables whose references stay text.
     literal: BTreeSet<String>,
@@ -55,14 +65,14 @@ impl<'a> Converter<'a> {
     pub(super) fn new(
         folder: &'a Path,
         workspace: &'a Path,
-        is_opencode: bool,
+        dialect: Dialect,
         inputs: &'a mut Inputs,
     ) -> Self {
         let text = |path: &'a Path| path.to_str().unwrap_or(".");
         Self {
             folder: text(folder),
             workspace: text(workspace),
-            is_opencode,
+            dialect,
             inputs,
             literal: BTreeSet::new(),
             required: BTreeSet::new(),
@@ -119,7 +129,8 @@ impl<'a> Converter<'a> {
 
     /// Converts a path, which may be relative to the workspace.
     pub(super) fn convert_path(&mut self, path: &str) -> Result<String, SkipReason> {
-        let is_absolute = path.starts_with(['/', '~', '$']) || self.is_opencode && path.starts_with("{env:");
+        let is_absolute = path.starts_with(['/', '~', '$'])
+            || self.dialect == Dialect::Opencode && path.starts_with("{env:");
         let start = if is_absolute { String::new() } else { format!("{}/", self.workspace) };
         Ok(self.convert_and_append(start, path.strip_prefix("./").unwrap_or(path))?.1)
     }
@@ -132,12 +143,13 @@ impl<'a> Converter<'a> {
     ) -> Result<(Template, String), SkipReason> {
         // Only Gemini CLI expands `$NAME`, so convert it only where it is clearly a variable.
         let value = match value.split_once('$') {
+            _ if self.dialect == Dialect::Codex => value.to_owned(),
             Some((start @ ("" | "Bearer "), name)) if is_name(name) && !name.contains(char::is_lowercase) => {
                 format!("{start}${{{name}}}")
             }
             _ => value.to_owned(),
         };
-        let open = if self.is_opencode { "{" } else { "${" };
+        let open = if self.dialect == Dialect::Opencode { "{" } else { "${" };
         let mut segments = Vec::new();
         let mut rest = value.as_str();
         while let Some((before, inside)) = rest.split_once(open)
@@ -178,14 +190,15 @@ impl<'a> Converter<'a> {
             is_name(name).then(|| Segment::Reference(ValueSource::Env(name.to_owned()), default))
         };
         match (inner, inner.split_once(':')) {
+            _ if self.dialect == Dialect::Codex => None,
             (_, Some(("env", name))) => env(name),
-            (_, Some(("file", path))) if self.is_opencode => {
+            (_, Some(("file", path))) if self.dialect == Dialect::Opencode => {
                 let in_home =
                     path.strip_prefix("~/").and_then(|below| Some(std::env::home_dir()?.join(below)));
                 let path = in_home.unwrap_or_else(|| Path::new(self.folder).join(path));
                 Some(Segment::Reference(ValueSource::File(path), None))
             }
-            _ if self.is_opencode || self.literal.contains(inner) => None,
+            _ if self.dialect == Dialect::Opencode || self.literal.contains(inner) => None,
             (_, Some(("input", id))) => {
                 let name = self.inputs.variable_for_input(id);
                 self.note(format!("{name} stands for the input {id:?}."));
@@ -213,7 +226,7 @@ pub(super) fn workspace_of(folder: &Path) -> &Path {
     folder.parent().filter(|_| is_hidden).unwrap_or(folder)
 }
 
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     text.starts_with(|c: char| !c.is_ascii_digit())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }

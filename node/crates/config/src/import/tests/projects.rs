@@ -63,6 +63,9 @@ fn suggested_state_settings_work_when_uncommented() {
         ("npx -y @modelcontextprotocol/server-memory@1", "A", r#""/s/graph.jsonl""#),
         ("mcp-server-memory", "MEMORY_FILE_PATH", r#""/s/graph.jsonl""#),
         ("node /m/server-filesystem/index.js /a /b", "A", r#"index.js", "/s"]"#),
+        ("npx @playwright/mcp@latest", "A", r#"["@playwright/mcp@latest"]"#),
+        ("npx chrome-devtools-mcp@latest", "A", r#"["chrome-devtools-mcp@latest"]"#),
+        ("npx @modelcontextprotocol/server-puppeteer", "A", "/s/profile"),
         ("uvx mcp-server-sqlite --db-path a.db", "A", r#"sqlite", "--db-path", "/s/data.db"]"#),
     ] {
         let text =
@@ -95,5 +98,54 @@ fn errors_in_appended_lines_name_a_remedy() {
         let loaded = load(Some((Path::new("/node.toml"), &format!("{imported}{line}"))), Flags::default());
         let message = loaded.map_or_else(|errors| errors.to_string(), |config| config.warnings.concat());
         assert!(message.contains(remedy), "{line}: {message}");
+    }
+}
+
+#[test]
+fn browser_with_one_profile_gets_a_warning() {
+    for entry in [
+        json!({ "command": "npx @playwright/mcp --user-data-dir=/p" }),
+        json!({ "command": "playwright-mcp", "env": { "PLAYWRIGHT_MCP_CDP_ENDPOINT": "ws://h" } }),
+        json!({ "command": "npx chrome-devtools-mcp --autoConnect" }),
+        json!({ "command": "mcp-server-puppeteer", "env": { "PUPPETEER_LAUNCH_OPTIONS": r#"{"userDataDir":"/p"}"# } }),
+    ] {
+        let imported = convert_server(&entry);
+        assert!(imported.warnings[0].contains("same browser logins") && !imported.toml.contains("# state ="));
+    }
+}
+
+#[test]
+fn commands_keep_their_files_of_the_home_folder() {
+    for (command, expected) in [
+        (json!("docker run -v v:/data image ~/a"), "\"~/a\"]\nhome_files = [\".docker\"]"),
+        (json!("x ~ --db=~/a ~b"), r#"["x", "${env:HOME}", "--db=${env:HOME}/a", "~b"]"#),
+        (json!("uvx awslabs.core-mcp-server"), r#"# home_files = [".aws"]"#),
+        (json!(["sh", "-c", ". ~/.profile; x"]), "each caller's private folder"),
+    ] {
+        let text = convert_server(&json!({ "command": command })).toml;
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn only_a_whole_configuration_has_the_edition() {
+    let imported = convert_server(&json!({ "command": "docker" }));
+    let edition = format!("edition = \"{}\"", Edition::LATEST);
+    assert!(
+        imported.toml.lines().find(|line| !line.starts_with('#')).expect("a setting").starts_with(&edition)
+    );
+
+    for start in ["", &edition] {
+        let text = format!("{start}\n[[route]]\npath = '/old'\ncommand = ['x']{}", imported.routes_toml);
+        let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect(&text);
+        assert_eq!(config.routes.len(), 3);
+    }
+}
+
+#[test]
+fn browser_runs_in_project_only_if_it_names_a_file() {
+    for (options, cwd) in [("--browser firefox", Value::Null), ("--config a.json", json!("/p/"))] {
+        let file = json!({ "a": { "command": format!("npx @playwright/mcp@latest {options}") } });
+        assert_eq!(routes(&import_at("/p/.mcp.json", &file))[0]["cwd"], cwd);
     }
 }
