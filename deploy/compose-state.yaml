@@ -1,23 +1,38 @@
-# Like compose.yaml, for stdio servers with durable state:
+# Three nodes that run a stdio server at /memory, and keep a knowledge graph for each user. Build the image with
+# deploy/package, then run:
 #
+#   echo "RINGWAY_SECRET=$(docker run --rm ringway:0.5.0 secret)" > deploy/.env
+#   docker run --rm ringway:0.5.0 api-key ann >> deploy/api-keys      # shows Ann's key once
 #   docker compose -f deploy/compose-state.yaml up
+#
+# The servers' sandbox needs Linux 6.7 or later with Landlock. compose.yaml explains the ports and DRAIN_MINUTES.
 #
 # A node finds its saved state by its name, so each has a fixed host name and a volume. To add a node, copy a service and its
 # volume instead of using `--scale`. `docker compose down` keeps the state; `down --volumes` deletes it.
 
 x-node: &node
-  image: ringway:0.5.0
+  image: ringway-runtimes:0.5.0
   environment:
-    RINGWAY_SECRET: ${RINGWAY_SECRET:?see compose.yaml; use the same secret each time}
+    RINGWAY_EDITION: "2027"
+    RINGWAY_SECRET: ${RINGWAY_SECRET:?see the head of this file; use the same secret each time}
     RINGWAY_DRAIN_TIMEOUT: ${DRAIN_MINUTES:-1}m
     RINGWAY_SEEDS: ringway:7400
-    RINGWAY_UPSTREAM: ${RINGWAY_UPSTREAM:-http://mcp:3001/mcp}
+    RINGWAY_UPSTREAM: ${RINGWAY_UPSTREAM:-}     # an optional HTTP server at /mcp
+    RINGWAY_AUTH: '{ api_keys = "/run/secrets/api-keys" }'
+    RINGWAY_ROUTE: >-
+      [{ path = "/memory",
+      command = ["npx", "-y", "@modelcontextprotocol/server-memory"],
+      env = { MEMORY_FILE_PATH = "{state}/graph.jsonl" },
+      state = "caller",
+      serial_calls = true }]
+  secrets: [api-keys]
   networks:
     default:
       aliases: [ringway]
   ports:
     - "8080"
   read_only: true
+  tmpfs: ["/tmp:exec,mode=1777"]      # npx installs the server here
   stop_grace_period: ${DRAIN_MINUTES:-1}m10s
 
 services:
@@ -34,12 +49,9 @@ services:
     hostname: ringway-c
     volumes: ["state-c:/var/lib/ringway"]
 
-  # Your MCP server in place of the demo's.
-  mcp:
-    image: ringway:0.5.0
-    command: ["mcp-demo", "--http", "0.0.0.0:3001"]
-    healthcheck:
-      disable: true
+secrets:
+  api-keys:
+    file: ./api-keys
 
 networks:
   default:

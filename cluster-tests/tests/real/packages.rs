@@ -2,6 +2,7 @@
 //! `.ci/prepare && deploy/package && cargo test --workspace --test real -- --ignored packages::`
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -118,18 +119,32 @@ async fn images_run_as_any_user_and_keep_state() {
     for image in [&small, &large] {
         assert_eq!(stdout_of("podman", &["image", "inspect", "--format", label, image]).await, VERSION);
     }
-    stdout_of("podman", &["run", "--rm", "--entrypoint=uvx", &large, "--version"]).await;
     let bytes = stdout_of("podman", &["image", "inspect", "--format", "{{.Size}}", &small]).await;
     assert!(bytes.parse::<u64>().unwrap() < 20_000_000, "{small} has {bytes} bytes");
 }
 
+#[tokio::test]
+#[ignore = "needs podman, what deploy/package makes, and the package registries"]
+async fn runtime_image_starts_real_servers() {
+    let script = places::workspace().join("deploy/images/test");
+    stdout_of(script.to_str().unwrap(), &[&format!("ringway-runtimes:{VERSION}")]).await;
+}
+
 /// A Compose project whose containers are removed on drop.
 struct Compose {
-    program: String,
+    project: &'static str,
+    file: PathBuf,
     secret: String,
 }
 
 impl Compose {
+    /// Copies a file of `deploy` to a scratch directory.
+    async fn new(project: &'static str, name: &str) -> Self {
+        let content = std::fs::read(places::workspace().join("deploy").join(name)).unwrap();
+        let secret = binaries::run_ringway(&["secret"]).await.unwrap().stdout.trim().to_owned();
+        Self { project, file: places::scratch_file(name, content).unwrap(), secret }
+    }
+
     async fn scale(&self, nodes: usize) {
         let scale = format!("ringway={nodes}");
         self.run(&["up", "--detach", "--no-recreate", "--scale", &scale]);
@@ -143,9 +158,9 @@ impl Compose {
     }
 
     fn run(&self, args: &[&str]) {
-        let file = places::workspace().join("deploy/compose.yaml");
-        let mut command = std::process::Command::new(&self.program);
-        command.args(["--project-name", "packages", "--file"]).arg(file).args(args);
+        let program = prepared::python("compose").unwrap().with_file_name("podman-compose");
+        let mut command = std::process::Command::new(program);
+        command.args(["--project-name", self.project, "--file"]).arg(&self.file).args(args);
         let output = command.env("RINGWAY_SECRET", &self.secret).output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
     }
@@ -155,8 +170,9 @@ impl Drop for Compose {
     fn drop(&mut self) {
         // `podman-compose down` does not remove containers added by `--scale`.
         let remove =
-            "podman ps --all --quiet --filter name=packages_ | xargs -r podman rm --force --volumes --time 0";
-        let _ = std::process::Command::new("sh").args(["-c", remove]).output();
+            "podman ps --all --quiet --filter name=^$0_ | xargs -r podman rm --force --volumes --time 0
+            podman volume ls --quiet | grep ^$0_ | xargs -r podman volume rm";
+        let _ = std::process::Command::new("sh").args(["-c", remove, self.project]).output();
     }
 }
 
@@ -171,10 +187,7 @@ async fn urls() -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs podman and what deploy/package makes"]
 async fn compose_scaling_fails_no_call() {
-    let python = prepared::python("compose").unwrap();
-    let program = python.with_file_name("podman-compose").to_str().unwrap().to_owned();
-    let secret = binaries::run_ringway(&["secret"]).await.unwrap().stdout.trim().to_owned();
-    let compose = Compose { program, secret };
+    let compose = Compose::new("packages", "compose.yaml").await;
     compose.scale(3).await;
 
     let nodes = Arc::new(RwLock::new(urls().await));
@@ -215,6 +228,32 @@ async fn compose_scaling_fails_no_call() {
     done.store(true, Ordering::Relaxed);
     let calls: u64 = clients.join_all().await.into_iter().sum();
     assert!(calls > 100, "only {calls} calls");
+}
+
+#[tokio::test]
+#[ignore = "needs podman, what deploy/package makes, and the package registries"]
+async fn compose_state_outlives_its_containers() {
+    let compose = Compose::new("ringway-state-test", "compose-state.yaml").await;
+    let key = binaries::run_ringway(&["api-key", "ann"]).await.unwrap();
+    std::fs::write(compose.file.with_file_name("api-keys"), key.stdout).unwrap();
+    let header = format!("Authorization: Bearer {}", key.stderr.split_whitespace().last().unwrap());
+    let node = format!("{}_ringway-a_1", compose.project);
+    let call = ["exec", &node, "ringway", "call", "--header", &header, "/memory"];
+    let start_and_read = async || {
+        compose.run(&["up", "--detach"]);
+        wait_for("the server is installed and answers", 10 * TIMEOUT, async || {
+            let output = Command::new("podman").args(call).arg("read_graph").output().await?;
+            anyhow::ensure!(output.status.success(), "{output:?}");
+            Ok(String::from_utf8(output.stdout)?)
+        })
+        .await
+    };
+
+    assert!(!start_and_read().await.contains("teapot"));
+    let entities = r#"entities=[{"name": "teapot", "entityType": "thing", "observations": []}]"#;
+    stdout_of("podman", &[&call[..], &["create_entities", entities]].concat()).await;
+    compose.run(&["down"]);
+    assert!(start_and_read().await.contains("teapot"));
 }
 
 fn is_refused(error: &anyhow::Error) -> bool {
