@@ -5,6 +5,8 @@
 #       --from-literal=admin.token="$(openssl rand -hex 32)"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
+# To update an installation of 0.4.0 and keep its defaults, remove `edition` from the ConfigMap.
+#
 # Made from deploy/helm/ringway; a test compares the two.
 ---
 # Source: ringway/templates/network.yaml
@@ -60,8 +62,11 @@ metadata:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
     app.kubernetes.io/version: "0.5.0"
+  annotations: { ringway/edition: "2027" }
 data:
-  node.toml: upstream = ["http://ringway-servers:3001/mcp"]
+  node.toml: |-
+    edition = "2027"
+    upstream = ["http://ringway-servers:3001/mcp"]
 
 ---
 # Source: ringway/templates/services.yaml
@@ -130,6 +135,9 @@ metadata:
     app.kubernetes.io/name: "ringway"
     app.kubernetes.io/instance: "ringway"
     app.kubernetes.io/version: "0.5.0"
+  annotations:
+    checksum/pod: "709578c9c91e4235af57e2771f2e6104bbe534cc31fc6826601d5affacc4ba6b"
+    ringway/edition: "2027"
 spec:
   serviceName: ringway-peers
   replicas: 3
@@ -146,7 +154,7 @@ spec:
         app.kubernetes.io/name: ringway
         app.kubernetes.io/version: 0.5.0
       annotations:
-        checksum/config: 44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a
+        checksum/config: 05075d97e2ca6a9c0dc16c4c99eeab832dc47c2acc4d6323de76d58b694fca7e
         traffic.sidecar.istio.io/excludeInboundPorts: "7400"
         traffic.sidecar.istio.io/excludeOutboundPorts: "7400"
     spec:
@@ -159,6 +167,9 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
+      # Kubernetes fills each of these fields from the other, so a rollback must change or remove both.
+      serviceAccountName: "default"
+      serviceAccount: "default"
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 75
       affinity:

@@ -1,5 +1,10 @@
 //! Validates the Helm chart and the plain YAML rendered from it. `RINGWAY_WRITE_KUBERNETES=1` regenerates that file.
 
+mod api_server;
+mod state;
+mod upgrades;
+
+use std::path::PathBuf;
 use std::process::Output;
 
 use cluster_tests::real::{places, prepared, run_ringway};
@@ -15,6 +20,8 @@ const HEAD: &str = "\
 #       --from-literal=admin.token=\"$(openssl rand -hex 32)\"
 #   kubectl apply -f deploy/kubernetes.yaml
 #
+# To update an installation of 0.4.0 and keep its defaults, remove `edition` from the ConfigMap.
+#
 # Made from deploy/helm/ringway; a test compares the two.
 ";
 
@@ -26,6 +33,12 @@ const EVERYTHING: &str = "autoscaling.enabled=true,config=log=\"debug\",sidecars
     serviceAccount.annotations.a=1,env[0].name=A,env[0].value=1,sidecars[0].env[0].name=A,\
     sidecars[0].env[0].value=false,tolerations[0].key=a,tolerations[0].value=true,zoneLookup=true,\
     backup.url=s3://a/b,backup.existingSecret=a";
+
+const STATE_ROUTE: &str = "[[route]]\npath = '/a'\ncommand = ['a']\nstate = true";
+
+fn chart() -> PathBuf {
+    places::workspace().join("deploy/helm/ringway")
+}
 
 /// A chart can't read files outside its directory.
 #[test]
@@ -41,7 +54,7 @@ fn chart_has_the_current_alert_rules() {
 async fn chart_is_valid_and_matches_plain_yaml() {
     let helm = prepared::program("helm").unwrap();
     let python = prepared::python("kubernetes").unwrap();
-    let chart = places::workspace().join("deploy/helm/ringway");
+    let chart = chart();
     stdout_of(Command::new(&helm).args(["lint", "--strict"]).arg(&chart).output().await.unwrap());
 
     let dir = places::scratch("kubernetes").unwrap();
@@ -50,7 +63,7 @@ async fn chart_is_valid_and_matches_plain_yaml() {
         template.args(["template", "ringway"]).arg(&chart).args(["--set", settings]);
         stdout_of(template.output().await.unwrap())
     };
-    let without_hooks = "secret.existing=ringway,check.config=false,servers.selector.app=mcp";
+    let without_hooks = "edition=2027,secret.existing=ringway,check.config=false,servers.selector.app=mcp";
     let plain = HEAD.to_owned() + &render(without_hooks).await;
     let everything = render(EVERYTHING).await;
     assert!(everything == render(EVERYTHING).await, "two renders differ");
@@ -95,7 +108,7 @@ fn stdout_of(output: Output) -> String {
 async fn helm(arguments: &[&str], values: &Value) -> Output {
     let file = places::scratch_file("values.json", values.to_string()).unwrap();
     let mut command = Command::new(prepared::program("helm").unwrap());
-    command.args(arguments).arg("ringway").arg(places::workspace().join("deploy/helm/ringway"));
+    command.args(arguments).arg("ringway").arg(chart());
     command.arg("--values").arg(file).env("KUBECONFIG", "/dev/null").output().await.unwrap()
 }
 

@@ -13,6 +13,10 @@ upstream: http://mcp:3001/mcp
 # A whole configuration instead, as TOML: docs/configuration.md. Route changes apply without a restart.
 config: ""
 
+# The edition of the nodes' defaults: "2027" or "2026". If this is empty and `config` names none, `helm install` chooses
+# "2027", and upgrades keep what is installed. `helm template` and Argo CD choose "2026", so set it there.
+edition: ""
+
 replicas: 3
 
 image:
@@ -33,8 +37,9 @@ secret:
 
 # Checks before an upgrade. If one fails, nothing is changed.
 check:
-  config: true            # `ringway check` in the new image
+  config: true            # `ringway check` in the new image; also before a rollback
   upstreams: true         # new upstreams in this namespace exist and have the port
+  state: true             # the upgrade leaves a pod or a volume that keeps the state
   connect: false          # every upstream URL answers an HTTP request
 
 # A volume per node for the state of stdio servers. Without it, state lasts only while some node is running.
@@ -54,8 +59,11 @@ backup:
   interval: 2s
   readOnly: false         # restore from the backup, but never change it
 
+# In edition 2027, a route with state needs `persistence` or `backup`. This accepts the risk of having neither.
+acceptEphemeralState: false
+
 # How long a node may take to finish its calls and hand over its sessions: the nodes' drain_timeout. The pods' grace
-# period is 15 s longer. A drain_timeout in `config` can set both instead.
+# period follows from it. A drain_timeout in `config` can set both instead.
 drainSeconds: 60
 
 # One zone for all nodes of this release. By default, each node takes its machine's topology.kubernetes.io/zone.

@@ -15,7 +15,7 @@ http://{{ include "ringway.name" $ }}-servers:{{ .port | default 3001 }}{{ .path
 {{- if .readOnly }}, read_only = true{{ end }} }
 {{- end }}
 
-{{/* The text of node.toml. */}}
+{{/* The configuration that the values give. */}}
 {{- define "ringway.config" -}}
 {{- if .Values.config }}
   {{- .Values.config }}
@@ -40,14 +40,25 @@ then decides.
 {{- set $settings "route" $routes | toJson }}
 {{- end }}
 
-{{/* Takes (context, key), and gives a top-level setting, or nothing. Also finds it in TOML that Helm can't parse. */}}
-{{- define "ringway.setting" -}}
-{{- $settings := include "ringway.settings" (first .) | fromJson }}
+{{/*
+Takes (TOML, env, key), and gives a top-level setting, or nothing. As in the node, a variable takes precedence. Also
+finds the setting in TOML that Helm can't parse.
+*/}}
+{{- define "ringway.effectiveSetting" -}}
+{{- $key := last . }}
+{{- $settings := fromToml (first .) }}
 {{- if hasKey $settings "Error" }}
-  {{- $line := regexFind (printf `(?m)^\s*["']?%s["']?\s*=.*` (last .)) (first .).Values.config }}
-  {{- $settings = fromToml (trim $line) }}
+  {{- $settings = regexFind (printf `(?m)^\s*["']?%s["']?\s*=.*` $key) (first .) | trim | fromToml }}
 {{- end }}
-{{- get $settings (last .) }}
+{{- range index . 1 }}
+  {{- if and (eq (toString .name) (print "RINGWAY_" (upper $key))) .value }}{{ $_ := set $settings $key .value }}{{ end }}
+{{- end }}
+{{- get $settings $key }}
+{{- end }}
+
+{{/* Takes (context, key), and gives a top-level setting of the configuration, or nothing. */}}
+{{- define "ringway.setting" -}}
+{{ include "ringway.effectiveSetting" (list (include "ringway.config" (first .)) list (last .)) }}
 {{- end }}
 
 {{/* A JSON list of the upstream URLs that can be checked from outside a node: no sidecars, references or SRV names. */}}
@@ -70,7 +81,8 @@ then decides.
 {{- $fixed := omit $settings "route" "upstream" "auth" "trusted_proxies" "allowed_origins" "allowed_hosts" "log" "log_format"
       "max_connections" "max_connections_per_client" "max_sessions" "max_buffered_bytes" "new_sessions_per_second"
       "header_timeout" "body_timeout" "send_timeout" "keep_alive_timeout" }}
-{{- hasKey $settings "Error" | ternary .Values.config (toJson $fixed) | sha256sum }}
+{{- with include "ringway.edition" . }}{{ $_ := set $fixed "edition" . }}{{ end }}
+{{- if hasKey $settings "Error" }}{{ include "ringway.configFile" . | sha256sum }}{{ else }}{{ toJson $fixed | sha256sum }}{{ end }}
 {{- end }}
 
 {{/* The MiB that a node needs at its limits. An idle Node.js server takes 42 MiB. */}}
@@ -94,13 +106,7 @@ then decides.
 {{- define "ringway.memoryLimit" -}}
 {{- $needed := include "ringway.memoryMi" . }}
 {{- $request := (.Values.resources.requests).memory | default 0 | include "ringway.string" }}
-{{- $unit := regexFind `[a-zA-Z]*$` $request }}
-{{- $factors := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18
-      "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 "Ei" 0x1p60 }}
-{{- if not (hasKey $factors $unit) }}
-  {{- fail (printf "resources.requests.memory is %s, not a quantity such as 512Mi or 2G" $request) }}
-{{- end }}
-{{- gt (mulf (trimSuffix $unit $request) (get $factors $unit)) (mulf $needed 0x1p20) | ternary $request (printf "%sMi" $needed) }}
+{{- gt (include "ringway.quantity" (list "resources.requests.memory" $request) | float64) (mulf $needed 0x1p20) | ternary $request (printf "%sMi" $needed) }}
 {{- end }}
 
 {{- define "ringway.serversSelector" -}}

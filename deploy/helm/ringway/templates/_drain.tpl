@@ -20,6 +20,7 @@
 The times of a pod's end, as JSON:
 - `timeout`: the node's drain_timeout in seconds. As in the node, a variable takes precedence over the file.
 - `deadline`: the seconds that the preStop hook gives the drain.
+- `wait`: the seconds that a pod with state waits for an earlier pod to return, which includes pulling an image.
 - `grace`: the seconds until Kubernetes kills the pod, which include the hook. The margin covers a hook that gives up
   after 10 s without starting the drain, and the 5 s in which a node exits.
 - `warning`: empty unless the values disagree.
@@ -50,5 +51,12 @@ The times of a pod's end, as JSON:
   {{- $deadline = max $value $timeout }}
   {{- $warning = $warning | default (printf "drainSeconds is %d, but drain_timeout is %d s" $value $timeout) }}
 {{- end }}
-{{- dict "timeout" $timeout "deadline" $deadline "grace" (add $deadline 15) "warning" $warning | toJson }}
+{{- $wait := 0 }}
+{{- $grace := add $deadline 15 }}
+{{- if include "ringway.hasState" (list (include "ringway.config" .) .Values.env) }}
+  {{- $wait = 120 }}
+  {{- /* files/drain-in-turn first pauses for 5 s, and waits for the earlier pod's drain and return. */}}
+  {{- $grace = add 5 $deadline $wait $grace }}
+{{- end }}
+{{- dict "timeout" $timeout "deadline" $deadline "wait" $wait "grace" $grace "warning" $warning | toJson }}
 {{- end }}

@@ -86,6 +86,17 @@ fields in place, at any depth.
 {{ if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
 {{- end }}
 
+{{/* Takes (name of the value, quantity), and gives the number. */}}
+{{- define "ringway.quantity" -}}
+{{- $unit := regexFind `[a-zA-Z]*$` (last .) }}
+{{- $factors := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18
+      "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 "Ei" 0x1p60 }}
+{{- if not (hasKey $factors $unit) }}
+  {{- fail (printf "%s is %s, not a quantity such as 512Mi or 2G" (first .) (last .)) }}
+{{- end }}
+{{- mulf (trimSuffix $unit (last .)) (get $factors $unit) }}
+{{- end }}
+
 {{/* `toYaml` for a part of a pod, with strings where Kubernetes needs them. */}}
 {{- define "ringway.yaml" -}}
 {{ include "ringway.stringify" (dict "part" .) }}{{ toYaml . }}

@@ -62,12 +62,54 @@ does not block other changes.
 {{- end }}
 {{- end }}
 
+{{/* Takes a StatefulSet's spec, and gives the fields that Kubernetes can't change as JSON, by the values that set them. */}}
+{{- define "ringway.immutable" -}}
+{{- $fields := dict "nameOverride" .selector.matchLabels "persistence.enabled" false }}
+{{- range .volumeClaimTemplates }}
+  {{- $_ := set $fields "persistence.enabled" true }}
+  {{- $_ := set $fields "persistence.size" (include "ringway.quantity" (list "persistence.size" .spec.resources.requests.storage)) }}
+  {{- $_ := set $fields "persistence.storageClass" .spec.storageClassName }}
+{{- end }}
+{{- toJson $fields }}
+{{- end }}
+
+{{/* Takes (context, live spec). Kubernetes would refuse only after Helm has changed the ConfigMap and the Services. */}}
+{{- define "ringway.validateImmutable" -}}
+{{- $live := include "ringway.immutable" (last .) | fromJson }}
+{{- range $value, $new := include "ringway.immutable" (include "ringway.statefulSet" (first .) | fromYaml).spec | fromJson }}
+  {{- if not (deepEqual $new (get $live $value)) }}
+    {{- $section := eq $value "persistence.enabled" | ternary "docs/kubernetes.md#add-volumes-to-a-running-cluster" "docs/kubernetes.md#values-that-cant-change" }}
+    {{- fail (printf "Kubernetes can't change %s of an existing StatefulSet. Nothing was changed. See %s" $value $section) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes (context, live spec). A StatefulSet whose service account is missing creates no pods. */}}
+{{- define "ringway.validateAccount" -}}
+{{- $root := first . }}
+{{- $name := include "ringway.serviceAccount" $root }}
+{{- if and $name (not $root.Values.serviceAccount.create) }}
+  {{- with (lookup "v1" "ServiceAccount" $root.Release.Namespace $name).metadata }}
+    {{- $labels := pick (.labels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
+    {{- $annotations := .annotations | default dict }}
+    {{- $isOwn := and (deepEqual $labels (last $).selector.matchLabels) (hasKey $annotations "meta.helm.sh/release-name") }}
+    {{- if and $isOwn (ne (get $annotations "helm.sh/resource-policy") "keep") }}
+      {{- fail (printf "this upgrade would delete the ServiceAccount %s, which serviceAccount.name still names. Keep serviceAccount.create, or annotate the account with helm.sh/resource-policy=keep" $name) }}
+    {{- end }}
+  {{- else }}
+    {{- /* A parent chart may create the account in this upgrade. */}}
+    {{- if $root.Chart.IsRoot }}
+      {{- fail (printf "namespace %s has no ServiceAccount %s. Create it, or set serviceAccount.create=true" $root.Release.Namespace $name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "ringway.validate" -}}
 {{- $name := include "ringway.name" . }}
 {{- with (lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec }}
-  {{- if ne (empty .volumeClaimTemplates) (empty ($.Values.persistence).enabled) }}
-    {{- fail "Kubernetes can't change the volumes of a StatefulSet. To change persistence.enabled, follow docs/kubernetes.md#add-volumes-to-a-running-cluster" }}
-  {{- end }}
+  {{- include "ringway.validateImmutable" (list $ .) }}
+  {{- include "ringway.validateAccount" (list $ .) }}
   {{- if dig "upstreams" true ($.Values.check | default dict) }}
     {{- if include "ringway.serversUrl" $ }}{{ include "ringway.validateServers" $ }}{{ end }}
     {{- /* The 0.2.0 chart has the upstream in a variable. */}}

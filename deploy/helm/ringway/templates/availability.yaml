@@ -18,6 +18,9 @@ kind: HorizontalPodAutoscaler
 metadata:
   name: {{ include "ringway.name" . }}
   labels: {{- include "ringway.labels" . | nindent 4 }}
+  {{- if include "ringway.replicas" . }}
+  annotations: { ringway/replicas: rendered }
+  {{- end }}
 spec:
   scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ include "ringway.name" . }} }
   minReplicas: {{ .Values.autoscaling.min }}

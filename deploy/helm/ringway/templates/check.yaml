@@ -1,4 +1,5 @@
 {{- include "ringway.validate" . }}
+{{- include "ringway.validateState" . }}
 
 {{- define "ringway.checkPod" -}}
 metadata:
@@ -8,7 +9,7 @@ metadata:
   annotations:
     linkerd.io/inject: disabled
     # The ConfigMap still has the running configuration.
-    ringway/config: {{ include "ringway.config" . | toRawJson }}
+    ringway/config: {{ include "ringway.configFile" . | toRawJson }}
 spec:
   {{- include "ringway.hookPodSettings" . | nindent 2 }}
   automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
@@ -28,6 +29,16 @@ spec:
       args: [check, /etc/ringway/node.toml]
       {{- include "ringway.environment" . | nindent 6 }}
       {{- include "ringway.hookContainerSettings" . | nindent 6 }}
+    {{- /* A sidecar never exits. Its stand-in shows whether Kubernetes accepts its settings and finds what they name. */}}
+    {{- range $index, $sidecar := .Values.sidecars }}
+    {{- $settings := omit (include "ringway.hookContainerSettings" $ | fromYaml) "securityContext" }}
+    - name: sidecar-{{ $index }}
+      {{- include "ringway.image" $ | nindent 6 }}
+      args: [--version]
+      {{- $env := list }}
+      {{- range .env }}{{ if or (.valueFrom).secretKeyRef (.valueFrom).configMapKeyRef }}{{ $env = append $env . }}{{ end }}{{ end }}
+      {{- merge $settings (pick . "securityContext" "envFrom" "volumeMounts") (dict "env" $env) | include "ringway.yaml" | nindent 6 }}
+    {{- end }}
     {{- end }}
     {{- if (.Values.check).connect }}
     - name: connect
@@ -51,16 +62,48 @@ spec:
         items: [{ path: node.toml, fieldRef: { fieldPath: "metadata.annotations['ringway/config']" } }]
 {{- end }}
 
+{{/* The nodes' limits that this upgrade raises, as JSON. A LimitRange or a quota may admit no such pod. */}}
+{{- define "ringway.raisedLimits" -}}
+{{- $raised := dict }}
+{{- with (include "ringway.live" . | fromJson).statefulSet.spec }}
+  {{- $live := first .template.spec.containers }}
+  {{- $new := first (include "ringway.pod" $ | fromYaml).spec.containers }}
+  {{- range $name, $limit := pick ($new.resources.limits | default dict) "cpu" "memory" }}
+    {{- $value := print "resources.limits." $name }}
+    {{- $before := include "ringway.quantity" (list $value (dig "resources" "limits" $name "0" $live)) }}
+    {{- $after := include "ringway.quantity" (list $value (include "ringway.string" ($limit | default 0))) }}
+    {{- if gt (float64 $after) (float64 $before) }}{{ $_ := set $raised $name $limit }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- toJson $raised }}
+{{- end }}
+
+{{- $pods := dict }}
 {{- if or (dig "config" true (.Values.check | default dict)) (.Values.check).connect }}
-{{- $pod := include "ringway.checkPod" . }}
+  {{- $pod := include "ringway.checkPod" . }}
+  {{- $_ := set $pods "pre-upgrade" $pod }}
+  {{- if and (dig "config" true (.Values.check | default dict)) (include "ringway.hasCluster" .) }}
+    {{- $withLimits := fromYaml $pod }}
+    {{- $_ := mergeOverwrite (first $withLimits.spec.containers).resources.limits (include "ringway.raisedLimits" . | fromJson) }}
+    {{- $_ := set $pods "pre-upgrade" (toYaml $withLimits) }}
+
+    {{- /* By the time of a rollback, the chart's own account may be gone. An upstream that is down must not block it. */}}
+    {{- $pod = fromYaml $pod }}
+    {{- if (.Values.serviceAccount).create }}{{ $_ := unset $pod.spec "serviceAccountName" }}{{ end }}
+    {{- if (.Values.check).connect }}{{ $_ := set $pod.spec "containers" (initial $pod.spec.containers) }}{{ end }}
+    {{- $_ := set $pods "pre-rollback" (toYaml $pod) }}
+  {{- end }}
+{{- end }}
+{{- range $hook, $pod := $pods }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
   # A Job can't be changed, so `kubectl apply` needs a new name for a new pod.
-  name: {{ include "ringway.name" . }}-check-{{ sha256sum $pod | trunc 6 }}
-  labels: {{- include "ringway.labels" . | nindent 4 }}
+  name: {{ include "ringway.name" $ }}-check-{{ sha256sum $pod | trunc 6 }}
+  labels: {{- include "ringway.labels" $ | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: {{ $hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:

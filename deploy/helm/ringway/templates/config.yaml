@@ -3,4 +3,7 @@ kind: ConfigMap
 metadata:
   name: {{ include "ringway.name" . }}
   labels: {{- include "ringway.labels" . | nindent 4 }}
-data: {{- dict "node.toml" (include "ringway.config" .) | toYaml | nindent 2 }}
+  {{- with include "ringway.edition" . }}
+  annotations: { ringway/edition: {{ quote . }} }
+  {{- end }}
+data: {{- dict "node.toml" (include "ringway.configFile" .) | toYaml | nindent 2 }}
