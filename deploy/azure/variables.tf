@@ -40,36 +40,48 @@ variable "server_path" {
   default = "/mcp"
 }
 
-variable "api_keys" {
+variable "server_args" {
   type        = list(string)
-  description = "The callers: one line from `ringway api-key NAME` for each"
-  nullable    = false
+  description = "The server's arguments; null for those of its image"
+  default     = null
+}
 
-  validation {
-    condition     = length(var.api_keys) > 0 && alltrue([for line in var.api_keys : can(regex("^\\S+ sha256:[0-9a-f]{64}$", line))])
-    error_message = "Give at least one line of the form \"NAME sha256:DIGEST\", as `ringway api-key NAME` prints it on stdout."
-  }
+variable "server_env" {
+  type        = map(string)
+  description = "The server's environment variables"
+  default     = {}
+}
+
+variable "server_secrets" {
+  type        = map(string)
+  description = "More variables, stored as secrets of the app. Restart the app after changing one"
+  default     = {}
+  sensitive   = true
+}
+
+variable "server_replicas" {
+  type        = object({ min = number, max = number })
+  description = "The number of the server's replicas. A replica that is removed loses its sessions"
+  default     = { min = 3, max = 3 }
+}
+
+# gateway/variables.tf describes and validates the rest.
+
+variable "api_keys" {
+  type = list(string)
 }
 
 variable "allowed_networks" {
-  type        = list(string)
-  description = "IPv4 networks that may connect, such as 203.0.113.0/24; if empty, the whole internet may"
-  default     = []
-
-  validation {
-    condition     = alltrue([for network in var.allowed_networks : can(cidrnetmask(network))])
-    error_message = "Write each network as an IPv4 address with a prefix length, such as 203.0.113.7/32."
-  }
+  type    = list(string)
+  default = []
 }
 
 variable "drain_seconds" {
-  type        = number
-  description = "How long a stopping replica may wait for its calls; its grace period is 10 s longer"
-  default     = 30
-  nullable    = false
+  type    = number
+  default = 30
+}
 
-  validation {
-    condition     = var.drain_seconds >= 1 && floor(var.drain_seconds) == var.drain_seconds
-    error_message = "Give a positive whole number."
-  }
+variable "settings" {
+  type    = map(string)
+  default = {}
 }
