@@ -56,6 +56,7 @@ variable "settings" {
   type        = map(string)
   description = "More RINGWAY_ variables, which take precedence over the module's"
   default     = {}
+  nullable    = false
 }
 
 variable "api_keys" {
