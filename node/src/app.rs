@@ -97,6 +97,10 @@ impl Node {
             &mut tasks,
         );
 
+        for warning in &config.unsafe_defaults {
+            tracing::warn!("{warning}");
+        }
+
         let drain = Drain {
             has_secret,
             runner: peers.runner,

@@ -245,7 +245,10 @@ impl Authenticator {
     ) -> Option<serde_json::Value> {
         let resource_path = metadata::resource_path(path)?;
         let tokens = |route: &Arc<Route>| self.routes.get(&route.id)?.token_verifier();
-        let route = match routes.iter().find(|route| route.endpoint(resource_path).is_some()) {
+        let mcp_route = routes.iter().find(|route| route.endpoint(resource_path).is_some());
+        let plain_route =
+            || routes.iter().find(|route| route.serves(resource_path)).filter(|route| route.auth.is_some());
+        let route = match mcp_route.or_else(plain_route) {
             Some(route) => route,
             // A proxy in front may rewrite paths, so also look for a route whose audience has this path.
             None => routes.iter().find(|route| {

@@ -1,5 +1,6 @@
 //! Chromium launch options for `browser` and the Playwright MCP server.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use serde_json::json;
@@ -19,15 +20,29 @@ pub(super) const FLAGS: [&str; 7] = [
 
 /// Returns the command line of a Playwright MCP server that uses stdio and its own browser.
 pub fn playwright_stdio() -> anyhow::Result<Vec<String>> {
+    let output_dir = places::scratch("playwright-output")?;
+    Ok([playwright(true)?, vec![format!("--output-dir={}", output_dir.display())]].concat())
+}
+
+/// Returns a stand-in for `npx`, which skips the package's name and starts Playwright with a lasting profile.
+pub fn playwright_script() -> anyhow::Result<PathBuf> {
+    let script = format!("#!/bin/sh\nshift\nexec '{}' \"$@\"\n", playwright(false)?.join("' '"));
+    let path = places::scratch_file("npx", script)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
+    Ok(path)
+}
+
+fn playwright(is_isolated: bool) -> anyhow::Result<Vec<String>> {
     let npm = prepared::npm("typescript")?;
     let browser = prepared::program("chromium")?;
     let launch =
         json!({"headless": true, "executablePath": browser, "args": FLAGS, "chromiumSandbox": false});
-    let config = json!({"browser": {"browserName": "chromium", "isolated": true, "launchOptions": launch}});
+    let config =
+        json!({"browser": {"browserName": "chromium", "isolated": is_isolated, "launchOptions": launch}});
     let dir = places::scratch("playwright")?;
     let path = dir.join("config.json");
     std::fs::write(&path, config.to_string())?;
     let script = npm.module("@playwright/mcp/cli.js");
-    let words = ["node".into(), script, "--config".into(), path, "--output-dir".into(), dir];
+    let words = ["node".into(), script, "--config".into(), path];
     Ok(words.iter().map(|word: &PathBuf| word.to_string_lossy().into_owned()).collect())
 }

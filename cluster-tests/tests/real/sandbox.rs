@@ -9,8 +9,9 @@ use cluster_tests::real::{Cluster, Plan, Session, binaries, places, system, wait
 use serde_json::json;
 
 /// A server that runs the name of a tool as a shell command. Commands and their output have no double quotes.
-const SHELL: &str = r#"
+pub(crate) const SHELL: &str = r#"
 while read -r line; do
+  : "${first_line:=$line}"
   [[ $line =~ \"id\":([^,}]+) ]] || continue
   id=${BASH_REMATCH[1]}
   result='"protocolVersion":"2025-06-18","capabilities":{},"serverInfo":{"name":"shell","version":"1"}'
@@ -21,7 +22,7 @@ while read -r line; do
   echo '{"jsonrpc":"2.0","id":'"$id"',"result":{'"$result"'}}'
 done"#;
 
-struct Shell(Session, String);
+pub(crate) struct Shell(pub(crate) Session, pub(crate) String);
 
 impl Shell {
     async fn open(cluster: &Cluster, path: &str) -> Shell {
@@ -29,11 +30,11 @@ impl Shell {
         Shell(Session::open(&url).await.unwrap(), url)
     }
 
-    async fn run(&self, command: &str) -> String {
+    pub(crate) async fn run(&self, command: &str) -> String {
         self.0.call(&self.1, 2, command, json!({})).await.unwrap()
     }
 
-    async fn succeeds(&self, command: &str) -> bool {
+    pub(crate) async fn succeeds(&self, command: &str) -> bool {
         self.run(&format!("({command}) >/dev/null")).await != "failed"
     }
 }

@@ -49,6 +49,7 @@ fn configure(args: NodeArgs) -> Result<(Config, Option<WatchedFiles>, Flags), Cl
         name: args.name,
         zone: args.zone,
         listen: args.listen,
+        edition: args.edition,
         peer: args.peer,
         advertise: args.advertise,
         admin: args.admin,

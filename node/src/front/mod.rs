@@ -77,11 +77,13 @@ impl Front {
         let trace = tracing::enabled!(tracing::Level::DEBUG).then(|| trace_id(&request.headers));
         let document = self.serve_metadata(&request, &guard);
         let login = self.match_login(&request, &guard);
-        // A plain HTTP service applies its own origin policy.
-        let is_mcp = document.is_some() || login.is_some() || route.is_some_and(|route| route.speaks_mcp());
+        // A plain HTTP service applies its own origin policy, unless `auth` keeps preflights from reaching it.
+        let checks_origin = document.is_some()
+            || login.is_some()
+            || route.is_some_and(|route| route.speaks_mcp() || route.auth.is_some());
         let is_foreign =
-            is_mcp && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
-        let origin = request.headers.get_owned(name::ORIGIN).filter(|_| is_mcp && !is_foreign);
+            checks_origin && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
+        let origin = request.headers.get_owned(name::ORIGIN).filter(|_| checks_origin && !is_foreign);
         let mut record = RequestRecord {
             route_index: index,
             client_ip,

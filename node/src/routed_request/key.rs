@@ -44,7 +44,14 @@ fn key_text(route: &Route, target: &str, headers: &Headers, caller: Caller) -> O
         AffinityKey::Header(name) if is_mirrored(name) => {
             Some(modern::decode_header(headers.get(name)?).into_owned())
         }
-        AffinityKey::Header(name) => Some(headers.get(name)?.as_bytes().to_vec()),
+        AffinityKey::Header(name) => match (headers.get(name), caller) {
+            (Some(value), _) => Some(value.as_bytes().to_vec()),
+            // The entry node has removed the caller's API key.
+            (None, Caller::Known(principal)) if name == AUTHORIZATION && !route.speaks_mcp() => {
+                Some(principal.0.to_vec())
+            }
+            (None, _) => None,
+        },
         AffinityKey::Cookie(name) => cookie_value(headers, name),
         AffinityKey::Query(name) => query_value(target, name),
     }

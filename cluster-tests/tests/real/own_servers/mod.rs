@@ -126,6 +126,19 @@ async fn chaos_fails_only_the_server_that_loses_state() {
 }
 
 #[tokio::test]
+async fn chaos_fails_a_saved_lock_that_names_the_host() {
+    let user = User::new().await;
+    let script =
+        "ln -sf $(uname -n)-1 SingletonLock; uname -n | tee a.lock b.lock >log; exec ringway mcp-demo";
+    let route =
+        format!("path = '/a'\ncommand = ['sh', '-c', '{script}']\nstate = true\nstate_exclude = 'a.lock'");
+    user.write("node.toml", &format!("edition = '2027'\n[[route]]\n{route}"));
+    let report = user.json("chaos", "--config node.toml --faults kill --pause 0 --call count", 1).await;
+    let [problem] = &report["problems"].as_array().unwrap()[..] else { panic!("{report}") };
+    assert!(problem["setting"] == "state_exclude" && problem["message"].as_str().unwrap().contains("b.lock"));
+}
+
+#[tokio::test]
 #[ignore = "takes half a minute"]
 async fn chaos_fails_a_server_that_cannot_restart() {
     let user = User::new().await;

@@ -182,6 +182,7 @@ impl Upstreams {
             route: request.route.path.clone(),
             command: command.clone(),
             env: command.caller_env(&request.headers),
+            caller: request.caller,
         };
         let route = request.route;
         let is_modern = mcp::is_modern(&request.headers);
@@ -193,8 +194,8 @@ impl Upstreams {
         }
 
         let source = self.choose_source(&launch, &request, is_modern);
-        // Another client may pick up an abandoned start, so only a server without client-specific settings may outlive
-        // its client.
+        // Another client of the same caller may pick up an abandoned start, so only a server without client-specific
+        // settings may outlive its client.
         let outlives_client = matches!(source, ServerSource::Spare(_));
         let is_ready = || outlives_client && self.spares.has_ready(&request.route.path, command);
         request.caller = request.caller.map(|caller| launch.scoped_principal(caller));

@@ -113,6 +113,7 @@ impl SparePool {
                     route: self.route.clone(),
                     command: self.command.clone(),
                     env: Default::default(),
+                    caller: None,
                 };
 
                 match launcher.start_new(&launch).await.map(Pipe::from) {

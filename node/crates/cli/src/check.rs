@@ -65,6 +65,7 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             for warning in config
                 .warnings
                 .iter()
+                .chain(&config.unsafe_defaults)
                 .cloned()
                 .chain(config.member_warnings())
                 .chain(state_warning)

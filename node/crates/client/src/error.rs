@@ -4,6 +4,10 @@ use serde_json::Value;
 use std::fmt;
 use std::time::Duration;
 
+/// The characters that are shown of a long error's start and end. The cause often comes last, after a log.
+const HEAD_LEN: usize = 500;
+const TAIL_LEN: usize = 1_500;
+
 #[derive(Debug)]
 pub enum Error {
     /// The connection could not be made, or broke.
@@ -41,15 +45,39 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Transport(error) => write!(f, "{error:#}"),
-            Self::Status { status, message } => write!(f, "HTTP {status}: {message:.500}"),
+            Self::Status { status, message } => write!(f, "HTTP {status}: {}", abridge(message)),
             Self::Rpc(error) => {
-                write!(f, "{:.1000} (error {})", error["message"].as_str().unwrap_or_default(), error["code"])
+                write!(
+                    f,
+                    "{} (error {})",
+                    abridge(error["message"].as_str().unwrap_or_default()),
+                    error["code"]
+                )
             }
-            Self::Tool(text) => write!(f, "the tool reported an error: {text:.500}"),
-            Self::Invalid(problem) => write!(f, "{problem:.500}"),
+            Self::Tool(text) => write!(f, "the tool reported an error: {}", abridge(text)),
+            Self::Invalid(problem) => f.write_str(&abridge(problem)),
             Self::Timeout(limit) => write!(f, "no response within {limit:?}"),
         }
     }
 }
 
 impl std::error::Error for Error {}
+
+fn abridge(text: &str) -> String {
+    let mut offsets = text.char_indices().map(|(offset, _)| offset);
+    match (offsets.nth(HEAD_LEN), offsets.nth_back(TAIL_LEN - 1)) {
+        (Some(head), Some(tail)) => format!("{} [...] {}", &text[..head], &text[tail..]),
+        _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_error_keeps_its_start_and_end() {
+        let shown = Error::Tool(format!("launch {} path too long", "ä".repeat(9_000))).to_string();
+        assert!(shown.contains("launch") && shown.ends_with("path too long") && shown.len() < 5_000);
+    }
+}

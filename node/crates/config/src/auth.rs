@@ -26,18 +26,18 @@ impl KeyFileChecks {
         Self { api_keys: |_| Ok(()), key_set: |_| Ok(()), client_secret: |_| Ok(()) };
 }
 
-/// An explicit `auth` setting and its location; `auth` is `None` for "none".
+/// An explicit `auth` setting; `auth` is `None` for "none".
 pub(super) struct AuthSetting {
     pub(super) auth: Option<Arc<Auth>>,
-    pub(super) location: Option<Location>,
 }
 
 const EXPECTED: &str = "\"none\", { jwt = { issuer = \"...\", audience = \"...\", jwks = \"...\" } }, { api_keys = \"...\" }, or \
                      { header = \"...\" }";
 
-/// Reads `auth`. Relative paths start at `base_dir`.
+/// Reads `auth`. Relative paths start at `base_dir`, and "inherit" stands for `top_level`.
 pub(super) fn read(
     table: &mut ConfigTable<'_>,
+    top_level: Option<&Arc<Auth>>,
     base_dir: Option<&Path>,
     checks: KeyFileChecks,
     errors: &mut ConfigErrors,
@@ -45,7 +45,13 @@ pub(super) fn read(
     let Located { value, location } = table.take_string_or_table("auth", "auth", errors)?;
     let mut table = match value {
         StringOrTable::Word(word) if word == "none" => {
-            return Some(AuthSetting { auth: None, location });
+            return Some(AuthSetting { auth: None });
+        }
+        StringOrTable::Word(word) if word == "inherit" => {
+            if top_level.is_none() {
+                errors.add(location, "auth = \"inherit\" is for a route in a file that has a top-level auth");
+            }
+            return Some(AuthSetting { auth: top_level.cloned() });
         }
         StringOrTable::Word(word) => {
             errors.add(location, format!("auth {word:?} is not {EXPECTED}"));
@@ -65,10 +71,7 @@ pub(super) fn read(
         return None;
     }
     if let Some(header) = header {
-        return Some(AuthSetting {
-            auth: Some(Arc::new(Auth::Header(parse_header(header, errors)?))),
-            location,
-        });
+        return Some(AuthSetting { auth: Some(Arc::new(Auth::Header(parse_header(header, errors)?))) });
     }
 
     let jwt = match jwt {
@@ -85,7 +88,7 @@ pub(super) fn read(
         (Some(file), jwt) => Auth::ApiKeys(check_api_keys(&file, base_dir, checks, errors)?, jwt),
         (None, jwt) => Auth::Jwt(jwt?),
     };
-    Some(AuthSetting { auth: Some(Arc::new(auth)), location })
+    Some(AuthSetting { auth: Some(Arc::new(auth)) })
 }
 
 /// Reads `trusted_proxies`, which defaults to loopback.
@@ -429,10 +432,5 @@ mod tests {
             assert_eq!(errors.len(), 1, "{raw}: {errors:?}");
             assert!(errors[0].0 == Some(2) && errors[0].1.contains(part), "{raw}: {errors:?}");
         }
-
-        let plain = "[[route]]\npath = \"/x\"\nupstream = \"http://127.0.0.1:1\"\naffinity = \"none\"\n\
-                     auth = { header = \"X-User\" }";
-        let errors = read("plain", plain).expect_err("not MCP");
-        assert!(errors[0].0 == Some(5) && errors[0].1.contains("for MCP routes"), "{errors:?}");
     }
 }

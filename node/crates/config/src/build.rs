@@ -4,11 +4,12 @@ use super::addresses::{AddressSettings, Addresses, Exposure};
 use super::auth::KeyFileChecks;
 use super::raw::{ConfigError, ConfigErrors, ConfigTable, Located, Location, parse_file, resolve_path};
 use super::route::Route;
-use super::routes::RouteShorthand;
+use super::routes::{RouteContext, RouteShorthand};
 use super::{
     AdminToken, Collector, Config, Flags, LogFormat, audit, auth, dns, isolated, limits, parse_secrets,
     routes, token, warnings,
 };
+use crate::edition::Defaults;
 use crate::literal_references::LiteralReferences;
 use crate::log_filter::parse_log_filter;
 use crate::template::Template;
@@ -60,6 +61,10 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
     };
 
     config.register_hidden_resources(config_file);
+    // The nodes of a trial share their `state_dir`, but an unsaved home must be lost with its node, as on real hosts.
+    let home_prefix =
+        if flags.trial.is_some() { config.name.to_string() } else { config.cluster.to_string() };
+    config.private.set_home_prefix(home_prefix);
     config.warnings.extend(warnings::find(&config.routes));
     Ok(config)
 }
@@ -124,7 +129,8 @@ fn read_config(
     let isolated = table.take_boolean("isolated", errors).filter(|setting| setting.value);
     let threads = limits::read_positive(table, "threads", errors);
 
-    let (mut routes, warnings) = read_routes(table, flags, config_file, checks, errors);
+    let mut defaults = Defaults::read(table, flags.edition.as_deref(), errors);
+    let (mut routes, warnings) = read_routes(table, flags, config_file, checks, &mut defaults, errors);
     routes::attach_hidden_resources(&mut routes, &flags.private, &state_folders.parent, errors);
     let buffered_len_max = limits::buffered_len_max(table, &routes, errors);
     root.finish(errors);
@@ -157,6 +163,7 @@ fn read_config(
         buffered_len_max,
         file_has_settings,
         warnings,
+        unsafe_defaults: defaults.into_warnings(),
         new_sessions,
         drain_timeout,
         state_folders,
@@ -202,15 +209,17 @@ fn read_routes(
     flags: &Flags,
     config_file: Option<&Path>,
     checks: KeyFileChecks,
+    defaults: &mut Defaults,
     errors: &mut ConfigErrors,
 ) -> (Vec<Route>, Vec<String>) {
     let base_dir = config_file.and_then(Path::parent);
     let shorthand = read_shorthand(read_string_list(table, "upstream", errors), flags, errors);
-    let auth = auth::read(table, base_dir, checks, errors);
+    let auth = auth::read(table, None, base_dir, checks, errors).and_then(|setting| setting.auth);
     let tables = table.take_tables("route", "a route", errors);
 
     let mut literals = LiteralReferences::new(&flags.private);
-    let mut routes = routes::read(tables, shorthand, auth, base_dir, checks, &mut literals, errors);
+    let context = RouteContext { auth, base_dir, checks, defaults, literals: &mut literals };
+    let mut routes = routes::read(tables, shorthand, context, errors);
     if let Some(trial) = &flags.trial {
         trial.replace_api_keys(&mut routes);
     }

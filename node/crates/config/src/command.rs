@@ -1,11 +1,11 @@
 //! A route's settings for its command: where the server's state is stored, and when its processes run.
 
-use super::ChildCommand;
 use super::raw::{ConfigErrors, ConfigTable, Located, StringOrTable};
 use super::state::{self, StatePolicy, StateScope};
 use super::template::STATE_PLACEHOLDER;
 use super::time::read_duration;
 use super::upstream::{StateTools, ToolCall};
+use super::{ChildCommand, ExcludedFiles};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ pub const SAVED_PLACEHOLDER: &str = "{saved}";
 
 pub(super) struct CommandSettings {
     state: Located<StatePolicy>,
+    excluded: Option<Located<Vec<Located<String>>>>,
     save: Option<Located<ToolCall>>,
     load: Option<Located<ToolCall>>,
     cwd: Option<Located<String>>,
@@ -27,6 +28,7 @@ impl CommandSettings {
     pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Self {
         Self {
             state: StatePolicy::read(table, errors),
+            excluded: table.take_strings("state_exclude", errors),
             save: tool_call(table, "save_state", errors),
             load: tool_call(table, "load_state", errors),
             cwd: table.take_string("cwd", errors),
@@ -47,6 +49,7 @@ impl CommandSettings {
     pub(super) fn reject_if_set(self, errors: &mut ConfigErrors) {
         let locations = [
             self.state.location.map(Some),
+            self.excluded.map(|setting| setting.location),
             self.save.map(|setting| setting.location),
             self.load.map(|setting| setting.location),
             self.cwd.map(|setting| setting.location),
@@ -57,13 +60,13 @@ impl CommandSettings {
         ];
         if let Some(location) = locations.into_iter().flatten().next() {
             let keys = state::KEYS.join(", ")
-                + ", cwd, env_file, sandbox, save_state, load_state, spare and sleep_after";
+                + ", state_exclude, cwd, env_file, sandbox, save_state, load_state, spare and sleep_after";
             errors.add(location, format!("{keys} are for a command"));
         }
     }
 
     pub(super) fn apply(self, command: ChildCommand, errors: &mut ConfigErrors) -> ChildCommand {
-        let Self { state, save, load, sandbox, spare, sleep_after, .. } = self;
+        let Self { state, excluded, save, load, sandbox, spare, sleep_after, .. } = self;
         let keeps_state = state.value.scope.is_some();
         for setting in [&save, &load].into_iter().flatten().filter(|_| !keeps_state) {
             if has_placeholder(&setting.value, STATE_PLACEHOLDER) {
@@ -71,6 +74,12 @@ impl CommandSettings {
                     .add(setting.location, format!("{STATE_PLACEHOLDER} is for a command with state = true"));
             }
         }
+
+        if let Some(setting) = excluded.as_ref().filter(|_| !keeps_state) {
+            errors.add(setting.location, "state_exclude is for a command with state = true");
+        }
+        let patterns =
+            excluded.iter().flat_map(|setting| &setting.value).map(|pattern| pattern.value.as_str());
 
         let state_tools = match (save, load) {
             (Some(save), Some(load)) => Some(StateTools { save: save.value, load: load.value }),
@@ -94,6 +103,7 @@ impl CommandSettings {
         ChildCommand {
             is_sandboxed: sandbox.value,
             state: state.value,
+            excluded_files: ExcludedFiles::new(patterns),
             state_tools,
             spare: spare.map_or(0, |setting| setting.value),
             sleep_after: sleep_after.map(|setting| setting.value),

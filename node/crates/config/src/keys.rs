@@ -33,6 +33,7 @@ pub(super) const KEYS: &[Key] = &[
     restart("max_state_bytes", |config| config.state_folders.len_max.to_string()),
     restart("min_state_copies", |config| config.state_folders.copies_min.to_string()),
     restart("backup", |config| list(config.backup.iter().map(|backup| format!("{backup:?}")))).confidential(),
+    reload("edition"),
     reload("upstream").confidential(),
     reload("route").confidential(),
     reload("allowed_hosts"),

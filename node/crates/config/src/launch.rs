@@ -2,6 +2,7 @@
 
 use super::caller_values;
 use super::env_file::{self, EnvFileError};
+use super::home::HOME_VARIABLES;
 use super::template::{ExpandError, STATE_PLACEHOLDER, Template, ValueSource};
 use super::upstream::ChildCommand;
 use ringway_http::headers::Headers;
@@ -62,6 +63,9 @@ impl ChildCommand {
         let private = self.private.snapshot();
         let mut env = self.file_variables()?;
         env.retain(|name, _| !self.env.contains_key(name));
+        if self.home.mode.is_separate() {
+            env.retain(|name, _| HOME_VARIABLES.iter().all(|(variable, _)| variable != name));
+        }
         let mut withheld = self.withheld_variables();
         for (name, text) in &self.env {
             let value = self.template(text).expand_for(folder, caller_env);

@@ -15,7 +15,10 @@ mod collector;
 mod command;
 mod confidential;
 mod dns;
+mod edition;
 mod env_file;
+mod excluded_files;
+mod home;
 mod import;
 mod isolated;
 mod keys;
@@ -34,6 +37,7 @@ mod route_upstreams;
 mod routes;
 mod rule_conflicts;
 mod secrets;
+mod separation;
 mod served;
 mod server_settings;
 mod shared_settings;
@@ -62,6 +66,9 @@ pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, en
 pub use collector::{Collector, otel_variable};
 pub use command::SAVED_PLACEHOLDER;
 pub use dns::Dns;
+pub use edition::Edition;
+pub use excluded_files::ExcludedFiles;
+pub use home::{HOME_VARIABLES, Home, HomeMode, HomePlan, in_node_home};
 pub use import::{ImportError, Imported, LOCAL_FILES, import};
 pub use keys::FixedSetting;
 pub use launch::{Launch, LaunchError};
@@ -162,6 +169,8 @@ pub struct Config {
     pub file_has_settings: bool,
     /// Likely mistakes that don't make the configuration invalid. `ringway check` prints them, and a node logs them.
     pub warnings: Vec<String>,
+    /// A warning for each unsafe default of an earlier edition that a route relies on.
+    pub unsafe_defaults: Vec<String>,
 }
 
 impl Config {
@@ -220,6 +229,7 @@ impl Config {
 /// Settings from the command line and the environment.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
+    pub edition: Option<String>,
     pub cluster: Option<String>,
     pub name: Option<String>,
     pub zone: Option<String>,

@@ -15,6 +15,8 @@ pub(super) struct HiddenItems {
     pub(super) variables: BTreeSet<String>,
     pub(super) files: BTreeSet<PathBuf>,
     pub(super) state_dir: Option<PathBuf>,
+    /// Starts the names of callers' homes in `state_dir`, which other clusters may use too.
+    pub(super) home_prefix: Option<String>,
     pub(super) admin_port: u16,
 }
 
@@ -22,6 +24,10 @@ impl HiddenResources {
     /// Records the admin port, which is known only after binding.
     pub fn set_admin_port(&self, port: u16) {
         self.0.locked().admin_port = port;
+    }
+
+    pub(super) fn set_home_prefix(&self, prefix: String) {
+        self.0.locked().home_prefix.get_or_insert(prefix);
     }
 
     pub(super) fn add(&self, variables: Vec<String>, files: Vec<PathBuf>, state_dir: PathBuf) {

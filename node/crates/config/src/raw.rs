@@ -3,7 +3,7 @@
 
 use super::pasted::paste_hint;
 use super::variables::{Variables, variable_name};
-use ringway_text::escape_unprintable;
+use ringway_text::{escape_unprintable, join_list};
 use serde_json::{Number, Value as Json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -215,6 +215,35 @@ impl<'a> ConfigTable<'a> {
         self.take(key, VariableSyntax::Toml, "true, false or a string", errors, |value| {
             value.as_bool().map(|flag| flag.to_string()).or_else(|| value.as_str().map(str::to_owned))
         })
+    }
+
+    /// Reads a string, or a whole number as its digits.
+    pub(crate) fn take_integer_or_string(
+        &mut self,
+        key: &'static str,
+        errors: &mut ConfigErrors,
+    ) -> Option<Located<String>> {
+        self.take(key, VariableSyntax::Toml, "a string", errors, |value| {
+            value.as_integer().map(|integer| integer.as_str()).or(value.as_str()).map(str::to_owned)
+        })
+    }
+
+    /// Reads one of the words in `choices`, and returns its value.
+    pub(crate) fn take_choice<T: Copy>(
+        &mut self,
+        key: &'static str,
+        choices: &[(&str, T)],
+        errors: &mut ConfigErrors,
+    ) -> Option<Located<T>> {
+        let words = join_list(choices.iter().map(|(word, _)| format!("{word:?}")));
+        let read = |value: &DeValue<'_>| value.as_str().map(str::to_owned);
+        let Located { value, location } =
+            self.take(key, VariableSyntax::Text, &format!("one of {words}"), errors, read)?;
+        let choice = choices.iter().find(|(word, _)| *word == value);
+        if choice.is_none() {
+            errors.add(location, format!("{key} {value:?} is not one of {words}"));
+        }
+        choice.map(|&(_, value)| Located { value, location })
     }
 
     pub(crate) fn take_number(

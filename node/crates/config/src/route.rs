@@ -87,7 +87,7 @@ impl Route {
     /// Returns whether `path` belongs to this route. MCP routes match their endpoints exactly; HTTP routes match a
     /// subtree.
     #[inline]
-    fn serves(&self, path: &str) -> bool {
+    pub fn serves(&self, path: &str) -> bool {
         match self.protocol {
             Protocol::Mcp => self.endpoint(path).is_some(),
             Protocol::Http => path

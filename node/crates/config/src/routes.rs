@@ -1,10 +1,12 @@
 //! Reads and validates the routes of a configuration.
 
-use super::auth::{AuthSetting, KeyFileChecks};
+use super::auth::KeyFileChecks;
+use super::edition::{self, Defaults};
 use super::literal_references::LiteralReferences;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, MOVE_ABOVE_ROUTES};
 use super::route::{BODY_LEN_MAX_DEFAULT, Endpoint, Route};
 use super::route_upstreams::{child_command, parse_upstreams, read_upstreams, stdio_upstream};
+use super::separation::SeparationSettings;
 use super::{
     AffinityKey, Auth, CallerValues, HiddenResources, Protocol, Upstream, affinity, auth, check_dir, merge,
     tool_rules,
@@ -32,30 +34,26 @@ pub(super) enum RouteShorthand {
     Command(Vec<String>),
 }
 
-/// Reads all routes. `auth` is the default for routes without their own; relative paths start at `base_dir`.
+/// What the routes of one configuration have in common.
+pub(super) struct RouteContext<'a> {
+    /// The top-level `auth`.
+    pub(super) auth: Option<Arc<Auth>>,
+    /// Where relative paths start.
+    pub(super) base_dir: Option<&'a Path>,
+    pub(super) checks: KeyFileChecks,
+    pub(super) defaults: &'a mut Defaults,
+    pub(super) literals: &'a mut LiteralReferences,
+}
+
 pub(super) fn read(
     tables: Vec<Located<ConfigTable<'_>>>,
     shorthand: Option<RouteShorthand>,
-    auth: Option<AuthSetting>,
-    base_dir: Option<&Path>,
-    checks: KeyFileChecks,
-    literals: &mut LiteralReferences,
+    mut context: RouteContext<'_>,
     errors: &mut ConfigErrors,
 ) -> Vec<Route> {
-    let default_auth = auth.and_then(|setting| setting.auth);
     let mut routes: Vec<Route> = Vec::new();
     for table in tables {
-        let Some(route) = read_route(
-            table.value,
-            table.location,
-            default_auth.as_ref(),
-            base_dir,
-            checks,
-            literals,
-            errors,
-        ) else {
-            continue;
-        };
+        let Some(route) = read_route(table.value, table.location, &mut context, errors) else { continue };
         // Compare ids, because nodes identify routes by id.
         if let Some(duplicate) = routes.iter().find(|earlier| earlier.id == route.id) {
             errors.add(
@@ -67,6 +65,7 @@ pub(super) fn read(
         routes.push(route);
     }
     if let Some(shorthand) = shorthand {
+        let RouteContext { auth, base_dir, defaults, literals, .. } = context;
         let (location, upstreams) = match shorthand {
             RouteShorthand::Upstreams(listed) => (
                 listed.first().and_then(|first| first.location),
@@ -80,7 +79,9 @@ pub(super) fn read(
                     .collect(),
             ),
         };
-        let shorthand = Route { auth: default_auth, ..mcp_route("/mcp".into(), upstreams) };
+        let mut shorthand = Route { auth, ..mcp_route("/mcp".into(), upstreams) };
+        defaults.forget_route(&shorthand.path);
+        SeparationSettings::default().apply(&mut shorthand, defaults, errors);
         let before = routes.len();
         routes.retain(|route| route.id != shorthand.id);
         if routes.len() < before && location.and_then(Location::line).is_some() {
@@ -110,11 +111,12 @@ pub(super) fn attach_hidden_resources(
     for upstream in routes.iter_mut().flat_map(|route| &mut route.upstreams) {
         let Some(command) = upstream.program_mut() else { continue };
         Arc::make_mut(command).private = private.clone();
-        if command.is_sandboxed
+        if (command.is_sandboxed || command.home.mode.is_separate())
             && command.state.scope.is_none()
             && let Err(error) = check_dir(state_dir)
         {
-            errors.add(None, format!("a sandbox keeps its temporary files in {error}"));
+            let user = if command.is_sandboxed { "a sandbox" } else { "a server without home = \"shared\"" };
+            errors.add(None, format!("{user} keeps its temporary files in {error}"));
         }
     }
 }
@@ -147,17 +149,14 @@ fn check_collisions(routes: &[Route], route: &Route, location: Option<Location>,
 fn read_route(
     mut table: ConfigTable<'_>,
     location: Option<Location>,
-    default_auth: Option<&Arc<Auth>>,
-    base_dir: Option<&Path>,
-    checks: KeyFileChecks,
-    literals: &mut LiteralReferences,
+    context: &mut RouteContext<'_>,
     errors: &mut ConfigErrors,
 ) -> Option<Route> {
     let path = read_path(&mut table, location, errors);
     let members = merge::read(&mut table, location, errors);
     let upstreams = match members {
         Some(_) => vec![Upstream::Merged],
-        None => read_upstreams(&mut table, location, base_dir, literals, errors),
+        None => read_upstreams(&mut table, location, context.base_dir, context.literals, errors),
     };
     let mut route = mcp_route(path.clone().unwrap_or_default(), upstreams);
     route.members = members.unwrap_or_default();
@@ -168,16 +167,12 @@ fn read_route(
         errors.add(location, "the route's upstream is an MCP server, and its protocol is plain HTTP");
     }
 
-    route.auth = match auth::read(&mut table, base_dir, checks, errors) {
-        Some(AuthSetting { auth: Some(_), location }) if !route.speaks_mcp() => {
-            errors.add(
-                location,
-                "auth is for MCP routes; a plain HTTP service authenticates its callers itself",
-            );
-            None
-        }
+    route.auth = match auth::read(&mut table, context.auth.as_ref(), context.base_dir, context.checks, errors)
+    {
         Some(setting) => setting.auth,
-        None => default_auth.filter(|_| route.speaks_mcp()).cloned(),
+        None => context.auth.clone().filter(|_| {
+            route.speaks_mcp() || context.defaults.provide(edition::PLAIN_ROUTE_INHERITS_AUTH, &route.path)
+        }),
     };
     apply_state_scope(&mut route, location, errors);
 
@@ -190,6 +185,7 @@ fn read_route(
     };
 
     read_options(&mut table, &mut route, errors);
+    SeparationSettings::read(&mut table, errors).apply(&mut route, context.defaults, errors);
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
     path.map(|_| route)

@@ -6,6 +6,7 @@
 
 use crate::affinity::AffinityKey;
 use crate::auth_settings::{Auth, Jwks, Jwt, ToolRule};
+use crate::home::HomeMode;
 use crate::route::Route;
 use crate::server_settings::{HeaderTemplate, HttpVersion};
 use crate::template::Segment;
@@ -164,7 +165,7 @@ fn command_json(command: &ChildCommand) -> Value {
     let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
     let mut limits = vec![json!(state.len_max), json!(state.lag), json!(state.retention)];
     limits.extend(state.history.map(|history| json!(history)));
-    json!([
+    let released = json!([
         command.program,
         command.arguments,
         command.env,
@@ -175,5 +176,15 @@ fn command_json(command: &ChildCommand) -> Value {
         [state.scope.is_some(), scope, state.is_serial],
         limits,
         tools.map(|call| json!([call.tool, call.arguments])).collect::<Value>(),
-    ])
+    ]);
+
+    let list = |items: BTreeSet<String>| (!items.is_empty()).then(|| json!(items));
+    let later = [
+        ("home", (command.home.mode == HomeMode::Private).then(|| json!("private"))),
+        ("home_files", list(sorted(command.home.files.iter().map(|file| file.display())))),
+        ("roots", command.withholds_roots.then(|| json!("none"))),
+        ("state_exclude", list(sorted(command.excluded_files.patterns()))),
+        ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),
+    ];
+    later.into_iter().fold(released, |others, (key, value)| with_setting(others, key, value))
 }

@@ -1,7 +1,7 @@
 //! The kinds of upstreams.
 
 use super::template::ValueSource;
-use super::{HiddenResources, Location, ServerSettings, StatePolicy, UpstreamUrl};
+use super::{ExcludedFiles, HiddenResources, Home, Location, ServerSettings, StatePolicy, UpstreamUrl};
 use hyper::header::HeaderName;
 use proto::id::UpstreamTag;
 use std::collections::BTreeMap;
@@ -67,10 +67,16 @@ pub struct ChildCommand {
     /// Base directory of relative paths in `cwd` and in references.
     pub base: PathBuf,
     pub is_sandboxed: bool,
+    pub home: Home,
+    /// Whether the server never learns its clients' roots.
+    pub withholds_roots: bool,
+    /// Whether a shared server's request is refused unless its caller is certain.
+    pub refuses_unattributed: bool,
     pub private: HiddenResources,
     /// Timeout for the response to the child's first message.
     pub start_timeout: Duration,
     pub state: StatePolicy,
+    pub excluded_files: ExcludedFiles,
     /// Whether a shared server runs without a session, even if it supports sessions.
     pub is_sessionless: bool,
     /// The server's tools for saving and loading its state.

@@ -5,6 +5,7 @@ use super::rule_conflicts::find_conflicts;
 use super::template::STATE_PLACEHOLDER;
 use super::{Route, Upstream};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 const NO_ROUTES: &str =
@@ -16,6 +17,8 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     ineffective_rules(routes)
         .chain(routes.iter().filter_map(|route| only_deny_rules(route)))
         .chain(routes.iter().filter_map(|route| placeholder_without_state(route)))
+        .chain(routes.iter().filter_map(|route| path_outside_state_folder(route)))
+        .chain(routes.iter().flat_map(|route| home_warnings(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))
@@ -60,6 +63,27 @@ fn placeholder_without_state(route: &Route) -> Option<String> {
     })
 }
 
+/// Warns of a relative path to one of the node's files, which a server that works in its state folder will not find.
+fn path_outside_state_folder(route: &Route) -> Option<String> {
+    let command = route.command().filter(|command| command.cwd.as_deref() == Some(STATE_PLACEHOLDER))?;
+    let program = Some(&command.program).filter(|program| program.contains('/'));
+    let path = program
+        .into_iter()
+        .chain(&command.arguments)
+        .map(Path::new)
+        .find(|path| path.is_relative() && (path.is_file() || command.base.join(path).is_file()))?;
+    Some(format!(
+        "command of {}: {} is relative, but the server starts in its state folder; write an absolute path, or set cwd",
+        route.path,
+        path.display()
+    ))
+}
+
+fn home_warnings(route: &Route) -> impl Iterator<Item = String> {
+    let warnings = route.command().into_iter().flat_map(|command| command.home_warnings());
+    warnings.map(|warning| format!("command of {}: {warning}", route.path))
+}
+
 /// Returns a warning for each route whose program can't be started.
 fn missing_programs(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
     routes.iter().filter_map(|route| {
@@ -94,10 +118,20 @@ mod tests {
     use std::path::Path;
 
     #[test]
+    fn warns_of_script_outside_the_state_folder() {
+        let text = "edition = '2027'\n[[route]]\npath = '/a'\ncommand = ['sh', 'bin/sh']\nstate = true";
+        let config = load(Some((Path::new("/node.toml"), text)), Flags::default()).expect("valid");
+        assert!(config.warnings[0].contains("bin/sh is relative"));
+    }
+
+    #[test]
     fn warns_of_settings_that_cannot_work() {
         for (settings, warning) in [
             ("env = { FILE = '{state}/a' }", Some("only if the route sets state")),
             ("env = { FILE = '{state}/a' }\nstate = true", None),
+            ("env = { HOME = '/srv' }", Some("the same HOME")),
+            ("env = { HOME = '/srv' }\nhome = 'shared'", None),
+            ("home_files = ['~/.no-such-file']", Some("has no .no-such-file")),
             ("tools = [{ name = 'drop', deny = true }]", Some("no rule allows")),
             ("tools = [{ name = 'drop', deny = true }, { name = '*' }]", None),
         ] {

@@ -2,7 +2,7 @@
 
 use super::disk::pack::Pack;
 use super::error::{Result, StateError, run_blocking};
-use super::folder::restore::restore;
+use super::folder::restore::{restore, without_excluded};
 use super::folder::scan::Snapshot;
 use super::folder::watch::FolderWatch;
 use super::folder::working::{WorkingFolder, remove_previous};
@@ -11,7 +11,7 @@ use super::states::States;
 use super::volume::{Draft, Volume};
 use crate::disk::manifest::Manifest;
 use proto::wire::{StateContent, StateHead};
-use ringway_config::StatePolicy;
+use ringway_config::{ExcludedFiles, StatePolicy};
 use ringway_runtime::MutexExt;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -71,6 +71,15 @@ pub struct PendingSave<'a> {
 impl Checkout {
     /// Waits until the state's previous server has ended, and restores the folder.
     pub async fn new(states: &Arc<States>, volume: Arc<Volume>) -> Result<Self> {
+        Self::excluding(states, volume, ExcludedFiles::default()).await
+    }
+
+    /// Like [`Self::new`], with a route's `state_exclude`.
+    pub async fn excluding(
+        states: &Arc<States>,
+        volume: Arc<Volume>,
+        excluded: ExcludedFiles,
+    ) -> Result<Self> {
         let exclusive = volume.lock_exclusive().await;
         if states.stopping.is_cancelled() {
             return Err(StateError::NoLease);
@@ -78,7 +87,7 @@ impl Checkout {
 
         let mut draft = volume.owned_draft().await;
         draft.head.is_incomplete |= volume.take_lost_changes_flag();
-        let manifest = draft.manifest().await?;
+        let mut manifest = draft.manifest().await?;
         if draft.is_deleted() {
             if draft.head.is_session_deleted {
                 return Err(StateError::SessionDeleted);
@@ -86,6 +95,7 @@ impl Checkout {
             draft.save(manifest.clone()).await?;
         }
 
+        manifest.files = without_excluded(&manifest.files, &excluded);
         let folder = match restore_folder(states, &draft, &manifest).await {
             Err(StateError::Damaged) => {
                 draft.repair_chunks().await?;
@@ -110,6 +120,7 @@ impl Checkout {
             snapshot: Snapshot::from_files(
                 manifest.files,
                 len.saturating_sub(text_len(manifest.text.as_deref())),
+                excluded,
             )
             .into(),
             watch: Arc::default(),
@@ -339,8 +350,8 @@ impl PendingSave<'_> {
             checkout.text = text;
         } else {
             // The pack may have dropped chunks, so force all files to be reread.
-            checkout.snapshot =
-                Snapshot::from_files(checkout.snapshot.files.clone(), checkout.snapshot.len).into();
+            let Snapshot { files, len, excluded, .. } = &*checkout.snapshot;
+            checkout.snapshot = Snapshot::from_files(files.clone(), *len, excluded.clone()).into();
         }
         saved
     }

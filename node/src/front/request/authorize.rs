@@ -1,4 +1,4 @@
-//! Authenticates callers of MCP routes, before the request body is read.
+//! Authenticates callers, before the request body is read.
 
 use super::origin;
 use super::rejection::Rejection;

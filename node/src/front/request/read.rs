@@ -16,7 +16,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use hyper::header::HeaderValue;
 use hyper::{Method, Uri, Version};
-use proto::wire::{Caller, Reason, RequestKind};
+use proto::wire::{Reason, RequestKind};
 use ringway_auth::caller::CallerIdentity;
 use ringway_config::{Endpoint, Route};
 use ringway_http::body::{BodyError, BodyStream, IntoBodyStream};
@@ -151,6 +151,11 @@ impl Front {
             check_method(&request, endpoint.map_or(LOGIN_METHODS, allowed_methods))?;
         } else if has_dot_segment(request.uri.path()) {
             return Err(Rejection::DotSegment);
+        } else if route.auth.is_some()
+            && request.method == Method::OPTIONS
+            && let Some(response) = origin::preflight(&request.headers, "*")
+        {
+            return Err(Rejection::Preflight(response));
         }
 
         let authentication = match self.authenticate(route, guard, &request).await {
@@ -175,10 +180,12 @@ impl Front {
             route.caller_values.attach(&mut headers, identity.as_deref().map(|identity| identity as _));
             check_head_len(&headers, target.len())?;
         }
+        let caller = authentication.map(|authenticated| authenticated.caller);
         if !is_mcp {
+            let caller = caller.map_err(|reason| Rejection::Undelivered(reason, Calls::None))?;
             headers.remove(name::EXPECT);
             guard.mark_complete().map_err(Rejection::ConnectionLimit)?; // the body is streamed
-            let affinity = routed_request::keyed_affinity(route, &target, &headers, Caller::Anyone);
+            let affinity = routed_request::keyed_affinity(route, &target, &headers, caller);
             let (body, client) = plain_payload(upgrade_request, &mut headers, body);
             return Ok(ParsedRequest {
                 request: RoutedRequest {
@@ -188,7 +195,7 @@ impl Front {
                     uid: self.cluster.next_uid(),
                     sent: ForwardHistory::default(),
                     directive: None,
-                    caller: Caller::Anyone,
+                    caller,
                     client_ip,
                     method,
                     target,
@@ -217,7 +224,6 @@ impl Front {
         headers.remove(name::EXPECT);
         headers.remove(name::CONTENT_LENGTH); // the sender of a buffered body writes its length
         guard.mark_complete().map_err(Rejection::ConnectionLimit)?;
-        let caller = authentication.map(|authenticated| authenticated.caller);
         let incoming =
             Incoming { route, via: None, endpoint, target, headers, body, caller, identity, api_key };
         let counted_as =

@@ -23,7 +23,7 @@ use super::pipe::{OpenPipeError, Pipe};
 use bytes::Bytes;
 use hyper::{Method, header};
 use post::{AcceptMatch, ParsedPost, match_accept_header, parse_post};
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateId};
 use reader::SessionEventBody;
 use respond::{RejectReason, reject};
@@ -111,7 +111,7 @@ impl Bridges {
         >,
         request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
-        let UpstreamRequest { route, method, headers, body, .. } = request;
+        let UpstreamRequest { route, method, headers, body, caller, .. } = request;
         let headers = Arc::new(headers);
         match method {
             Method::POST => {
@@ -124,8 +124,9 @@ impl Bridges {
                         let accepts_json =
                             match_accept_header(&headers, "application/json") != AcceptMatch::Refused;
                         let format = if accepts_json { ResponseFormat::Json } else { ResponseFormat::Events };
-                        let initialized =
-                            self.initialize(id_prefix, start, route.id, &headers, post, format).await;
+                        let initialized = self
+                            .initialize(id_prefix, start, (route.id, caller), &headers, post, format)
+                            .await;
                         initialized.inspect_err(|refusal| {
                             tracing::warn!(route = route.path, %refusal, "the server did not open a session");
                         })
@@ -197,7 +198,7 @@ impl Bridges {
             impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
             impl FnOnce() -> bool,
         >,
-        route: RouteId,
+        (route, caller): (RouteId, Option<Principal>),
         headers: &Arc<Headers>,
         post: ParsedPost,
         format: ResponseFormat,
@@ -224,7 +225,7 @@ impl Bridges {
         };
 
         let credentials = headers.get_owned(header::AUTHORIZATION);
-        let start_key = |initialize| StartKey { route, credentials, initialize };
+        let start_key = |initialize| StartKey { route, caller, credentials, initialize };
         let result = if outlives_client {
             self.starts.resume_or_start(&initialize, start_key, timeout, started).await
         } else {

@@ -6,7 +6,7 @@ use super::UncommittedSession;
 use crate::pipe::OpenPipeError;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal};
 use ringway_mcp::modern;
 use ringway_runtime::MutexExt;
@@ -29,6 +29,7 @@ pub(super) type StartResult = Result<(UncommittedSession, Bytes), OpenPipeError>
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct StartKey {
     pub(super) route: RouteId,
+    pub(super) caller: Option<Principal>,
     pub(super) credentials: Option<HeaderValue>,
     /// The request with its id normalized, since that may differ between retries.
     pub(super) initialize: Bytes,

@@ -489,6 +489,10 @@ async fn retry_picks_up_abandoned_start() {
     }
 
     server.send(r#"{"jsonrpc":"2.0","id":1,"result":{"protocolVersion":"2025-06-18"}}"#).await;
+    let other_caller = TestClient { caller: Some(Principal([1; 16])), ..client.clone() };
+    let failing = start_options(ready(Err(Refusal::not_run(Reason::UpstreamUnreachable).into())), true);
+    assert!(other_caller.send_with_start(Method::POST, initialize().into(), failing).await.is_err());
+
     let opened = attempt(2, None).await.expect("a response");
     assert!(opened.headers().contains_key(SESSION_ID));
     assert_eq!(text(opened).await, r#"{"jsonrpc":"2.0","id":2,"result":{"protocolVersion":"2025-06-18"}}"#);

@@ -4,6 +4,7 @@ use super::guarded::{GuardedChild, WardenReports};
 use super::health::ChildMonitor;
 use super::lines::{LineSplitter, LineTooLong, parse_message};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
+use super::roots;
 use crate::pipe::ServerBoundMessage;
 use bytes::{Buf, Bytes};
 use ringway_http::budget::yield_if_large;
@@ -66,12 +67,13 @@ pub(super) async fn serve(
     monitor: ChildMonitor,
     messages: mpsc::Receiver<ServerBoundMessage>,
     output_tx: mpsc::Sender<Bytes>,
+    withholds_roots: bool,
 ) {
     let GuardedChild { pid, stdin, stdout, stderr, warden_link, reports } = child;
     let signals = ShutdownSignals::default();
     let input = async {
         tokio::select! {
-            () = write_stdin(stdin, messages, &monitor, &signals) => {}
+            () = write_stdin(stdin, messages, withholds_roots, &monitor, &signals) => {}
             () = monitor.watch_start() => {}
             () = signals.stop.cancelled() => {}
         }
@@ -107,10 +109,13 @@ pub(super) async fn serve(
 async fn write_stdin(
     mut stdin: pipe::Sender,
     mut messages: mpsc::Receiver<ServerBoundMessage>,
+    withholds_roots: bool,
     monitor: &ChildMonitor,
     signals: &ShutdownSignals,
 ) {
     while let Some(ServerBoundMessage { json, .. }) = messages.recv().await {
+        let json = if withholds_roots { roots::withhold(json) } else { Some(json) };
+        let Some(json) = json else { continue };
         monitor.record_input(&json);
         let mut line = json.chain(&b"\n"[..]);
         loop {

@@ -32,6 +32,7 @@ pub(crate) mod output;
 mod processes;
 mod rate_limit;
 mod recent_stderr;
+mod roots;
 mod secrets;
 
 use guarded::{GuardedChild, GuardianHandle};
@@ -45,7 +46,7 @@ use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use ringway_state::server::{ChildControl, LaunchSpec, Spawner};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -79,9 +80,7 @@ impl Spawner for Children {
         folder: Option<&'a str>,
     ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>> {
         let name = format!("child-{}", self.last_number.fetch_add(1, Ordering::Relaxed) + 1);
-        boxed(
-            async move { self.spawn_named(&launch.route, &launch.command, &name, folder, &launch.env).await },
-        )
+        boxed(async move { self.spawn_named(launch, &name, folder).await })
     }
 
     fn start_failure_since<'a>(
@@ -133,21 +132,23 @@ impl Children {
         name: &str,
         folder: Option<&str>,
     ) -> io::Result<crate::Pipe> {
-        Ok(self.spawn_named(route, command, name, folder, &BTreeMap::new()).await?.0.into())
+        let command = Arc::new(command.clone());
+        let launch = LaunchSpec { route: route.to_owned(), command, env: Default::default(), caller: None };
+        Ok(self.spawn_named(&launch, name, folder).await?.0.into())
     }
 
     /// Starts a child. `name` identifies it in the log, and errors name the program.
     async fn spawn_named(
         &self,
-        route: &str,
-        command: &ChildCommand,
+        launch: &LaunchSpec,
         name: &str,
         folder: Option<&str>,
-        caller_env: &BTreeMap<String, String>,
     ) -> io::Result<(Channel, ChildControl)> {
+        let LaunchSpec { route, command, env, caller } = launch;
         let health = self.health(route, command);
         let starting = async {
-            let request = SpawnRequest::for_command(command, name, folder, caller_env)?;
+            let mut request = SpawnRequest::for_command(command, name, folder, env)?;
+            request.home = command.home_plan(route, *caller, request.folder.as_deref());
             let child = self.start_guarded(&request).await.map_err(|error| {
                 io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
             })?;
@@ -165,8 +166,9 @@ impl Children {
         let control =
             ChildControl { processes: Arc::new(child.processes()), ended: CancellationToken::new() };
         let ended = control.ended.clone().drop_guard();
+        let withholds_roots = command.withholds_roots;
         self.running.spawn(async move {
-            child::serve(name, child, monitor, messages, output_tx).await;
+            child::serve(name, child, monitor, messages, output_tx, withholds_roots).await;
             drop(ended);
         });
         Ok((Channel { to, from }, control))

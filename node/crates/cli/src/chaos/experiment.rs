@@ -1,6 +1,7 @@
 //! Connects the fault runner to the local cluster, the sessions and the ledger.
 
 use super::args::ChaosArgs;
+use super::host_locks;
 use super::ledger::{Ledger, Outcome};
 use super::load::Load;
 use super::preflight;
@@ -122,6 +123,8 @@ impl ServerExperiment<'_> {
         }
 
         self.wait_for_round_of_calls().await?;
+        let locks = host_locks::find(&self.testbed.cluster, &self.gateway.routes).await?;
+        self.ledger().host_locks.extend(locks);
         // A round has just ended, so wait for the next one. The fault should hit running calls.
         sleep(self.args.interval + POLL_EVERY).await;
         Ok(())

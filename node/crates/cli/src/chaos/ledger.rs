@@ -1,5 +1,6 @@
 //! Records what the sessions observe, and attributes it to faults.
 
+use super::host_locks::HostLock;
 use ringway_chaos::schedule::{Fault, FaultKind};
 use ringway_client::Error;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,7 @@ pub(super) enum Outcome {
 
 #[derive(Default)]
 pub(super) struct Ledger {
+    pub(super) host_locks: BTreeSet<HostLock>,
     earlier: Vec<Period>,
     pub(super) current: Period,
     pub(super) sessions: Vec<SessionRecord>,

@@ -6,6 +6,7 @@
 mod args;
 mod expectation;
 mod experiment;
+mod host_locks;
 mod ledger;
 mod load;
 mod preflight;

@@ -35,6 +35,8 @@ const WHOLE_READ: Advice = (
     "serial_calls",
     "if --read returns only one page, raise its limit or look up `{id}`; if overlapping calls lose writes, set `serial_calls = true`",
 );
+const EXCLUDE_LOCK: Advice =
+    ("state_exclude", "name the file in the route's `state_exclude`, so that it is not saved");
 const NO_LAG: Advice =
     ("max_state_lag", "remove `max_state_lag`, which acknowledges writes before they are saved");
 const RATE_LIMIT: Advice =
@@ -75,6 +77,13 @@ impl Evidence<'_> {
         let mut problems: Vec<_> = errors.map(|error| Finding::new(error.clone(), None)).collect();
         problems.extend(self.find_state_loss());
         problems.extend(self.find_overlong_call());
+        for (path, lock) in &self.ledger.host_locks {
+            let message = format!(
+                "{path}: the saved lock {} names this host, and can keep the server from starting on another host",
+                lock.display()
+            );
+            problems.push(Finding::new(message, Some(EXCLUDE_LOCK)));
+        }
         for period in self.ledger.periods() {
             for (path, error) in &period.errors {
                 problems.push(Finding::new(

@@ -96,6 +96,11 @@ impl LocalCluster {
         self.nodes.get_mut(name).with_context(|| format!("there is no node {name}"))
     }
 
+    /// Returns the `state_dir` of all nodes.
+    pub(crate) fn state_dir(&self) -> PathBuf {
+        self.dir.join("state")
+    }
+
     /// Waits until all nodes are ready and know each other.
     pub(crate) async fn wait_until_settled(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + SETTLE_TIME;
@@ -141,7 +146,7 @@ impl LocalCluster {
 
         let log = self.dir.join(format!("{name}.log"));
         let stderr = if self.logs == Logs::Hidden { File::create(&log)?.into() } else { Stdio::inherit() };
-        let process = ChildProcess::start(&args, Some(self.dir.join("state")), stderr)
+        let process = ChildProcess::start(&args, Some(self.state_dir()), stderr)
             .await
             .map_err(|error| anyhow!("{error:#}. {}", fs::read_to_string(&log).unwrap_or_default().trim()))?;
         for (listener, port) in LISTENERS.iter().zip(&mut ports) {

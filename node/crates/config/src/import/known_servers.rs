@@ -9,7 +9,13 @@ const PUPPETEER_OPTIONS: &str = "PUPPETEER_LAUNCH_OPTIONS";
 const SHARED_BROWSER_OPTIONS: [&str; 7] =
     ["userdatadir", "storagestate", "cdpendpoint", "extension", "browserurl", "wsendpoint", "autoconnect"];
 
-/// Returns comments for the end of a route, if `command` starts a well-known server. The route must write its `env` as
+const BROWSER_STATE: &str =
+    "state = true  # a profile for each session; with `auth`, write \"caller\" to keep each user's logins\n";
+/// Playwright names its default profile after the working directory, which changes with `state_dir` or a state's id.
+const PLAYWRIGHT_PROFILE: &str = "env.PLAYWRIGHT_MCP_USER_DATA_DIR = \"{state}/.home/playwright\"\n";
+const SHARED_CWD: &str = "# Files that the browser saves go to `cwd`, which all callers share. Remove it unless the command needs it.\n";
+
+/// Returns lines for the end of a route, if `command` starts a well-known server. The route must write its `env` as
 /// dotted keys, because TOML can't add to an inline table.
 pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table, has_cwd: bool) -> Option<String> {
     if runs_elsewhere(command) || shared_browser_warning(command, env).is_some() {
@@ -18,13 +24,15 @@ pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table, has_
     let (replaced, mut settings) = if find_package(command, "server-memory").is_some() {
         let settings = "# env.MEMORY_FILE_PATH = \"{state}/graph.jsonl\"\n# serial_calls = true\n";
         (env.contains_key("MEMORY_FILE_PATH").then_some("env.MEMORY_FILE_PATH"), settings.to_owned())
+    } else if find_package(command, PUPPETEER).is_some() {
+        puppeteer_settings(env)?
     } else if is_browser(command) {
-        browser_settings(command, env)?
+        return Some(browser_settings(command, env) + if has_cwd { SHARED_CWD } else { "" });
     } else {
         (Some("command"), format!("# command = {}\n", format_value(&command_with_state(command)?.into())))
     };
     if has_cwd && is_browser(command) {
-        settings += "# Files that the browser saves go to `cwd`, which all callers share. Remove it unless the command needs it.\n";
+        settings += SHARED_CWD;
     }
     if ringway_os::sys::current().check_sandbox().is_err() {
         settings +=
@@ -75,16 +83,24 @@ fn is_browser(command: &[String]) -> bool {
         || BROWSER_PACKAGES.iter().any(|package| find_package(command, package).is_some())
 }
 
-/// Returns the key to replace and the lines that put a browser's profile into the state. Playwright and Chrome DevTools
-/// keep it in the home folder, which is saved. Puppeteer's default profile is temporary.
-fn browser_settings(command: &[String], env: &toml::Table) -> Option<(Option<&'static str>, String)> {
-    if command.iter().chain(env.keys()).any(|word| option_name(word.trim_end_matches("=true")) == "isolated")
-    {
-        return None; // the user wants no profile
+/// Gives Playwright or Chrome DevTools a state folder, which keeps the profile and the screenshots private and saved.
+fn browser_settings(command: &[String], env: &toml::Table) -> String {
+    let has_option = |name| {
+        command
+            .iter()
+            .chain(env.keys())
+            .any(|word| option_name(word.split('=').next().unwrap_or(word)) == name)
+    };
+    if has_option("isolated") {
+        return "state = true  # keeps each session's screenshots and downloads private\n".to_owned();
     }
-    if find_package(command, PUPPETEER).is_none() {
-        return Some((None, String::new()));
-    }
+    // A configuration file may choose the profile itself.
+    let needs_profile = command.iter().any(|word| word.contains("playwright")) && !has_option("config");
+    BROWSER_STATE.to_owned() + if needs_profile { PLAYWRIGHT_PROFILE } else { "" }
+}
+
+/// Returns the key to replace, and the lines that put Puppeteer's temporary profile into the state.
+fn puppeteer_settings(env: &toml::Table) -> Option<(Option<&'static str>, String)> {
     let mut options = puppeteer_options(env)?;
     options.insert("userDataDir".to_owned(), "{state}/profile".into());
     let options = format_value(&serde_json::Value::from(options).to_string().into());

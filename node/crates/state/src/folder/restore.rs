@@ -6,6 +6,8 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use proto::wire::ChunkHash;
+use ringway_config::ExcludedFiles;
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;
@@ -14,6 +16,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) type ChunkSource<'a> = &'a mut dyn FnMut(&ChunkHash) -> Result<Vec<u8>>;
+
+/// Removes the excluded entries that an import, an earlier setting or an older node has saved.
+pub(crate) fn without_excluded(files: &[Arc<FileEntry>], excluded: &ExcludedFiles) -> Arc<[Arc<FileEntry>]> {
+    // For each removed path, what the next hard link to it becomes: first the file itself, and then a link to that.
+    let mut removed: HashMap<&[u8], FileKind> = HashMap::new();
+    let mut kept = Vec::with_capacity(files.len());
+    for entry in files {
+        let parent = &entry.path[..entry.path.iter().rposition(|byte| *byte == b'/').unwrap_or(0)];
+        if removed.contains_key(parent) || excluded.matches(&entry.path) {
+            removed.insert(&entry.path, entry.kind.clone());
+        } else if let FileKind::HardLink(first) = &entry.kind
+            && let Some(next) = removed.get_mut(&first[..])
+        {
+            let kind = std::mem::replace(next, FileKind::HardLink(entry.path.clone()));
+            kept.push(Arc::new(FileEntry { kind, path: entry.path.clone(), ..**entry }));
+        } else {
+            kept.push(entry.clone());
+        }
+    }
+    kept.into()
+}
 
 pub(crate) fn restore(files: &[Arc<FileEntry>], dir: &Path, source: ChunkSource<'_>) -> Result<()> {
     let full_path = |path: &[u8]| dir.join(OsStr::from_bytes(path));

@@ -5,6 +5,7 @@ use super::stamp::FileStamp;
 use super::walk::{FolderWalk, ScannedEntry};
 use crate::disk::manifest::{FileEntry, FileKind};
 use crate::error::Result;
+use ringway_config::ExcludedFiles;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,6 +15,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub(crate) struct Snapshot {
     pub(crate) files: Arc<[Arc<FileEntry>]>,
     pub(crate) len: u64,
+    /// The files that this snapshot and its successors leave out.
+    pub(crate) excluded: ExcludedFiles,
     /// The scan metadata for each entry of `files`. Empty if the folder has not been scanned.
     pub(super) scanned: Vec<ScannedEntry>,
     pub(super) root: Option<ScannedEntry>,
@@ -21,8 +24,8 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Creates a snapshot without cached stamps, as for a freshly restored folder.
-    pub(crate) fn from_files(files: Arc<[Arc<FileEntry>]>, len: u64) -> Self {
-        Self { files, len, scanned: Vec::new(), root: None }
+    pub(crate) fn from_files(files: Arc<[Arc<FileEntry>]>, len: u64, excluded: ExcludedFiles) -> Self {
+        Self { files, len, excluded, scanned: Vec::new(), root: None }
     }
 
     /// Takes a new snapshot. Concurrent writes can make it inconsistent, so verify it with [`Self::matches`].

@@ -1,9 +1,10 @@
 use super::archive::unpack;
-use super::restore::restore;
+use super::restore::{restore, without_excluded};
 use super::scan::Snapshot;
 use super::{archive, working};
 use crate::disk::pack::Pack;
 use crate::tests::noise;
+use ringway_config::ExcludedFiles;
 use std::cell::RefCell;
 use std::fs::{self, File, Permissions};
 use std::io::Seek;
@@ -43,6 +44,31 @@ fn restores_links_sparse_files_and_permissions() -> TestResult {
         working::remove(dir);
         assert!(!dir.exists());
     }
+    Ok(())
+}
+
+#[test]
+fn excluded_files_are_neither_saved_nor_restored() -> TestResult {
+    let (from, to) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    fs::create_dir_all(from.path().join("cache/deep"))?;
+    fs::write(from.path().join("cache/deep/a"), "linked")?;
+    for name in ["one", "two"] {
+        fs::hard_link(from.path().join("cache/deep/a"), from.path().join(name))?;
+    }
+    symlink("host-1", from.path().join("SingletonLock"))?;
+
+    let pack = RefCell::new(Pack::create(None, Default::default())?);
+    let excluded = ExcludedFiles::new(["cache"]);
+    let kept = without_excluded(&scan(from.path(), &pack)?.files, &excluded);
+    restore(&kept, to.path(), &mut |hash| pack.borrow_mut().read(hash))?;
+    assert_eq!(fs::read_dir(to.path())?.count(), 2);
+    assert_eq!(fs::read_to_string(to.path().join("two"))?, "linked");
+
+    let empty = Snapshot::from_files(Default::default(), 0, excluded);
+    assert!(
+        empty.rescan(&File::open(from.path())?, u64::MAX, &|chunk| pack.borrow_mut().add(chunk))?.files
+            == kept
+    );
     Ok(())
 }
 

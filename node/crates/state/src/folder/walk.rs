@@ -43,7 +43,7 @@ pub(super) struct ScannedEntry {
     name_offset: u16,
     /// The number of entries below a directory, at any depth.
     descendants: u32,
-    /// The number of sockets and pipes in a directory. They are useless without their process, and are not saved.
+    /// The number of sockets, pipes and excluded entries in a directory, which are not saved.
     unsaved: u32,
 }
 
@@ -145,7 +145,8 @@ impl<'a> FolderWalk<'a> {
             None if self.count == self.before.files.len() => self.before.files.clone(),
             None => self.before.files[..self.count].into(),
         };
-        Ok(Snapshot { files, len: self.len, scanned: self.scanned, root: Some(root) })
+        let excluded = self.before.excluded.clone();
+        Ok(Snapshot { files, len: self.len, excluded, scanned: self.scanned, root: Some(root) })
     }
 
     /// See [`Snapshot::matches`].
@@ -277,7 +278,7 @@ impl<'a> FolderWalk<'a> {
             && (!scanned.is_linked || is_same_link())
     }
 
-    /// Reads an entry from the disk. Returns `None` for a socket or a pipe.
+    /// Reads an entry from the disk. Returns `None` for a socket, a pipe or an excluded entry.
     fn read_entry(
         &self,
         dir: &Directory<'_>,
@@ -285,6 +286,9 @@ impl<'a> FolderWalk<'a> {
         former: Option<FormerEntry<'_>>,
     ) -> Result<Option<(FileEntry, ScannedEntry)>> {
         let path = if dir.path.is_empty() { name.to_vec() } else { [dir.path, name].join(&b'/') };
+        if self.before.excluded.matches(&path) {
+            return Ok(None);
+        }
         if dir.depth > DEPTH_MAX || path.len() > PATH_LEN_MAX {
             let path = String::from_utf8_lossy(&path);
             return Err(io::Error::other(format!("the path {path:.60}... is too long or too deep")).into());

@@ -129,7 +129,8 @@ impl Hubs {
             let slot = self.slot(caller_state_id(&route, join.caller));
             let mut running = slot.lock().await;
             running.take_if(|running| running.joins.is_closed());
-            let launch = LaunchSpec { route, command, env: join.profile.env.clone() };
+            let launch =
+                LaunchSpec { route, command, env: join.profile.env.clone(), caller: Some(join.caller) };
             if let Some(running) = &*running {
                 join.profile = running.profile.merged_with(&join.profile);
             }
@@ -196,6 +197,7 @@ impl Hubs {
         *running = None;
         let hub = if policy.is_shared() {
             Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
+                .refusing_unattributed(launch.command.refuses_unattributed)
         } else {
             Hub::new(join.profile.clone(), policy.is_serial)
         };

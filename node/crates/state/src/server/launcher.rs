@@ -117,7 +117,7 @@ impl Launcher {
             volume.draft().await.head.label.content = StateContent::Folder; // the route may have had no folder before
         }
 
-        let checkout = Checkout::new(&self.states, volume).await?;
+        let checkout = Checkout::excluding(&self.states, volume, command.excluded_files.clone()).await?;
         let content = if checkout.path().is_some() { StateContent::Folder } else { StateContent::Text };
         let state = ServerState::Durable(checkout.volume.id, content);
         let (channel, control) = self.spawner.spawn(launch, checkout.path()).await?;

@@ -46,6 +46,8 @@ pub struct LaunchSpec {
     pub command: Arc<ChildCommand>,
     /// Environment variables from the caller's headers.
     pub env: BTreeMap<String, String>,
+    /// The caller whose home the process gets, if callers have homes.
+    pub caller: Option<Principal>,
 }
 
 impl LaunchSpec {

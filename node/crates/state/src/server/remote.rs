@@ -136,7 +136,7 @@ pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteReq
 /// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
 async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
     let Some(command) = launcher.command(&route) else { return };
-    let launch = LaunchSpec { route, command, env: request.env };
+    let launch = LaunchSpec { route, command, env: request.env, caller: None };
     let (channel, content) = match launcher.resume_locally(&launch, &request.state).await {
         Ok(Server { channel, state: ServerState::Durable(_, content) }) => (channel, content),
         Ok(Server { state: ServerState::IfOffered(_), .. }) => return,

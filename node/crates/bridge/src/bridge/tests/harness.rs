@@ -62,6 +62,7 @@ impl FakeServer {
 pub(super) struct TestClient {
     pub(super) bridges: Arc<Bridges>,
     pub(super) headers: Headers,
+    pub(super) caller: Option<proto::id::Principal>,
 }
 
 impl TestClient {
@@ -69,7 +70,7 @@ impl TestClient {
         let mut headers = Headers::new();
         headers.insert(ACCEPT, HeaderValue::from_static("application/json, text/event-stream"));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Self { bridges: Arc::new(Bridges::default()), headers }
+        Self { bridges: Arc::new(Bridges::default()), headers, caller: None }
     }
 
     /// Returns a client with an open session, and the session's server.
@@ -163,7 +164,7 @@ impl TestClient {
             target: "/mcp",
             headers: self.headers.clone(),
             body: &RequestBody::Buffered(body),
-            caller: None,
+            caller: self.caller,
             state: None,
             merger: None,
         };

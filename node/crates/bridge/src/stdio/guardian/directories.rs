@@ -3,7 +3,7 @@
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,11 +12,16 @@ const CACHES: [&str; 4] = [".cache", ".config", ".local/share", ".npm"];
 /// Minimum age of an unlocked temporary directory before it is removed. A younger one may be about to be locked.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
-/// A child's locked directories. Dropping this releases the locks and removes the temporary directory.
+/// A socket's path has at most 103 bytes on macOS and 107 on Linux, of which Chromium needs 45 below `TMPDIR`.
+const TMPDIR_LEN_MAX: usize = 40;
+/// Where to put a link to a temporary directory with a longer path.
+const LINK_DIRS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+
+/// A child's locked directories. Dropping this releases the locks and removes the temporary directories.
 #[derive(Default)]
 pub(super) struct ChildDirectories {
     locks: Vec<Flock<File>>,
-    temporary: Option<PathBuf>,
+    temporary: Vec<PathBuf>,
 }
 
 impl ChildDirectories {
@@ -31,7 +36,7 @@ impl ChildDirectories {
         let parent = state_dir.join("child-tmp");
         create(&parent)?;
         let dir = nix::unistd::mkdtemp(&parent.join("XXXXXX"))?;
-        self.temporary = Some(dir.clone());
+        self.temporary.push(dir.clone());
         self.lock_shared(&dir)?;
         Ok(dir)
     }
@@ -39,20 +44,46 @@ impl ChildDirectories {
 
 impl Drop for ChildDirectories {
     fn drop(&mut self) {
-        let Some(temporary) = &self.temporary else { return };
-        let _ = fs::remove_dir_all(temporary);
+        for dir in &self.temporary {
+            remove_temporary(dir);
+        }
+
         // Also remove the directories of wardens that were killed.
-        for entry in temporary.parent().into_iter().flat_map(fs::read_dir).flatten().flatten() {
+        let parent = self.temporary.first().and_then(|dir| dir.parent());
+        for entry in parent.into_iter().flat_map(fs::read_dir).flatten().flatten() {
             let age = entry
                 .metadata()
                 .and_then(|metadata| metadata.modified())
                 .ok()
                 .and_then(|time| time.elapsed().ok());
             if age > Some(ABANDONED_AFTER) && lock(&entry.path(), FlockArg::LockExclusiveNonblock).is_ok() {
-                let _ = fs::remove_dir_all(entry.path());
+                remove_temporary(&entry.path());
             }
         }
     }
+}
+
+/// Returns a path of a temporary directory that leaves room for sockets. A sandbox checks the target of a link, so the
+/// link does not reveal the directory.
+pub(super) fn short_path(dir: &Path) -> Option<PathBuf> {
+    if dir.as_os_str().len() <= TMPDIR_LEN_MAX {
+        return Some(dir.to_owned());
+    }
+    link_paths(dir).into_iter().find(|link| symlink(dir, link).is_ok())
+}
+
+fn link_paths(dir: &Path) -> [PathBuf; LINK_DIRS.len()] {
+    let name = format!("ringway-{}", dir.file_name().unwrap_or_default().display());
+    LINK_DIRS.map(|parent| Path::new(parent).join(&name))
+}
+
+fn remove_temporary(dir: &Path) {
+    for link in link_paths(dir) {
+        if fs::read_link(&link).is_ok_and(|target| target == dir) {
+            let _ = fs::remove_file(link);
+        }
+    }
+    let _ = fs::remove_dir_all(dir);
 }
 
 /// Creates the usual cache directories, which a sandboxed child can't do if its home contains a hidden path.

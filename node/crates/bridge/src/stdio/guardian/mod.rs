@@ -9,6 +9,8 @@
 //! Linux reparents its descendants to the guardian, which kills them.
 
 mod directories;
+mod downloads;
+mod home;
 mod sigchld;
 mod spawn;
 mod warden;

@@ -2,14 +2,17 @@
 
 use super::directories::{self, ChildDirectories};
 use super::wire::SpawnRequest;
+use super::{downloads, home};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
+use ringway_config::{HOME_VARIABLES, HomePlan, Launch};
 use ringway_os::sys::{self, FileBroker, Sandbox};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Starts the child in its own process group, with an empty signal mask.
@@ -19,7 +22,7 @@ pub(super) fn spawn(
     [stdin, stdout, stderr]: [OwnedFd; 3],
     dirs: &mut ChildDirectories,
 ) -> io::Result<Pid> {
-    let SpawnRequest { launch, folder, open_files } = request;
+    let SpawnRequest { launch, folder, open_files, .. } = request;
     if let Some(open_files) = *open_files {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
@@ -41,11 +44,8 @@ pub(super) fn spawn(
         command.current_dir(cwd).env("PWD", std::path::absolute(cwd)?);
     }
 
-    let mut broker = None;
-    if let Some(sandbox) = &launch.sandbox {
-        broker = confine(&mut command, request, sandbox, dirs)
-            .inspect_err(|error| eprintln!("can't set up a child's sandbox: {error}"))?;
-    }
+    let broker = separate(&mut command, request, dirs)
+        .inspect_err(|error| log(&format!("can't set up a child's directories or sandbox: {error}")))?;
 
     command.args(&launch.arguments).envs(&launch.env).process_group(0);
     command.stdin(stdin).stdout(stdout).stderr(stderr);
@@ -62,33 +62,70 @@ pub(super) fn spawn(
 
 /// Runs the broker on its own thread, so that a hung file system can't keep the warden from ending the child.
 fn start_broker(broker: FileBroker, child: Pid) -> io::Result<()> {
-    let log = move |problem: &str| {
-        // A single write, because all wardens share this pipe to the node's log.
-        let _ =
-            io::stderr().write_all(format!("the sandboxed server with pid {child} {problem}\n").as_bytes());
-    };
-    std::thread::Builder::new().spawn(move || broker(&log)).map(drop)
+    let report = move |problem: &str| log(&format!("the sandboxed server with pid {child} {problem}"));
+    std::thread::Builder::new().spawn(move || broker(&report)).map(drop)
 }
 
-fn confine(
+/// Makes a single write, because all wardens share this pipe to the node's log.
+fn log(line: &str) {
+    let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
+}
+
+/// Gives the child its own temporary directory, home and sandbox, as far as the request asks for them.
+fn separate(
     command: &mut Command,
     request: &SpawnRequest,
-    sandbox: &Sandbox,
     dirs: &mut ChildDirectories,
 ) -> io::Result<Option<FileBroker>> {
-    let temporary = dirs.create_temporary(&sandbox.state_dir)?;
-    command.env("TMPDIR", &temporary);
-    let mut writable_dirs: Vec<_> = request.folder.iter().cloned().chain([temporary]).collect();
-    let home = request.launch.env.get("HOME").map(PathBuf::from).or_else(std::env::home_dir);
-    if let Some(home) =
-        home.filter(|home| home.is_absolute() && !writable_dirs.iter().any(|dir| home.starts_with(dir)))
-    {
-        let caches: Vec<_> = directories::create_caches(&home).collect();
-        // A service's home may be inside the hidden `state_dir`, so allow the caches explicitly. Elsewhere they are
-        // already allowed.
-        if home.starts_with(&sandbox.state_dir) {
-            writable_dirs.extend(caches);
-        }
+    let SpawnRequest { launch, folder, home, .. } = request;
+    let state_dir = match (&launch.sandbox, home) {
+        (Some(Sandbox { state_dir, .. }), _) | (_, Some(HomePlan { state_dir, .. })) => state_dir,
+        (None, None) => return Ok(None),
+    };
+
+    let temporary = dirs.create_temporary(state_dir)?;
+    let short_path = directories::short_path(&temporary).unwrap_or_else(|| {
+        log("a child's TMPDIR may be too long for sockets: make /tmp writable, or shorten state_dir");
+        temporary.clone()
+    });
+    command.env("TMPDIR", short_path);
+    let mut own_dirs: Vec<_> = folder.iter().cloned().chain([temporary]).collect();
+
+    if launch.sandbox.is_some() {
+        own_dirs.extend(create_shared_paths(request, state_dir, &own_dirs));
     }
-    sys::current().confine(command, sandbox, &writable_dirs)
+    if let Some(plan) = home {
+        let path = plan.path.clone().map_or_else(|| dirs.create_temporary(state_dir), Ok)?;
+        set_home(command, launch, plan, &path)?;
+        own_dirs.push(path);
+    }
+    launch.sandbox.as_ref().map_or(Ok(None), |sandbox| sys::current().confine(command, sandbox, &own_dirs))
+}
+
+/// Creates the caches of the shared home. Returns the shared paths that a sandbox must allow explicitly, because a
+/// service's home may be inside the hidden `state_dir`.
+fn create_shared_paths(request: &SpawnRequest, state_dir: &Path, own_dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let home = request.launch.env.get("HOME").map(PathBuf::from).or_else(std::env::home_dir);
+    let is_shared = |home: &PathBuf| home.is_absolute() && !own_dirs.iter().any(|dir| home.starts_with(dir));
+    let Some(home) = home.filter(is_shared) else { return Vec::new() };
+    let files = request.home.iter().flat_map(|plan| &plan.files).map(|file| home.join(file));
+    directories::create_caches(&home).chain(files).filter(|path| path.starts_with(state_dir)).collect()
+}
+
+fn set_home(command: &mut Command, launch: &Launch, plan: &HomePlan, path: &Path) -> io::Result<()> {
+    directories::create(path.parent().unwrap_or(path))?;
+    // The server still starts, since a caller that has damaged its saved home could not reach its state otherwise.
+    if let Err(error) = home::populate(path, &home::planned_links(plan)) {
+        log(&format!("can't prepare the home directory {}: {error}", path.display()));
+    }
+
+    for (name, dir) in HOME_VARIABLES {
+        command.env(name, path.join(dir).components().as_path());
+    }
+    // npm reads its variables in either case.
+    let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let names = inherited.filter(|name| !launch.withheld.contains(name)).chain(launch.env.keys().cloned());
+    let set: BTreeSet<_> = names.map(|name| name.to_ascii_uppercase()).collect();
+    command.envs(downloads::variables(path).filter(|(name, _)| !set.contains(*name)));
+    Ok(())
 }

@@ -9,7 +9,7 @@
 use nix::cmsg_space;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
-use ringway_config::Launch;
+use ringway_config::{HomePlan, Launch};
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -32,6 +32,7 @@ pub struct SpawnRequest {
     pub(in super::super) launch: Launch,
     /// The state folder. The warden holds a shared lock on it until no process is left.
     pub(in super::super) folder: Option<PathBuf>,
+    pub(in super::super) home: Option<HomePlan>,
     /// The soft limit of open files.
     pub(in super::super) open_files: Option<u64>,
 }
@@ -165,7 +166,8 @@ mod tests {
             ..Launch::default()
         };
 
-        let request = SpawnRequest { launch, folder: Some("/state".into()), open_files: Some(1_024) };
+        let request =
+            SpawnRequest { launch, folder: Some("/state".into()), home: None, open_files: Some(1_024) };
         let sent = request.to_bytes().expect("a short request");
         assert_eq!(SpawnRequest::read(&sent[..]).expect("a valid request"), request);
         assert!(SpawnRequest::read(&sent[..sent.len() - 1]).is_err(), "a truncated request is invalid");
@@ -181,7 +183,7 @@ mod tests {
     fn rejects_oversized_spawn_request() {
         let arguments = vec!["\0".repeat(REQUEST_LEN_MAX as usize / 6)];
         let launch = Launch { arguments, ..Launch::default() };
-        let request = SpawnRequest { launch, folder: None, open_files: None };
+        let request = SpawnRequest { launch, folder: None, home: None, open_files: None };
         let error = request.to_bytes().expect_err("too long");
         assert_eq!(error.kind(), io::ErrorKind::ArgumentListTooLong);
     }

@@ -63,7 +63,7 @@ fn suggested_state_settings_work_when_uncommented() {
         ("npx -y @modelcontextprotocol/server-memory@1", "A", r#""/s/graph.jsonl""#),
         ("mcp-server-memory", "MEMORY_FILE_PATH", r#""/s/graph.jsonl""#),
         ("node /m/server-filesystem/index.js /a /b", "A", r#"index.js", "/s"]"#),
-        ("npx @playwright/mcp@latest", "A", r#"["@playwright/mcp@latest"]"#),
+        ("npx @playwright/mcp@latest", "A", "/s/.home/playwright"),
         ("npx chrome-devtools-mcp@latest", "A", r#"["chrome-devtools-mcp@latest"]"#),
         ("npx @modelcontextprotocol/server-puppeteer", "A", "/s/profile"),
         ("uvx mcp-server-sqlite --db-path a.db", "A", r#"sqlite", "--db-path", "/s/data.db"]"#),

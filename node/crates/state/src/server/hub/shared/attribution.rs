@@ -1,7 +1,8 @@
 //! Finds the caller of a server's message that names no call, and withholds the message if that is in doubt.
 //!
 //! Such a message may also come from a call that has ended. Once a process has served several callers, a notification
-//! is therefore never delivered. A request is delivered if the running call seems to wait for the answer.
+//! is therefore never delivered. Nor is a request, unless the route has `unattributed_requests = "guess"` and the
+//! running call seems to wait for the answer.
 
 use super::owners::IdKind;
 use super::turns::{CallStage, TrackedCall};
@@ -17,6 +18,8 @@ use tokio::time::Instant;
 pub(super) const PROBATION: Duration = Duration::from_millis(500);
 /// How long a server's request waits for other callers' lookups to finish.
 const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
+const REFUSAL: &str = "Ringway can't tell which caller of the shared server this request is for. The route needs \
+    `state = \"caller\"`, or `unattributed_requests = \"guess\"` if any caller may see the request";
 const DEFERRED_MAX: usize = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -97,6 +100,10 @@ impl Hub {
 
     pub(super) fn defer_request(&mut self, request: ServerRequest, message: &Bytes) {
         match self.attribute(message) {
+            Some(attribution) if !attribution.is_certain && self.isolation.refuses_unattributed => {
+                self.report_withheld(message);
+                self.reject(request, NOT_SERVED, REFUSAL);
+            }
             Some(attribution) if self.isolation.deferred.len() < DEFERRED_MAX => {
                 let deferred =
                     DeferredRequest { request, message: message.clone(), attribution, since: Instant::now() };

@@ -54,6 +54,8 @@ pub(super) struct ClientSettings {
 #[derive(Default)]
 pub(super) struct Isolation {
     route: String,
+    /// Whether a request of the server is refused unless its caller is certain.
+    refuses_unattributed: bool,
     /// Requests that have not been sent to the server, oldest first.
     queue: VecDeque<QueuedRequest>,
     /// The calls and tasks that the server may be working on, except subscriptions and `initialize`.
@@ -88,6 +90,11 @@ impl Hub {
             hub.outbox.push_back(request);
         }
         hub
+    }
+
+    pub(in crate::server) fn refusing_unattributed(mut self, refuses: bool) -> Self {
+        self.isolation.refuses_unattributed = refuses;
+        self
     }
 
     /// Returns whether a shared server has sent no response yet, and has got no call that may have run.

@@ -40,3 +40,13 @@ async fn request_outside_calls_gets_later_requests_rejected() {
         assert_eq!(next(&mut bob).await, Value::Null);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn refuses_request_during_second_callers_call() {
+    let (mut links, _joins) =
+        start_hub(Hub::new_shared("/mcp", true, false).refusing_unattributed(true)).await;
+    start_second_call(&mut links).await;
+    send(&links[0], question(7)).await;
+    assert_eq!(next(&mut links[0]).await["error"]["code"], mcp::NOT_SERVED);
+    assert_eq!(next(&mut links[2]).await, Value::Null);
+}

@@ -21,7 +21,11 @@ fn initialize() -> Value {
 
 /// Starts a hub, and returns the links of its server and of two callers' sessions.
 async fn start(is_serial: bool) -> ([FrameLink; 3], UnboundedSender<NewSession>) {
-    let (mut server, joins) = spawn_hub(Hub::new_shared("/mcp", is_serial, false));
+    start_hub(Hub::new_shared("/mcp", is_serial, false)).await
+}
+
+async fn start_hub(hub: Hub) -> ([FrameLink; 3], UnboundedSender<NewSession>) {
+    let (mut server, joins) = spawn_hub(hub);
     let [mut ann, mut bob] = [join(&joins, 1), join(&joins, 2)];
     respond_to_next(&mut server).await;
     assert_eq!(next(&mut server).await["method"], "notifications/initialized");

@@ -21,6 +21,7 @@ struct Client {
 struct World {
     rng: Rng,
     checker: Checker,
+    refuses_unattributed: bool,
     joins: UnboundedSender<NewSession>,
     clients: Vec<Client>,
     session_count: usize,
@@ -36,10 +37,13 @@ struct World {
 /// Runs one seed, and returns the kinds of message that were delivered.
 pub(super) async fn run(seed: u64) -> BTreeSet<String> {
     let is_serial = seed & 1 == 0;
-    let ([server, _ann, _bob], joins) = start(is_serial).await;
+    let refuses_unattributed = seed.is_multiple_of(3);
+    let hub = Hub::new_shared("/mcp", is_serial, false).refusing_unattributed(refuses_unattributed);
+    let ([server, _ann, _bob], joins) = start_hub(hub).await;
     let mut world = World {
         rng: Rng::new(seed),
         checker: Checker { seed, is_serial, ..Checker::default() },
+        refuses_unattributed,
         joins,
         clients: Vec::new(),
         session_count: 0,
@@ -189,7 +193,9 @@ impl World {
         let mut message = json!({ "method": "notifications/message", "params": { "caller": caller } });
         let can_finish = self.checker.questions.is_empty() && self.checker.tasks.is_empty();
         let starts_task = self.running.iter().any(|call| call["params"]["task"].is_object());
-        if !can_finish || starts_task || self.rng.percent(50) {
+        // A hub that guesses is right only if the running calls end soon after a late request.
+        let guesses = !self.refuses_unattributed;
+        if (guesses && (!can_finish || starts_task)) || self.rng.percent(50) {
             return send(&self.server, message).await;
         }
 
@@ -198,7 +204,7 @@ impl World {
         self.checker.questions.insert(self.askers.len() as u64, caller);
         self.askers.push(Value::Null);
         send(&self.server, message).await;
-        while !self.running.is_empty() {
+        while guesses && !self.running.is_empty() {
             self.respond().await;
         }
     }

@@ -1,0 +1,132 @@
+//! Tests the home, working and temporary directories of stdio servers.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster_tests::real::http::Client;
+use cluster_tests::real::issuer::{self, Issuer};
+use cluster_tests::real::{Cluster, Plan, Session, places, wait_until};
+use serde_json::json;
+
+use super::sandbox::{SHELL, Shell};
+
+const EDITION: &str = "edition = '2027'";
+const PLACES: &str = "~ $XDG_CACHE_HOME $XDG_CONFIG_HOME $XDG_DATA_HOME $XDG_STATE_HOME";
+
+/// Nodes that serve a shell to authenticated users, and share one home with the operator's files.
+struct Site {
+    cluster: Cluster,
+    issuer: Issuer,
+    home: PathBuf,
+}
+
+impl Site {
+    async fn start(nodes: &[&str], top: &str, route: &str) -> Site {
+        let (home, issuer) = (places::scratch("home").unwrap(), Issuer::new().unwrap());
+        for file in
+            [".npmrc", ".config/tool/settings", ".config/chromium/Cookies"].map(|file| home.join(file))
+        {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "operator").unwrap();
+        }
+        let auth = issuer::auth_config_for_file(&issuer.file);
+        let config = format!(
+            "{top}\n{auth}[[route]]\npath = '/mcp'\ncommand = ['bash', '-c', '''{SHELL}''']\n{route}"
+        );
+        let mut wrapper = vec!["env".to_owned()];
+        let unset = ["XDG_CACHE_HOME", "XDG_CONFIG_HOME", "NPM_CONFIG_CACHE", "npm_config_cache"];
+        wrapper.extend(unset.map(|name| format!("-u{name}")));
+        wrapper.extend([format!("HOME={}", home.display()), "UV_CACHE_DIR=/chosen".to_owned()]);
+        let plan = Plan::nodes(nodes.len()).config(config);
+        let plan = nodes.iter().fold(plan, |plan, name| plan.wrapper(name, wrapper.clone()));
+        Site { cluster: plan.start().await.unwrap(), issuer, home }
+    }
+
+    async fn shell(&self, user: &str) -> Shell {
+        let url = self.cluster.urls().remove(0);
+        Shell(Session::open_as(Client::with_token(&self.issuer.token(user)), &url).await.unwrap(), url)
+    }
+}
+
+async fn log_in(shell: &Shell) {
+    assert!(shell.succeeds(&format!("set -e; for dir in {PLACES}; do echo a >$dir/login; done")).await);
+}
+
+async fn count_logins(shell: &Shell) -> usize {
+    let count = shell.run(&format!("for dir in {PLACES}; do cat $dir/login; done 2>/dev/null | wc -l")).await;
+    count.trim().parse().unwrap()
+}
+
+#[tokio::test]
+async fn callers_share_only_downloads_and_named_files() {
+    let site = Site::start(&["a"], EDITION, "home_files = ['~/.npmrc']").await;
+    log_in(&site.shell("ann").await).await;
+    let bob = site.shell("bob").await;
+    assert_eq!([count_logins(&site.shell("ann").await).await, count_logins(&bob).await], [5, 0]);
+
+    assert_eq!(bob.run("cat ~/.npmrc").await, "operator");
+    assert!(!bob.succeeds("cat ~/.config/tool/settings").await);
+    let caches = format!("{}/.npm /chosen", site.home.display());
+    assert_eq!(bob.run("echo $NPM_CONFIG_CACHE $UV_CACHE_DIR").await, caches);
+    assert!(!site.cluster.node("a").process.log().contains("unsafe default"));
+}
+
+#[tokio::test]
+async fn session_without_caller_gets_temporary_home() {
+    let top = format!("{EDITION}\nstate_dir = '{}'", "long".repeat(30));
+    let site = Site::start(&["a"], &top, "auth = 'none'").await;
+    let first = site.shell("ann").await;
+    log_in(&first).await;
+    assert_eq!(count_logins(&site.shell("ann").await).await, 0);
+
+    let dirs = [first.run("touch $TMPDIR/a && echo $TMPDIR").await, first.run("echo ~").await];
+    assert!(dirs[0].starts_with('/') && dirs[0].len() <= 40, "{dirs:?}");
+    first.0.delete(&first.1).await.unwrap();
+    let are_gone = async || dirs.iter().all(|dir| fs::symlink_metadata(dir).is_err());
+    wait_until("the directories are removed", Duration::from_secs(30), are_gone).await;
+}
+
+#[tokio::test]
+async fn home_and_working_directory_survive_a_kill_without_locks() {
+    let route = "state = 'caller'\nsandbox = false\nstate_exclude = ['*.pid']";
+    let mut site = Site::start(&["a", "b", "c"], EDITION, route).await;
+    let ann = site.shell("ann").await;
+    log_in(&ann).await;
+    assert!(ann.succeeds("touch note server.pid && ln -s host-1 SingletonLock").await);
+
+    let states = site.cluster.admin_json("a", "/v1/state").await.unwrap();
+    site.cluster.kill_and_detect(states["states"][0]["owner"].as_str().unwrap()).await.unwrap();
+    let ann = site.shell("ann").await;
+    assert_eq!([count_logins(&ann).await, count_logins(&site.shell("bob").await).await], [5, 0]);
+    assert_eq!(ann.run("echo *").await, "note");
+}
+
+#[tokio::test]
+async fn server_with_state_is_offered_roots_only_without_edition() {
+    for (top, is_offered) in [("", true), (EDITION, false)] {
+        let site = Site::start(&["a"], top, "state = true\nauth = 'none'").await;
+        let url = site.cluster.url("a");
+        let shell = Shell(Session::open_with_capabilities(&url, json!({ "roots": {} })).await.unwrap(), url);
+        assert_eq!(shell.succeeds("[[ $first_line == *roots* ]]").await, is_offered);
+        assert_eq!(site.cluster.node("a").process.log().contains(r#"add roots = "none""#), is_offered);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Linux 6.7 with Landlock"]
+async fn sandbox_keeps_logins_apart_in_every_edition() {
+    for top in ["", EDITION] {
+        let site = Site::start(&["a"], top, "state = 'caller'").await;
+        let (ann, bob) = (site.shell("ann").await, site.shell("bob").await);
+        log_in(&ann).await;
+        assert_eq!(count_logins(&bob).await, 0);
+        assert!(!bob.succeeds(&format!("cat {}/login", ann.run("echo ~").await)).await);
+        assert!(!bob.succeeds("cat ~/.config/chromium/Cookies").await);
+        assert!(bob.succeeds("touch $NPM_CONFIG_CACHE/a").await);
+
+        // Without the edition, the operator's files and the content of the state are as they were released.
+        assert_eq!(bob.succeeds("cat ~/.npmrc ~/.config/tool/settings").await, top.is_empty());
+        assert_eq!(bob.run("ls -A $RINGWAY_STATE").await.is_empty(), top.is_empty());
+    }
+}

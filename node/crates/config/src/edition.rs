@@ -1,0 +1,129 @@
+//! Editions: the table of defaults that have changed.
+//!
+//! A released default never changes for an existing file. A later edition replaces the default, and each entry has a
+//! route setting that overrides it in any edition. No other code depends on the edition.
+
+use super::raw::{ConfigErrors, ConfigTable, Located};
+use ringway_text::join_list;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A set of defaults, named by its year.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Edition(u16);
+
+impl Edition {
+    /// The edition of a configuration that names none.
+    const FIRST: Self = Self(2026);
+    pub const LATEST: Self = Self(2027);
+    const ALL: [Self; 2] = [Self::FIRST, Self::LATEST];
+}
+
+impl fmt::Display for Edition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A default that replaces an unsafe one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SafeDefault {
+    since: Edition,
+    /// The route setting with the same effect.
+    setting: &'static str,
+    /// What happens in earlier editions.
+    risk: &'static str,
+}
+
+pub(super) const DROPS_VERIFIED_TOKEN: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: r#"authorization = "drop""#,
+    risk: "the server receives each caller's token, and can use the token at other routes",
+};
+pub(super) const PLAIN_ROUTE_INHERITS_AUTH: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: r#"auth = "inherit""#,
+    risk: "a plain HTTP route is open to anyone, despite the top-level auth",
+};
+pub(super) const PRIVATE_HOME: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: r#"home = "private""#,
+    risk: "all users share the files in the node's home directory, which may include logins",
+};
+pub(super) const WORKS_IN_STATE_FOLDER: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: r#"cwd = "{state}""#,
+    risk: "files with relative paths go to the node's working directory, which is shared and not saved",
+};
+pub(super) const WITHHOLDS_ROOTS: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: r#"roots = "none""#,
+    risk: "a client's roots can move the server out of its state folder",
+};
+pub(super) const REFUSES_UNATTRIBUTED_REQUESTS: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: r#"unattributed_requests = "refuse""#,
+    risk: "a question from the shared server can reach the wrong caller",
+};
+
+/// A configuration's edition, and the routes that rely on its unsafe defaults.
+pub(super) struct Defaults {
+    edition: Edition,
+    missed_by: BTreeMap<SafeDefault, Vec<String>>,
+}
+
+impl Defaults {
+    /// Reads `edition`, which `flag` overrides.
+    pub(super) fn read(table: &mut ConfigTable<'_>, flag: Option<&str>, errors: &mut ConfigErrors) -> Self {
+        let written = table.take_integer_or_string("edition", errors);
+        let setting = flag.map(|flag| Located { value: flag.to_owned(), location: None }).or(written);
+        let edition = setting.and_then(|Located { value, location }| {
+            let found = Edition::ALL.into_iter().find(|edition| edition.to_string() == value.trim());
+            if found.is_none() {
+                let known = join_list(Edition::ALL);
+                errors.add(
+                    location,
+                    format!("edition {value:?} is unknown; this version of Ringway has {known}"),
+                );
+            }
+            found
+        });
+        Self { edition: edition.unwrap_or(Edition::FIRST), missed_by: BTreeMap::new() }
+    }
+
+    pub(super) fn has(&self, default: &SafeDefault) -> bool {
+        self.edition >= default.since
+    }
+
+    /// Returns whether the edition has `default`, and records a warning if not. Call this only for a route that lacks
+    /// the setting, and whose behaviour depends on the setting.
+    pub(super) fn provide(&mut self, default: SafeDefault, route: &str) -> bool {
+        let is_provided = self.has(&default);
+        if !is_provided {
+            self.missed_by.entry(default).or_default().push(route.to_owned());
+        }
+        is_provided
+    }
+
+    /// Removes the warnings about a route that flags have replaced.
+    pub(super) fn forget_route(&mut self, route: &str) {
+        self.missed_by.retain(|_, routes| {
+            routes.retain(|path| path != route);
+            !routes.is_empty()
+        });
+    }
+
+    pub(super) fn into_warnings(self) -> Vec<String> {
+        let warning = |(SafeDefault { since, setting, risk }, routes)| {
+            format!(
+                "unsafe default on {}: {risk}; add {setting} to the route, or edition = \"{since}\" at the top of \
+                 the file (--edition {since})",
+                join_list(routes)
+            )
+        };
+        self.missed_by.into_iter().map(warning).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+//! Decides which home directory a stdio server gets.
+
+use super::ChildCommand;
+use super::raw::{ConfigErrors, ConfigTable, Located};
+use super::template::{STATE_PLACEHOLDER, ValueSource};
+use proto::id::{Principal, RouteId};
+use serde::{Deserialize, Serialize};
+use std::path::{Component, Path, PathBuf};
+
+/// The name of a private home inside a state folder.
+pub(super) const SAVED_HOME: &str = ".home";
+
+/// The variables that locate a user's directories, with their default paths below the home.
+pub const HOME_VARIABLES: [(&str, &str); 5] = [
+    ("XDG_CACHE_HOME", ".cache"),
+    ("XDG_CONFIG_HOME", ".config"),
+    ("XDG_DATA_HOME", ".local/share"),
+    ("XDG_STATE_HOME", ".local/state"),
+    ("HOME", ""),
+];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HomeMode {
+    /// The node's own home.
+    #[default]
+    Shared,
+    /// The route's `env` sets `HOME`.
+    FromEnv,
+    /// A separate home with links to the entries of the node's home. Never part of a saved state.
+    Overlay,
+    /// A separate home that starts empty. Part of the saved state, if the server has a state folder.
+    Private,
+}
+
+impl HomeMode {
+    pub(super) fn is_separate(self) -> bool {
+        matches!(self, Self::Overlay | Self::Private)
+    }
+}
+
+/// A route's settings for its servers' homes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Home {
+    pub mode: HomeMode,
+    /// Paths below the node's home that every separate home links to.
+    pub files: Vec<PathBuf>,
+    /// Whether an unsaved home belongs to a caller, instead of to one process.
+    pub is_per_caller: bool,
+}
+
+/// The separate home of one process.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub struct HomePlan {
+    /// `None` for a temporary directory in `state_dir`.
+    pub path: Option<PathBuf>,
+    pub state_dir: PathBuf,
+    pub is_overlay: bool,
+    pub files: Vec<PathBuf>,
+}
+
+impl ChildCommand {
+    /// Returns `None` if the process gets no separate home. `folder` is its state folder.
+    pub fn home_plan(
+        &self,
+        route: &str,
+        caller: Option<Principal>,
+        folder: Option<&Path>,
+    ) -> Option<HomePlan> {
+        let Home { mode, files, is_per_caller } = &self.home;
+        if !mode.is_separate() {
+            return None;
+        }
+
+        let node = self.private.snapshot();
+        let state_dir = node.state_dir.unwrap_or_default();
+        let path = match (folder, caller) {
+            (Some(folder), _) if *mode == HomeMode::Private => Some(folder.join(SAVED_HOME)),
+            (_, Some(caller)) if *is_per_caller && caller != Principal::ANYONE => {
+                let (prefix, route) = (node.home_prefix.unwrap_or_default(), RouteId::from_path(route).0);
+                Some(state_dir.join("homes").join(format!("{prefix}-{route:08x}-{caller}")))
+            }
+            _ => None,
+        };
+        Some(HomePlan { path, state_dir, is_overlay: *mode == HomeMode::Overlay, files: files.clone() })
+    }
+
+    /// Returns warnings about `home_files` that are missing, and about directories that `env` gives to all users.
+    pub(super) fn home_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for file in &self.home.files {
+            if !in_node_home(file).is_some_and(|path| path.exists()) {
+                warnings.push(format!("home_files: this user's home directory has no {}", file.display()));
+            }
+        }
+        if self.home.mode == HomeMode::Shared || self.state.is_shared() {
+            return warnings;
+        }
+
+        for (name, _) in HOME_VARIABLES {
+            let Some(value) = self.env.get(name) else { continue };
+            if !value.contains(STATE_PLACEHOLDER)
+                && !self.template(value).sources().any(ValueSource::is_per_request)
+            {
+                warnings.push(format!(
+                    "env gives all users the same {name}, which may include logins; remove the variable, or confirm \
+                     it with home = \"shared\""
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+/// Resolves a path below this process's home, following the XDG variables.
+pub fn in_node_home(path: &Path) -> Option<PathBuf> {
+    let moved = HOME_VARIABLES.iter().find_map(|(name, default)| {
+        let dir = std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute())?;
+        Some(dir.join(path.strip_prefix(default).ok()?))
+    });
+    let resolved = moved.or_else(|| Some(std::env::home_dir()?.join(path)))?;
+    resolved.is_absolute().then(|| resolved.components().collect())
+}
+
+/// Reads `home_files`, as normalized relative paths.
+pub(super) fn read_files(
+    table: &mut ConfigTable<'_>,
+    errors: &mut ConfigErrors,
+) -> Option<Located<Vec<PathBuf>>> {
+    let Located { value: entries, location } = table.take_strings("home_files", errors)?;
+    let mut files = Vec::new();
+    for entry in entries {
+        let written = Path::new(&entry.value);
+        let path =
+            ["~", "$HOME", "."].iter().find_map(|home| written.strip_prefix(home).ok()).unwrap_or(written);
+        if path.file_name().is_some() && path.components().all(|part| matches!(part, Component::Normal(_))) {
+            files.push(path.components().collect());
+        } else {
+            let expected = "a relative path inside the home directory, such as \".npmrc\"";
+            errors.add(entry.location, format!("home_files: {:?} is not {expected}", entry.value));
+        }
+    }
+    Some(Located { value: files, location })
+}

@@ -1,0 +1,126 @@
+//! The route settings that keep users apart. Their defaults depend on the [edition](super::edition).
+
+use super::edition::{self, Defaults};
+use super::home::{self, Home, HomeMode};
+use super::raw::{ConfigErrors, ConfigTable, Located, Location};
+use super::template::STATE_PLACEHOLDER;
+use super::{Auth, ChildCommand, Route, ServerSettings, Upstream};
+use hyper::header::AUTHORIZATION;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub(super) struct SeparationSettings {
+    home: Option<Located<HomeMode>>,
+    home_files: Option<Located<Vec<PathBuf>>>,
+    withholds_roots: Option<Located<bool>>,
+    refuses_unattributed: Option<Located<bool>>,
+}
+
+impl SeparationSettings {
+    pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> Self {
+        let homes =
+            [("private", HomeMode::Private), ("overlay", HomeMode::Overlay), ("shared", HomeMode::Shared)];
+        let requests = [("refuse", true), ("guess", false)];
+        Self {
+            home: table.take_choice("home", &homes, errors),
+            home_files: home::read_files(table, errors),
+            withholds_roots: table.take_choice("roots", &[("none", true), ("pass", false)], errors),
+            refuses_unattributed: table.take_choice("unattributed_requests", &requests, errors),
+        }
+    }
+
+    /// Applies the settings or their defaults to a route whose upstreams and `auth` are known.
+    pub(super) fn apply(self, route: &mut Route, defaults: &mut Defaults, errors: &mut ConfigErrors) {
+        self.check(route, errors);
+        let mut servers = route.upstreams.iter().filter_map(Upstream::server);
+        let drops_token = route.auth.as_deref().is_some_and(Auth::accepts_tokens)
+            && servers.any(|server| passes_token_by_default(&server.settings))
+            && defaults.provide(edition::DROPS_VERIFIED_TOKEN, &route.path);
+
+        for upstream in &mut route.upstreams {
+            match upstream {
+                Upstream::Http(server) | Upstream::HttpSse(server) if drops_token => {
+                    Arc::make_mut(&mut server.settings).passes_authorization = false;
+                }
+                Upstream::Stdio(command) => {
+                    self.apply_to_command(
+                        Arc::make_mut(command),
+                        &route.path,
+                        route.auth.is_some(),
+                        defaults,
+                    );
+                }
+                Upstream::Http(_) | Upstream::HttpSse(_) | Upstream::Merged => {}
+            }
+        }
+    }
+
+    fn apply_to_command(
+        &self,
+        command: &mut ChildCommand,
+        path: &str,
+        has_auth: bool,
+        defaults: &mut Defaults,
+    ) {
+        let (has_folder, is_shared) = (command.state.scope.is_some(), command.state.is_shared());
+        let mode = match &self.home {
+            Some(setting) => setting.value,
+            None if command.env.contains_key("HOME") => HomeMode::FromEnv,
+            None if defaults.provide(edition::PRIVATE_HOME, path) => HomeMode::Private,
+            // The sandbox keeps callers apart in every edition.
+            None if command.is_sandboxed && has_auth && !is_shared => HomeMode::Overlay,
+            None => HomeMode::Shared,
+        };
+        // A spare process starts before its caller is known.
+        let uses_spares = command.spare > 0 && !command.state.outlives_sessions();
+        let files = self.home_files.iter().flat_map(|setting| setting.value.clone()).collect();
+        let is_per_caller = mode.is_separate() && has_auth && !uses_spares;
+        command.home = Home { mode, files, is_per_caller };
+
+        if has_folder && command.cwd.is_none() && defaults.provide(edition::WORKS_IN_STATE_FOLDER, path) {
+            command.cwd = Some(STATE_PLACEHOLDER.to_owned());
+        }
+        command.withholds_roots = match &self.withholds_roots {
+            Some(setting) => setting.value,
+            // In a session, a shared server is not offered roots in any edition.
+            None if is_shared && !command.is_sessionless => defaults.has(&edition::WITHHOLDS_ROOTS),
+            None => has_folder && defaults.provide(edition::WITHHOLDS_ROOTS, path),
+        };
+        command.refuses_unattributed = match &self.refuses_unattributed {
+            Some(setting) => setting.value,
+            None => is_shared && defaults.provide(edition::REFUSES_UNATTRIBUTED_REQUESTS, path),
+        };
+    }
+
+    fn check(&self, route: &Route, errors: &mut ConfigErrors) {
+        if let Some(setting) = self.refuses_unattributed.as_ref().filter(|_| !route.has_shared_state()) {
+            errors.add(setting.location, "unattributed_requests is for a command with state = \"shared\"");
+        }
+
+        let Some(command) = route.command() else {
+            let locations =
+                [location(&self.home), location(&self.home_files), location(&self.withholds_roots)];
+            for (key, location) in ["home", "home_files", "roots"].into_iter().zip(locations) {
+                if location.is_some() {
+                    errors.add(location, format!("{key} is for a command"));
+                }
+            }
+            return;
+        };
+        if self.home.as_ref().is_some_and(|setting| setting.value.is_separate())
+            && command.env.contains_key("HOME")
+        {
+            errors.add(location(&self.home), "home: env sets HOME too; remove one of the two");
+        }
+    }
+}
+
+fn passes_token_by_default(settings: &ServerSettings) -> bool {
+    let is_replaced = settings.headers.iter().any(|(name, _)| name == AUTHORIZATION);
+    settings.passes_authorization && !settings.requires_authorization && !is_replaced
+}
+
+fn location<T>(setting: &Option<Located<T>>) -> Option<Location> {
+    setting.as_ref()?.location
+}
