@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_tests::real::http::Client;
 use cluster_tests::real::issuer::{self, Issuer};
-use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, chromium, places, run_ringway, wait_until};
+use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, chromium, places, run_ringway};
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::process::Command;
@@ -27,7 +27,7 @@ async fn start_site() -> String {
         if let Some(user) = request.uri().query() {
             response
                 .headers_mut()
-                .insert("set-cookie", format!("login-{user}=1; Max-Age=9999").parse().unwrap());
+                .insert("set-cookie", format!("user={user}; Max-Age=9999").parse().unwrap());
         }
         async { response }
     })
@@ -57,9 +57,15 @@ async fn visit(cluster: &Cluster, session: &Session, page: String) -> String {
     text.split_once("cookies[").and_then(|(_, rest)| rest.split_once(']')).expect(&text).0.to_owned()
 }
 
-async fn assert_own_logins(cluster: &Cluster, sessions: &[Session], site: &str) {
+/// Gives each user a new cookie, and returns the previous ones.
+async fn log_in(cluster: &Cluster, sessions: &[Session], site: &str, round: u8) -> Vec<String> {
+    let pages = USERS.map(|user| format!("{site}?{user}-{round}"));
+    join_all(sessions.iter().zip(pages).map(|(session, page)| visit(cluster, session, page))).await
+}
+
+async fn assert_own_logins(cluster: &Cluster, sessions: &[Session], site: &str, round: u8) {
     let seen = join_all(sessions.iter().map(|session| visit(cluster, session, site.to_owned()))).await;
-    assert_eq!(seen, USERS.map(|user| format!("login-{user}=1")));
+    assert_eq!(seen, USERS.map(|user| format!("user={user}-{round}")));
 }
 
 async fn node_with_a_browser(cluster: &Cluster) -> String {
@@ -81,27 +87,16 @@ async fn users_keep_their_own_logins() {
     let mut cluster = plan.config(config).start().await.unwrap();
 
     let sessions = join_all(USERS.map(|user| open(&cluster, &issuer, user))).await;
-    let logins =
-        sessions.iter().zip(USERS).map(|(session, user)| visit(&cluster, session, format!("{site}?{user}")));
-    assert_eq!(join_all(logins).await, [""; 4]);
+    assert_eq!(log_in(&cluster, &sessions, &site, 1).await, [""; 4]);
 
     let drained = node_with_a_browser(&cluster).await;
     assert!(cluster.drain(&drained, DEADLINE).await.unwrap().success());
-    assert_own_logins(&cluster, &sessions, &site).await;
+    assert_own_logins(&cluster, &sessions, &site, 1).await;
     cluster.join(&drained).await.unwrap();
 
-    // Chromium keeps a new cookie in memory for 30 s.
-    for user in USERS {
-        let mut grep = Command::new("grep");
-        grep.args(["-rqs", "--include=Cookies", &format!("login-{user}")]).arg(cluster.dir());
-        wait_until("the browser has written its cookie", DEADLINE, async || {
-            grep.status().await.unwrap().success()
-        })
-        .await;
-    }
-    assert_own_logins(&cluster, &sessions, &site).await;
+    log_in(&cluster, &sessions, &site, 2).await;
     cluster.kill_and_detect(&node_with_a_browser(&cluster).await).await.unwrap();
-    assert_own_logins(&cluster, &sessions, &site).await;
+    assert_own_logins(&cluster, &sessions, &site, 2).await;
     assert_eq!(visit(&cluster, &open(&cluster, &issuer, "eve").await, site).await, "");
 }
 

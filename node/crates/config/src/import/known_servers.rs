@@ -13,6 +13,12 @@ const BROWSER_STATE: &str =
     "state = true  # a profile for each session; with `auth`, write \"caller\" to keep each user's logins\n";
 /// Playwright names its default profile after the working directory, which changes with `state_dir` or a state's id.
 const PLAYWRIGHT_PROFILE: &str = "env.PLAYWRIGHT_MCP_USER_DATA_DIR = \"{state}/.home/playwright\"\n";
+/// Chromium writes a cookie after up to 30 s, and Playwright's server kills the browser when the server is stopped.
+const PLAYWRIGHT_SAVE_TOOLS: &str = r#"# Saves cookies and local storage after each call. The profile alone lacks the newest logins.
+env.PLAYWRIGHT_MCP_CAPS = "storage"
+save_state = { tool = "browser_storage_state", arguments = { filename = "{state}/browser.json" } }
+load_state = { tool = "browser_set_storage_state", arguments = { filename = "{state}/browser.json" } }
+"#;
 const SHARED_CWD: &str = "# Files that the browser saves go to `cwd`, which all callers share. Remove it unless the command needs it.\n";
 
 /// Returns lines for the end of a route, if `command` starts a well-known server. The route must write its `env` as
@@ -27,7 +33,7 @@ pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table, has_
     } else if find_package(command, PUPPETEER).is_some() {
         puppeteer_settings(env)?
     } else if is_browser(command) {
-        return Some(browser_settings(command, env) + if has_cwd { SHARED_CWD } else { "" });
+        return Some(browser_settings(command, env, has_cwd) + if has_cwd { SHARED_CWD } else { "" });
     } else {
         (Some("command"), format!("# command = {}\n", format_value(&command_with_state(command)?.into())))
     };
@@ -84,7 +90,7 @@ fn is_browser(command: &[String]) -> bool {
 }
 
 /// Gives Playwright or Chrome DevTools a state folder, which keeps the profile and the screenshots private and saved.
-fn browser_settings(command: &[String], env: &toml::Table) -> String {
+fn browser_settings(command: &[String], env: &toml::Table, has_cwd: bool) -> String {
     let has_option = |name| {
         command
             .iter()
@@ -94,9 +100,17 @@ fn browser_settings(command: &[String], env: &toml::Table) -> String {
     if has_option("isolated") {
         return "state = true  # keeps each session's screenshots and downloads private\n".to_owned();
     }
-    // A configuration file may choose the profile itself.
-    let needs_profile = command.iter().any(|word| word.contains("playwright")) && !has_option("config");
-    BROWSER_STATE.to_owned() + if needs_profile { PLAYWRIGHT_PROFILE } else { "" }
+    let mut settings = BROWSER_STATE.to_owned();
+    // A configuration file may choose the profile and the tools itself.
+    if command.iter().any(|word| word.contains("playwright")) && !has_option("config") {
+        settings += PLAYWRIGHT_PROFILE;
+        // An older version may lack the tools, and the tools write only below the working directory.
+        let is_latest = command.iter().any(|word| word.trim_end_matches("@latest") == "@playwright/mcp");
+        if is_latest && !has_cwd && !has_option("caps") {
+            settings += PLAYWRIGHT_SAVE_TOOLS;
+        }
+    }
+    settings
 }
 
 /// Returns the key to replace, and the lines that put Puppeteer's temporary profile into the state.

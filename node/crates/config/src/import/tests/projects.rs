@@ -70,6 +70,7 @@ fn suggested_state_settings_work_when_uncommented() {
     ] {
         let text =
             import_at("/mcp.json", &json!({ "a": { "command": command, "env": { variable: "x" } } })).toml;
+        let text = text.replace("\nstate = true", "\nstate = 'caller'");
         let mut edited = "auth = { header = 'X-User' }\n[[route]]\n".to_owned();
         for line in text.lines().skip_while(|line| *line != "[[route]]") {
             if line.split_once(" = ").is_some_and(|(key, _)| !text.contains(&format!("remove the `{key}`"))) {
