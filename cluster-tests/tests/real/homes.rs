@@ -70,6 +70,9 @@ async fn callers_share_only_downloads_and_named_files() {
     let caches = format!("{}/.npm /chosen", site.home.display());
     assert_eq!(bob.run("echo $NPM_CONFIG_CACHE $UV_CACHE_DIR").await, caches);
     assert!(!site.cluster.node("a").process.log().contains("unsafe default"));
+
+    fs::write(site.home.join(".npmrc"), "cache = /chosen").unwrap();
+    assert_eq!(site.shell("bob").await.run("echo $NPM_CONFIG_CACHE").await, "");
 }
 
 #[tokio::test]

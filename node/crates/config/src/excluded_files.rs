@@ -17,28 +17,35 @@ pub struct ExcludedFiles(Arc<[Pattern]>);
 impl Eq for ExcludedFiles {}
 
 #[derive(Debug, PartialEq)]
-enum Pattern {
-    Name(WildMatch),
-    Path(WildMatch),
+struct Pattern {
+    /// Whether the first name must be directly in the folder.
+    is_anchored: bool,
+    names: Vec<WildMatch>,
+}
+
+impl Pattern {
+    fn new(text: &str) -> Self {
+        let text = text.trim_end_matches('/');
+        let starts = ["{state}/", "./", "/", "**/"];
+        let relative = starts.iter().find_map(|start| text.strip_prefix(start)).unwrap_or(text);
+        Self {
+            is_anchored: text.contains('/') && !text.starts_with("**/"),
+            names: relative.split('/').map(WildMatch::new).collect(),
+        }
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        let mut names = path.rsplit('/');
+        self.names.iter().rev().all(|pattern| names.next().is_some_and(|name| pattern.matches(name)))
+            && (!self.is_anchored || names.next().is_none())
+    }
 }
 
 impl ExcludedFiles {
     /// As in `.gitignore`, a pattern with an inner or leading slash starts at the folder, and any other pattern matches
     /// a name at any depth.
     pub fn new<'a>(patterns: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut parsed = Vec::new();
-        for pattern in patterns {
-            let pattern = pattern.trim_end_matches('/');
-            let is_anchored = pattern.contains('/');
-            let starts = ["{state}/", "./", "/", "**/"];
-            let relative = starts.iter().find_map(|start| pattern.strip_prefix(start)).unwrap_or(pattern);
-            let kind = if is_anchored { Pattern::Path } else { Pattern::Name };
-            parsed.push(kind(WildMatch::new(relative)));
-            if pattern.starts_with("**/") {
-                parsed.push(Pattern::Path(WildMatch::new(pattern)));
-            }
-        }
-        Self(parsed.into())
+        Self(patterns.into_iter().map(Pattern::new).collect())
     }
 
     /// Returns whether the entry at the relative `path` is excluded, provided that its directory is not.
@@ -48,17 +55,14 @@ impl ExcludedFiles {
         let is_in_home = path.split('/').next() == Some(SAVED_HOME);
         LOCKS.contains(&name)
             || (is_in_home && BROWSER_CACHES.iter().any(|cache| path.ends_with(cache)))
-            || self.0.iter().any(|pattern| match pattern {
-                Pattern::Name(pattern) => pattern.matches(name),
-                Pattern::Path(pattern) => pattern.matches(&path),
-            })
+            || self.0.iter().any(|pattern| pattern.matches(&path))
     }
 
     /// Returns the route's patterns in a canonical form.
     pub(super) fn patterns(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|pattern| match pattern {
-            Pattern::Name(pattern) => pattern.to_string(),
-            Pattern::Path(pattern) => format!("/{pattern}"),
+        self.0.iter().map(|Pattern { is_anchored, names }| {
+            let start = if *is_anchored { "." } else { "**" };
+            names.iter().fold(start.to_owned(), |path, name| format!("{path}/{name}"))
         })
     }
 }
@@ -69,7 +73,7 @@ mod tests {
 
     #[test]
     fn matches_names_paths_and_known_locks() {
-        let excluded = ExcludedFiles::new(["*.pid", "tmp/", "/top", "{state}/db/lock", "**/logs/old"]);
+        let excluded = ExcludedFiles::new(["*.pid", "tmp/", "/top", "{state}/db/*lock", "**/logs/old"]);
         for path in [
             "a/b.pid",
             "a/tmp",
@@ -82,7 +86,8 @@ mod tests {
         ] {
             assert!(excluded.matches(path.as_bytes()), "{path}");
         }
-        for path in ["a.pid.txt", "tmp2", "a/top", "a/db/lock", "Cargo.lock", "a/Default/Cache"] {
+        for path in ["a.pid.txt", "tmp2", "a/top", "a/db/lock", "db/a/lock", "Cargo.lock", "a/Default/Cache"]
+        {
             assert!(!excluded.matches(path.as_bytes()), "{path}");
         }
     }

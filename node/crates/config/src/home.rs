@@ -24,7 +24,7 @@ pub enum HomeMode {
     /// The node's own home.
     #[default]
     Shared,
-    /// The route's `env` sets `HOME`.
+    /// The route's `env` or `env_file` sets `HOME`.
     FromEnv,
     /// A separate home with links to the entries of the node's home. Never part of a saved state.
     Overlay,
@@ -97,13 +97,13 @@ impl ChildCommand {
         }
 
         for (name, _) in HOME_VARIABLES {
-            let Some(value) = self.env.get(name) else { continue };
+            let Some(value) = self.written_variable(name) else { continue };
             if !value.contains(STATE_PLACEHOLDER)
-                && !self.template(value).sources().any(ValueSource::is_per_request)
+                && !self.template(&value).sources().any(ValueSource::is_per_request)
             {
                 warnings.push(format!(
-                    "env gives all users the same {name}, which may include logins; remove the variable, or confirm \
-                     it with home = \"shared\""
+                    "env gives all users the same {name}, which may include logins; remove the variable, or set \
+                     home = \"shared\" if the users may share their whole home"
                 ));
             }
         }

@@ -2,7 +2,6 @@
 
 use super::caller_values;
 use super::env_file::{self, EnvFileError};
-use super::home::HOME_VARIABLES;
 use super::template::{ExpandError, STATE_PLACEHOLDER, Template, ValueSource};
 use super::upstream::ChildCommand;
 use ringway_http::headers::Headers;
@@ -63,9 +62,6 @@ impl ChildCommand {
         let private = self.private.snapshot();
         let mut env = self.file_variables()?;
         env.retain(|name, _| !self.env.contains_key(name));
-        if self.home.mode.is_separate() {
-            env.retain(|name, _| HOME_VARIABLES.iter().all(|(variable, _)| variable != name));
-        }
         let mut withheld = self.withheld_variables();
         for (name, text) in &self.env {
             let value = self.template(text).expand_for(folder, caller_env);
@@ -122,6 +118,11 @@ impl ChildCommand {
         }
         let path = self.expand_path(text, folder)?;
         if path.is_dir() { Ok(path) } else { Err(CwdError::NotFound) }
+    }
+
+    /// Returns a variable as `env` or `env_file` has it, without expanding references.
+    pub(super) fn written_variable(&self, name: &str) -> Option<String> {
+        self.env.get(name).cloned().or_else(|| self.file_variables().ok()?.remove(name))
     }
 
     fn file_variables(&self) -> Result<BTreeMap<String, String>, LaunchError> {

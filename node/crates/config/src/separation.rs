@@ -66,7 +66,7 @@ impl SeparationSettings {
         let (has_folder, is_shared) = (command.state.scope.is_some(), command.state.is_shared());
         let mode = match &self.home {
             Some(setting) => setting.value,
-            None if command.env.contains_key("HOME") => HomeMode::FromEnv,
+            None if command.written_variable("HOME").is_some() => HomeMode::FromEnv,
             None if defaults.provide(edition::PRIVATE_HOME, path) => HomeMode::Private,
             // The sandbox keeps callers apart in every edition.
             None if command.is_sandboxed && has_auth && !is_shared => HomeMode::Overlay,
@@ -109,7 +109,7 @@ impl SeparationSettings {
             return;
         };
         if self.home.as_ref().is_some_and(|setting| setting.value.is_separate())
-            && command.env.contains_key("HOME")
+            && command.written_variable("HOME").is_some()
         {
             errors.add(location(&self.home), "home: env sets HOME too; remove one of the two");
         }

@@ -110,3 +110,13 @@ fn mistakes_name_their_cause() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn home_in_env_file_is_kept_with_a_warning() {
+    let file = std::env::temp_dir().join(format!("ringway-home-{}", std::process::id()));
+    std::fs::write(&file, "HOME=/srv").expect("written");
+    let config = config("edition = 2027", &[STDIO, &format!("env_file = {file:?}")]);
+    std::fs::remove_file(file).expect("removed");
+    assert_eq!(config.routes[0].command().expect("a command").home.mode, HomeMode::FromEnv);
+    assert!(config.warnings[0].contains("the same HOME"));
+}

@@ -5,9 +5,19 @@ use super::toml_text::format_value;
 const BROWSER_PACKAGES: [&str; 4] = ["playwright-mcp", "server-playwright", "chrome-devtools-mcp", PUPPETEER];
 const PUPPETEER: &str = "server-puppeteer";
 const PUPPETEER_OPTIONS: &str = "PUPPETEER_LAUNCH_OPTIONS";
-/// Options that give all callers one profile or one running browser, in the form of [`option_name`].
-const SHARED_BROWSER_OPTIONS: [&str; 7] =
-    ["userdatadir", "storagestate", "cdpendpoint", "extension", "browserurl", "wsendpoint", "autoconnect"];
+/// Options that give all callers one profile, output folder or running browser, in the form of [`option_name`].
+const SHARED_BROWSER_OPTIONS: [&str; 10] = [
+    "userdatadir",
+    "storagestate",
+    "cdpendpoint",
+    "extension",
+    "browserurl",
+    "wsendpoint",
+    "autoconnect",
+    "outputdir",
+    "u",
+    "w",
+];
 
 const BROWSER_STATE: &str =
     "state = true  # a profile for each session; with `auth`, write \"caller\" to keep each user's logins\n";
@@ -59,11 +69,13 @@ pub(super) fn shared_browser_warning(command: &[String], env: &toml::Table) -> O
         return None;
     }
     let launch_options = puppeteer_options(env).unwrap_or_default();
-    let flags = command.iter().filter(|word| word.starts_with("--"));
+    let flags = command.iter().filter(|word| word.starts_with('-'));
     let mut options =
         flags.chain(env.keys()).chain(launch_options.keys()).filter_map(|word| word.split('=').next());
     let option = options.find(|option| SHARED_BROWSER_OPTIONS.contains(&option_name(option).as_str()))?;
-    Some(format!("{option} gives all callers the same browser logins: remove it, and import the file again"))
+    Some(format!(
+        "{option} gives all callers the same browser logins or files: remove it, and import the file again"
+    ))
 }
 
 /// Returns whether the server runs in a container or on another host, with other folders and variables.
@@ -97,12 +109,13 @@ fn browser_settings(command: &[String], env: &toml::Table, has_cwd: bool) -> Str
             .chain(env.keys())
             .any(|word| option_name(word.split('=').next().unwrap_or(word)) == name)
     };
-    if has_option("isolated") {
+    if has_option("isolated") && !command.iter().any(|word| word == "--isolated=false") {
         return "state = true  # keeps each session's screenshots and downloads private\n".to_owned();
     }
     let mut settings = BROWSER_STATE.to_owned();
-    // A configuration file may choose the profile and the tools itself.
-    if command.iter().any(|word| word.contains("playwright")) && !has_option("config") {
+    if has_option("config") {
+        settings += "# All users share any profile, browser or output folder that the --config file names.\n";
+    } else if command.iter().any(|word| word.contains("playwright")) {
         settings += PLAYWRIGHT_PROFILE;
         // An older version may lack the tools, and the tools write only below the working directory.
         let is_latest = command.iter().any(|word| word.trim_end_matches("@latest") == "@playwright/mcp");

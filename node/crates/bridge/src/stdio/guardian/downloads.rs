@@ -3,7 +3,8 @@
 //! Variables name the directories instead of links, because installers record absolute paths, and a path through one
 //! server's home would break with that home.
 
-use ringway_config::{check_dir, in_node_home};
+use ringway_config::{HOME_VARIABLES, Launch, check_dir, in_node_home};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Directories that a package manager fills on demand, by variable and default path.
@@ -37,13 +38,41 @@ const INSTALLATIONS: [(&str, &str); 9] = [
     ("VOLTA_HOME", ".volta"),
 ];
 
+/// Files and keys with which an operator can choose a cache, and the variables that would override that choice.
+const SETTINGS: [(&str, &str, &str); 3] = [
+    (".npmrc", "cache", "NPM_CONFIG_CACHE"),
+    (".config/pip/pip.conf", "cache-dir", "PIP_CACHE_DIR"),
+    (".config/uv/uv.toml", "cache-dir", "UV_CACHE_DIR"),
+];
+
 /// Returns the variables for a server with this `home`. A later entry overrides an earlier one of the same name.
-pub(super) fn variables(home: &Path) -> impl Iterator<Item = (&'static str, PathBuf)> {
-    let resolve = |(name, path): (&'static str, &str)| Some((name, in_node_home(Path::new(path))?));
+pub(super) fn variables(launch: &Launch, home: &Path) -> Vec<(&'static str, PathBuf)> {
+    let resolve = |(name, path): (&'static str, &str)| {
+        let is_moved_by_route =
+            HOME_VARIABLES.iter().any(|(xdg, dir)| path.starts_with(dir) && launch.env.contains_key(*xdg));
+        Some((name, in_node_home(Path::new(path)).filter(|_| !is_moved_by_route)?))
+    };
     let caches =
         CACHES.into_iter().filter_map(resolve).filter(|(_, dir)| dir.exists() || check_dir(dir).is_ok());
     let installations = INSTALLATIONS.into_iter().filter_map(resolve).filter(|(_, dir)| dir.exists());
     // Older versions of Playwright's server keep their profiles among the browsers, and have no other way to move them.
     let profiles = ("PWMCP_PROFILES_DIR_FOR_TEST", home.join(".cache/ms-playwright-mcp"));
-    caches.chain(installations).chain([profiles])
+
+    let chosen = chosen_by_operator(launch, home);
+    caches.chain(installations).chain([profiles]).filter(|(name, _)| !chosen.contains(*name)).collect()
+}
+
+/// Returns the variables that Ringway must not set, in upper case because npm accepts either case.
+fn chosen_by_operator(launch: &Launch, home: &Path) -> BTreeSet<String> {
+    let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let names = inherited.filter(|name| !launch.withheld.contains(name)).chain(launch.env.keys().cloned());
+    let mut chosen: BTreeSet<_> = names.map(|name| name.to_ascii_uppercase()).collect();
+    for (file, key, variable) in SETTINGS {
+        let offered = in_node_home(Path::new(file)).filter(|_| home.join(file).exists());
+        let text = offered.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+        if text.lines().filter_map(|line| line.split_once('=')).any(|(name, _)| name.trim() == key) {
+            chosen.insert(variable.to_owned());
+        }
+    }
+    chosen
 }

@@ -42,7 +42,8 @@ pub(super) fn planned_links(plan: &HomePlan) -> Links {
         for entry in in_node_home(dir).into_iter().flat_map(fs::read_dir).flatten().flatten() {
             let Ok(name) = entry.file_name().into_string() else { continue };
             let path = dir.join(&name);
-            let is_personal = PERSONAL.iter().any(|start| name.starts_with(start));
+            let is_personal =
+                PERSONAL.iter().any(|start| name.starts_with(start)) || entry.path() == plan.state_dir;
             if !is_personal && !OVERLAID.map(Path::new).contains(&&*path) {
                 paths.push(path);
             }
@@ -64,7 +65,11 @@ pub(super) fn populate(home: &Path, links: &Links) -> io::Result<()> {
     }
 
     for (path, target) in links {
-        let created = open_parent(&home, path).and_then(|(dir, name)| symlinkat(target, dir, name));
+        let created = open_parent(&home, path).and_then(|(dir, name)| {
+            // A program may have created its directory before the operator offered one. Fails unless that is empty.
+            let _ = unlinkat(&dir, name, UnlinkatFlags::RemoveDir);
+            symlinkat(target, dir, name)
+        });
         ignore_occupied(created)?;
     }
     for (_, dir) in HOME_VARIABLES {
@@ -137,6 +142,7 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let home = dir.path();
         fs::write(home.join("own"), "text")?;
+        fs::create_dir(home.join("withdrawn"))?;
         populate(home, &links(&["own", "withdrawn", ".config/a/b"], "/first"))?;
         assert!(home.join("withdrawn").is_symlink() && home.join(".local/share").is_dir());
 

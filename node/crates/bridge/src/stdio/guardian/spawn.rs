@@ -8,7 +8,6 @@ use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 use ringway_config::{HOME_VARIABLES, HomePlan, Launch};
 use ringway_os::sys::{self, FileBroker, Sandbox};
-use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
@@ -122,10 +121,6 @@ fn set_home(command: &mut Command, launch: &Launch, plan: &HomePlan, path: &Path
     for (name, dir) in HOME_VARIABLES {
         command.env(name, path.join(dir).components().as_path());
     }
-    // npm reads its variables in either case.
-    let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let names = inherited.filter(|name| !launch.withheld.contains(name)).chain(launch.env.keys().cloned());
-    let set: BTreeSet<_> = names.map(|name| name.to_ascii_uppercase()).collect();
-    command.envs(downloads::variables(path).filter(|(name, _)| !set.contains(*name)));
+    command.envs(downloads::variables(launch, path));
     Ok(())
 }

@@ -107,6 +107,7 @@ fn browser_with_one_profile_gets_a_warning() {
     for entry in [
         json!({ "command": "npx @playwright/mcp --user-data-dir=/p" }),
         json!({ "command": "playwright-mcp", "env": { "PLAYWRIGHT_MCP_CDP_ENDPOINT": "ws://h" } }),
+        json!({ "command": "npx chrome-devtools-mcp -u http://h" }),
         json!({ "command": "npx chrome-devtools-mcp --autoConnect" }),
         json!({ "command": "mcp-server-puppeteer", "env": { "PUPPETEER_LAUNCH_OPTIONS": r#"{"userDataDir":"/p"}"# } }),
     ] {
