@@ -21,6 +21,7 @@ async fn edition_needs_durable_state_or_consent() {
         json!({}),
         json!({ "config": format!("{STATE_ROUTE}\nunparsable") }),
         json!({ "config": "", "env": [{ "name": "RINGWAY_ROUTE", "value": "[{ state = true }]" }] }),
+        json!({ "backup": { "url": "file:///tmp/a", "existingSecret": "a" } }),
         json!({ "backup": { "url": "s3://a", "existingSecret": "a", "readOnly": true } }),
         json!({ "persistence": { "enabled": true }, "config": format!("state_dir = '/tmp/a'\n{STATE_ROUTE}") }),
     ] {

@@ -18,7 +18,7 @@ http://{{ include "ringway.name" $ }}-servers:{{ .port | default 3001 }}{{ .path
 {{/* The configuration that the values give. */}}
 {{- define "ringway.config" -}}
 {{- if .Values.config }}
-  {{- .Values.config }}
+  {{- .Values.config | trimPrefix "\ufeff" }}
 {{- else }}
   {{- $urls := include "ringway.serversUrl" . | default .Values.upstream | default "" | join "," }}
   {{- $urls = regexSplit `[,\s]+` $urls -1 | compact }}

@@ -13,21 +13,11 @@
 {{- end }}
 {{- end }}
 
-{{/*
-Takes (TOML, StatefulSet), and gives JSON:
-- `hasState`: a route has state.
-- `volume`: the state's place on a volume that outlives a pod; empty if there is none.
-- `hasBackup`: the nodes write a backup.
-- `cluster`: the cluster's name, to which stored states belong.
-*/}}
-{{- define "ringway.storage" -}}
-{{- $toml := first . }}
-{{- $spec := (last .).spec }}
+{{/* Takes (a StatefulSet's spec, a directory), and gives the directory's place on a volume that outlives a pod. */}}
+{{- define "ringway.lastingVolume" -}}
+{{- $spec := first . }}
+{{- $directory := last . }}
 {{- $node := first $spec.template.spec.containers }}
-{{- $directory := "" }}
-{{- range $node.env }}{{ if eq (toString .name) "STATE_DIRECTORY" }}{{ $directory = .value }}{{ end }}{{ end }}
-{{- $directory = include "ringway.effectiveSetting" (list $toml $node.env "state_dir") | default $directory | toString | clean }}
-
 {{- $mount := dict "mountPath" "" "name" "" }}
 {{- range $node.volumeMounts }}
   {{- if and (hasPrefix (print (clean .mountPath) "/") (print $directory "/")) (gt (len .mountPath) (len $mount.mountPath)) }}
@@ -40,14 +30,35 @@ Takes (TOML, StatefulSet), and gives JSON:
     {{- $source = coalesce (.persistentVolumeClaim).claimName (.hostPath).path (.nfs).path .name }}
   {{- end }}
 {{- end }}
-{{- $volume := and $source (list $source $mount.subPath $mount.subPathExpr $directory | compact | join ":") }}
+{{- and $source (list $source $mount.subPath $mount.subPathExpr $directory | compact | join ":") }}
+{{- end }}
+
+{{/*
+Takes (TOML, StatefulSet), and gives JSON:
+- `hasState`: a route has state.
+- `volume`: the state's place on a volume that outlives a pod; empty if there is none.
+- `hasBackup`: the nodes write a backup that outlives the pods.
+- `cluster`: the cluster's name, to which stored states belong.
+*/}}
+{{- define "ringway.storage" -}}
+{{- $toml := first . }}
+{{- $spec := (last .).spec }}
+{{- $node := first $spec.template.spec.containers }}
+{{- $directory := "" }}
+{{- range $node.env }}{{ if eq (toString .name) "STATE_DIRECTORY" }}{{ $directory = .value }}{{ end }}{{ end }}
+{{- $directory = include "ringway.effectiveSetting" (list $toml $node.env "state_dir") | default $directory | toString | clean }}
+
+{{- $volume := include "ringway.lastingVolume" (list $spec $directory) }}
 
 {{- $backup := (fromToml $toml).backup }}
 {{- range $node.env }}
   {{- if eq (toString .name) "RINGWAY_BACKUP" }}{{ $backup = .valueFrom | default (print "backup = " .value | fromToml).backup }}{{ end }}
 {{- end }}
+{{- $hasBackup := and (kindIs "map" $backup) (not $backup.read_only) }}
+{{- $url := and $hasBackup $backup.url | default "" | toString | trimPrefix "file://" }}
+{{- if and (hasPrefix "/" $url) (not (include "ringway.lastingVolume" (list $spec (clean $url)))) }}{{ $hasBackup = false }}{{ end }}
 {{- dict "hasState" (include "ringway.hasState" (list $toml $node.env)) "volume" $volume
-      "hasBackup" (and (kindIs "map" $backup) (not $backup.read_only))
+      "hasBackup" $hasBackup
       "cluster" (include "ringway.effectiveSetting" (list $toml $node.env "cluster") | default "ringway" | lower) | toJson }}
 {{- end }}
 
