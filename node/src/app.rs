@@ -58,7 +58,9 @@ impl Node {
             );
         }
 
-        for warning in config.permission_warnings().iter().chain(&config.warnings) {
+        for warning in
+            config.permission_warnings().iter().chain(&config.warnings).chain(&config.unsafe_defaults)
+        {
             tracing::warn!("{warning}");
         }
         BUDGET.set_limit(config.buffered_len_max);
@@ -96,10 +98,6 @@ impl Node {
             &components,
             &mut tasks,
         );
-
-        for warning in &config.unsafe_defaults {
-            tracing::warn!("{warning}");
-        }
 
         let drain = Drain {
             has_secret,

@@ -83,7 +83,10 @@ async fn session_without_caller_gets_temporary_home() {
     log_in(&first).await;
     assert_eq!(count_logins(&site.shell("ann").await).await, 0);
 
-    let dirs = [first.run("touch $TMPDIR/a && echo $TMPDIR").await, first.run("echo ~").await];
+    let dirs = [
+        first.run("touch $TMPDIR/a && chmod a-w ~/.config && echo $TMPDIR").await,
+        first.run("echo ~").await,
+    ];
     assert!(dirs[0].starts_with('/') && dirs[0].len() <= 40, "{dirs:?}");
     first.0.delete(&first.1).await.unwrap();
     let are_gone = async || dirs.iter().all(|dir| fs::symlink_metadata(dir).is_err());
@@ -127,6 +130,7 @@ async fn sandbox_keeps_logins_apart_in_every_edition() {
         assert!(!bob.succeeds(&format!("cat {}/login", ann.run("echo ~").await)).await);
         assert!(!bob.succeeds("cat ~/.config/chromium/Cookies").await);
         assert!(bob.succeeds("touch $NPM_CONFIG_CACHE/a").await);
+        assert_eq!(bob.succeeds("[[ $PLAYWRIGHT_MCP_OUTPUT_DIR == ~/* ]]").await, top.is_empty());
 
         // Without the edition, the operator's files and the content of the state are as they were released.
         assert_eq!(bob.succeeds("cat ~/.npmrc ~/.config/tool/settings").await, top.is_empty());

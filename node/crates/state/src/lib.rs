@@ -74,6 +74,7 @@ pub use checkout::{Checkout, PendingSave, Processes};
 pub use disk::manifest::Manifest;
 pub use disk::store::Store;
 pub use error::{Result, StateError};
+pub use folder::working::remove as remove_tree;
 pub use network::{FrameLink, Network, Seeds, StatePeer};
 pub use states::{OpenMode, SHARED_CALLER, StateLimits, States, caller_state_id, random_state_id};
 pub use volume::Volume;

@@ -48,7 +48,7 @@ fn search(folder: &Path, excluded: &ExcludedFiles, host: &str) -> BTreeSet<PathB
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 pending.push(path);
-            } else if lock_text(&entry).is_some_and(|text| contains_word(&text, host)) {
+            } else if lock_text(&entry, &path).is_some_and(|text| contains_word(&text, host)) {
                 found.insert(path);
             }
         }
@@ -56,13 +56,13 @@ fn search(folder: &Path, excluded: &ExcludedFiles, host: &str) -> BTreeSet<PathB
     found
 }
 
-/// Returns the content of a link that leads nowhere, or of a short file that is named like a lock.
-fn lock_text(entry: &fs::DirEntry) -> Option<String> {
+/// Returns the content of a link that leads nowhere, or of a short file whose name or directory suggests a lock.
+fn lock_text(entry: &fs::DirEntry, relative: &Path) -> Option<String> {
     let (path, metadata) = (entry.path(), entry.metadata().ok()?);
     if metadata.is_symlink() && !path.exists() {
         return Some(fs::read_link(path).ok()?.to_string_lossy().into_owned());
     }
-    let name = entry.file_name().to_string_lossy().to_lowercase();
+    let name = relative.to_string_lossy().to_lowercase();
     let is_lock = ["lock", "lockfile", "lck", "pid", "pidfile"].iter().any(|word| contains_word(&name, word));
     (is_lock && metadata.is_file() && metadata.len() <= LOCK_LEN_MAX)
         .then(|| fs::read_to_string(path).ok())?

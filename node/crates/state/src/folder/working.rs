@@ -109,7 +109,7 @@ fn discard(store: &Store, path: &Path) -> io::Result<()> {
 }
 
 /// Removes a file or tree, including read-only directories such as Go's module cache.
-pub(crate) fn remove(path: &Path) {
+pub fn remove(path: &Path) {
     if fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)).is_err()
         && let Err(error) = make_writable(path).and_then(|()| fs::remove_dir_all(path))
         && error.kind() != io::ErrorKind::NotFound

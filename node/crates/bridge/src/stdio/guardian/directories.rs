@@ -83,7 +83,7 @@ fn remove_temporary(dir: &Path) {
             let _ = fs::remove_file(link);
         }
     }
-    let _ = fs::remove_dir_all(dir);
+    ringway_state::remove_tree(dir);
 }
 
 /// Creates the usual cache directories, which a sandboxed child can't do if its home contains a hidden path.

@@ -52,14 +52,30 @@ pub(super) fn variables(launch: &Launch, home: &Path) -> Vec<(&'static str, Path
             HOME_VARIABLES.iter().any(|(xdg, dir)| path.starts_with(dir) && launch.env.contains_key(*xdg));
         Some((name, in_node_home(Path::new(path)).filter(|_| !is_moved_by_route)?))
     };
-    let caches =
-        CACHES.into_iter().filter_map(resolve).filter(|(_, dir)| dir.exists() || check_dir(dir).is_ok());
+    // A sandbox may forbid new entries in the node's home. The server's own home takes such a cache.
+    let is_reachable = |(_, path): &(&str, &str)| {
+        let top = Path::new(path).iter().next().and_then(|top| in_node_home(top.as_ref()));
+        launch.sandbox.is_none() || top.is_some_and(|top| top.exists())
+    };
+    let caches = CACHES.into_iter().filter(is_reachable).filter_map(resolve);
+    let caches = caches.filter(|(_, dir)| dir.exists() || check_dir(dir).is_ok());
     let installations = INSTALLATIONS.into_iter().filter_map(resolve).filter(|(_, dir)| dir.exists());
-    // Older versions of Playwright's server keep their profiles among the browsers, and have no other way to move them.
-    let profiles = ("PWMCP_PROFILES_DIR_FOR_TEST", home.join(".cache/ms-playwright-mcp"));
 
     let chosen = chosen_by_operator(launch, home);
-    caches.chain(installations).chain([profiles]).filter(|(name, _)| !chosen.contains(*name)).collect()
+    let all = caches.chain(installations).chain(playwright_variables(launch, home));
+    all.filter(|(name, _)| !chosen.contains(*name)).collect()
+}
+
+/// Moves what Playwright's server would write to shared directories into `home`.
+fn playwright_variables(launch: &Launch, home: &Path) -> Vec<(&'static str, PathBuf)> {
+    let own_dir = home.join(".cache/ms-playwright-mcp");
+    // Older versions keep their profiles among the browsers, and have no other setting for that.
+    let mut variables = vec![("PWMCP_PROFILES_DIR_FOR_TEST", own_dir.clone())];
+    // Copies of visited pages go to the working directory, unless a configuration file names another one.
+    if launch.cwd.is_none() && !launch.arguments.iter().any(|argument| argument.starts_with("--config")) {
+        variables.push(("PLAYWRIGHT_MCP_OUTPUT_DIR", own_dir.join("output")));
+    }
+    variables
 }
 
 /// Returns the variables that Ringway must not set, in upper case because npm accepts either case.
