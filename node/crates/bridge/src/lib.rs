@@ -31,7 +31,7 @@ use hyper::header::HeaderValue;
 use pipe::{Pipe, PipeState};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal, ReplicaState, StateContent, StateId, StateRef, StderrLine};
-use ringway_config::{ChildCommand, Route, ServedRoutes, Upstream};
+use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes, Upstream};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -178,14 +178,16 @@ impl Upstreams {
         mut request: UpstreamRequest<'_>,
         translator: Option<Box<Translator>>,
     ) -> Result<Response, Refusal> {
+        let route = request.route;
+        let is_modern = mcp::is_modern(&request.headers);
+        // Without a session, `request.caller` stands for the affinity key, which any caller may send.
+        let is_keyed = is_modern && route.key.as_ref().is_some_and(|key| *key != AffinityKey::Principal);
         let launch = LaunchSpec {
             route: request.route.path.clone(),
             command: command.clone(),
             env: command.caller_env(&request.headers),
-            caller: request.caller,
+            caller: request.caller.filter(|_| !is_keyed),
         };
-        let route = request.route;
-        let is_modern = mcp::is_modern(&request.headers);
         if is_modern && route.key.is_none() {
             let support = out_of_line(|| self.detect_session_support(&launch, &request)).await?;
             if support != SessionSupport::Sessionless || request.caller.is_none() {

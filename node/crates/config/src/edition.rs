@@ -117,7 +117,7 @@ impl Defaults {
         let warning = |(SafeDefault { since, setting, risk }, routes)| {
             format!(
                 "unsafe default on {}: {risk}; add {setting} to the route, or edition = \"{since}\" at the top of \
-                 the file (--edition {since})",
+                 the file",
                 join_list(routes)
             )
         };

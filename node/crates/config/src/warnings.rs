@@ -3,7 +3,7 @@
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
 use super::template::STATE_PLACEHOLDER;
-use super::{Route, Upstream};
+use super::{AffinityKey, Route, Upstream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +19,8 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
         .chain(routes.iter().filter_map(|route| placeholder_without_state(route)))
         .chain(routes.iter().filter_map(|route| path_outside_state_folder(route)))
         .chain(routes.iter().flat_map(|route| home_warnings(route)))
+        .chain(routes.iter().filter_map(|route| data_in_package_cache(route)))
+        .chain(routes.iter().filter_map(|route| callers_share_key(route)))
         .chain(missing_programs(routes))
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))
@@ -79,6 +81,31 @@ fn path_outside_state_folder(route: &Route) -> Option<String> {
     ))
 }
 
+/// By default, server-memory writes beside its own code, where neither a home nor a sandbox keeps users apart.
+fn data_in_package_cache(route: &Route) -> Option<String> {
+    let command = route.command().filter(|_| route.auth.is_some() || route.keeps_state())?;
+    let mut words = command.arguments.iter().chain([&command.program]);
+    let has_path = command.written_variable("MEMORY_FILE_PATH").is_some();
+    (!has_path && words.any(|word| word.contains("server-memory"))).then(|| {
+        format!(
+            "command of {}: server-memory keeps one unsaved file for all users; with state on the route, add \
+             env.MEMORY_FILE_PATH = \"{STATE_PLACEHOLDER}/graph.jsonl\"",
+            route.path
+        )
+    })
+}
+
+fn callers_share_key(route: &Route) -> Option<String> {
+    let is_keyed = route.key.as_ref().is_some_and(|key| *key != AffinityKey::Principal);
+    (is_keyed && route.auth.is_some() && route.command()?.home.mode.is_separate()).then(|| {
+        format!(
+            "command of {}: callers without sessions share a process and its home if they send the same affinity key; \
+             use affinity = {{ principal = true }}, or confirm it with home = \"shared\"",
+            route.path
+        )
+    })
+}
+
 fn home_warnings(route: &Route) -> impl Iterator<Item = String> {
     let warnings = route.command().into_iter().flat_map(|command| command.home_warnings());
     warnings.map(|warning| format!("command of {}: {warning}", route.path))
@@ -118,10 +145,14 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn warns_of_script_outside_the_state_folder() {
-        let text = "edition = '2027'\n[[route]]\npath = '/a'\ncommand = ['sh', 'bin/sh']\nstate = true";
-        let config = load(Some((Path::new("/node.toml"), text)), Flags::default()).expect("valid");
-        assert!(config.warnings[0].contains("bin/sh is relative"));
+    fn warns_of_files_outside_the_state_folder() {
+        for (argument, warning) in [("bin/sh", "bin/sh is relative"), ("server-memory", "for all users")] {
+            let text = format!(
+                "edition = '2027'\n[[route]]\npath = '/a'\ncommand = ['sh', '{argument}']\nstate = true"
+            );
+            let config = load(Some((Path::new("/node.toml"), &text)), Flags::default()).expect("valid");
+            assert!(config.warnings[0].contains(warning));
+        }
     }
 
     #[test]
@@ -129,6 +160,10 @@ mod tests {
         for (settings, warning) in [
             ("env = { FILE = '{state}/a' }", Some("only if the route sets state")),
             ("env = { FILE = '{state}/a' }\nstate = true", None),
+            (
+                "auth.header = 'U'\nhome = 'private'\naffinity.header = 'Mcp-Param-A'",
+                Some("same affinity key"),
+            ),
             ("env = { HOME = '/srv' }", Some("the same HOME")),
             ("env = { HOME = '/srv' }\nhome = 'shared'", None),
             ("home_files = ['~/.no-such-file']", Some("has no .no-such-file")),

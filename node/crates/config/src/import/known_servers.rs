@@ -29,6 +29,8 @@ env.PLAYWRIGHT_MCP_CAPS = "storage"
 save_state = { tool = "browser_storage_state", arguments = { filename = "{state}/browser.json" } }
 load_state = { tool = "browser_set_storage_state", arguments = { filename = "{state}/browser.json" } }
 "#;
+/// Written out, because the route may be added to a file of an earlier edition.
+const OWN_CWD: &str = "cwd = \"{state}\"\nroots = \"none\"\n";
 const SHARED_CWD: &str = "# Files that the browser saves go to `cwd`, which all callers share. Remove it unless the command needs it.\n";
 
 /// Returns lines for the end of a route, if `command` starts a well-known server. The route must write its `env` as
@@ -43,7 +45,7 @@ pub(super) fn suggest_state_settings(command: &[String], env: &toml::Table, has_
     } else if find_package(command, PUPPETEER).is_some() {
         puppeteer_settings(env)?
     } else if is_browser(command) {
-        return Some(browser_settings(command, env, has_cwd) + if has_cwd { SHARED_CWD } else { "" });
+        return Some(browser_settings(command, env, has_cwd) + if has_cwd { SHARED_CWD } else { OWN_CWD });
     } else {
         (Some("command"), format!("# command = {}\n", format_value(&command_with_state(command)?.into())))
     };
@@ -87,13 +89,18 @@ pub(super) fn program_name(command: &[String]) -> &str {
     command.first().and_then(|program| program.rsplit('/').next()).unwrap_or_default()
 }
 
-/// Returns whether a browser's entry names no file. In the project's folder, all callers would share its screenshots.
+/// Returns whether a browser's entry has no relative path. In the project's folder, all callers would share its screenshots.
 pub(super) fn is_self_contained_browser(command: &[String], env: &toml::Table) -> bool {
     let others = command.iter().filter(|word| !is_browser(std::slice::from_ref(*word))).map(String::as_str);
     let mut values = others.chain(env.values().filter_map(toml::Value::as_str));
     is_browser(command)
         && ["npx", "bunx"].contains(&program_name(command))
-        && !values.any(|value| value.contains(['.', '/']))
+        && !values.any(may_be_relative_path)
+}
+
+fn may_be_relative_path(word: &str) -> bool {
+    let value = word.split_once('=').map_or(word, |(_, value)| value);
+    value.contains(['.', '/']) && !value.starts_with('/') && !value.contains("://")
 }
 
 fn is_browser(command: &[String]) -> bool {
@@ -129,7 +136,7 @@ fn browser_settings(command: &[String], env: &toml::Table, has_cwd: bool) -> Str
 /// Returns the key to replace, and the lines that put Puppeteer's temporary profile into the state.
 fn puppeteer_settings(env: &toml::Table) -> Option<(Option<&'static str>, String)> {
     let mut options = puppeteer_options(env)?;
-    options.insert("userDataDir".to_owned(), "{state}/profile".into());
+    options.insert("userDataDir".to_owned(), "{state}/.home/puppeteer".into());
     let options = format_value(&serde_json::Value::from(options).to_string().into());
     let replaced = env.contains_key(PUPPETEER_OPTIONS).then_some("env.PUPPETEER_LAUNCH_OPTIONS");
     Some((replaced, format!("# env.{PUPPETEER_OPTIONS} = {options}\n")))

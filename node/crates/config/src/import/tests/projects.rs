@@ -65,7 +65,7 @@ fn suggested_state_settings_work_when_uncommented() {
         ("node /m/server-filesystem/index.js /a /b", "A", r#"index.js", "/s"]"#),
         ("npx @playwright/mcp@latest", "A", "/s/.home/playwright"),
         ("npx chrome-devtools-mcp@latest", "A", r#"["chrome-devtools-mcp@latest"]"#),
-        ("npx @modelcontextprotocol/server-puppeteer", "A", "/s/profile"),
+        ("npx @modelcontextprotocol/server-puppeteer", "A", "/s/.home/puppeteer"),
         ("uvx mcp-server-sqlite --db-path a.db", "A", r#"sqlite", "--db-path", "/s/data.db"]"#),
     ] {
         let text =
@@ -146,7 +146,8 @@ fn only_a_whole_configuration_has_the_edition() {
 
 #[test]
 fn browser_runs_in_project_only_if_it_names_a_file() {
-    for (options, cwd) in [("--browser firefox", Value::Null), ("--config a.json", json!("/p/"))] {
+    for (options, cwd) in [("--executable-path /bin/a", json!("{state}")), ("--config a.json", json!("/p/"))]
+    {
         let file = json!({ "a": { "command": format!("npx @playwright/mcp@latest {options}") } });
         assert_eq!(routes(&import_at("/p/.mcp.json", &file))[0]["cwd"], cwd);
     }
