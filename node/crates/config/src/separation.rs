@@ -1,4 +1,4 @@
-//! The route settings that keep users apart. Their defaults depend on the [edition](super::edition).
+//! The route settings that keep users apart. Their defaults depend on the [`edition`].
 
 use super::edition::{self, Defaults};
 use super::home::{self, Home, HomeMode};
