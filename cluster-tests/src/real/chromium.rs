@@ -21,7 +21,7 @@ pub(super) const FLAGS: [&str; 7] = [
 /// Returns the command line of a Playwright MCP server that uses stdio and its own browser.
 pub fn playwright_stdio() -> anyhow::Result<Vec<String>> {
     let output_dir = places::scratch("playwright-output")?;
-    Ok([playwright(true)?, vec![format!("--output-dir={}", output_dir.display())]].concat())
+    Ok([playwright(true)?, vec!["--output-dir".to_owned(), output_dir.display().to_string()]].concat())
 }
 
 /// Returns a stand-in for `npx`, which skips the package's name and starts Playwright with a lasting profile.
