@@ -24,7 +24,7 @@ pub(crate) struct Backend {
 impl Backend {
     pub(crate) fn for_route(route: &Route) -> Self {
         Self {
-            replicas: Replicas::new(&route.upstreams, ringway_bridge::run_command),
+            replicas: Replicas::new(&route.upstreams, ringway_host::stdio::output::run_command),
             turn: AtomicUsize::default(),
         }
     }

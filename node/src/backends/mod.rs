@@ -18,6 +18,7 @@ pub(crate) mod sidecar_work;
 pub(crate) mod subscriptions;
 pub(crate) mod translation;
 pub(crate) mod upstream_session;
+mod upstreams;
 mod wrapped_ids;
 
 pub(crate) use proxy::Proxy;

@@ -2,10 +2,11 @@
 //! whether or not the client handles cookies.
 
 use super::choice::SessionCountGuard;
+use super::upstreams::BridgedSessionGuard;
 use hyper::header::HeaderValue;
 use proto::id::{UpstreamBirth, UpstreamPlace};
 use proto::wire::{Record, StateRef};
-use ringway_bridge::{BridgedSessionGuard, is_translated};
+use ringway_bridge::is_translated;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, SESSION_ID, name};
 use ringway_merge::Ledger;

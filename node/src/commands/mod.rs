@@ -7,4 +7,4 @@ mod node;
 use ringway_cli::Servers;
 
 pub(crate) const SERVERS: Servers =
-    Servers { node: node::run, mcp_demo: mcp_demo::run, guardian: ringway_bridge::run_guardian };
+    Servers { node: node::run, mcp_demo: mcp_demo::run, guardian: ringway_host::stdio::guardian::run };

@@ -267,7 +267,7 @@ pub(crate) fn mcp_affinity(
     match message.map(|message| message.method) {
         Some(mcp::Method::Initialize) => return Ok(Affinity::Open),
         Some(mcp::Method::Discover) => return Ok(Affinity::Anyone),
-        Some(mcp::Method::Other) | None => {}
+        Some(_) | None => {}
     }
 
     match headers.get(SESSION_ID) {

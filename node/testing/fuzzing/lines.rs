@@ -3,7 +3,7 @@
 
 use super::cuts::split_into_chunks;
 use bytes::Bytes;
-use ringway_bridge::lines::{LineSplitter, LogLineSplitter, parse_message};
+use ringway_host::stdio::lines::{LineSplitter, LogLineSplitter, parse_message};
 use serde_json::Value;
 
 pub(super) const TOKENS: &[&str] = &[

@@ -1,8 +1,8 @@
 //! Fuzz target for input from other Ringway processes that `codec` doesn't cover: tunnel frames, control datagrams,
 //! gossip values, and the guardian's spawn requests and reports.
 
-use ringway_bridge::stdio::guardian::wire::{SpawnRequest, WardenReport};
 use ringway_gossip::{Retirements, forgotten};
+use ringway_host::stdio::guardian::wire::{SpawnRequest, WardenReport};
 
 pub(super) const TOKENS: &[&str] =
     &["\0", "\0\x02\0\x03@bc", "\x10", "@", " ", ",", ".", "[", "a.1 ", "18446744073709551615"];

@@ -24,7 +24,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANNEL_CAPACITY: usize = 64;
 
 /// Opens a session at an HTTP+SSE server. `headers` are from the client's first request.
-pub(super) async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe, OpenPipeError> {
+pub async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe, OpenPipeError> {
     let http = replica.http().ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
     let mut headers = session_headers(&headers);
     let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, listen(&replica, &http, headers.clone())).await

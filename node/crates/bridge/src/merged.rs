@@ -1,14 +1,14 @@
 //! Runs a merged session's server, the merger, behind the bridge.
 
-use super::Upstreams;
-use super::bridge::{self, StartOptions};
+use super::bridge::{self, Bridges, StartOptions};
 use super::pipe::{Pipe, PipeState, ServerBoundMessage};
 use proto::id::Principal;
 use proto::wire::{MemberSession, Reason, Refusal};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
-use ringway_merge::{Client, Merger};
+use ringway_merge::{Client, Gateway, Merger};
 use ringway_upstream::request::UpstreamRequest;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -17,13 +17,17 @@ pub const MERGED_START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Messages queued for the merger, which takes them without waiting.
 const CHANNEL_CAPACITY: usize = 16;
 
-impl Upstreams {
-    pub(super) async fn send_to_merger(&self, request: UpstreamRequest<'_>) -> Result<Response, Refusal> {
+impl Bridges {
+    pub async fn send_to_merger(
+        &self,
+        gateway: Option<&Arc<dyn Gateway>>,
+        request: UpstreamRequest<'_>,
+    ) -> Result<Response, Refusal> {
         if mcp::is_modern(&request.headers) {
             return Ok(bridge::reject_sessionless(request.body));
         }
         let start = request.merger.and_then(|start| {
-            let gateway = self.gateway.get()?.clone();
+            let gateway = gateway?.clone();
             let route = gateway.route(request.route.id)?;
             let principal = request.caller.unwrap_or(Principal::ANYONE);
             Some((Client { gateway, route, principal, address: start.client_ip }, start.members.clone()))
@@ -38,7 +42,7 @@ impl Upstreams {
             outlives_client: false,
             is_cpu_heavy: || false,
         };
-        self.bridges.exchange(start, request).await
+        self.exchange(start, request).await
     }
 }
 

@@ -7,7 +7,6 @@ use ringway_mcp::channel::Channel;
 pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
 use ringway_mcp::{self as mcp, Calls};
 use ringway_merge::Ledger;
-use ringway_state::server::{AddGate, Server, ServerState};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::sync::Arc;
@@ -15,17 +14,17 @@ use tokio::sync::mpsc;
 
 /// A bidirectional message channel to an MCP server. Dropping `to` stops the server.
 #[derive(Debug)]
-pub(super) struct Pipe {
-    pub(super) to: mpsc::Sender<ServerBoundMessage>,
+pub struct Pipe {
+    pub to: mpsc::Sender<ServerBoundMessage>,
     /// The server's messages, each one line of JSON. Closed when the server has ended.
-    pub(super) from: mpsc::Receiver<Bytes>,
+    pub from: mpsc::Receiver<Bytes>,
     /// Whether the transport needs each message's [`ServerBoundMessage::origin`].
-    pub(super) needs_client_info: bool,
-    pub(super) state: PipeState,
+    pub needs_client_info: bool,
+    pub state: PipeState,
 }
 
 impl Pipe {
-    pub(super) fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Bytes>) -> Self {
+    pub fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Bytes>) -> Self {
         Self { to, from, needs_client_info: false, state: PipeState::None }
     }
 }
@@ -36,22 +35,12 @@ impl From<Channel> for Pipe {
     }
 }
 
-impl From<Server> for Pipe {
-    fn from(server: Server) -> Self {
-        let state = match server.state {
-            ServerState::Durable(id, content) => PipeState::Durable(id, content),
-            ServerState::IfOffered(add_gate) => PipeState::IfOffered(add_gate),
-        };
-        Self { state, ..server.channel.into() }
-    }
-}
-
 /// Whether and how the server's state is saved.
-pub(super) enum PipeState {
+pub enum PipeState {
     None,
     Durable(StateId, StateContent),
     /// Wraps the pipe in a gate, if the server's `initialize` response advertises state.
-    IfOffered(AddGate),
+    IfOffered(Box<dyn FnOnce(Channel) -> Pipe + Send + Sync>),
     /// The server is a merger, whose state is the sessions of its members.
     Merged(Arc<Ledger>),
 }
@@ -64,7 +53,7 @@ impl std::fmt::Debug for PipeState {
 
 /// Why a pipe to a server could not be opened.
 #[derive(Debug)]
-pub(super) enum OpenPipeError {
+pub enum OpenPipeError {
     Refused(Refusal),
     /// The server's own response, to be forwarded to the client.
     Response(Response),

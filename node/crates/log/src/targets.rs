@@ -7,10 +7,12 @@ use tracing_subscriber::filter::ParseError;
 const MODULES: &[(&str, &str)] = &[
     ("auth", "ringway_auth"),
     ("bridge", "ringway_bridge"),
+    ("bridge", "ringway_host"),
     ("clock", "ringway_os::clock"),
     ("config", "ringway_config"),
     ("file_watch", "ringway_os::file_watch"),
     ("gossip", "ringway_gossip"),
+    ("host", "ringway_host"),
     ("http", "ringway_http"),
     ("log", "ringway_log"),
     ("mcp", "ringway_mcp"),
@@ -18,13 +20,16 @@ const MODULES: &[(&str, &str)] = &[
     ("os", "ringway_os"),
     ("peer", "ringway_peer"),
     ("shared", "ringway_os"),
+    ("state", "ringway_host"),
+    ("state::server", "ringway_host"),
     ("state", "ringway_state"),
     ("sys", "ringway_os::sys"),
     ("telemetry", "ringway_log"),
     ("telemetry", "ringway_traces"),
     ("tls", "ringway_http::tls"),
     ("traces", "ringway_traces"),
-    ("upstream::durable", "ringway_state::server"),
+    ("upstream::durable", "ringway_host"),
+    ("upstream", "ringway_host"),
     ("upstream", "ringway_bridge"),
     ("upstream", "ringway_upstream"),
 ];
@@ -54,7 +59,7 @@ mod tests {
         let filter = env_filter("ringway::upstream=debug,ringway::telemetry::otlp=debug").expect("valid");
         tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
             assert!(tracing::enabled!(target: "ringway_upstream::http", Level::DEBUG));
-            assert!(tracing::enabled!(target: "ringway_bridge::stdio", Level::DEBUG));
+            assert!(tracing::enabled!(target: "ringway_host::stdio", Level::DEBUG));
             assert!(tracing::enabled!(target: "ringway_traces::otlp", Level::DEBUG));
             assert!(!tracing::enabled!(target: "ringway_log::audit", Level::DEBUG));
         });

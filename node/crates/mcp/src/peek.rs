@@ -3,6 +3,7 @@
 use super::id_hash::IdHash;
 use super::json::{Json, JsonError, Raw};
 use super::limits::{BATCH_LEN_MAX, ExceededLimit};
+use super::method::Method;
 use super::object::{BorrowedText, BoundedVec, is_lookalike};
 use super::params::CallParams;
 use super::summary::summarize;
@@ -27,14 +28,6 @@ pub enum Calls {
 pub struct BatchIds {
     ids: Vec<Box<RawValue>>,
     hashes: Vec<IdHash>,
-}
-
-/// The methods that matter for routing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Method {
-    Initialize,
-    Discover,
-    Other,
 }
 
 #[derive(Debug)]

@@ -45,7 +45,7 @@ pub enum Rpc<'a> {
 }
 
 /// The request that a notification refers to.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotificationTarget {
     /// No request in particular.
     Nothing,

@@ -145,8 +145,6 @@ impl From<nix::Error> for StateError {
 }
 
 /// Runs blocking IO on a working folder. Work on the store uses `Store::run` instead.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -9,7 +9,6 @@
 //! | [`client`], [`replication`], [`volume`] | save versions as the owner |
 //! | [`states`] | makes this node the owner |
 //! | [`checkout`] | lends a state to one server |
-//! | [`server`] | runs that server, and holds its results until the state is saved |
 //! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
 //! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; name the caller of a state; give a state another route or caller |
 //! | [`handover`], [`restoration`], [`census`] | keep the copies through a node's drain, and through its return with an empty disk |
@@ -57,9 +56,10 @@ mod repair;
 mod replication;
 mod requests;
 pub mod restoration;
+#[cfg(any(test, feature = "test-util"))]
+pub mod rng;
 mod roster;
 mod scrub;
-pub mod server;
 #[cfg(test)]
 mod sim;
 mod states;
@@ -71,9 +71,10 @@ mod transfer;
 mod volume;
 
 pub use checkout::{Checkout, PendingSave, Processes};
+pub use disk::device::DiskSpace;
 pub use disk::manifest::Manifest;
 pub use disk::store::Store;
-pub use error::{Result, StateError};
+pub use error::{Result, StateError, run_blocking};
 pub use folder::working::remove as remove_tree;
 pub use network::{FrameLink, Network, Seeds, StatePeer};
 pub use states::{OpenMode, SHARED_CALLER, StateLimits, States, caller_state_id, random_state_id};

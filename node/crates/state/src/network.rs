@@ -87,7 +87,7 @@ impl FrameLink {
         timeout(FRAME_TIMEOUT, self.to.send(frame.into())).await?.map_err(|_| closed_error())
     }
 
-    pub(crate) async fn receive(&mut self) -> io::Result<Bytes> {
+    pub async fn receive(&mut self) -> io::Result<Bytes> {
         timeout(FRAME_TIMEOUT, self.from.recv()).await?.ok_or_else(closed_error)
     }
 

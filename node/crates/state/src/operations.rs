@@ -363,7 +363,7 @@ pub(super) async fn replace_content(
 }
 
 /// Deletes the state of a session that its client has ended, so that the session's id stays invalid.
-pub(super) async fn delete_session(states: &States, id: StateId) -> Result<()> {
+pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
     let volume = match states.open(id, OpenMode::Existing).await {
         Err(StateError::NotFound) => return Ok(()),
         opened => opened?,

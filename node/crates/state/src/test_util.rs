@@ -212,6 +212,17 @@ impl Cluster {
         self.network_state.locked()
     }
 
+    /// Makes `owner` accept a claim of `rival`. Returns the state as `owner` had opened it.
+    pub async fn fence(&self, owner: char, rival: char) -> Arc<crate::Volume> {
+        let states = self.node(owner);
+        let copy = states.holder().copies().next().expect("a copy");
+        let volume = states.try_open(copy.id, OpenMode::Existing).await.expect("open");
+        let rival = rival.to_string().parse().expect("a name");
+        let claim = crate::decide::survey::OwnershipClaim::of_holder(copy.term() + 1, rival);
+        copy.accept_claim(claim, copy.term()).expect("accepted");
+        volume
+    }
+
     pub(crate) fn disk(&self, name: char) -> PathBuf {
         self.dir.path().join(name.to_string())
     }

@@ -46,7 +46,7 @@ impl Volume {
 
     /// Prevents reuse of this volume: later opens wait until all handles are dropped, and then claim the state again.
     /// Otherwise a new server would inherit a claim that another node has superseded.
-    pub(super) fn retire(&self) {
+    pub fn retire(&self) {
         self.is_retired.store(true, Relaxed);
     }
 

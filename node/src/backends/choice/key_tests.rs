@@ -10,7 +10,10 @@ const KEYS: usize = 2_000;
 fn backend(ports: &[u16]) -> Backend {
     let url = |port| UpstreamUrl::parse(&format!("http://127.0.0.1:{port}/mcp")).expect("a URL");
     let upstreams: Vec<_> = ports.iter().map(|port| Upstream::Http(url(port).into())).collect();
-    Backend { replicas: Replicas::new(&upstreams, ringway_bridge::run_command), turn: AtomicUsize::default() }
+    Backend {
+        replicas: Replicas::new(&upstreams, ringway_host::stdio::output::run_command),
+        turn: AtomicUsize::default(),
+    }
 }
 
 fn view(version: &str, phase: Phase) -> View {

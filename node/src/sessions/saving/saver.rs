@@ -10,7 +10,7 @@ use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel,
 use ringway_peer::Peers;
 use ringway_runtime::periodic;
 use ringway_state::Manifest;
-use ringway_state::{OpenMode, Result, StateError, States, Volume, handover, server};
+use ringway_state::{OpenMode, Result, StateError, States, Volume, handover};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -197,7 +197,7 @@ impl StateSaver {
 
     async fn close(&self, state: &StateRef, why: GoneReason) -> Result<()> {
         if why == GoneReason::Deleted {
-            return Box::pin(server::delete_session(&self.states, state.id)).await;
+            return Box::pin(ringway_host::delete_session(&self.states, state.id)).await;
         }
         match self.states.open(state.id, OpenMode::Existing).await {
             Err(StateError::NotFound) => Ok(()),

@@ -16,8 +16,8 @@ mod starts;
 pub(super) mod stream;
 mod streams;
 
-pub(super) use callers::CallerServers;
-pub(super) use respond::json_with_status;
+pub use callers::CallerServers;
+pub use respond::json_with_status;
 
 use super::pipe::{OpenPipeError, Pipe};
 use bytes::Bytes;
@@ -51,29 +51,29 @@ const ID_LEN: usize = 16;
 
 /// This node's bridged sessions, by id.
 #[derive(Debug, Default)]
-pub(super) struct Bridges {
+pub struct Bridges {
     sessions: Arc<BridgedSessions>,
     starts: DetachedStarts,
     start_queues: StartQueues,
 }
 
 /// How to start a session's server.
-pub(super) struct StartOptions<F, W> {
+pub struct StartOptions<F, W> {
     /// Awaited if the request opens a session.
-    pub(super) open: F,
+    pub open: F,
     /// Timeout for the server's first response.
-    pub(super) timeout: Duration,
+    pub timeout: Duration,
     /// Whether the start continues if its client disconnects. False for a server that has seen the client's request.
-    pub(super) outlives_client: bool,
+    pub outlives_client: bool,
     /// Returns whether the start uses this machine's CPU, and so must wait for a start permit.
-    pub(super) is_cpu_heavy: W,
+    pub is_cpu_heavy: W,
 }
 
 #[derive(Debug, Default)]
 struct BridgedSessions(Mutex<HashMap<Box<str>, Arc<BridgedSession>>>);
 
 /// Rejects a sessionless request on behalf of a server that needs sessions.
-pub(super) fn reject_sessionless(body: &RequestBody) -> Response {
+pub fn reject_sessionless(body: &RequestBody) -> Response {
     let message = match body {
         RequestBody::Buffered(body) => mcp::peek(body, false).ok(),
         RequestBody::Streaming(_) => None,
@@ -90,7 +90,7 @@ pub(super) fn reject_sessionless(body: &RequestBody) -> Response {
 
 impl Bridges {
     /// Handles a request as a Streamable HTTP server would. 404 means that the session does not exist.
-    pub(super) fn exchange(
+    pub fn exchange(
         &self,
         start: StartOptions<
             impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
@@ -102,7 +102,7 @@ impl Bridges {
     }
 
     /// Like [`Self::exchange`], but the id of a new session begins with `id_prefix`.
-    pub(super) async fn exchange_with_prefix(
+    pub async fn exchange_with_prefix(
         &self,
         id_prefix: &'static str,
         start: StartOptions<
@@ -148,38 +148,38 @@ impl Bridges {
     }
 
     /// Aborts the server starts that no client waits for, now and in the future.
-    pub(super) fn abort_starts(&self) {
+    pub fn abort_starts(&self) {
         self.starts.abort_all();
     }
 
     /// Returns the id and kind of the durable state of a session's server.
-    pub(super) fn state(&self, session: &str) -> Option<(StateId, StateContent)> {
+    pub fn state(&self, session: &str) -> Option<(StateId, StateContent)> {
         self.sessions.0.locked().get(session)?.durable_state.get().copied()
     }
 
     /// Returns the ledger of member sessions, if the session belongs to a merged route.
-    pub(super) fn ledger(&self, session: &str) -> Option<Arc<Ledger>> {
+    pub fn ledger(&self, session: &str) -> Option<Arc<Ledger>> {
         self.sessions.0.locked().get(session)?.ledger.get().cloned()
     }
 
-    pub(super) fn has_open_work(&self, session: &str) -> bool {
+    pub fn has_open_work(&self, session: &str) -> bool {
         let session = self.sessions.0.locked().get(session).cloned();
         session.is_some_and(|session| !session.open_work().is_empty())
     }
 
-    pub(super) fn open_work(&self) -> OpenWork {
+    pub fn open_work(&self) -> OpenWork {
         let sessions: Vec<_> = self.sessions.0.locked().values().cloned().collect();
         sessions.iter().map(|session| session.open_work()).sum()
     }
 
-    pub(super) fn fail_server_requests(&self) {
+    pub fn fail_server_requests(&self) {
         let sessions: Vec<_> = self.sessions.0.locked().values().cloned().collect();
         for session in sessions {
             session.fail_server_requests();
         }
     }
 
-    pub(super) fn mark_replacement(&self, session: &str) {
+    pub fn mark_replacement(&self, session: &str) {
         let session = self.sessions.0.locked().get(session).cloned();
         if let Some(session) = session {
             session.mark_replacement();
@@ -187,7 +187,7 @@ impl Bridges {
     }
 
     /// Ends a session with its server and its streams, if it is still open.
-    pub(super) fn end(&self, session: &str) {
+    pub fn end(&self, session: &str) {
         self.sessions.end(session);
     }
 

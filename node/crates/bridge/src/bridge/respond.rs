@@ -146,7 +146,7 @@ pub(super) fn session_ended() -> Response {
     Response::new(full(Bytes::new()))
 }
 
-pub(crate) fn json_with_status(status: StatusCode, message: impl Into<Bytes>) -> Response {
+pub fn json_with_status(status: StatusCode, message: impl Into<Bytes>) -> Response {
     let mut response = json_response(message);
     *response.status_mut() = status;
     response

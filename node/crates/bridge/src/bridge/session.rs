@@ -332,7 +332,7 @@ impl BridgedSession {
             PipeState::IfOffered(add_gate) if mcp::supports_session_state(response) => {
                 let mut state = self.state.locked();
                 let Some(to) = state.to_server.take() else { return from };
-                let gated = Pipe::from(add_gate(mcp::channel::Channel { to, from }));
+                let gated = add_gate(mcp::channel::Channel { to, from });
                 state.to_server = Some(gated.to);
                 drop(state);
                 return self.attach_state(gated.state, response, gated.from);

@@ -37,7 +37,7 @@ use stdio::StdioLink;
 use tokio::sync::mpsc;
 
 /// Begins the upstream id of a translated session, so that the session's record tells the next owner to translate too.
-pub(super) const ID_PREFIX: &str = "ringway-translated-";
+pub const ID_PREFIX: &str = "ringway-translated-";
 /// Messages queued in each direction before the sender blocks.
 const CHANNEL_CAPACITY: usize = 64;
 
@@ -48,7 +48,7 @@ pub fn is_translated(session: &[u8]) -> bool {
 }
 
 /// Continues a running session in front of a stdio server that has replaced the session's server.
-pub(super) fn translate_channel(initialize: Bytes, server: Channel) -> BoxFuture<'static, Option<Channel>> {
+pub fn translate_channel(initialize: Bytes, server: Channel) -> BoxFuture<'static, Option<Channel>> {
     boxed(async move {
         let translator = Translator { initialize, target: String::new(), headers: Headers::default() };
         let Pipe { to, from, .. } = translator.over_stdio(server.into()).await.ok()?;
@@ -57,14 +57,14 @@ pub(super) fn translate_channel(initialize: Bytes, server: Channel) -> BoxFuture
 }
 
 /// The client's `initialize`, from which a translator starts.
-pub(super) struct Translator {
+pub struct Translator {
     initialize: Bytes,
     target: String,
     headers: Headers,
 }
 
 impl Translator {
-    pub(super) fn new(request: &UpstreamRequest<'_>) -> Self {
+    pub fn new(request: &UpstreamRequest<'_>) -> Self {
         let initialize = match request.body {
             RequestBody::Buffered(body) => body.clone(),
             RequestBody::Streaming(_) => Bytes::new(), // the bridge refuses the request
@@ -72,7 +72,7 @@ impl Translator {
         Self { initialize, target: request.target.to_owned(), headers: request.headers.clone() }
     }
 
-    pub(super) async fn over_http(
+    pub async fn over_http(
         self,
         route: Arc<Route>,
         replica: Arc<Replica>,
@@ -83,7 +83,7 @@ impl Translator {
         Ok(Pipe { needs_client_info: true, ..self.open(link, PipeState::None).await? })
     }
 
-    pub(super) async fn over_stdio(self, child: Pipe) -> Result<Pipe, OpenPipeError> {
+    pub async fn over_stdio(self, child: Pipe) -> Result<Pipe, OpenPipeError> {
         let Pipe { to, from, state, .. } = child;
         self.open(|output| Link::Stdio(StdioLink::new(to, from, output)), state).await
     }

@@ -2,7 +2,7 @@
 
 pub(crate) mod aging;
 pub(crate) mod expiry;
-pub(crate) mod placement;
+pub mod placement;
 pub(crate) mod rules;
 pub(crate) mod standing;
 pub mod survey;

@@ -8,7 +8,7 @@ use ringway_decisions::zones;
 
 /// Returns the sort key of a candidate for holding a copy. Former holders come first, since they lack the fewest
 /// chunks. Rendezvous hashing orders the other nodes.
-pub(crate) fn rank(id: StateId, holders: &[NodeName], peer: &StatePeer) -> (bool, u64) {
+pub fn rank(id: StateId, holders: &[NodeName], peer: &StatePeer) -> (bool, u64) {
     (!holders.contains(&peer.name), xxhash_rust::xxh3::xxh3_64_with_seed(&id.0, peer.node.tag.0.into()))
 }
 

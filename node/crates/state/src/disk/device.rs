@@ -36,13 +36,13 @@ pub(crate) trait Disk: Debug + Send + Sync {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DiskSpace {
-    pub(crate) total: u64,
-    pub(crate) free: u64,
+pub struct DiskSpace {
+    pub total: u64,
+    pub free: u64,
 }
 
 impl DiskSpace {
-    pub(crate) fn of(dir: &Path) -> Option<Self> {
+    pub fn of(dir: &Path) -> Option<Self> {
         let disk = nix::sys::statvfs::statvfs(dir).ok()?;
         let [total, free] = [disk.blocks(), disk.blocks_available()].map(|blocks| {
             (u128::from(blocks) * u128::from(disk.fragment_size())).try_into().unwrap_or(u64::MAX)

@@ -1,8 +1,8 @@
 //! A simulated disk. A power loss keeps what was synced, and any sectors of the other writes.
 
 use super::STORE_DIR;
-use super::rng::Rng;
 use crate::disk::device::{Access, Disk, DiskFile, DiskSpace};
+use crate::rng::Rng;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::io;

@@ -2,7 +2,7 @@
 
 use super::disk::{Drive, Mount, Snapshot};
 use super::membership::View;
-use super::rng::Rng;
+use crate::rng::Rng;
 use crate::{StatePeer, States};
 use proto::id::{Incarnation, NodeName, NodeRef, Tag, Zone};
 use proto::wire::Phase;

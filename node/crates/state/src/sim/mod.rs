@@ -13,7 +13,6 @@ mod ledger;
 mod machines;
 mod membership;
 mod network;
-pub(crate) mod rng;
 mod run;
 mod tests;
 mod world;

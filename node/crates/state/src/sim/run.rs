@@ -1,9 +1,9 @@
 //! Runs one world: creates states, injects faults under load, repairs the faults, and reads every state.
 
 use super::membership::STEP;
-use super::rng::Rng;
 use super::world::{RETENTION, World};
 use super::{clients, faults, history};
+use crate::rng::Rng;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 use super::clients::{reset, visit};
 use super::history::FIRST_SEED;
-use super::rng::Rng;
 use super::world::World;
 use crate::decide::rules::{DISABLED, Rule};
+use crate::rng::Rng;
 use ringway_runtime::MutexExt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

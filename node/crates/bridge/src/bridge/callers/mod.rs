@@ -36,14 +36,14 @@ type ServersByCaller = HashMap<(RouteId, Principal), Arc<OnceCell<Arc<CallerServ
 
 /// The per-caller servers on this node.
 #[derive(Debug, Default)]
-pub(crate) struct CallerServers {
+pub struct CallerServers {
     servers: Mutex<ServersByCaller>,
     needs_sessions: Mutex<HashMap<RouteId, Instant>>,
 }
 
 impl CallerServers {
     /// Handles a request as a Streamable HTTP server would. Awaits `open` if the caller has no server yet.
-    pub(crate) async fn exchange(
+    pub async fn exchange(
         &self,
         open: impl Future<Output = Result<Pipe, Refusal>>,
         request: UpstreamRequest<'_>,
@@ -94,11 +94,11 @@ impl CallerServers {
         Ok(response)
     }
 
-    pub(crate) fn open_work(&self) -> OpenWork {
+    pub fn open_work(&self) -> OpenWork {
         self.servers.locked().values().filter_map(|server| Some(server.get()?.open_work())).sum()
     }
 
-    pub(crate) fn end_all(&self) {
+    pub fn end_all(&self) {
         let ended = std::mem::take(&mut *self.servers.locked());
         for server in ended.values().filter_map(|server| server.get()) {
             server.end();

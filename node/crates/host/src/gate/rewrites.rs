@@ -1,0 +1,87 @@
+//! Delays a folder scan until no file is half written.
+//!
+//! Many servers truncate a file and then rewrite it. A save between the two steps would lose the content, so a file
+//! that has shrunk is suspect.
+
+use super::space::SpaceMonitor;
+use super::state::{Gate, GateState};
+use ringway_state::{PendingSave, Processes, Result};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// How long a call may have been running for a save to still wait for it. Waiting lets the save scan the folder between
+/// two calls.
+const SHORT_CALL: Duration = Duration::from_millis(250);
+/// How long to wait for a shrunken file to be rewritten.
+const REWRITE_TIME: Duration = Duration::from_secs(2);
+const REWRITE_POLL: Duration = Duration::from_millis(50);
+
+pub(super) enum ScanOutcome {
+    Consistent,
+    /// A running call may be rewriting a file, but results can't wait any longer.
+    MayBeTorn,
+    /// A file may be half written, and no result needs the save.
+    Skipped,
+}
+
+/// Pauses the gate and scans the folder. Also returns how many held results the scan covers. `is_optional` means that
+/// no result depends on this save.
+pub(super) async fn scan(
+    gate: &Gate,
+    space: &SpaceMonitor<'_>,
+    save: &mut PendingSave<'_>,
+    processes: &Arc<dyn Processes>,
+    is_optional: bool,
+) -> Result<(ScanOutcome, usize)> {
+    gate.update(|state| state.is_paused = true);
+    if let Some(youngest) = gate.read(|state| state.running.values().map(|call| call.since).max()) {
+        let is_settled =
+            |state: &GateState| state.running.values().all(|call| call.since.elapsed() >= SHORT_CALL);
+        let _ = timeout_at(youngest + SHORT_CALL, gate.wait_until(is_settled)).await;
+    }
+
+    let first_scan = Instant::now();
+    loop {
+        let (is_busy, held_count) = gate.read(|state| (!state.running.is_empty(), state.held.len()));
+        save.scan(processes.clone(), is_busy).await?;
+        if !save.has_shrunk() {
+            return Ok((ScanOutcome::Consistent, held_count));
+        }
+
+        // A write on a full disk may have truncated the file, even if the disk has space again now.
+        if space.explains_failed_call().await {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+        }
+
+        let is_rewriting = is_rewriting_outside_calls(gate, save);
+        let has_crashed = gate.read(|state| state.has_ended && state.stopping_since.is_none());
+        if is_optional && held_count == 0 && (is_busy || (has_crashed && is_rewriting)) {
+            return Ok((ScanOutcome::Skipped, held_count));
+        }
+
+        let wait_max = if gate.read(|state| state.has_ended) {
+            Duration::ZERO
+        } else if is_busy || is_rewriting {
+            REWRITE_TIME
+        } else if held_count == 0 {
+            SHORT_CALL // a deleted file may be created again
+        } else {
+            Duration::ZERO
+        };
+        if first_scan.elapsed() >= wait_max {
+            return Ok((if is_busy { ScanOutcome::MayBeTorn } else { ScanOutcome::Consistent }, held_count));
+        }
+        let _ = timeout(REWRITE_POLL, gate.wait_until(|state| state.held.len() > held_count)).await;
+    }
+}
+
+/// Returns whether a file was truncated recently, but before any held call started.
+fn is_rewriting_outside_calls(gate: &Gate, save: &PendingSave<'_>) -> bool {
+    let first_call = gate.read(|state| state.held.iter().map(|(call, _)| call.started).min());
+    let now = SystemTime::now();
+    save.truncations().into_iter().any(|truncated_at| {
+        now < truncated_at + REWRITE_TIME && first_call.is_none_or(|call| truncated_at <= call)
+    })
+}

@@ -1,0 +1,31 @@
+//! Runs stdio servers whose state is durable (docs/state.md).
+//!
+//! ```text
+//! state per session   bridge ──────────────────────── gate ── child
+//! state per caller    bridge ── relay ══ QUIC ══ hub ─ gate ── child
+//!                     bridge ── relay ───────────┘
+//! ```
+//!
+//! The [`gate`] holds each result until the changes before it are saved. A caller's server runs at the owner of the
+//! caller's state, where a [`hub`] shares it; each of the caller's sessions reaches it through a
+//! [`relay`](mod@relay). A shared state works like the state of one caller, but its hub also keeps the real callers
+//! apart. While a node's disk is down, the gates and children of its sessions run at a [`remote`] node.
+
+mod gate;
+mod hub;
+mod hubs;
+mod join;
+mod launcher;
+mod process;
+mod profile;
+mod relay;
+mod remote;
+pub mod session_support;
+pub mod spares;
+pub mod stdio;
+
+pub use hubs::Hubs;
+pub use launcher::{AddGate, Launcher, Server, ServerState};
+pub use process::{ChildControl, LaunchSpec, Spawner};
+pub use relay::{Translate, relay};
+pub use remote::delete_session;

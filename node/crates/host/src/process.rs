@@ -1,0 +1,66 @@
+//! The interface between durable state and the processes of servers.
+
+use proto::id::Principal;
+use proto::wire::{StartFailure, StateContent, StateLabel};
+use ringway_config::ChildCommand;
+use ringway_mcp::channel::Channel;
+use ringway_runtime::BoxFuture;
+use ringway_state::Processes;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+pub trait Spawner: Debug + Send + Sync {
+    /// Starts a child, which keeps its state in `folder`.
+    fn spawn<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        folder: Option<&'a str>,
+    ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>>;
+
+    /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
+    fn start_failure_since<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        since: Instant,
+    ) -> BoxFuture<'a, Option<StartFailure>>;
+
+    /// Records that the route's shared server has failed to start, possibly at another node.
+    fn record_shared_start_failure(&self, launch: &LaunchSpec, cause: StartFailure);
+}
+
+/// Pauses, kills or awaits the processes of one child.
+pub struct ChildControl {
+    pub processes: Arc<dyn Processes>,
+    /// Cancelled when no process is left.
+    pub ended: CancellationToken,
+}
+
+/// The route, command and environment of a child process to start.
+#[derive(Clone)]
+pub struct LaunchSpec {
+    pub route: String,
+    pub command: Arc<ChildCommand>,
+    /// Environment variables from the caller's headers.
+    pub env: BTreeMap<String, String>,
+    /// The caller whose home the process gets, if callers have homes.
+    pub caller: Option<Principal>,
+}
+
+impl LaunchSpec {
+    /// Derives a principal from the caller and its variables, so that different variables get different servers.
+    pub fn scoped_principal(&self, caller: Principal) -> Principal {
+        if self.env.is_empty() {
+            return caller;
+        }
+        let hash = blake3::hash(format!("{caller} {:?}", self.env).as_bytes());
+        Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
+    }
+
+    pub(super) fn label(&self, content: StateContent) -> StateLabel {
+        StateLabel { route: self.route.clone(), content, ..StateLabel::default() }
+    }
+}

@@ -1,0 +1,208 @@
+//! Has another node work on a session's state, while the disk of the session's owner is down.
+//!
+//! The session stays with its owner. The other node opens the state, and runs the gate and the child until the link
+//! between the two nodes closes or the session's owner ends.
+
+use super::launcher::{Launcher, Server, ServerState};
+use super::process::LaunchSpec;
+use bytes::Bytes;
+use proto::id::{NodeRef, RouteId};
+use proto::wire::{StateContent, StateId, StateRef, StateStream};
+use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_mcp::{Id, Json, NotificationTarget, Rpc};
+use ringway_runtime::MutexExt;
+use ringway_state::decide::placement;
+use ringway_state::{FrameLink, Result, StateError, StatePeer, States, operations};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+/// The capacity of the channels between a session and its link, which has buffers of its own.
+const MESSAGES_MAX: usize = 2;
+/// How often the session's owner is checked. The link to a dead node closes too late for the session's next owner.
+const OWNER_POLL: Duration = Duration::from_millis(250);
+
+/// The first frame of the link. Nodes before 0.4.0 can't parse the frame, and close the link.
+#[derive(Serialize, Deserialize)]
+pub(super) enum RemoteRequest {
+    Resume(ResumeRequest),
+    /// Answered with whether the deletion is stored.
+    DeleteSession(StateId),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ResumeRequest {
+    state: StateRef,
+    session_owner: NodeRef,
+    env: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum ResumeReply {
+    Started(StateContent),
+    Failed(String),
+}
+
+/// Returns the active peers. The state's holders come first, since they have the data.
+pub(super) fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
+    let holders = states.holder().head(id).map(|head| head.holders).unwrap_or_default();
+    let mut peers = states.network().others();
+    peers.retain(|peer| peer.is_active);
+    peers.sort_by_key(|peer| placement::rank(id, &holders, peer));
+    peers
+}
+
+/// Deletes the state of a session that its client has ended. Another node does so if this node's disk is down.
+pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
+    match operations::delete_session(states, id).await {
+        Err(StateError::DiskDown) => {}
+        deleted => return deleted,
+    }
+
+    for peer in candidates(states, id) {
+        // A deletion needs no route, and the session's route may have been removed.
+        let mut link = states.network().connect(peer.node, StateStream::Server(RouteId::from_path("")));
+        let _ = link.send_json(&RemoteRequest::DeleteSession(id)).await;
+        if link.receive_json().await.unwrap_or(false) {
+            return Ok(());
+        }
+    }
+    Err(StateError::DiskDown)
+}
+
+/// Starts the server at the first peer that can run it.
+pub(super) async fn resume(launcher: &Launcher, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
+    for peer in &candidates(&launcher.states, state.id) {
+        if let Some(server) = resume_at(launcher, peer, launch, state).await {
+            return Some(server);
+        }
+    }
+    None
+}
+
+async fn resume_at(
+    launcher: &Launcher,
+    peer: &StatePeer,
+    launch: &LaunchSpec,
+    state: &StateRef,
+) -> Option<Server> {
+    let stream = StateStream::Server(RouteId::from_path(&launch.route));
+    let network = launcher.states.network();
+    let mut link = network.connect(peer.node, stream);
+    let request =
+        ResumeRequest { state: state.clone(), session_owner: network.me().node, env: launch.env.clone() };
+    link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
+    let reply = timeout(launch.command.start_timeout, link.from.recv()).await.ok()??;
+    let content = match serde_json::from_slice(&reply).ok()? {
+        ResumeReply::Started(content) => content,
+        ResumeReply::Failed(error) => {
+            tracing::warn!(state = %state.id, node = %peer.name, error, "another node can't run a session's server");
+            return None;
+        }
+    };
+
+    tracing::info!(state = %state.id, node = %peer.name, "started a session's stdio server on another node");
+    let (to, input) = mpsc::channel(MESSAGES_MAX);
+    let (output, from) = mpsc::channel(MESSAGES_MAX);
+    ringway_runtime::spawn(async move {
+        let requests = pipe(input, link.to, |message: ServerBoundMessage| message.json);
+        let mut responses = std::pin::pin!(pipe(link.from, output, Bytes::from));
+        tokio::select! {
+            () = requests => responses.await,
+            () = &mut responses => {}
+        }
+    });
+    Some(Server { channel: Channel { to, from }, state: ServerState::Durable(state.id, content) })
+}
+
+pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteRequest, link: FrameLink) {
+    match request {
+        RemoteRequest::Resume(request) => run_server(launcher, route, request, link).await,
+        RemoteRequest::DeleteSession(id) => {
+            let deleted = operations::delete_session(&launcher.states, id).await;
+            if let Err(error) = &deleted {
+                tracing::warn!(state = %id, %error, "can't delete a session's state for a node whose disk is down");
+            }
+            let _ = link.send_json(&deleted.is_ok()).await;
+        }
+    }
+}
+
+/// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
+async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
+    let Some(command) = launcher.command(&route) else { return };
+    let launch = LaunchSpec { route, command, env: request.env, caller: None };
+    let (channel, content) = match launcher.resume_locally(&launch, &request.state).await {
+        Ok(Server { channel, state: ServerState::Durable(_, content) }) => (channel, content),
+        Ok(Server { state: ServerState::IfOffered(_), .. }) => return,
+        Err(error) => {
+            let _ = link.send_json(&ResumeReply::Failed(error.to_string())).await;
+            return;
+        }
+    };
+
+    let owner_ended = async {
+        while !launcher.states.network().is_gone(request.session_owner) {
+            sleep(OWNER_POLL).await;
+        }
+    };
+    if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
+        let calls = RunningCalls { tracker: &launcher.remote_calls, tokens: Mutex::default() };
+        tokio::select! {
+            () = pipe(link.from, channel.to, |json| calls.on_client_message(json).into()) => {}
+            () = pipe(channel.from, link.to, |json| calls.on_server_message(json)) => {}
+            () = owner_ended => {}
+        }
+    }
+}
+
+/// Counts a server's unanswered requests in `tracker`, so that a drain of this node waits for them.
+struct RunningCalls<'a> {
+    tracker: &'a TaskTracker,
+    tokens: Mutex<HashMap<Id, TaskTrackerToken>>,
+}
+
+impl RunningCalls<'_> {
+    fn on_client_message(&self, json: Bytes) -> Bytes {
+        match Rpc::read(Json::valid(&json)) {
+            Ok(Rpc::Request { id, .. }) => {
+                self.tokens.locked().insert(Id::from_raw(id), self.tracker.token())
+            }
+            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
+                self.tokens.locked().remove(&id)
+            }
+            Ok(Rpc::Notification { .. } | Rpc::Response { .. }) | Err(_) => None,
+        };
+        json
+    }
+
+    fn on_server_message(&self, json: Bytes) -> Bytes {
+        if let Ok(Rpc::Response { id }) = Rpc::read(Json::valid(&json)) {
+            self.tokens.locked().remove(&Id::from_raw(id));
+        }
+        json
+    }
+}
+
+/// Forwards messages until either channel closes.
+pub(super) async fn pipe<In, Out>(
+    mut from: mpsc::Receiver<In>,
+    to: mpsc::Sender<Out>,
+    convert: impl Fn(In) -> Out,
+) {
+    loop {
+        let message = tokio::select! {
+            message = from.recv() => message,
+            () = to.closed() => None,
+        };
+        let Some(message) = message else { return };
+        if to.send(convert(message)).await.is_err() {
+            return;
+        }
+    }
+}

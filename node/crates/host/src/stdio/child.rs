@@ -1,0 +1,280 @@
+//! Forwards one child process's messages, and handles its exit.
+
+use super::guarded::{GuardedChild, WardenReports};
+use super::health::ChildMonitor;
+use super::lines::{LineSplitter, LineTooLong, parse_message};
+use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
+use super::roots;
+use bytes::{Buf, Bytes};
+use ringway_http::budget::yield_if_large;
+use ringway_mcp as mcp;
+use ringway_mcp::channel::ServerBoundMessage;
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// Size limit of a message: 64 MiB for a file in base64, plus 64 KiB for the rest.
+const LINE_LEN_MAX: usize = 64 * 1024 * 1024 + 64 * 1024;
+/// How often a write that is blocked on a child's stdin checks whether the session still exists.
+const BLOCKED_WRITE_POLL: Duration = Duration::from_secs(1);
+/// How long to wait for the pipes to close after all processes have exited. An outside process may hold one open.
+const PIPE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a report of a child's exit waits for the rest of its stderr.
+const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Shutdown signals shared by the tasks of one child.
+#[derive(Debug, Default)]
+struct ShutdownSignals {
+    /// Closes the child's stdin, and has its warden stop it.
+    stop: CancellationToken,
+    /// The session has dropped its pipe.
+    session_closed: CancellationToken,
+    /// All processes of the session have exited.
+    exited: CancellationToken,
+    /// The child's stderr has been read to its end.
+    stderr_closed: CancellationToken,
+    /// The side that ended the conversation first. The other side then closes too, which is no failure.
+    ended_by: OnceLock<Side>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Side {
+    Node,
+    Child,
+}
+
+impl ShutdownSignals {
+    /// Records that `side` has ended the conversation, and returns the side that did so first.
+    fn record_end(&self, side: Side) -> Side {
+        *self.ended_by.get_or_init(|| side)
+    }
+
+    fn close_session(&self) {
+        self.record_end(Side::Node);
+        self.session_closed.cancel();
+    }
+}
+
+/// Forwards messages between the child and its pipe, until all processes of the session have exited.
+pub(super) async fn serve(
+    label: ChildLabel,
+    child: GuardedChild,
+    monitor: ChildMonitor,
+    messages: mpsc::Receiver<ServerBoundMessage>,
+    output_tx: mpsc::Sender<Bytes>,
+    withholds_roots: bool,
+) {
+    let GuardedChild { pid, stdin, stdout, stderr, warden_link, reports } = child;
+    let signals = ShutdownSignals::default();
+    let input = async {
+        tokio::select! {
+            () = write_stdin(stdin, messages, withholds_roots, &monitor, &signals) => {}
+            () = monitor.watch_start() => {}
+            () = signals.stop.cancelled() => {}
+        }
+        if signals.record_end(Side::Node) == Side::Node {
+            monitor.record_stop();
+        }
+        warden_link.stop_child().await;
+    };
+
+    let output = async {
+        read_stdout(&label, stdout, output_tx, &monitor, &signals).await;
+        signals.stop.cancel();
+    };
+    let errors = async {
+        log_stderr(&label, stderr, &monitor, &signals.exited).await;
+        signals.stderr_closed.cancel();
+    };
+
+    let mut forwarding = pin!(async { tokio::join!(input, output, errors) });
+    let mut end = pin!(wait_for_exit(&label, pid, reports, &monitor, &signals));
+    tokio::select! {
+        _ = &mut forwarding => end.await,
+        () = &mut end => {
+            if timeout(PIPE_DRAIN_TIMEOUT, &mut forwarding).await.is_err() {
+                signals.exited.cancel();
+                forwarding.await;
+            }
+        }
+    }
+}
+
+/// Writes each message as a line, until the channel or the child's stdin closes.
+async fn write_stdin(
+    mut stdin: pipe::Sender,
+    mut messages: mpsc::Receiver<ServerBoundMessage>,
+    withholds_roots: bool,
+    monitor: &ChildMonitor,
+    signals: &ShutdownSignals,
+) {
+    while let Some(ServerBoundMessage { json, .. }) = messages.recv().await {
+        let json = if withholds_roots { roots::withhold(json) } else { Some(json) };
+        let Some(json) = json else { continue };
+        monitor.record_input(&json);
+        let mut line = json.chain(&b"\n"[..]);
+        loop {
+            match timeout(BLOCKED_WRITE_POLL, stdin.write_all_buf(&mut line)).await {
+                Ok(Ok(())) => break,
+                Ok(Err(_)) => {
+                    signals.record_end(Side::Child); // the child closed its stdin, most likely by exiting
+                    return;
+                }
+                Err(_) if messages.sender_strong_count() == 0 => return signals.close_session(),
+                Err(_) => {} // `line` retains the unwritten part
+            }
+        }
+    }
+    signals.close_session();
+}
+
+/// Forwards the child's messages until it closes its stdout.
+async fn read_stdout(
+    label: &ChildLabel,
+    mut stdout: pipe::Receiver,
+    output_tx: mpsc::Sender<Bytes>,
+    monitor: &ChildMonitor,
+    signals: &ShutdownSignals,
+) {
+    let mut lines = LineSplitter::new(LINE_LEN_MAX);
+    let mut sink = MessageSink {
+        output_tx: Some(output_tx),
+        monitor,
+        invalid_output: InvalidOutputLogger::new(label, &monitor.secrets),
+    };
+
+    loop {
+        loop {
+            match lines.next_line() {
+                Ok(Some(line)) => sink.forward(line, signals).await,
+                Ok(None) => break,
+                Err(LineTooLong) => {
+                    let ChildLabel { route, session } = label;
+                    return tracing::error!(
+                        target: "ringway::child", route, session, len_max = LINE_LEN_MAX,
+                        "stopping a child process: its message exceeds the size limit"
+                    );
+                }
+            }
+        }
+
+        let reading = async {
+            stdout.readable().await?;
+            stdout.read_buf(lines.read_buffer()).await
+        };
+        let read = tokio::select! {
+            read = reading => read,
+            () = sink.wait_receiver_closed() => {
+                sink.output_tx = None;
+                signals.stop.cancel();
+                continue;
+            }
+            () = signals.exited.cancelled() => return,
+        };
+        if !read.is_ok_and(|len| len > 0) {
+            signals.record_end(Side::Child);
+            break;
+        }
+    }
+
+    let rest = lines.into_remainder();
+    if !rest.is_empty() {
+        sink.forward(rest, signals).await;
+    }
+}
+
+/// Forwards a child's stdout lines to its session.
+struct MessageSink<'a> {
+    /// `None` once the receiver is gone. Stdout is still drained, so that the child can exit normally.
+    output_tx: Option<mpsc::Sender<Bytes>>,
+    monitor: &'a ChildMonitor,
+    invalid_output: InvalidOutputLogger<'a>,
+}
+
+impl MessageSink<'_> {
+    async fn forward(&mut self, line: Bytes, signals: &ShutdownSignals) {
+        let Some(output_tx) = &self.output_tx else { return };
+        yield_if_large(line.len()).await;
+        let message = match parse_message(line.clone()) {
+            Some(message) => {
+                if mcp::to_text(&line).is_err() {
+                    self.invalid_output
+                        .log(&line, "a message is not UTF-8: replacing the invalid bytes")
+                        .await;
+                }
+                message
+            }
+            None => match mcp::error_for_malformed(&line) {
+                Some(error) => {
+                    self.invalid_output
+                        .log(&line, "a response is not valid JSON: its call gets an error")
+                        .await;
+                    error
+                }
+                None => {
+                    return self
+                        .invalid_output
+                        .log(&line, "a line on stdout that is not JSON is dropped")
+                        .await;
+                }
+            },
+        };
+
+        self.monitor.record_output(&message);
+        let is_delivered = tokio::select! {
+            sent = output_tx.send(message) => sent.is_ok(),
+            () = signals.session_closed.cancelled() => false,
+        };
+        if !is_delivered {
+            self.output_tx = None;
+            signals.stop.cancel();
+        }
+    }
+
+    /// Resolves when the receiver is dropped, or never if that was already handled.
+    async fn wait_receiver_closed(&self) {
+        match &self.output_tx {
+            Some(output_tx) => output_tx.closed().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Reports how the child exited, and waits until no process of the session is left.
+async fn wait_for_exit(
+    label: &ChildLabel,
+    pid: i32,
+    mut reports: WardenReports,
+    monitor: &ChildMonitor,
+    signals: &ShutdownSignals,
+) {
+    let ChildLabel { route, session } = label;
+    let status = reports.wait_exit_status(pid).await;
+    let ended_by = signals.record_end(Side::Child);
+    match status {
+        Some(status) if status.success() || ended_by == Side::Node => {
+            tracing::info!(target: "ringway::child", route, session, pid, %status, "child process exited");
+        }
+        Some(status) => {
+            tracing::warn!(target: "ringway::child", route, session, pid, %status, "a child has failed");
+        }
+        None => {
+            tracing::error!(
+                target: "ringway::child", route, session, pid,
+                "a stdio server was killed because its supervisor (warden) process was killed"
+            );
+        }
+    }
+
+    signals.stop.cancel();
+    if ended_by == Side::Child {
+        let _ = timeout(STDERR_DRAIN_TIMEOUT, signals.stderr_closed.cancelled()).await;
+        monitor.record_exit(status);
+    }
+    reports.wait_all_exited().await;
+}

@@ -1,0 +1,266 @@
+//! Tracks whether a route's children start and keep running, for operators and for clients' errors.
+//!
+//! Each child has a [`ChildMonitor`], which reports to its route's [`CommandHealth`].
+
+use super::recent_stderr::RecentStderr;
+use super::secrets::Secrets;
+use proto::wire::{StartFailure, StderrLine};
+use ringway_config::{ChildCommand, Launch};
+use ringway_mcp::Rpc;
+use ringway_runtime::MutexExt;
+use ringway_upstream::LastError;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// How long a crash marks the command as failing, unless another child starts first. Other children may be running well.
+const CRASH_PERIOD: Duration = Duration::from_secs(10);
+/// A start that is abandoned without a response after this long has failed. Clients give up after 30 s.
+const ABANDONED_START_MIN: Duration = Duration::from_secs(25);
+/// A failed request may notice its child's end before the exit status has arrived, and waits this long for it.
+const EXIT_STATUS_WAIT: Duration = Duration::from_millis(500);
+/// A request may retry for 10 s, so a start failure of this age can be the cause of its error.
+const CAUSE_AGE_MAX: Duration = Duration::from_secs(10);
+/// Limits on the quoted lines of stderr, in characters. Listings cut the whole error at [`LastError::LEN_MAX`].
+const LINE_LEN_MAX: usize = 160;
+const ERROR_LINE_LEN_MAX: usize = 120;
+
+/// The health of one route's command on this node.
+#[derive(Debug, Default)]
+pub struct CommandHealth(watch::Sender<Status>);
+
+#[derive(Debug, Default)]
+struct Status {
+    /// The last failure, until a child starts successfully. The cause is `None` for a crash after the start.
+    failure: Option<(Instant, Option<StartFailure>)>,
+    /// The last failed start of a shared server. It explains errors, but may concern another node's child.
+    shared_failure: Option<(Instant, StartFailure)>,
+    last_error: Option<LastError>,
+    /// The number of children that have neither responded nor ended.
+    starting: usize,
+    stderr: RecentStderr,
+}
+
+impl Status {
+    fn start_failure_since(&self, since: Option<Instant>) -> Option<StartFailure> {
+        self.failure.filter(|(at, _)| Some(*at) >= since)?.1
+    }
+}
+
+impl CommandHealth {
+    /// Returns whether the last start has failed, or a child has just crashed.
+    pub fn is_failing(&self) -> bool {
+        self.0.borrow().failure.is_some_and(|(at, cause)| cause.is_some() || at.elapsed() < CRASH_PERIOD)
+    }
+
+    pub fn recent_stderr(&self) -> Vec<StderrLine> {
+        self.0.borrow().stderr.lines()
+    }
+
+    pub fn last_error(&self) -> Option<LastError> {
+        self.0.borrow().last_error.clone()
+    }
+
+    /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
+    pub(super) async fn start_failure_since(&self, since: Option<Instant>) -> Option<StartFailure> {
+        let mut status = self.0.subscribe();
+        let is_known = |status: &Status| status.starting == 0 || status.start_failure_since(since).is_some();
+        let _ = timeout(EXIT_STATUS_WAIT, status.wait_for(is_known)).await;
+        self.0.borrow().start_failure_since(since)
+    }
+
+    /// Returns the start failure that explains a request's error, if there is one.
+    pub async fn recent_start_failure(&self) -> Option<StartFailure> {
+        let shared = self.0.borrow().shared_failure.filter(|(at, _)| at.elapsed() < CAUSE_AGE_MAX);
+        let own = self.start_failure_since(Instant::now().checked_sub(CAUSE_AGE_MAX)).await;
+        shared.map(|(_, cause)| cause).or(own)
+    }
+
+    pub(super) fn record_shared_start_failure(&self, cause: StartFailure) {
+        self.0.send_modify(|status| status.shared_failure = Some((Instant::now(), cause)));
+    }
+
+    /// Records that no process could be created. `error` contains no secrets.
+    pub(super) fn record_spawn_error(&self, error: &io::Error) {
+        self.record_failure(Some(classify_spawn_error(error)), error.to_string());
+    }
+
+    fn record_failure(&self, cause: Option<StartFailure>, what: String) {
+        self.0.send_modify(|status| {
+            // An older child's crash must not hide that new children can't start.
+            if cause.is_some() || status.start_failure_since(None).is_none() {
+                status.failure = Some((Instant::now(), cause));
+                status.last_error = Some(LastError { at: SystemTime::now(), message: what.into() });
+            }
+        });
+    }
+}
+
+/// Observes one child, and reports its start and its end.
+pub(super) struct ChildMonitor {
+    health: Arc<CommandHealth>,
+    spawned_at: Instant,
+    start_timeout: Duration,
+    pub(super) secrets: Secrets,
+    is_starting: AtomicBool,
+    /// Set once the child has a request that it should answer at once. A spare has none, and a tool may take minutes.
+    got_request: CancellationToken,
+    has_written: AtomicBool,
+    stderr: Mutex<StderrTail>,
+}
+
+#[derive(Default)]
+struct StderrTail {
+    last_line: String,
+    /// The last earlier line that names an error. Node.js, for example, ends a stack trace with its own version.
+    error_line: String,
+}
+
+impl ChildMonitor {
+    pub(super) fn new(health: Arc<CommandHealth>, command: &ChildCommand, launch: &Launch) -> Self {
+        health.0.send_modify(|status| status.starting += 1);
+        Self {
+            health,
+            spawned_at: Instant::now(),
+            start_timeout: command.start_timeout,
+            secrets: Secrets::new(command, launch),
+            is_starting: AtomicBool::new(true),
+            got_request: CancellationToken::new(),
+            has_written: AtomicBool::new(false),
+            stderr: Mutex::default(),
+        }
+    }
+
+    pub(super) fn record_input(&self, message: &[u8]) {
+        if self.is_starting.load(Relaxed)
+            && let Ok(Rpc::Request { method, .. }) = Rpc::read(message)
+            && (method == "initialize" || method == "server/discover" || method.ends_with("/list"))
+        {
+            self.got_request.cancel();
+        }
+    }
+
+    /// Reports a child that stays silent for its `start_timeout`. Without a session, no timer stops such a child.
+    /// Never returns.
+    pub(super) async fn watch_start(&self) {
+        self.got_request.cancelled().await;
+        sleep(self.start_timeout).await;
+        self.report_if_silent(self.start_timeout);
+        std::future::pending().await
+    }
+
+    /// Records a message from the child. The first response completes the start.
+    pub(super) fn record_output(&self, message: &[u8]) {
+        if !self.is_starting.load(Relaxed) {
+            return;
+        }
+        match Rpc::read(message) {
+            Ok(Rpc::Response { .. }) => {
+                self.health.0.send_modify(|status| status.failure = None);
+                self.mark_start_finished();
+            }
+            Ok(Rpc::Request { .. } | Rpc::Notification { .. }) => self.has_written.store(true, Relaxed),
+            Err(_) => {}
+        }
+    }
+
+    pub(super) fn record_stderr(&self, line: &str) {
+        let line = line.trim();
+        if line.is_empty() {
+            return;
+        }
+        let mut tail = self.stderr.locked();
+        if mentions_error(&tail.last_line) {
+            tail.error_line = std::mem::take(&mut tail.last_line);
+        }
+        line.clone_into(&mut tail.last_line);
+    }
+
+    /// Adds a line to the route's recent stderr.
+    pub(super) fn publish_stderr(&self, child: &str, line: &str) {
+        let line = self.secrets.mask_all(line);
+        self.health.0.send_modify(|status| status.stderr.push(child, &line));
+    }
+
+    /// Records that the child has ended on its own. `status` is `None` if its warden was killed.
+    pub(super) fn record_exit(&self, status: Option<ExitStatus>) {
+        let cause = match status.and_then(|status| status.code()) {
+            Some(code) => StartFailure::Exited(code),
+            None => StartFailure::Killed(status.and_then(|status| status.signal()).unwrap_or(libc::SIGKILL)),
+        };
+
+        // After `start_timeout`, a child without a response is an unused spare, so its exit is not a start failure.
+        let is_start = self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.start_timeout;
+        if is_start {
+            self.record_failure(Some(cause), format!("{cause} at its start"));
+        } else if cause != StartFailure::Exited(0) {
+            self.record_failure(None, cause.to_string());
+        }
+        self.mark_start_finished();
+    }
+
+    /// Records that the node is stopping the child.
+    pub(super) fn record_stop(&self) {
+        let age = self.spawned_at.elapsed();
+        // The session's timer starts a little before the child does.
+        if age >= ABANDONED_START_MIN.min(self.start_timeout * 3 / 4) {
+            self.report_if_silent(age);
+        }
+        self.mark_start_finished();
+    }
+
+    fn report_if_silent(&self, waited: Duration) {
+        if self.is_starting.load(Relaxed)
+            && self.got_request.is_cancelled()
+            && !self.has_written.load(Relaxed)
+        {
+            let cause = StartFailure::Silent { seconds: waited.as_secs_f64().round() as u32 };
+            self.record_failure(Some(cause), cause.to_string());
+        }
+    }
+
+    fn mark_start_finished(&self) {
+        if self.is_starting.swap(false, Relaxed) {
+            self.health.0.send_modify(|status| status.starting -= 1);
+        }
+    }
+
+    fn record_failure(&self, cause: Option<StartFailure>, what: String) {
+        let StderrTail { last_line, error_line } = &*self.stderr.locked();
+        let [last_line, error_line] = [last_line, error_line].map(|line| self.secrets.mask_all(line));
+        let what = if last_line.is_empty() {
+            format!("it {what}")
+        } else if error_line.is_empty() || mentions_error(&last_line) {
+            format!("it {what}; stderr: {last_line:.LINE_LEN_MAX$}")
+        } else {
+            format!("it {what}; stderr: {error_line:.ERROR_LINE_LEN_MAX$} ... {last_line:.LINE_LEN_MAX$}")
+        };
+        self.health.record_failure(cause, what);
+    }
+}
+
+impl Drop for ChildMonitor {
+    fn drop(&mut self) {
+        self.mark_start_finished();
+    }
+}
+
+fn mentions_error(line: &str) -> bool {
+    ["Error:", "error:", "Error [", "ERROR"].iter().any(|marker| line.contains(marker))
+}
+
+pub(super) fn classify_spawn_error(error: &io::Error) -> StartFailure {
+    if error.kind() == io::ErrorKind::NotFound {
+        StartFailure::NotFound
+    } else if error.kind() == io::ErrorKind::PermissionDenied {
+        StartFailure::NotPermitted
+    } else {
+        StartFailure::NotSpawned
+    }
+}

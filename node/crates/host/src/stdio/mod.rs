@@ -1,0 +1,221 @@
+//! MCP servers over stdio: one child process per session, connected through a [`Channel`].
+//!
+//! No child outlives its session or its node. The node alone can't guarantee that: it may get SIGKILL,
+//! `PR_SET_PDEATHSIG` follows the parent *thread*, and children may detach processes. So a single-threaded [`guardian`]
+//! process forks a warden per session, which forks the child:
+//!
+//! ```text
+//! ringway node ── ringway guardian ─┬─ warden ── child ── the child's descendants
+//!      │                            └─ warden ── child
+//!      └── the child's three pipes; a socket to each warden
+//! ```
+//!
+//! Messages flow directly between node and child. A warden only waits on its socket, which the kernel closes if the
+//! node dies. Because the kernel reparents orphans to the warden, everything below it belongs to one session. This
+//! needs no process table or environment marker (Chromium overwrites its environment), and isolates sessions. Wardens
+//! survive their guardian; a killed warden takes its child along (`PR_SET_PDEATHSIG`) and leaves the rest to the
+//! guardian. A warden costs about 0.1 MiB.
+//!
+//! The portable [`System`] can't adopt orphans. There, a session's processes are the child's process group, which the
+//! warden kills, or the node if the warden was killed.
+//!
+//! Not covered: if node, guardian and warden get SIGKILL at once, only the child dies. Its descendants just see their
+//! pipes close.
+
+mod child;
+mod guarded;
+pub mod guardian;
+mod health;
+pub mod lines;
+mod log;
+pub mod output;
+mod processes;
+mod rate_limit;
+mod recent_stderr;
+mod roots;
+mod secrets;
+
+use crate::{ChildControl, LaunchSpec, Spawner};
+use guarded::{GuardedChild, GuardianHandle};
+use guardian::SpawnRequest;
+use health::ChildMonitor;
+pub use health::CommandHealth;
+use log::ChildLabel;
+use proto::wire::StartFailure;
+use ringway_config::ChildCommand;
+use ringway_mcp::channel::Channel;
+use ringway_os::sys::{self, System};
+use ringway_runtime::{BoxFuture, MutexExt, boxed};
+use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Messages queued for the child before the sender blocks: at most 32 MiB with requests of 4 MiB.
+const INPUT_CAPACITY: usize = 8;
+/// Messages queued from the child before it blocks. Few, since a response may be 64 MiB.
+const OUTPUT_CAPACITY: usize = 2;
+
+/// The child processes of this node.
+#[derive(Debug)]
+pub struct Children {
+    /// Started with the first child.
+    guardian: Mutex<Option<Arc<GuardianHandle>>>,
+    system: &'static dyn System,
+    running: TaskTracker,
+    /// Numbers the children, for the log.
+    last_number: AtomicU64,
+    /// The health of each route's latest command.
+    health: Mutex<HashMap<String, (ChildCommand, Arc<CommandHealth>)>>,
+}
+
+impl Spawner for Children {
+    fn spawn<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        folder: Option<&'a str>,
+    ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>> {
+        let name = format!("child-{}", self.last_number.fetch_add(1, Ordering::Relaxed) + 1);
+        boxed(async move { self.spawn_named(launch, &name, folder).await })
+    }
+
+    fn start_failure_since<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        since: Instant,
+    ) -> BoxFuture<'a, Option<StartFailure>> {
+        boxed(
+            async move { self.health(&launch.route, &launch.command).start_failure_since(Some(since)).await },
+        )
+    }
+
+    fn record_shared_start_failure(&self, launch: &LaunchSpec, cause: StartFailure) {
+        self.health(&launch.route, &launch.command).record_shared_start_failure(cause);
+    }
+}
+
+impl Children {
+    pub fn new() -> Self {
+        let running = TaskTracker::new();
+        running.close(); // required for `wait` to return; new tasks can still be added
+        Self {
+            guardian: Mutex::default(),
+            system: sys::current(),
+            running,
+            last_number: AtomicU64::new(0),
+            health: Mutex::default(),
+        }
+    }
+
+    /// Returns the health of a route's command, which starts afresh when the command changes.
+    pub fn health(&self, route: &str, command: &ChildCommand) -> Arc<CommandHealth> {
+        let mut by_route = self.health.locked();
+        match by_route.get(route) {
+            Some((known, health)) if known == command => health.clone(),
+            Some(_) | None => {
+                let health = Arc::<CommandHealth>::default();
+                by_route.insert(route.to_owned(), (command.clone(), health.clone()));
+                health
+            }
+        }
+    }
+
+    #[cfg(test)]
+    async fn start(
+        &self,
+        route: &str,
+        command: &ChildCommand,
+        name: &str,
+        folder: Option<&str>,
+    ) -> io::Result<Channel> {
+        let command = Arc::new(command.clone());
+        let launch = LaunchSpec { route: route.to_owned(), command, env: Default::default(), caller: None };
+        Ok(self.spawn_named(&launch, name, folder).await?.0)
+    }
+
+    /// Starts a child. `name` identifies it in the log, and errors name the program.
+    async fn spawn_named(
+        &self,
+        launch: &LaunchSpec,
+        name: &str,
+        folder: Option<&str>,
+    ) -> io::Result<(Channel, ChildControl)> {
+        let LaunchSpec { route, command, env, caller } = launch;
+        let health = self.health(route, command);
+        let starting = async {
+            let mut request = SpawnRequest::for_command(command, name, folder, env)?;
+            request.home = command.home_plan(route, *caller, request.folder.as_deref());
+            let child = self.start_guarded(&request).await.map_err(|error| {
+                io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
+            })?;
+            io::Result::Ok((child, ChildMonitor::new(health.clone(), command, &request.launch)))
+        };
+        let (child, monitor) = starting.await.inspect_err(|error| health.record_spawn_error(error))?;
+
+        let session = name;
+        let program = &command.program;
+        let pid = child.pid;
+        tracing::info!(target: "ringway::child", route, session, program, pid, "a child has started");
+        let (to, messages) = mpsc::channel(INPUT_CAPACITY);
+        let (output_tx, from) = mpsc::channel(OUTPUT_CAPACITY);
+        let name = ChildLabel { route: route.to_owned(), session: session.to_owned() };
+        let control =
+            ChildControl { processes: Arc::new(child.processes()), ended: CancellationToken::new() };
+        let ended = control.ended.clone().drop_guard();
+        let withholds_roots = command.withholds_roots;
+        self.running.spawn(async move {
+            child::serve(name, child, monitor, messages, output_tx, withholds_roots).await;
+            drop(ended);
+        });
+        Ok((Channel { to, from }, control))
+    }
+
+    /// Returns the number of children, including those that are exiting.
+    pub fn count(&self) -> usize {
+        self.running.len()
+    }
+
+    pub async fn wait_all_exited(&self) {
+        self.running.wait().await;
+    }
+
+    async fn start_guarded(&self, request: &SpawnRequest) -> io::Result<GuardedChild> {
+        let request = request.to_bytes()?;
+        let guardian = self.guardian()?;
+        match guardian.start_child(&request).await {
+            // The guardian was killed. Any child that it started exits, since its descriptors were dropped.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {
+                self.discard_guardian(&guardian);
+                self.guardian()?.start_child(&request).await
+            }
+            started => started,
+        }
+    }
+
+    /// Returns the guardian, starting one if none is running.
+    fn guardian(&self) -> io::Result<Arc<GuardianHandle>> {
+        let mut guardian = self.guardian.locked();
+        if let Some(guardian) = guardian.as_ref().filter(|guardian| !guardian.has_exited()) {
+            return Ok(guardian.clone());
+        }
+        let started = GuardianHandle::start(self.system);
+        let started =
+            started.map_err(|error| io::Error::new(error.kind(), format!("no guardian: {error}")))?;
+        let started = Arc::new(started);
+        *guardian = Some(started.clone());
+        Ok(started)
+    }
+
+    /// Stops using the `failed` guardian. If still alive, it exits with its last warden.
+    fn discard_guardian(&self, failed: &Arc<GuardianHandle>) {
+        let mut guardian = self.guardian.locked();
+        guardian.take_if(|guardian| Arc::ptr_eq(guardian, failed));
+    }
+}
+
+#[cfg(test)]
+mod tests;
