@@ -3,7 +3,8 @@
 use super::hub::{Hub, NewSession};
 use super::join::{ConnectError, JoinError, JoinFrame, JoinRequest};
 use super::launcher::Launcher;
-use super::process::{LaunchSpec, Spawner};
+use super::permits::Priority;
+use super::process::{LaunchSpec, Spawner, StartError};
 use super::profile::Profile;
 use super::remote;
 use proto::id::{NodeName, RouteId};
@@ -129,8 +130,15 @@ impl Hubs {
             let slot = self.slot(caller_state_id(&route, join.caller));
             let mut running = slot.lock().await;
             running.take_if(|running| running.joins.is_closed());
-            let launch =
-                LaunchSpec { route, command, env: join.profile.env.clone(), caller: Some(join.caller) };
+            let priority =
+                if join.is_passive || join.is_for_listener { Priority::Listener } else { Priority::Call };
+            let launch = LaunchSpec {
+                route,
+                command,
+                env: join.profile.env.clone(),
+                caller: Some(join.caller),
+                priority,
+            };
             if let Some(running) = &*running {
                 join.profile = running.profile.merged_with(&join.profile);
             }
@@ -195,6 +203,10 @@ impl Hubs {
             opened => opened?,
         };
         *running = None;
+        // The permit follows the claim, because a full node must still refer a session to the state's owner. A restart
+        // waits for the old process, whose room it may need.
+        drop(volume.lock_exclusive().await);
+        let permit = self.launcher.permit(launch).await?;
         let hub = if policy.is_shared() {
             Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
                 .refusing_unattributed(launch.command.refuses_unattributed)
@@ -202,8 +214,8 @@ impl Hubs {
             Hub::new(join.profile.clone(), policy.is_serial)
         };
         let began = Instant::now();
-        let server = match self.launcher.start_with(launch, volume, hub.interrupted.clone()).await {
-            Err(error @ StateError::Io(_)) if policy.is_shared() => {
+        let server = match self.launcher.start_with(launch, volume, permit, hub.interrupted.clone()).await {
+            Err(error @ StartError::State(StateError::Io(_))) if policy.is_shared() => {
                 let cause = self.spawner().start_failure_since(launch, began).await;
                 return Err(cause.map_or_else(|| error.into(), JoinError::NotStarted));
             }

@@ -1,5 +1,6 @@
 //! The messages with which a session joins a hub, and the errors of an attempt.
 
+use super::process::StartError;
 use super::profile::Profile;
 use proto::id::{NodeName, Principal};
 use proto::wire::{StartFailure, StateFailure};
@@ -21,6 +22,9 @@ pub(super) struct JoinRequest {
     pub(super) profile: Profile,
     /// Whether the session only listens, and so must not displace a server with another profile.
     pub(super) is_passive: bool,
+    /// Whether the session wakes only for its stream, so that a start must leave room and CPU to calls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_for_listener: bool,
 }
 
 /// The wire form of a [`JoinRequest`]. Nodes before 0.4.0 would not keep callers apart, and can't parse `Shared`.
@@ -66,6 +70,15 @@ impl From<StateError> for JoinError {
             Self::Retry(explanation)
         } else {
             Self::Failed(explanation)
+        }
+    }
+}
+
+impl From<StartError> for JoinError {
+    fn from(error: StartError) -> Self {
+        match error {
+            StartError::NoRoom(_) => Self::Failed(error.to_string().as_str().into()),
+            StartError::State(error) => error.into(),
         }
     }
 }

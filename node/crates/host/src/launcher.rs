@@ -1,18 +1,22 @@
 //! Starts a child process, behind a gate if it has durable state.
 
 use super::gate::{self, GatedServer};
-use super::process::{ChildControl, LaunchSpec, Spawner};
+use super::permits::{Permit, Permits};
+use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
 use super::remote;
+use proto::id::RouteId;
 use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
-use ringway_state::{Checkout, OpenMode, Result, StateError, States, Volume, random_state_id};
+use ringway_state::{Checkout, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+type Result<T> = std::result::Result<T, StartError>;
 
 /// A running server.
 pub struct Server {
@@ -34,6 +38,7 @@ pub type AddGate = Box<dyn FnOnce(Channel) -> Server + Send + Sync>;
 pub struct Launcher {
     pub(super) spawner: Arc<dyn Spawner>,
     pub states: Arc<States>,
+    pub permits: Arc<Permits>,
     /// The current command of each route.
     commands: Mutex<HashMap<String, watch::Sender<Arc<ChildCommand>>>>,
     /// The routes that are no longer configured, but may still have sessions.
@@ -48,6 +53,7 @@ pub struct Launcher {
 impl Launcher {
     pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
         Self {
+            permits: Permits::new(spawner.cpu()),
             spawner,
             states,
             commands: Mutex::default(),
@@ -80,29 +86,38 @@ impl Launcher {
         configured.unwrap_or_else(|| watch::channel(launch.command.clone()).1)
     }
 
+    pub(super) async fn permit(&self, launch: &LaunchSpec) -> Result<Permit> {
+        self.permits
+            .acquire(RouteId::from_path(&launch.route), launch.priority)
+            .await
+            .map_err(StartError::NoRoom)
+    }
+
     /// Starts the first child of a session.
     pub async fn start_new(&self, launch: &LaunchSpec) -> Result<Server> {
         let Some(content) = launch.command.state_content() else { return self.start_plain(launch).await };
+        let permit = self.permit(launch).await?;
         let volume = self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?;
-        self.start_with(launch, volume, CancellationToken::new()).await
+        self.start_with(launch, volume, permit, CancellationToken::new()).await
     }
 
     /// Starts a child that continues from a session's state. Another node runs the child if this node's disk is down.
     pub async fn resume(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
         match self.resume_locally(launch, state).await {
-            Err(StateError::DiskDown) => {
-                remote::resume(self, launch, state).await.ok_or(StateError::DiskDown)
+            Err(error @ StartError::State(StateError::DiskDown)) => {
+                remote::resume(self, launch, state).await.ok_or(error)
             }
             resumed => resumed,
         }
     }
 
     pub(super) async fn resume_locally(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
+        let permit = self.permit(launch).await?;
         let volume = self
             .states
             .open(state.id, OpenMode::StoredAt(&launch.label(state.content), &state.holder))
             .await?;
-        self.start_with(launch, volume, CancellationToken::new()).await
+        self.start_with(launch, volume, permit, CancellationToken::new()).await
     }
 
     /// Starts a child behind a gate. See [`GatedServer::interrupted`].
@@ -110,6 +125,7 @@ impl Launcher {
         &self,
         launch: &LaunchSpec,
         volume: Arc<Volume>,
+        permit: Permit,
         interrupted: CancellationToken,
     ) -> Result<Server> {
         let command = &launch.command;
@@ -120,7 +136,7 @@ impl Launcher {
         let checkout = Checkout::excluding(&self.states, volume, command.excluded_files.clone()).await?;
         let content = if checkout.path().is_some() { StateContent::Folder } else { StateContent::Text };
         let state = ServerState::Durable(checkout.volume.id, content);
-        let (channel, control) = self.spawner.spawn(launch, checkout.path()).await?;
+        let (channel, control) = self.spawner.spawn(launch, checkout.path(), permit).await?;
         if command.state.is_shared() {
             self.track_shared_server(&launch.route, &control, interrupted.clone());
         }
@@ -163,7 +179,7 @@ impl Launcher {
 
     /// Starts a child without a gate. One is added later if its `initialize` response advertises state.
     async fn start_plain(&self, launch: &LaunchSpec) -> Result<Server> {
-        let (channel, control) = self.spawner.spawn(launch, None).await?;
+        let (channel, control) = self.spawner.spawn(launch, None, self.permit(launch).await?).await?;
         let states = self.states.clone();
         let label = launch.label(StateContent::Text);
         let command = launch.command.clone();

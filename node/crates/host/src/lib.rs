@@ -16,6 +16,7 @@ mod hub;
 mod hubs;
 mod join;
 mod launcher;
+mod permits;
 mod process;
 mod profile;
 mod relay;
@@ -26,6 +27,12 @@ pub mod stdio;
 
 pub use hubs::Hubs;
 pub use launcher::{AddGate, Launcher, Server, ServerState};
-pub use process::{ChildControl, LaunchSpec, Spawner};
+pub use permits::{Cpu, IdleServers, Permit, Permits, Priority, QUEUE_TIME_MAX};
+pub use process::{ChildControl, LaunchSpec, Spawner, StartError};
 pub use relay::{Translate, relay};
 pub use remote::delete_session;
+
+fn typed(json: impl Into<bytes::Bytes>) -> ringway_mcp::Message {
+    ringway_mcp::Message::parse(json.into())
+        .unwrap_or_else(|_| ringway_mcp::Message::signal(ringway_mcp::Method::Other))
+}

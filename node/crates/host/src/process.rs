@@ -1,25 +1,33 @@
 //! The interface between durable state and the processes of servers.
 
+use crate::permits::{Cpu, Permit, Priority};
 use proto::id::Principal;
-use proto::wire::{StartFailure, StateContent, StateLabel};
+use proto::wire::{Limit, StartFailure, StateContent, StateLabel};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::BoxFuture;
-use ringway_state::Processes;
+use ringway_state::{Processes, StateError};
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub trait Spawner: Debug + Send + Sync {
-    /// Starts a child, which keeps its state in `folder`.
+    /// Starts a child, which keeps its state in `folder`. Reports its progress to `permit`, and drops the permit when
+    /// the last process has exited, before [`ChildControl::ended`] is cancelled.
     fn spawn<'a>(
         &'a self,
         launch: &'a LaunchSpec,
         folder: Option<&'a str>,
+        permit: Permit,
     ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>>;
+
+    /// Returns the processors that the children run on. The default is one core that is always busy.
+    fn cpu(&self) -> Cpu {
+        Cpu { cores: 1, busy_time: || None }
+    }
 
     /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
     fn start_failure_since<'a>(
@@ -48,6 +56,7 @@ pub struct LaunchSpec {
     pub env: BTreeMap<String, String>,
     /// The caller whose home the process gets, if callers have homes.
     pub caller: Option<Principal>,
+    pub priority: Priority,
 }
 
 impl LaunchSpec {
@@ -62,5 +71,30 @@ impl LaunchSpec {
 
     pub(super) fn label(&self, content: StateContent) -> StateLabel {
         StateLabel { route: self.route.clone(), content, ..StateLabel::default() }
+    }
+}
+
+/// Why a server was not started.
+#[derive(Debug)]
+pub enum StartError {
+    NoRoom(Limit),
+    /// The state can't be opened, or the process can't be created.
+    State(StateError),
+}
+
+impl<E: Into<StateError>> From<E> for StartError {
+    fn from(error: E) -> Self {
+        Self::State(error.into())
+    }
+}
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoRoom(limit) => {
+                write!(f, "the {}'s {} leaves no room for it", limit.scope(), limit.setting())
+            }
+            Self::State(error) => write!(f, "{error}"),
+        }
     }
 }

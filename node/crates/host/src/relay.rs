@@ -11,7 +11,7 @@ use proto::id::Principal;
 use proto::wire::Reason;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_mcp::work_ledger::WorkLedger;
-use ringway_mcp::{self as mcp, Calls, Id, Json, NOT_SERVED, NotificationTarget, Rpc, modern};
+use ringway_mcp::{self as mcp, Id, Json, NOT_SERVED, NotificationTarget, Rpc, modern};
 use ringway_runtime::BoxFuture;
 use ringway_state::FrameLink;
 use serde_json::json;
@@ -40,11 +40,12 @@ pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: 
     let (to, input) = mpsc::channel(OUTBOX_MAX);
     let (output, from) = mpsc::channel(2);
     let profile = Profile::sessionless(launch.env.clone());
+    let is_for_listener = launch.priority == crate::Priority::Listener;
     let relay = Relay {
         hubs,
         launch,
         translate,
-        join: JoinRequest { caller, profile, is_passive: false },
+        join: JoinRequest { caller, profile, is_passive: false, is_for_listener },
         input,
         output: output.clone(),
         initialize: None,
@@ -80,7 +81,7 @@ struct Relay {
     translate: Translate,
     join: JoinRequest,
     input: mpsc::Receiver<ServerBoundMessage>,
-    output: mpsc::Sender<Bytes>,
+    output: mpsc::Sender<mcp::Message>,
     initialize: Option<Bytes>,
     settings: BTreeMap<ReplayedSetting, Bytes>,
     pending: Vec<RelayedRequest>,
@@ -98,11 +99,13 @@ impl Relay {
                 Ok(link) => self.forward(link).await?.err(),
                 Err(error) => Some(error),
             };
+            self.join.is_for_listener = false;
+            self.launch.priority = crate::Priority::Call;
             match error {
                 None => {
                     let work = self.successor_work.insert(WorkLedger::default());
                     for RelayedRequest { id, message, .. } in &self.pending {
-                        work.on_request(|| Id::from_raw(id), message);
+                        work.on_request(|| Id::from_raw(id), message, tokio::time::Instant::now());
                     }
                 }
                 Some(_) if self.join.is_passive && !self.has_calls() => {}
@@ -124,10 +127,10 @@ impl Relay {
         while !self.has_calls() && self.pending.len() <= subscription_count {
             tokio::select! {
                 input = self.input.recv() => {
-                    let message = input?.json;
+                    let message = input?.message.into_bytes();
                     match Rpc::read(Json::valid(&message)) {
                         Ok(Rpc::Request { id, method, .. }) if method == "ping" => {
-                            self.output.send(mcp::result_body(id, &json!({}))).await.ok()?;
+                            self.output.send(mcp::Message::result(id, &json!({}))).await.ok()?;
                         }
                         _ => self.record_for_replay(&message),
                     }
@@ -179,7 +182,9 @@ impl Relay {
                 _ if message.is_empty() => return Ok(false),
                 modern::MessageTarget::Response { is_error: false, .. } => return Ok(true),
                 modern::MessageTarget::Response { .. } => return Err(ConnectError::InitializeRefused),
-                modern::MessageTarget::ServerRequest(_) => drop(self.output.send(message).await),
+                modern::MessageTarget::ServerRequest(_) => {
+                    drop(self.output.send(crate::typed(message)).await)
+                }
                 modern::MessageTarget::Request(_)
                 | modern::MessageTarget::Cancel(_)
                 | modern::MessageTarget::Log
@@ -213,7 +218,7 @@ impl Relay {
                     },
                 },
                 input = self.input.recv(), if outbox.len() < OUTBOX_MAX => {
-                    let message = input?.json;
+                    let message = input?.message.into_bytes();
                     self.record_for_replay(&message);
                     outbox.push_back(message);
                 }
@@ -228,7 +233,7 @@ impl Relay {
             if let ReplayedSetting::Subscription(uri) = setting {
                 let method = "notifications/resources/updated";
                 let update = json!({ "jsonrpc": "2.0", "method": method, "params": { "uri": uri } });
-                self.output.send(update.to_string().into()).await.ok()?;
+                self.output.send(crate::typed(update.to_string())).await.ok()?;
             }
         }
         Some(())
@@ -241,15 +246,15 @@ impl Relay {
             message = downgrade_response(&requested_revision(initialize), message);
         }
 
-        if let (Some(work), Ok(rpc)) = (&mut self.successor_work, Rpc::read(Json::valid(&message)))
-            && work.on_server_message(&rpc, &message)
-            && let Some(lost) = mcp::work::lost_work_error(&message)
+        if let (Some(work), Ok(_)) = (&mut self.successor_work, Rpc::read(Json::valid(&message)))
+            && work.on_server_message(&crate::typed(message.clone()), tokio::time::Instant::now())
+            && let Some(lost) = mcp::work::lost_work_error(&message).map(mcp::Message::into_bytes)
         {
             message = lost;
         }
 
         if self.complete_pending(&message) {
-            self.output.send(message).await.ok()?;
+            self.output.send(crate::typed(message)).await.ok()?;
         }
         Some(())
     }
@@ -276,7 +281,7 @@ impl Relay {
         let method = match Rpc::read(Json::valid(message)) {
             Ok(Rpc::Request { id, method, .. }) => {
                 if let Some(work) = &mut self.successor_work {
-                    work.on_request(|| Id::from_raw(id), message);
+                    work.on_request(|| Id::from_raw(id), message, tokio::time::Instant::now());
                 }
                 self.pending.push(RelayedRequest {
                     id: id.to_owned(),
@@ -289,7 +294,7 @@ impl Relay {
             Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
                 self.remove_pending(&id);
                 if let Some(work) = &mut self.successor_work {
-                    work.on_cancel(&id);
+                    work.on_cancel(&id, tokio::time::Instant::now());
                 }
                 return;
             }
@@ -356,10 +361,7 @@ impl Relay {
             data["stateFailure"] = json!(cause);
         }
         for request in std::mem::take(&mut self.pending) {
-            self.output
-                .send(mcp::error_body(&Calls::One(request.id), NOT_SERVED, &text, Some(&data)))
-                .await
-                .ok()?;
+            self.output.send(mcp::Message::error(&request.id, NOT_SERVED, &text, Some(&data))).await.ok()?;
         }
         Some(())
     }
@@ -372,6 +374,8 @@ fn with_id(message: &Bytes, id: u64) -> Bytes {
 
 fn into_link(Channel { to: server, from }: Channel) -> FrameLink {
     let (to, input) = mpsc::channel(OUTBOX_MAX);
-    ringway_runtime::spawn(pipe(input, server, |json: Bytes| json.into()));
-    FrameLink { to, from }
+    ringway_runtime::spawn(pipe(input, server, |json: Bytes| crate::typed(json).into()));
+    let (output, frames) = mpsc::channel(1);
+    ringway_runtime::spawn(pipe(from, output, mcp::Message::into_bytes));
+    FrameLink { to, from: frames }
 }

@@ -110,8 +110,8 @@ async fn resume_at(
     let (to, input) = mpsc::channel(MESSAGES_MAX);
     let (output, from) = mpsc::channel(MESSAGES_MAX);
     ringway_runtime::spawn(async move {
-        let requests = pipe(input, link.to, |message: ServerBoundMessage| message.json);
-        let mut responses = std::pin::pin!(pipe(link.from, output, Bytes::from));
+        let requests = pipe(input, link.to, |message: ServerBoundMessage| message.message.into_bytes());
+        let mut responses = std::pin::pin!(pipe(link.from, output, crate::typed));
         tokio::select! {
             () = requests => responses.await,
             () = &mut responses => {}
@@ -136,7 +136,8 @@ pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteReq
 /// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
 async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
     let Some(command) = launcher.command(&route) else { return };
-    let launch = LaunchSpec { route, command, env: request.env, caller: None };
+    let launch =
+        LaunchSpec { route, command, env: request.env, caller: None, priority: crate::Priority::Call };
     let (channel, content) = match launcher.resume_locally(&launch, &request.state).await {
         Ok(Server { channel, state: ServerState::Durable(_, content) }) => (channel, content),
         Ok(Server { state: ServerState::IfOffered(_), .. }) => return,
@@ -154,8 +155,8 @@ async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, 
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
         let calls = RunningCalls { tracker: &launcher.remote_calls, tokens: Mutex::default() };
         tokio::select! {
-            () = pipe(link.from, channel.to, |json| calls.on_client_message(json).into()) => {}
-            () = pipe(channel.from, link.to, |json| calls.on_server_message(json)) => {}
+            () = pipe(link.from, channel.to, |json| crate::typed(calls.on_client_message(json)).into()) => {}
+            () = pipe(channel.from, link.to, |json| calls.on_server_message(json.into_bytes())) => {}
             () = owner_ended => {}
         }
     }

@@ -1,8 +1,8 @@
 //! Child processes started ahead of time, so that clients don't wait for a slow program. Each serves one session and is
 //! replaced when taken.
 
-use crate::Server;
-use crate::{LaunchSpec, Launcher};
+use crate::{IdleServers, LaunchSpec, Launcher, Priority, Server, StartError};
+use proto::id::RouteId;
 use ringway_config::ChildCommand;
 use ringway_runtime::{Backoff, MutexExt};
 use std::sync::{Arc, Mutex};
@@ -81,7 +81,27 @@ impl Spares {
     }
 }
 
+impl IdleServers for Spares {
+    fn idlest(&self, route: RouteId) -> Option<Duration> {
+        let pools = self.0.locked();
+        pools
+            .iter()
+            .any(|pool| pool.route_id() == route && !pool.ready.locked().is_empty())
+            .then_some(Duration::MAX)
+    }
+
+    fn stop_idlest(&self, route: RouteId) {
+        if let Some(pool) = self.0.locked().iter().find(|pool| pool.route_id() == route) {
+            pool.ready.locked().pop();
+        }
+    }
+}
+
 impl SparePool {
+    fn route_id(&self) -> RouteId {
+        RouteId::from_path(&self.route)
+    }
+
     fn end(&self) {
         self.cancelled.cancel();
         self.ready.locked().clear(); // dropping a pipe stops its child
@@ -102,7 +122,9 @@ impl SparePool {
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
 
-                if self.ready.locked().len() >= self.command.spare {
+                if self.ready.locked().len() >= self.command.spare
+                    || !launcher.permits.has_spare_room(self.route_id())
+                {
                     if timeout(POLL_INTERVAL, self.taken.notified()).await.is_ok() {
                         backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX); // a spare was used, so starts work
                     }
@@ -114,10 +136,12 @@ impl SparePool {
                     command: self.command.clone(),
                     env: Default::default(),
                     caller: None,
+                    priority: Priority::Spare,
                 };
 
                 match launcher.start_new(&launch).await {
                     Ok(pipe) => self.ready.locked().push(pipe),
+                    Err(StartError::NoRoom(_)) => {}
                     Err(error) => {
                         tracing::warn!(route = self.route, %error, "a spare MCP server could not be started");
                         tokio::time::sleep(backoff.next_delay()).await;

@@ -174,6 +174,7 @@ impl Upstreams {
             command: command.clone(),
             env: command.caller_env(&request.headers),
             caller: request.caller.filter(|_| !is_keyed),
+            priority: ringway_host::Priority::Call,
         };
         if is_modern && route.key.is_none() {
             let support = out_of_line(|| self.detect_session_support(&launch, &request)).await?;
@@ -397,7 +398,10 @@ async fn start_server(
         tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
         // `StateFailure::Other` includes a failure to spawn the process, so report it as an unreachable upstream
         // instead.
-        let refusal = error.to_refusal();
+        let refusal = match error {
+            ringway_host::StartError::NoRoom(limit) => Refusal::not_run(Reason::Limited(limit)),
+            ringway_host::StartError::State(error) => error.to_refusal(),
+        };
         if refusal == Refusal::not_run(Reason::StateUnavailable(proto::wire::StateFailure::Other)) {
             return Refusal::not_run(Reason::UpstreamUnreachable);
         }

@@ -4,6 +4,7 @@
 
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
+use crate::Permit;
 use proto::wire::{StartFailure, StderrLine};
 use ringway_config::{ChildCommand, Launch};
 use ringway_mcp::Rpc;
@@ -105,6 +106,7 @@ impl CommandHealth {
 /// Observes one child, and reports its start and its end.
 pub(super) struct ChildMonitor {
     health: Arc<CommandHealth>,
+    permit: Permit,
     spawned_at: Instant,
     start_timeout: Duration,
     pub(super) secrets: Secrets,
@@ -123,10 +125,16 @@ struct StderrTail {
 }
 
 impl ChildMonitor {
-    pub(super) fn new(health: Arc<CommandHealth>, command: &ChildCommand, launch: &Launch) -> Self {
+    pub(super) fn new(
+        health: Arc<CommandHealth>,
+        command: &ChildCommand,
+        launch: &Launch,
+        permit: Permit,
+    ) -> Self {
         health.0.send_modify(|status| status.starting += 1);
         Self {
             health,
+            permit,
             spawned_at: Instant::now(),
             start_timeout: command.start_timeout,
             secrets: Secrets::new(command, launch),
@@ -190,6 +198,7 @@ impl ChildMonitor {
 
     /// Records that the child has ended on its own. `status` is `None` if its warden was killed.
     pub(super) fn record_exit(&self, status: Option<ExitStatus>) {
+        self.permit.mark_stopping();
         let cause = match status.and_then(|status| status.code()) {
             Some(code) => StartFailure::Exited(code),
             None => StartFailure::Killed(status.and_then(|status| status.signal()).unwrap_or(libc::SIGKILL)),
@@ -207,6 +216,7 @@ impl ChildMonitor {
 
     /// Records that the node is stopping the child.
     pub(super) fn record_stop(&self) {
+        self.permit.mark_stopping();
         let age = self.spawned_at.elapsed();
         // The session's timer starts a little before the child does.
         if age >= ABANDONED_START_MIN.min(self.start_timeout * 3 / 4) {
@@ -227,6 +237,7 @@ impl ChildMonitor {
 
     fn mark_start_finished(&self) {
         if self.is_starting.swap(false, Relaxed) {
+            self.permit.mark_started();
             self.health.0.send_modify(|status| status.starting -= 1);
         }
     }

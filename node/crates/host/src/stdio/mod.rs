@@ -35,7 +35,7 @@ mod recent_stderr;
 mod roots;
 mod secrets;
 
-use crate::{ChildControl, LaunchSpec, Spawner};
+use crate::{ChildControl, Cpu, LaunchSpec, Permit, Spawner};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
@@ -78,9 +78,14 @@ impl Spawner for Children {
         &'a self,
         launch: &'a LaunchSpec,
         folder: Option<&'a str>,
+        permit: Permit,
     ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>> {
         let name = format!("child-{}", self.last_number.fetch_add(1, Ordering::Relaxed) + 1);
-        boxed(async move { self.spawn_named(launch, &name, folder).await })
+        boxed(async move { self.spawn_named(launch, &name, folder, permit).await })
+    }
+
+    fn cpu(&self) -> Cpu {
+        Cpu { cores: ringway_runtime::cores::count(), busy_time: || sys::current().total_cpu_time() }
     }
 
     fn start_failure_since<'a>(
@@ -133,8 +138,12 @@ impl Children {
         folder: Option<&str>,
     ) -> io::Result<Channel> {
         let command = Arc::new(command.clone());
-        let launch = LaunchSpec { route: route.to_owned(), command, env: Default::default(), caller: None };
-        Ok(self.spawn_named(&launch, name, folder).await?.0)
+        let priority = crate::Priority::Call;
+        let permit =
+            crate::Permits::new(self.cpu()).acquire(proto::id::RouteId(0), priority).await.expect("no limit");
+        let launch =
+            LaunchSpec { route: route.to_owned(), command, env: Default::default(), caller: None, priority };
+        Ok(self.spawn_named(&launch, name, folder, permit).await?.0)
     }
 
     /// Starts a child. `name` identifies it in the log, and errors name the program.
@@ -143,8 +152,9 @@ impl Children {
         launch: &LaunchSpec,
         name: &str,
         folder: Option<&str>,
+        permit: Permit,
     ) -> io::Result<(Channel, ChildControl)> {
-        let LaunchSpec { route, command, env, caller } = launch;
+        let LaunchSpec { route, command, env, caller, .. } = launch;
         let health = self.health(route, command);
         let starting = async {
             let mut request = SpawnRequest::for_command(command, name, folder, env)?;
@@ -152,7 +162,7 @@ impl Children {
             let child = self.start_guarded(&request).await.map_err(|error| {
                 io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
             })?;
-            io::Result::Ok((child, ChildMonitor::new(health.clone(), command, &request.launch)))
+            io::Result::Ok((child, ChildMonitor::new(health.clone(), command, &request.launch, permit)))
         };
         let (child, monitor) = starting.await.inspect_err(|error| health.record_spawn_error(error))?;
 
