@@ -12,6 +12,7 @@ use ringway_mcp::{self as mcp, Rpc};
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use std::sync::{Arc, Mutex};
+use tokio::time::Instant;
 
 /// Returns whether a replica is an HTTP server that only this node reaches.
 pub(crate) fn is_sidecar(replica: &Replica, cluster: &Cluster) -> bool {
@@ -24,7 +25,7 @@ pub(crate) struct SidecarWork(Mutex<WorkLedger>);
 
 impl SidecarWork {
     pub(crate) fn open(&self) -> OpenWork {
-        self.0.locked().open()
+        self.0.locked().open(Instant::now())
     }
 
     /// Records the work that a response begins or ends. If the server `is_replacement` for another one, work that it
@@ -39,7 +40,7 @@ impl SidecarWork {
         if mcp::is_compressed(response.headers()) {
             return Ok(response);
         }
-        self.0.locked().on_request(|| numeric_id(request.uid), body);
+        self.0.locked().on_request(|| numeric_id(request.uid), body, Instant::now());
         let tracked = TrackedRequest { work: self.clone(), uid: request.uid, is_replacement };
         let on_message = move |message: &[u8]| tracked.on_message(message);
         rewrite_messages(response, request.route.body_len_max, |_| true, on_message).await
@@ -57,12 +58,12 @@ impl TrackedRequest {
     /// Records a server's message, and returns the error that replaces it, if any.
     fn on_message(&self, message: &[u8]) -> Option<Vec<u8>> {
         if !matches!(Rpc::read(message), Ok(Rpc::Response { .. })) {
-            self.work.0.locked().on_report(message);
+            self.work.0.locked().on_report(message, Instant::now());
             return None;
         }
-        let is_foreign = self.work.0.locked().on_response(|| numeric_id(self.uid), message);
+        let is_foreign = self.work.0.locked().on_response(|| numeric_id(self.uid), message, Instant::now());
         if is_foreign && self.is_replacement {
-            mcp::work::lost_work_error(message).map(Vec::from)
+            mcp::work::lost_work_error(message).map(|error| error.to_vec())
         } else {
             None
         }
@@ -71,7 +72,7 @@ impl TrackedRequest {
 
 impl Drop for TrackedRequest {
     fn drop(&mut self) {
-        self.work.0.locked().on_cancel(&numeric_id(self.uid));
+        self.work.0.locked().on_cancel(&numeric_id(self.uid), Instant::now());
     }
 }
 

@@ -210,7 +210,7 @@ impl IdWrapper {
         if self.may_be_lost
             && let Some(error) = mcp::work::lost_work_error(message)
         {
-            return Some(error.into());
+            return Some(error.to_vec());
         }
         modern::with_rewritten_ids(message, self.expected, |kind, upstream_id| {
             self.wrap_id(kind, upstream_id)

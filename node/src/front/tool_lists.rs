@@ -177,7 +177,7 @@ impl ToolView {
         self.filter(data).unwrap_or_else(|UnparsableList| {
             memchr::memmem::find(data, b"tools")?;
             withhold("it is not JSON-RPC");
-            Some(mcp::error_for_malformed(data).unwrap_or_default().into())
+            Some(mcp::error_for_malformed(data).map(|error| error.to_vec()).unwrap_or_default())
         })
     }
 

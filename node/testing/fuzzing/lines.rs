@@ -3,7 +3,7 @@
 
 use super::cuts::split_into_chunks;
 use bytes::Bytes;
-use ringway_host::stdio::lines::{LineSplitter, LogLineSplitter, parse_message};
+use ringway_host::stdio::lines::{LineSplitter, LogLineSplitter};
 use serde_json::Value;
 
 pub(super) const TOKENS: &[&str] = &[
@@ -52,14 +52,13 @@ fn read_lines(chunks: &[&[u8]]) -> (Vec<Bytes>, Option<Bytes>) {
 
 fn assert_single_line_json(line: &Bytes) {
     let parsed = serde_json::from_slice::<Value>(line);
-    match (parse_message(line.clone()), parsed) {
-        (Some(message), Ok(parsed)) => {
-            assert!(!message.contains(&b'\r'));
-            assert_eq!(serde_json::from_slice::<Value>(&message).expect("valid JSON"), parsed);
+    for message in ringway_mcp::Message::from_server(line, |_| {}) {
+        assert!(ringway_mcp::is_json(&message) && !message.contains(&b'\r'));
+        if let Ok(parsed @ Value::Object(_)) = &parsed
+            && ringway_mcp::error_code(&message).is_none()
+        {
+            assert_eq!(&serde_json::from_slice::<Value>(&message).expect("valid JSON"), parsed);
         }
-        // Errors that only a full parse detects (number out of range, lone surrogate) are let through.
-        (Some(message), Err(_)) => assert!(std::str::from_utf8(&message).is_ok()),
-        (None, parsed) => assert!(parsed.is_err(), "{line:?} is JSON"),
     }
 }
 

@@ -56,8 +56,8 @@ fn open(client: Client, members: &[MemberSession]) -> Pipe {
                 message = messages.recv() => message,
                 () = merger.stopped() => None,
             };
-            let Some(ServerBoundMessage { json, origin }) = message else { return };
-            merger.handle(&json, origin);
+            let Some(ServerBoundMessage { message, origin }) = message else { return };
+            merger.handle(&message, origin);
         }
     });
     Pipe { to, from, needs_client_info: true, state }

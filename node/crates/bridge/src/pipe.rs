@@ -1,11 +1,10 @@
 //! A transport-independent channel of JSON-RPC messages to and from one MCP server.
 
-use bytes::Bytes;
 use proto::wire::{Reason, Refusal, StateContent, StateId};
 use ringway_http::response::Response;
 use ringway_mcp::channel::Channel;
 pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
-use ringway_mcp::{self as mcp, Calls};
+use ringway_mcp::{self as mcp, Message};
 use ringway_merge::Ledger;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -16,15 +15,15 @@ use tokio::sync::mpsc;
 #[derive(Debug)]
 pub struct Pipe {
     pub to: mpsc::Sender<ServerBoundMessage>,
-    /// The server's messages, each one line of JSON. Closed when the server has ended.
-    pub from: mpsc::Receiver<Bytes>,
+    /// The server's messages. Closed when the server has ended.
+    pub from: mpsc::Receiver<Message>,
     /// Whether the transport needs each message's [`ServerBoundMessage::origin`].
     pub needs_client_info: bool,
     pub state: PipeState,
 }
 
 impl Pipe {
-    pub fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Bytes>) -> Self {
+    pub fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Message>) -> Self {
         Self { to, from, needs_client_info: false, state: PipeState::None }
     }
 }
@@ -66,7 +65,7 @@ impl From<Refusal> for OpenPipeError {
 }
 
 /// Builds the response that a pipe emits in place of the server's. `what` says what the server did.
-pub(super) fn undelivered_error(id: Box<RawValue>, what: &str, refusal: Refusal) -> Bytes {
+pub(super) fn undelivered_error(id: &RawValue, what: &str, refusal: Refusal) -> Message {
     let data = match refusal {
         Refusal::Undelivered { reason: Reason::UpstreamStatus(status), may_have_run } => {
             json!({"reason": "upstream_status", "status": status, "mayHaveRun": may_have_run})
@@ -79,10 +78,5 @@ pub(super) fn undelivered_error(id: Box<RawValue>, what: &str, refusal: Refusal)
 
     let cause =
         data.get("status").map_or_else(|| refusal.to_string(), |status| format!("HTTP status {status}"));
-    mcp::error_body(
-        &Calls::One(id),
-        mcp::NOT_SERVED,
-        &format!("The MCP server {what} ({cause})"),
-        Some(&data),
-    )
+    Message::error(id, mcp::NOT_SERVED, &format!("The MCP server {what} ({cause})"), Some(&data))
 }

@@ -109,7 +109,7 @@ impl Hub {
 
     /// Returns whether stopping the server would lose work that a client still wants.
     fn has_open_work(&self) -> bool {
-        let open = self.work.open();
+        let open = self.work.open(tokio::time::Instant::now());
         open.questions > 0 || (open.tasks > 0 && (!self.is_shared || self.isolation.has_active_task()))
     }
 
@@ -185,7 +185,7 @@ impl Hub {
         if self.is_shared {
             self.track_call(call.number, session, method, message);
         }
-        self.work.on_request(|| numeric_id(call.number), message);
+        self.work.on_request(|| numeric_id(call.number), message, tokio::time::Instant::now());
         self.calls.start(call);
         self.outbox.push_back(request);
     }
@@ -193,7 +193,7 @@ impl Hub {
     /// Handles the cancellation with which a server without a session ends a call.
     async fn end_call_for_server(&mut self, number: u64) {
         let Some(call) = self.calls.remove(number) else { return };
-        self.work.on_cancel(&numeric_id(number));
+        self.work.on_cancel(&numeric_id(number), tokio::time::Instant::now());
         self.send_to_session(call.context.session, call.cancellation_for_client()).await;
     }
 
@@ -285,11 +285,11 @@ impl Hub {
         numbers.retain(|number| !matches!(self.handshake, HandshakeState::Sent(sent, _) if sent == *number));
         numbers.retain(|number| !self.defer_cancellation(*number));
         for &number in &numbers {
-            self.work.on_cancel(&numeric_id(number));
+            self.work.on_cancel(&numeric_id(number), tokio::time::Instant::now());
             self.outbox.extend(self.calls.cancel(number));
         }
         if !numbers.is_empty() && self.running_calls().all(|call| call.is_streaming) {
-            self.work.on_last_call_cancelled();
+            self.work.on_last_call_cancelled(tokio::time::Instant::now());
         }
     }
 }

@@ -4,12 +4,11 @@
 //! `initialize`. The probe uses a separate child process, because some servers stick to the protocol style of their
 //! first message.
 
-use bytes::Bytes;
 use proto::id::RouteId;
 use proto::wire::Refusal;
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
-use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, Revision, Rpc, UNSUPPORTED_VERSION};
+use ringway_mcp::{self as mcp, Kind, METHOD_NOT_FOUND, Message, Method, Revision, UNSUPPORTED_VERSION};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::collections::HashMap;
@@ -135,12 +134,11 @@ async fn probe(
     let Channel { to, mut from } = open.await.ok()?;
     let client = json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") });
     let params = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": client });
-    let initialize = json!({ "jsonrpc": "2.0", "id": 1, "method": "initialize", "params": params });
     let exchange = async {
-        to.send(Bytes::from(initialize.to_string()).into()).await.ok()?;
+        to.send(Message::request(1, Method::Initialize, params).into()).await.ok()?;
         loop {
             let message = from.recv().await?;
-            if let Ok(Rpc::Response { .. }) = Rpc::read(&message) {
+            if let Kind::Response { .. } = message.kind() {
                 if mcp::error_code(&message).is_some_and(mcp::is_server_fault) {
                     return None;
                 }
@@ -182,7 +180,7 @@ mod tests {
         tokio::spawn(async move {
             input.recv().await;
             tokio::time::sleep(Duration::from_secs(10)).await;
-            output.send(answer?.to_string().into()).await.ok()
+            output.send(Message::parse(answer?.to_string().into()).ok()?).await.ok()
         });
         Ok(Channel { to, from })
     }

@@ -1,8 +1,6 @@
 //! A channel of JSON-RPC messages to and from one MCP server.
-//!
-//! Senders validate the messages that come from outside, so receivers read them as [valid JSON](crate::Json::valid).
 
-use bytes::Bytes;
+use crate::{Id, Message};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use std::sync::Arc;
@@ -12,14 +10,13 @@ use tokio::sync::{mpsc, oneshot};
 #[derive(Debug)]
 pub struct Channel {
     pub to: mpsc::Sender<ServerBoundMessage>,
-    /// The server's messages, each one line of JSON. Closed when the server has ended.
-    pub from: mpsc::Receiver<Bytes>,
+    /// The server's messages. Closed when the server has ended.
+    pub from: mpsc::Receiver<Message>,
 }
 
 #[derive(Debug)]
 pub struct ServerBoundMessage {
-    /// One line of JSON.
-    pub json: Bytes,
+    pub message: Message,
     /// `None` if this node originated the message, or the transport does not need it.
     pub origin: Option<ClientRequestInfo>,
 }
@@ -32,8 +29,18 @@ pub struct ClientRequestInfo {
     pub auth_failure: Option<oneshot::Sender<Response>>,
 }
 
-impl From<Bytes> for ServerBoundMessage {
-    fn from(json: Bytes) -> Self {
-        Self { json, origin: None }
+/// Tells the bridge how the next owner of a merged session can continue a call.
+#[derive(Debug)]
+pub struct Checkpoint {
+    pub call: Id,
+    /// The ticket for the call's next events. Consists of base64url.
+    pub ticket: String,
+    /// Whether no message follows for now, so that the ticket needs an event of its own.
+    pub is_silent: bool,
+}
+
+impl From<Message> for ServerBoundMessage {
+    fn from(message: Message) -> Self {
+        Self { message, origin: None }
     }
 }

@@ -1,20 +1,18 @@
 //! Turns malformed responses (invalid JSON or JSON-RPC) into errors, so that their calls don't hang. Server logs arrive
 //! on the same channel, sometimes as JSON, and must not be mistaken for responses.
 
+use super::Message;
 use super::object::parse_object;
 use super::peek::Envelope;
-use super::{Calls, NOT_SERVED, error_body};
-use bytes::Bytes;
 use proto::wire::Reason;
 use serde::Deserializer;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
-use serde_json::json;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 
 /// Returns an error for the call that a malformed response names, or `None` if it is not a response or has no id.
-pub fn error_for_malformed(malformed: &[u8]) -> Option<Bytes> {
+pub fn error_for_malformed(malformed: &[u8]) -> Option<Message> {
     let text = String::from_utf8_lossy(malformed);
     let mut envelope = PartialEnvelope::default();
     // Parsing is expected to fail; use the keys read up to that point.
@@ -22,9 +20,12 @@ pub fn error_for_malformed(malformed: &[u8]) -> Option<Bytes> {
     let is_rpc = text.contains("\"jsonrpc\"") || !envelope.has_other_keys;
     let is_response = envelope.has_outcome && !envelope.has_method && is_rpc;
     let id = envelope.id.or_else(|| trailing_id(&text)).filter(|id| is_response && id.get() != "null")?;
-    let data = json!({ "reason": Reason::UpstreamInvalid.word(), "mayHaveRun": true });
-    let message = "The server's response is not valid JSON-RPC";
-    Some(error_body(&Calls::One(id), NOT_SERVED, message, Some(&data)))
+    Some(Message::not_served(
+        &id,
+        "The server's response is not valid JSON-RPC",
+        Reason::UpstreamInvalid,
+        true,
+    ))
 }
 
 /// Finds an id after the malformed part, since some servers write it last.

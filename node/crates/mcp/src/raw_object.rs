@@ -19,6 +19,11 @@ impl<'a> RawObject<'a> {
         Some(Self(fields.into_iter().map(|(key, value)| (key, value.get().into())).collect()))
     }
 
+    /// Creates an object with one field.
+    pub fn of(key: &str, json: impl Display) -> Self {
+        Self::default().with(key, json)
+    }
+
     /// Returns the object at `key` of a message.
     pub fn index(message: &'a [u8], key: &str) -> Option<Self> {
         Self::parse(crate::value_at(message, &[key])?)

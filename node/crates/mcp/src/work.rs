@@ -1,10 +1,10 @@
 //! Reads what messages say about work that outlives its request: tasks (2025-11-25 and SEP-2663) and request states
 //! (SEP-2322).
 
-use crate::errors::{INVALID_PARAMS, NOT_SERVED, error_body, error_code};
+use crate::errors::{INVALID_PARAMS, NOT_SERVED, error_code};
+use crate::message::Message;
 use crate::modern::RequestIds;
 use crate::object::{Object, may_have_key, parse_object, value_at};
-use crate::peek::Calls;
 use memchr::memmem;
 use proto::id::WrapKind;
 use proto::wire::Reason;
@@ -151,7 +151,7 @@ pub fn may_have_task_id_or_request_state(message: &[u8]) -> bool {
 
 /// Converts the error with which a server rejects an unknown task or state into Ringway's error for lost work. Returns
 /// `None` for any other message.
-pub fn lost_work_error(response: &[u8]) -> Option<bytes::Bytes> {
+pub fn lost_work_error(response: &[u8]) -> Option<Message> {
     if error_code(response)? != INVALID_PARAMS {
         return None;
     }
@@ -162,5 +162,5 @@ pub fn lost_work_error(response: &[u8]) -> Option<bytes::Bytes> {
         json!({ "reason": Reason::NoUpstream.word(), "mayHaveRun": true, "serverMessage": server_message });
     let text =
         "The task or request state is lost, because its server process has ended; its work may have run";
-    Some(error_body(&Calls::One(id), NOT_SERVED, text, Some(&data)))
+    Some(Message::error(&id, NOT_SERVED, text, Some(&data)))
 }

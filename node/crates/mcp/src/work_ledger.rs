@@ -2,7 +2,7 @@
 //! the server's questions to its client. A drain keeps the process while any of it is open.
 
 use crate::work::{WorkAction, WorkReport, WorkRequest};
-use crate::{Id, NotificationTarget, Rpc};
+use crate::{Id, Kind, Message, Method, NotificationTarget};
 use proto::id::WrapKind;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -79,12 +79,12 @@ struct WorkItem {
 }
 
 impl WorkItem {
-    fn is_pending(&self) -> bool {
-        self.open > 0 && self.created.elapsed() < self.ttl
+    fn is_pending(&self, now: Instant) -> bool {
+        self.open > 0 && now - self.created < self.ttl
     }
 
-    fn is_recently_used(&self) -> bool {
-        self.last_used.elapsed() < self.idle_timeout
+    fn is_recently_used(&self, now: Instant) -> bool {
+        now - self.last_used < self.idle_timeout
     }
 }
 
@@ -106,13 +106,13 @@ pub struct WorkLedger {
 impl WorkLedger {
     /// Records a client's request. Returns whether a rejection would mean that the work it names belonged to another
     /// process.
-    pub fn on_request(&mut self, id: impl FnOnce() -> Id, message: &[u8]) -> bool {
+    pub fn on_request(&mut self, id: impl FnOnce() -> Id, message: &[u8], now: Instant) -> bool {
         let Some(WorkRequest { action, ids }) = WorkRequest::read(message) else { return false };
         let keys: Vec<_> = ids.iter().map(|(kind, id)| WorkKey::new(*kind, id)).collect();
         // A process does not reject a read of its own pending task, but a relay may have reconnected to a new one.
         let is_read = matches!(action, WorkAction::Poll | WorkAction::Fetch);
         let is_foreign =
-            keys.iter().any(|key| self.items.get(key).is_none_or(|item| is_read && item.is_pending()));
+            keys.iter().any(|key| self.items.get(key).is_none_or(|item| is_read && item.is_pending(now)));
 
         for key in &keys {
             if let (WorkKey::State(_), Some(item)) = (key, self.items.get_mut(key)) {
@@ -124,8 +124,8 @@ impl WorkLedger {
     }
 
     /// Records a server's response. Returns what [`Self::on_request`] returned for its request.
-    pub fn on_response(&mut self, id: impl FnOnce() -> Id, message: &[u8]) -> bool {
-        let pending = if self.pending.is_empty() { None } else { self.end_request(&id()) };
+    pub fn on_response(&mut self, id: impl FnOnce() -> Id, message: &[u8], now: Instant) -> bool {
+        let pending = if self.pending.is_empty() { None } else { self.end_request(&id(), now) };
         if let Some(PendingRequest { action, keys, .. }) = &pending {
             let is_unknown = crate::error_code(message) == Some(crate::INVALID_PARAMS);
             for key in keys {
@@ -138,21 +138,21 @@ impl WorkLedger {
                 }
             }
         }
-        self.on_report(message);
+        self.on_report(message, now);
         pending.is_some_and(|pending| pending.is_foreign)
     }
 
     /// Records a server's notification, or the content of a response.
-    pub fn on_report(&mut self, message: &[u8]) {
+    pub fn on_report(&mut self, message: &[u8], now: Instant) {
         match WorkReport::read(message) {
             Some(WorkReport::Task { id, ttl, poll_interval }) => {
                 let key = WorkKey::new(WrapKind::Task, &id);
                 let polls = poll_interval.unwrap_or_default().saturating_mul(MISSED_POLLS_MAX);
                 self.items.remove(&key);
-                self.open_item(key, ttl, polls.max(ABANDONED_AFTER));
+                self.open_item(key, ttl, polls.max(ABANDONED_AFTER), now);
             }
             Some(WorkReport::State(state)) => {
-                self.open_item(WorkKey::new(WrapKind::State, &state), None, ABANDONED_AFTER)
+                self.open_item(WorkKey::new(WrapKind::State, &state), None, ABANDONED_AFTER, now)
             }
             Some(WorkReport::TaskDone(id)) => {
                 self.items.entry(WorkKey::new(WrapKind::Task, &id)).and_modify(|item| item.open = 0);
@@ -162,14 +162,14 @@ impl WorkLedger {
     }
 
     /// Records that a request will get no response.
-    pub fn on_cancel(&mut self, id: &Id) {
-        self.end_request(id);
+    pub fn on_cancel(&mut self, id: &Id, now: Instant) {
+        self.end_request(id, now);
     }
 
     /// Records that the last running call was cancelled. Few servers withdraw the questions of a cancelled call, so
     /// pending questions no longer count as work, unless an open task may need the answers.
-    pub fn on_last_call_cancelled(&mut self) {
-        if self.open().tasks == 0 {
+    pub fn on_last_call_cancelled(&mut self, now: Instant) {
+        if self.open(now).tasks == 0 {
             self.items.retain(|key, _| !matches!(key, WorkKey::Question(_)));
         }
     }
@@ -180,24 +180,24 @@ impl WorkLedger {
     }
 
     /// Records any message of a server. Returns the result of [`Self::on_response`], or false for other messages.
-    pub fn on_server_message(&mut self, rpc: &Rpc<'_>, message: &[u8]) -> bool {
-        match rpc {
-            Rpc::Response { id } => return self.on_response(|| Id::from_raw(id), message),
-            Rpc::Request { method, .. } if method == "ping" => {}
-            Rpc::Request { id, .. } => {
-                self.open_item(WorkKey::Question(Id::from_raw(id)), None, ABANDONED_AFTER)
+    pub fn on_server_message(&mut self, message: &Message, now: Instant) -> bool {
+        match message.kind() {
+            Kind::Response { id } => return self.on_response(|| Id::from_raw(id), message, now),
+            Kind::Request { .. } if message.method() == Method::Ping => {}
+            Kind::Request { id, .. } => {
+                self.open_item(WorkKey::Question(Id::from_raw(id)), None, ABANDONED_AFTER, now)
             }
-            Rpc::Notification { target: NotificationTarget::Cancelled(id), .. } => self.on_answer(id.clone()),
-            Rpc::Notification { .. } => self.on_report(message),
+            Kind::Notification(NotificationTarget::Cancelled(id)) => self.on_answer(id.clone()),
+            Kind::Notification(_) => self.on_report(message, now),
         }
         false
     }
 
-    pub fn open(&self) -> OpenWork {
+    pub fn open(&self, now: Instant) -> OpenWork {
         let mut work = OpenWork::default();
         let is_watched = |key| self.pending.values().any(|pending| pending.keys.contains(key));
         for (key, item) in &self.items {
-            if item.is_pending() && (item.is_recently_used() || is_watched(key)) {
+            if item.is_pending(now) && (item.is_recently_used(now) || is_watched(key)) {
                 match key {
                     WorkKey::Task(_) => work.tasks += item.open,
                     WorkKey::State(_) | WorkKey::Question(_) => work.questions += item.open,
@@ -207,17 +207,17 @@ impl WorkLedger {
         work
     }
 
-    fn end_request(&mut self, id: &Id) -> Option<PendingRequest> {
+    fn end_request(&mut self, id: &Id, now: Instant) -> Option<PendingRequest> {
         let pending = self.pending.remove(id)?;
         for key in &pending.keys {
-            self.items.entry(key.clone()).and_modify(|item| item.last_used = Instant::now());
+            self.items.entry(key.clone()).and_modify(|item| item.last_used = now);
         }
         Some(pending)
     }
 
-    fn open_item(&mut self, key: WorkKey, ttl: Option<Duration>, idle_timeout: Duration) {
+    fn open_item(&mut self, key: WorkKey, ttl: Option<Duration>, idle_timeout: Duration, now: Instant) {
         if self.items.len() >= ITEMS_MAX {
-            let rank = |item: &WorkItem| (item.is_pending() && item.is_recently_used(), item.last_used);
+            let rank = |item: &WorkItem| (item.is_pending(now) && item.is_recently_used(now), item.last_used);
             let mut ranked: Vec<_> = self.items.iter().map(|(key, item)| (rank(item), key.clone())).collect();
             ranked.sort_unstable_by_key(|(rank, _)| *rank);
             for (_, key) in ranked.iter().take(ITEMS_MAX / 4) {
@@ -226,8 +226,8 @@ impl WorkLedger {
         }
 
         let open_count =
-            self.items.get(&key).filter(|item| item.is_recently_used()).map_or(0, |item| item.open);
-        let (now, ttl) = (Instant::now(), ttl.unwrap_or(Duration::MAX));
+            self.items.get(&key).filter(|item| item.is_recently_used(now)).map_or(0, |item| item.open);
+        let ttl = ttl.unwrap_or(Duration::MAX);
         self.items
             .insert(key, WorkItem { open: open_count + 1, created: now, ttl, last_used: now, idle_timeout });
     }

@@ -46,7 +46,7 @@ pub(crate) struct Context {
     /// hashes of the URIs.
     pub(crate) member_by_uri: MemberByKey<blake3::Hash>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
-    output: mpsc::WeakSender<Bytes>,
+    output: mpsc::WeakSender<ringway_mcp::Message>,
     latest_headers: Mutex<Arc<Headers>>,
     /// The id of the merger's next request. Starts at a random value, since an earlier merger's requests may still be
     /// running at a member.
@@ -54,7 +54,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(client: Client, ledger: Ledger, output: &mpsc::Sender<Bytes>) -> Self {
+    pub(crate) fn new(client: Client, ledger: Ledger, output: &mpsc::Sender<ringway_mcp::Message>) -> Self {
         Self {
             client,
             ledger: Arc::new(ledger),
@@ -120,6 +120,12 @@ impl Context {
 
     /// Sends a message to the client.
     pub(crate) async fn send(&self, json: Bytes) {
+        if let Ok(message) = ringway_mcp::Message::parse(json) {
+            self.emit(message).await;
+        }
+    }
+
+    pub(crate) async fn emit(&self, json: ringway_mcp::Message) {
         if let Some(output) = self.output.upgrade() {
             let _ = output.send(json).await;
         }

@@ -47,7 +47,7 @@ pub trait Gateway: Debug + Send + Sync {
     /// Returns this node's record of members that have recently been slow to respond.
     fn stalls(&self) -> &Stalls;
 
-    /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit [checkpoints](crate::Checkpoint).
+    /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit checkpoints.
     fn all_nodes_support_tickets(&self) -> bool {
         false
     }

@@ -71,4 +71,4 @@ pub use merger::Merger;
 pub use preparation::ListPrefetches;
 pub use sessionless::server::SessionlessServer;
 pub use stalls::Stalls;
-pub use tickets::{Checkpoint, resume_request};
+pub use tickets::resume_request;

@@ -45,12 +45,12 @@ pub struct Merger {
     /// Delivers a cancellation to the task of each request in flight.
     cancellations: HashMap<Id, oneshot::Sender<Message>>,
     /// Keeps the channel to the client open. The context has only a weak sender.
-    _output: mpsc::Sender<Bytes>,
+    _output: mpsc::Sender<ringway_mcp::Message>,
 }
 
 impl Merger {
     /// Creates a merger that continues the `resumed` member sessions, and returns it with its messages to the client.
-    pub fn new(client: Client, resumed: &[MemberSession]) -> (Self, mpsc::Receiver<Bytes>) {
+    pub fn new(client: Client, resumed: &[MemberSession]) -> (Self, mpsc::Receiver<ringway_mcp::Message>) {
         let (output, messages) = mpsc::channel(OUTPUT_LEN);
         let merger = Self {
             context: Arc::new(Context::new(client, Ledger::new(resumed), &output)),

@@ -4,11 +4,12 @@ use crate::challenge::is_denial;
 use crate::context::Message;
 use crate::member::{Member, is_lost};
 use crate::reply::{Failure, Messages};
-use crate::tickets::{self, CallIds, Checkpoint};
+use crate::tickets::{self, CallIds};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
+use ringway_mcp::channel::Checkpoint;
 use ringway_mcp::{Id, Json, NOT_SERVED, ReadEventError, ResumableStream, Rpc, StreamStep, error_code};
 use ringway_runtime::MutexExt;
 use serde_json::json;
@@ -107,7 +108,7 @@ impl Member {
         // Parsed at most once, since a request may be large and have many notifications.
         let call_ids = LazyLock::new(|| CallIds::read(&request.json));
         let checkpoint = |position: &Option<HeaderValue>, is_silent| {
-            Checkpoint::write(ticket_session?, call_ids.as_ref()?, position.as_ref()?, is_silent)
+            call_ids.as_ref()?.checkpoint(ticket_session?, position.as_ref()?, is_silent)
         };
 
         let mut resumed_after = stream.last_event_id.clone();
@@ -160,7 +161,7 @@ impl Member {
     async fn next_or_checkpoint(
         &self,
         stream: &mut ResumableStream<Messages>,
-        checkpoint: impl FnOnce() -> Option<Bytes>,
+        checkpoint: impl FnOnce() -> Option<Checkpoint>,
     ) -> StreamStep {
         let mut next = pin!(stream.next());
         if let Ok(event) = timeout(SILENT_AFTER, &mut next).await {
@@ -170,11 +171,11 @@ impl Member {
         next.await
     }
 
-    async fn send_checkpoint(&self, checkpoint: Option<Bytes>) {
+    async fn send_checkpoint(&self, checkpoint: Option<Checkpoint>) {
         if let Some(checkpoint) =
             checkpoint.filter(|_| self.context.client.gateway.all_nodes_support_tickets())
         {
-            self.context.send(checkpoint).await;
+            self.context.emit(checkpoint.into()).await;
         }
     }
 }

@@ -7,11 +7,11 @@
 //! A ticket needs no encryption or signature, because it can resume only streams of the client's own member sessions.
 
 use crate::json;
-use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use hyper::header::HeaderValue;
 use proto::wire::MemberSession;
-use ringway_mcp::{Id, Json, value_at};
+use ringway_mcp::channel::Checkpoint;
+use ringway_mcp::{Id, Json, Message, Method, value_at};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -21,9 +21,6 @@ pub(crate) const RESUME: &str = "ringway/resume";
 pub(crate) const METHODS: [&str; 4] = ["tools/call", "prompts/get", "tasks/result", RESUME];
 /// Length limit of a ticket, which clients send back in a header.
 const TICKET_LEN_MAX: usize = 1_024;
-/// The first bytes of checkpoints. No JSON begins with them, so a member can't forge a checkpoint.
-const BEFORE_MESSAGE: char = '>';
-const BEFORE_SILENCE: char = '.';
 
 /// The id and progress token of a call, as JSON.
 pub(crate) struct CallIds<'a> {
@@ -38,45 +35,23 @@ impl<'a> CallIds<'a> {
             token: value_at(Json::valid(request), json::REQUEST_TOKEN).unwrap_or("null"),
         })
     }
-}
 
-/// A control message from the merger to the bridge, which carries a call's ticket.
-pub struct Checkpoint<'a> {
-    pub call: Id,
-    /// The ticket for the call's next events. Consists of base64url.
-    pub ticket: &'a str,
-    /// Whether no message follows for now, so that the ticket needs an event of its own.
-    pub is_silent: bool,
-}
-
-impl<'a> Checkpoint<'a> {
-    /// Returns `None` for a JSON-RPC message.
-    pub fn read(output: &'a [u8]) -> Option<Self> {
-        let is_silent = match char::from(*output.first()?) {
-            BEFORE_MESSAGE => false,
-            BEFORE_SILENCE => true,
-            _ => return None,
-        };
-        let (ticket, id) = std::str::from_utf8(&output[1..]).ok()?.split_once(' ')?;
-        Some(Self { call: Id::from_raw(serde_json::from_str(id).ok()?), ticket, is_silent })
-    }
-
-    pub(crate) fn write(
+    pub(crate) fn checkpoint(
+        &self,
         session: &MemberSession,
-        call: &CallIds<'_>,
         after: &HeaderValue,
         is_silent: bool,
-    ) -> Option<Bytes> {
-        let CallIds { id, token } = call;
+    ) -> Option<Checkpoint> {
+        let Self { id, token } = self;
         let position = json!([fingerprint(session)?, after.to_str().ok()?]);
         let ticket = BASE64URL_NOPAD.encode(format!("[{id},{token},{position}]").as_bytes());
-        let kind = if is_silent { BEFORE_SILENCE } else { BEFORE_MESSAGE };
-        (ticket.len() <= TICKET_LEN_MAX).then(|| format!("{kind}{ticket} {id}").into())
+        let call = Id::from_raw(serde_json::from_str(id).ok()?);
+        (ticket.len() <= TICKET_LEN_MAX).then_some(Checkpoint { call, ticket, is_silent })
     }
 }
 
 /// Returns the request that makes a merger continue a ticket's call.
-pub fn resume_request(ticket: &str) -> Option<Bytes> {
+pub fn resume_request(ticket: &str) -> Option<Message> {
     if ticket.len() > TICKET_LEN_MAX {
         return None;
     }
@@ -85,7 +60,7 @@ pub fn resume_request(ticket: &str) -> Option<Bytes> {
         serde_json::from_slice(&json).ok()?;
     let meta = token.map(|token| format!(r#","_meta":{{"progressToken":{token}}}"#)).unwrap_or_default();
     let params = format!(r#"{{"session":{session},"after":{after}{meta}}}"#);
-    Some(format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"{RESUME}","params":{params}}}"#).into())
+    Some(Message::request(id, Method::Resume, params))
 }
 
 /// Identifies a member session without revealing its id.

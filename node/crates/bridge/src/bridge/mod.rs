@@ -20,7 +20,6 @@ pub use callers::CallerServers;
 pub use respond::json_with_status;
 
 use super::pipe::{OpenPipeError, Pipe};
-use bytes::Bytes;
 use hyper::{Method, header};
 use post::{AcceptMatch, ParsedPost, match_accept_header, parse_post};
 use proto::id::{Principal, RouteId};
@@ -204,7 +203,7 @@ impl Bridges {
         format: ResponseFormat,
     ) -> Result<Response, Refusal> {
         let StartOptions { open, timeout, outlives_client, is_cpu_heavy } = start;
-        let initialize = post.messages.first().cloned().unwrap_or_default();
+        let initialize = post.messages.first().cloned().map(mcp::Message::into_bytes).unwrap_or_default();
         let started = self.sessions.clone().open(id_prefix, open, post.messages, headers.clone());
         let start_queue = is_cpu_heavy().then(|| self.start_queues.for_route(route));
         let started = async move {
@@ -354,7 +353,7 @@ impl BridgedSessions {
         self: Arc<Self>,
         id_prefix: &'static str,
         open: impl Future<Output = Result<Pipe, OpenPipeError>>,
-        messages: Vec<Bytes>,
+        messages: Vec<mcp::Message>,
         headers: Arc<Headers>,
     ) -> StartResult {
         let unreachable = Refusal::not_run(Reason::UpstreamUnreachable);

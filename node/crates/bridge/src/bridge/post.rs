@@ -6,10 +6,10 @@ use bytes::Bytes;
 use hyper::header;
 use proto::wire::RequestKind;
 use ringway_http::headers::Headers;
-use ringway_mcp::{self as mcp, Calls};
+use ringway_mcp::{self as mcp, Calls, Message};
 
 pub(super) struct ParsedPost {
-    pub(super) messages: Vec<Bytes>,
+    pub(super) messages: Vec<Message>,
     pub(super) is_batch: bool,
     pub(super) method: mcp::Method,
     pub(super) kind: RequestKind,
@@ -43,6 +43,7 @@ pub(super) fn parse_post(
     // Batches in revisions without them were rejected at the entry node.
     let mcp::MessageInfo { method, kind, calls } = mcp::peek(body, true).map_err(RejectReason::NotRpc)?;
     let messages = mcp::split_batch(body).map_err(RejectReason::NotRpc)?;
+    let messages = messages.into_iter().flat_map(Message::parse).collect();
     let is_batch = body.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'[');
     Ok((ParsedPost { messages, is_batch, method, kind, calls }, format))
 }

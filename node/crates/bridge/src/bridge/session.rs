@@ -11,8 +11,8 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger};
-use ringway_mcp::{self as mcp, Calls, Id, Json, NotificationTarget, Rpc};
-use ringway_merge::{Checkpoint, Ledger};
+use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
+use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -133,7 +133,7 @@ impl BridgedSession {
     }
 
     pub(super) fn open_work(&self) -> OpenWork {
-        self.state.locked().work.open()
+        self.state.locked().work.open(Instant::now())
     }
 
     pub(super) fn fail_server_requests(&self) {
@@ -156,7 +156,7 @@ impl BridgedSession {
     /// Sends requests and the rest of their batch. All responses arrive on one stream.
     pub(super) async fn call(
         self: &Arc<Self>,
-        messages: &[Bytes],
+        messages: &[Message],
         headers: &Arc<Headers>,
         format: ResponseFormat,
     ) -> Result<SentCall, BridgeSendError> {
@@ -203,7 +203,7 @@ impl BridgedSession {
     /// Sends notifications, and responses to the server's requests.
     pub(super) async fn notify(
         &self,
-        messages: &[Bytes],
+        messages: &[Message],
         headers: &Arc<Headers>,
     ) -> Result<(), BridgeSendError> {
         let sending = async {
@@ -218,48 +218,45 @@ impl BridgedSession {
     /// Sends one message to the server, atomically.
     async fn send(
         &self,
-        message: &Bytes,
+        message: &Message,
         origin: Option<ClientRequestInfo>,
         stream: Option<StreamNo>,
     ) -> Result<(), BridgeSendError> {
-        // Invalid JSON-RPC was rejected earlier.
-        let Ok(rpc) = Rpc::read(Json::valid(message)) else { return Ok(()) };
-        let outgoing = ServerBoundMessage { json: mcp::to_single_line(message.clone()), origin };
         let permit = self.reserve().await.ok_or(BridgeSendError::Ended { may_have_run: false })?;
         self.update(|state, now| {
             if state.to_server.is_none() {
                 return Err(BridgeSendError::Ended { may_have_run: false });
             }
-            match (&rpc, stream) {
-                (Rpc::Request { id, token, method }, Some(stream)) => {
+            match (message.kind(), stream) {
+                (Kind::Request { id, token }, Some(stream)) => {
                     state
                         .streams
                         .add_call(stream, id, token.clone())
                         .map_err(BridgeSendError::CallRejected)?;
-                    state.work.on_request(|| Id::from_raw(id), message);
-                    if method == "tools/call" {
+                    state.work.on_request(|| Id::from_raw(id), message, now);
+                    if message.method() == Method::CallTool {
                         state.streams.move_waiting_requests(stream, now.into_std());
                     }
                 }
                 // Drop a response to an unknown request, except in a merged session: there, a member may have sent the
                 // request through the previous owner.
-                (Rpc::Response { id, .. }, _)
+                (Kind::Response { id, .. }, _)
                     if !state.streams.complete_server_request(id) && self.ledger.get().is_none() =>
                 {
                     tracing::debug!(%id, "dropped a response to a request that the server has not sent");
                     return Ok(());
                 }
-                (Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }, _) => {
+                (Kind::Notification(NotificationTarget::Cancelled(id)), _) => {
                     state.streams.cancel(id.clone(), now.into_std());
-                    state.work.on_cancel(id);
+                    state.work.on_cancel(id, now);
                     if state.streams.are_all_calls_cancelled() {
-                        state.work.on_last_call_cancelled();
+                        state.work.on_last_call_cancelled(now);
                     }
                 }
-                (Rpc::Response { id }, _) => state.work.on_answer(Id::from_raw(id)),
-                (Rpc::Request { .. } | Rpc::Notification { .. }, _) => {}
+                (Kind::Response { id }, _) => state.work.on_answer(Id::from_raw(id)),
+                (Kind::Request { .. } | Kind::Notification(_), _) => {}
             }
-            permit.send(outgoing);
+            permit.send(ServerBoundMessage { message: message.clone(), origin });
             Ok(())
         })
     }
@@ -289,7 +286,7 @@ impl BridgedSession {
     }
 
     /// Dispatches the server's messages until the server or the session ends.
-    async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Bytes>, mut pipe_state: PipeState) {
+    async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Message>, mut pipe_state: PipeState) {
         loop {
             let (is_full, due) = self.update(|state, now| {
                 state.streams.handle_timeouts(now.into_std());
@@ -326,8 +323,8 @@ impl BridgedSession {
         &self,
         pipe_state: PipeState,
         response: &[u8],
-        from: mpsc::Receiver<Bytes>,
-    ) -> mpsc::Receiver<Bytes> {
+        from: mpsc::Receiver<Message>,
+    ) -> mpsc::Receiver<Message> {
         match pipe_state {
             PipeState::IfOffered(add_gate) if mcp::supports_session_state(response) => {
                 let mut state = self.state.locked();
@@ -344,37 +341,14 @@ impl BridgedSession {
         from
     }
 
-    fn handle_message(&self, message: &Bytes) {
-        if let Some(checkpoint) = self.ledger.get().and_then(|_| Checkpoint::read(message)) {
-            return self.update(|state, now| state.streams.handle_checkpoint(&checkpoint, now.into_std()));
-        }
-
-        // A 2025-03-26 server may respond in batches.
-        let parts = mcp::split_batch(message).unwrap_or_default();
-        let parsed: Vec<_> = parts.iter().map(|part| Rpc::read(Json::valid(part))).collect();
-        let malformed =
-            || parts.iter().zip(&parsed).filter(|(_, parsed)| parsed.is_err()).map(|(part, _)| part);
-        if parsed.is_empty() || malformed().next().is_some() {
-            let excerpt = String::from_utf8_lossy(&message[..message.len().min(100)]);
-            tracing::debug!(begin = %excerpt, "dropped a message from the server that is not JSON-RPC");
-        }
-
-        let errors: Vec<_> = malformed().filter_map(|part| mcp::error_for_malformed(part)).collect();
-        let lines: Vec<_> = parts.iter().cloned().map(mcp::to_single_line).collect();
+    fn handle_message(&self, message: &Message) {
         self.update(|state, now| {
-            for (rpc, line) in parsed.iter().zip(lines) {
-                if let Ok(rpc) = rpc {
-                    let may_be_lost = state.work.on_server_message(rpc, &line) && state.is_replacement;
-                    let lost = may_be_lost.then(|| mcp::work::lost_work_error(&line)).flatten();
-                    state.streams.handle_message(rpc, lost.unwrap_or(line), now.into_std());
-                }
+            if let Some(checkpoint) = message.checkpoint() {
+                return state.streams.handle_checkpoint(checkpoint, now.into_std());
             }
-            for error in &errors {
-                if let Ok(rpc) = Rpc::read(error) {
-                    state.work.on_server_message(&rpc, error);
-                    state.streams.handle_message(&rpc, error.clone(), now.into_std());
-                }
-            }
+            let may_be_lost = state.work.on_server_message(message, now) && state.is_replacement;
+            let lost = may_be_lost.then(|| mcp::work::lost_work_error(message)).flatten();
+            state.streams.handle_message(lost.as_ref().unwrap_or(message), now.into_std());
         });
     }
 
@@ -391,7 +365,7 @@ impl BridgedSession {
             state.fail_server_request(id);
         }
         for id in effects.pings {
-            state.respond_to_server(mcp::result_body(&id, &serde_json::json!({})));
+            state.respond_to_server(Message::result(&id, "{}"));
         }
 
         let is_due_earlier =
@@ -421,11 +395,10 @@ impl BridgedSessionState {
     /// Sends an error for a server's request that no client will receive.
     fn fail_server_request(&mut self, id: Box<RawValue>) {
         self.work.on_answer(Id::from_raw(&id));
-        let error = mcp::error_body(&Calls::One(id), INTERNAL_ERROR, "The client can't be reached", None);
-        self.respond_to_server(error);
+        self.respond_to_server(Message::error(&id, INTERNAL_ERROR, "The client can't be reached", None));
     }
 
-    fn respond_to_server(&self, response: Bytes) {
+    fn respond_to_server(&self, response: Message) {
         let sent = self.to_server.as_ref().map(|to| to.try_send(response.into()));
         if !matches!(sent, Some(Ok(()))) {
             tracing::debug!("can't answer the server's request: the server is not reading its input");

@@ -10,7 +10,7 @@ use super::stream::{
 };
 use bytes::Bytes;
 use retention::{EvictedStream, RETENTION_TIME};
-use ringway_mcp::{self as mcp, Id, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Id, Kind, Message, NotificationTarget};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -277,11 +277,12 @@ impl Streams {
 
     // --- server side ---
 
-    pub(super) fn handle_message(&mut self, rpc: &Rpc<'_>, message: Bytes, now: Instant) {
-        match rpc {
-            Rpc::Response { id, .. } => self.handle_response(&Id::from_raw(id), message, now),
-            Rpc::Request { id, method, .. } => self.handle_server_request(id, method, message, now),
-            Rpc::Notification { method, target: about } => {
+    pub(super) fn handle_message(&mut self, parsed: &Message, now: Instant) {
+        let message = Bytes::clone(parsed);
+        match parsed.kind() {
+            Kind::Response { id, .. } => self.handle_response(&Id::from_raw(id), message, now),
+            Kind::Request { id, .. } => self.handle_server_request(id, &parsed.method_name(), message, now),
+            Kind::Notification(about) => {
                 let stream_no = match about {
                     NotificationTarget::Progress(token) => match self.tokens.get(token) {
                         Some(stream_no) if self.event_streams.contains(stream_no) => *stream_no,
@@ -295,7 +296,9 @@ impl Streams {
                     NotificationTarget::Cancelled(id) => {
                         self.server_requests.remove(id).map_or(STANDALONE, |(stream_no, _)| stream_no)
                     }
-                    NotificationTarget::Nothing if is_standalone_notification(method) => STANDALONE,
+                    NotificationTarget::Nothing if is_standalone_notification(&parsed.method_name()) => {
+                        STANDALONE
+                    }
                     NotificationTarget::Nothing => self.guess_stream(),
                 };
                 self.enqueue(stream_no, message, None, now);

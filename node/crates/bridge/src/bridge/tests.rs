@@ -2,6 +2,7 @@ mod callers;
 mod harness;
 
 use super::*;
+use bytes::Bytes;
 use harness::{EventReader, TestClient, initialize, pipe, start_options, text};
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, CONTENT_TYPE};

@@ -10,7 +10,7 @@ use ringway_http::budget::BUDGET;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{EVENT_STREAM, Headers};
 use ringway_http::payload::RequestBody;
-use ringway_mcp::{self as mcp, EventReader, ReadEventError};
+use ringway_mcp::{self as mcp, EventReader, Message, ReadEventError};
 use ringway_upstream::{HttpClient, Replica};
 use tokio::sync::mpsc;
 
@@ -75,24 +75,19 @@ pub(super) async fn listen(
 impl SseReceiver {
     pub(super) async fn forward_messages(
         mut self,
-        output: &mpsc::Sender<Bytes>,
+        output: &mpsc::Sender<Message>,
         pending_posts: &PendingPosts,
     ) {
         while let Some(event) = self.next().await {
             if event.is_endpoint {
                 continue;
             }
-            let message = if mcp::is_json(&event.data) {
-                pending_posts.record_replies(&event.data);
-                event.data
-            } else if let Some(error) = mcp::error_for_malformed(&event.data) {
-                error
-            } else {
-                tracing::debug!("dropped an event from the server that is not JSON");
-                continue;
-            };
-            if output.send(message).await.is_err() {
-                return;
+            let log = |error: &_| tracing::debug!(%error, "an event from the server is not JSON-RPC");
+            for message in Message::from_server(&event.data, log) {
+                pending_posts.record_reply(&message);
+                if output.send(message).await.is_err() {
+                    return;
+                }
             }
         }
     }

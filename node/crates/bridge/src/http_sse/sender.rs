@@ -12,7 +12,7 @@ use ringway_http::cookies::Cookies;
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, Calls, Json, Rpc};
+use ringway_mcp::{self as mcp, Kind, Message};
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use serde_json::value::RawValue;
@@ -63,7 +63,7 @@ impl SseSender {
     pub(super) async fn post_all(
         self: Arc<Self>,
         mut messages: mpsc::Receiver<ServerBoundMessage>,
-        output: &mpsc::Sender<Bytes>,
+        output: &mpsc::Sender<Message>,
     ) {
         let mut posts = JoinSet::new();
         loop {
@@ -76,15 +76,15 @@ impl SseSender {
             };
 
             let Some(message) = message else { return };
-            let is_initialized = is_initialized(&message.json);
-            let calls =
-                mcp::peek(Json::valid(&message.json), true).map(|message| message.calls).unwrap_or_default();
-            if posts.len() >= CALLS_MAX && !matches!(calls, Calls::None) {
-                self.fail_calls(calls.ids().to_vec(), Refusal::not_run(Reason::Overloaded), output).await;
+            let is_initialized = message.message.method() == mcp::Method::Initialized;
+            if posts.len() >= CALLS_MAX
+                && let Kind::Request { id, .. } = message.message.kind()
+            {
+                self.report_failure(Some(id), Refusal::not_run(Reason::Overloaded), output).await;
                 continue;
             }
 
-            let mut post = Box::pin(self.clone().post(message, calls, output.clone()));
+            let mut post = Box::pin(self.clone().post(message, output.clone()));
             if is_initialized {
                 match timeout(INITIALIZED_TIMEOUT, &mut post).await {
                     Ok(Err(UpstreamSessionGone)) => return,
@@ -100,16 +100,15 @@ impl SseSender {
     async fn post(
         self: Arc<Self>,
         message: ServerBoundMessage,
-        calls: Calls,
-        output: mpsc::Sender<Bytes>,
+        output: mpsc::Sender<Message>,
     ) -> Result<(), UpstreamSessionGone> {
-        let ServerBoundMessage { json, origin } = message;
-        let number = self.pending_posts.begin(&calls);
-        let result = self.send(json, origin.as_ref()).await;
+        let ServerBoundMessage { message, origin } = message;
+        let post = self.pending_posts.begin(&message);
+        let result = self.send(message.into_bytes(), origin.as_ref()).await;
         self.record_health(&result);
         let (refusal, response) = match result {
             Ok(response) if response.status().is_success() => {
-                self.pending_posts.end(number, &calls);
+                self.pending_posts.end(post);
                 drop(origin); // signals acceptance to the client's request
                 let _ = Limited::new(response.into_body(), ACCEPTED_LEN_MAX).collect().await;
                 return Ok(());
@@ -122,7 +121,7 @@ impl SseSender {
             Err(refusal) => (refusal, None),
         };
 
-        self.fail_calls(self.pending_posts.end(number, &calls), refusal, &output).await;
+        self.report_failure(self.pending_posts.end(post).as_deref(), refusal, &output).await;
         let challenge = response.filter(|response| is_auth_failure(response.status()));
         if let Some((to, response)) = origin.and_then(|origin| origin.auth_failure).zip(challenge) {
             let _ = to.send(response); // the client may have gone
@@ -169,18 +168,16 @@ impl SseSender {
         last.clone()
     }
 
-    /// Emits an error response for each call, in place of the server's.
-    async fn fail_calls(&self, ids: Vec<Box<RawValue>>, refusal: Refusal, output: &mpsc::Sender<Bytes>) {
+    /// Emits an error response for a call, in place of the server's.
+    async fn report_failure(
+        &self,
+        call: Option<&RawValue>,
+        refusal: Refusal,
+        output: &mpsc::Sender<Message>,
+    ) {
         tracing::warn!(upstream = %self.replica, %refusal, "the upstream did not accept a message");
-        for id in ids {
-            let error = undelivered_error(id, "did not accept the request", refusal);
-            if output.send(error).await.is_err() {
-                return;
-            }
+        if let Some(id) = call {
+            let _ = output.send(undelivered_error(id, "did not accept the request", refusal)).await;
         }
     }
-}
-
-fn is_initialized(json: &[u8]) -> bool {
-    matches!(Rpc::read(Json::valid(json)), Ok(Rpc::Notification { method, .. }) if method == "notifications/initialized")
 }

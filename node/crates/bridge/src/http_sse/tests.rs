@@ -12,7 +12,7 @@ use ringway_http::body::{BodyError, BodyStream, channel_body, full};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::headers::{EVENT_STREAM, Headers};
 use ringway_http::response::Response as Answer;
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, Message};
 use serde_json::json;
 use std::sync::Mutex;
 use tokio::net::TcpListener;
@@ -133,13 +133,14 @@ async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
 }
 
 async fn send(pipe: &Pipe, message: &'static str) {
-    pipe.to.send(Bytes::from_static(message.as_bytes()).into()).await.expect("an open pipe");
+    pipe.to.send(Message::parse(message.into()).expect("JSON-RPC").into()).await.expect("an open pipe");
 }
 
 async fn recv(pipe: &mut Pipe) -> Option<String> {
     with_timeout(pipe.from.recv()).await.map(|message| String::from_utf8(message.to_vec()).expect("text"))
 }
 
+const NOTICE: &str = r#"{"jsonrpc":"2.0", "method":"a"}"#;
 const ENDPOINT: &str = "event: endpoint\ndata: /api/messages?sessionId=7\n\n";
 
 #[tokio::test]
@@ -158,10 +159,14 @@ async fn messages_go_both_ways() {
         request.respond(202);
     }
 
-    server.send_event("event: message\ndata: {\"a\":\ndata: 1}\n\n: ping\n\ndata: {}").await;
+    let two_lines = NOTICE.replace(' ', "\ndata: ");
+    server
+        .send_event(&format!("event: message\ndata: {two_lines}\n\n: ping\n\ndata: [{NOTICE},{NOTICE}]"))
+        .await;
     server.send_event("\n\n").await;
-    assert_eq!(recv(&mut pipe).await.as_deref(), Some("{\"a\": 1}"));
-    assert_eq!(recv(&mut pipe).await.as_deref(), Some("{}"));
+    for _ in 0..3 {
+        assert_eq!(recv(&mut pipe).await.as_deref(), Some(NOTICE));
+    }
     drop(pipe.to);
     assert_eq!(with_timeout(pipe.from.recv()).await, None);
     with_timeout(server.events.closed()).await; // the server sees the stream close
@@ -209,8 +214,8 @@ async fn post_uses_client_credentials_and_relays_401() {
     ]);
     let (refused, refusal) = oneshot::channel::<Answer>();
     let origin = Some(ClientRequestInfo { headers: Arc::new(headers), auth_failure: Some(refused) });
-    let json = Bytes::from_static(br#"{"jsonrpc":"2.0","id":1,"method":"a"}"#);
-    pipe.to.send(ServerBoundMessage { json, origin }).await.expect("an open pipe");
+    let message = Message::request(1, "a", "{}");
+    pipe.to.send(ServerBoundMessage { message, origin }).await.expect("an open pipe");
 
     let request = server.next_request().await;
     assert_eq!(request.headers[header::AUTHORIZATION], "Bearer newer");
@@ -247,11 +252,14 @@ async fn failed_post_fails_call_and_404_ends_session() {
 
 #[tokio::test]
 async fn session_ends_with_event_stream() {
-    let (mut server, mut pipe) = FakeSseServer::opened("event: endpoint\ndata: ?to\n\ndata: {}\n\n").await;
+    let (mut server, mut pipe) =
+        FakeSseServer::opened(&format!("event: endpoint\ndata: ?to\n\ndata: {NOTICE}\n\n")).await;
     server.close_stream();
-    assert_eq!(recv(&mut pipe).await.as_deref(), Some("{}"));
+    assert_eq!(recv(&mut pipe).await.as_deref(), Some(NOTICE));
     assert_eq!(recv(&mut pipe).await, None);
-    assert!(with_timeout(pipe.to.send(Bytes::new().into())).await.is_err() || pipe.to.is_closed());
+    assert!(
+        with_timeout(pipe.to.send(Message::cancellation(1).into())).await.is_err() || pipe.to.is_closed()
+    );
 }
 
 #[tokio::test]

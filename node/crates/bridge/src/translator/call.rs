@@ -1,13 +1,12 @@
 //! Runs a client's request to its final result: through rounds of questions (SEP-2322), and a task (SEP-2663).
 
-use super::json::{self, RawObject};
 use super::link::{CallContext, CallError, INTERNAL_ERROR, INVALID, result_of};
 use super::results;
 use super::session::Session;
 use crate::pipe::ClientRequestInfo;
 use bytes::Bytes;
 use proto::wire::Refusal;
-use ringway_mcp::HEADER_MISMATCH;
+use ringway_mcp::{HEADER_MISMATCH, Message, Method, RawObject};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -107,7 +106,7 @@ impl<'a> Call<'a> {
         created: &RawObject<'_>,
         progress_token: Option<&str>,
     ) -> Result<String, CallError> {
-        let name = json::object("taskId", created.raw("taskId").ok_or(INVALID)?);
+        let name = RawObject::of("taskId", created.raw("taskId").ok_or(INVALID)?);
         self.task = Some(name.clone());
         // A task may still list a question after its answer, and never reuses the key.
         let mut answered = HashSet::new();
@@ -163,10 +162,10 @@ fn task_outcome(method: &str, task: &RawObject<'_>) -> Option<Result<String, Cal
 }
 
 /// Reports that a task is still running, which lets a client extend its timeout.
-fn progress_notification(token: &str, polls: u64, task: &RawObject<'_>) -> Bytes {
-    let mut params = json::object("progressToken", token).with("progress", polls);
+fn progress_notification(token: &str, polls: u64, task: &RawObject<'_>) -> Message {
+    let mut params = RawObject::of("progressToken", token).with("progress", polls);
     if let Some(message) = task.raw("statusMessage") {
         params = params.with("message", message);
     }
-    json::notification("notifications/progress", params)
+    Message::notification(Method::Progress, params)
 }

@@ -1,16 +1,15 @@
 //! Takes the client's messages, and answers the methods that 2026-07-28 has removed.
 
 use super::call::Call;
-use super::json::{self, RawObject};
 use super::link::CallError;
 use super::session::Session;
 use super::subscriptions::Subscriptions;
 use crate::pipe::ServerBoundMessage;
 use ringway_mcp::{
-    self as mcp, INVALID_PARAMS, Id, Json, LOG_LEVELS, METHOD_NOT_FOUND, NotificationTarget, Rpc,
+    self as mcp, INVALID_PARAMS, Id, Json, Kind, LOG_LEVELS, METHOD_NOT_FOUND, Message, NotificationTarget,
+    RawObject,
 };
 use ringway_runtime::MutexExt;
-use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,19 +52,15 @@ pub(super) async fn run(
         if let Some(origin) = &message.origin {
             session.headers.locked().clone_from(&origin.headers);
         }
-        match Rpc::read(Json::valid(&message.json)) {
-            Ok(Rpc::Request { id, method, .. }) => {
+        match message.message.kind() {
+            Kind::Request { id, .. } => {
                 let (cancel, cancelled) = oneshot::channel();
                 running.insert(Id::from_raw(id), cancel);
-                calls.spawn(dispatcher.clone().serve(id.to_owned(), method.into_owned(), message, cancelled));
+                calls.spawn(dispatcher.clone().serve(message, cancelled));
             }
-            Ok(Rpc::Response { id }) => {
-                session.questions.on_response(&Id::from_raw(id), message.json.clone())
-            }
-            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
-                drop(running.remove(&id))
-            }
-            Ok(Rpc::Notification { .. }) | Err(_) => {} // 2026-07-28 has no other notifications from clients
+            Kind::Response { .. } => session.questions.on_response(message.message),
+            Kind::Notification(NotificationTarget::Cancelled(id)) => drop(running.remove(id)),
+            Kind::Notification(_) => {} // 2026-07-28 has no other notifications from clients
         }
     }
     drop(messages);
@@ -75,11 +70,10 @@ pub(super) async fn run(
 impl Dispatcher {
     async fn serve(
         self: Arc<Self>,
-        id: Box<RawValue>,
-        method: String,
-        ServerBoundMessage { json: request, origin }: ServerBoundMessage,
+        ServerBoundMessage { message: request, origin }: ServerBoundMessage,
         cancelled: oneshot::Receiver<()>,
     ) {
+        let method = request.method_name();
         let mut call = Call::new(&self.session, &method, origin);
         let outcome = tokio::select! {
             biased;
@@ -87,8 +81,8 @@ impl Dispatcher {
             outcome = self.answer(&method, &request, &mut call) => Some(outcome),
         };
         let response = outcome.map(|outcome| match outcome {
-            Ok(result) => json::object("id", id).with("result", result).into_message(),
-            Err(error) => error.into_response(id),
+            Ok(result) => Message::result(request.id(), result),
+            Err(error) => error.into_response(request.id()),
         });
         if let Some(response) = response {
             self.session.output.send(response).await;

@@ -1,13 +1,12 @@
 //! Builds the result of `initialize` from that of `server/discover`.
 
-use super::json::{self, RawObject};
 use super::link::{CallContext, CallError, INTERNAL_ERROR, INVALID, result_of};
 use super::session::{Session, TASKS};
 use crate::bridge::json_with_status;
 use crate::pipe::{ClientRequestInfo, OpenPipeError};
 use hyper::StatusCode;
 use proto::wire::{Reason, Refusal};
-use ringway_mcp::{FIRST_MODERN_REVISION, Revision};
+use ringway_mcp::{FIRST_MODERN_REVISION, RawObject, Revision};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -65,7 +64,7 @@ fn initialize_result(found: &RawObject<'_>, initialize: &[u8]) -> RawObject<'sta
 
     let meta = found.object("_meta");
     let unnamed = json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") }).to_string();
-    let greeting = json::object("protocolVersion", Value::from(revision))
+    let greeting = RawObject::of("protocolVersion", Value::from(revision))
         .with("capabilities", capabilities)
         .with("serverInfo", meta.raw("io.modelcontextprotocol/serverInfo").unwrap_or(&unnamed));
     match found.raw("instructions") {

@@ -13,7 +13,8 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::modern::MirroredParams;
 use ringway_mcp::{
-    self as mcp, EventReader, INVALID_PARAMS, INVALID_REQUEST, Json, ReadEventError, Rpc, UNSUPPORTED_VERSION,
+    self as mcp, EventReader, INVALID_PARAMS, INVALID_REQUEST, Json, Kind, Message, ReadEventError,
+    UNSUPPORTED_VERSION,
 };
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -188,15 +189,13 @@ impl HttpLink {
                 Err(ReadEventError::TooLarge) => return Err(INVALID),
                 Ok(None) | Err(ReadEventError::Body(_)) => return Err(BROKEN),
             };
-            match Rpc::read(&message) {
-                Ok(Rpc::Response { .. }) => {
-                    let rest = async move { while let Ok(Some(_)) = events.next().await {} };
-                    ringway_runtime::spawn(tokio::time::timeout(STREAM_END_TIMEOUT, rest));
-                    return Ok(message);
-                }
-                Ok(rpc) => self.output.forward(&rpc, &message, || context.acknowledged.cancel()).await,
-                Err(_) => {}
+            let Ok(message) = Message::validate(&message) else { continue };
+            if let Kind::Response { .. } = message.kind() {
+                let rest = async move { while let Ok(Some(_)) = events.next().await {} };
+                ringway_runtime::spawn(tokio::time::timeout(STREAM_END_TIMEOUT, rest));
+                return Ok(message.into_bytes());
             }
+            self.output.forward(message, || context.acknowledged.cancel()).await;
         }
     }
 }

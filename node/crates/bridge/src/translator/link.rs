@@ -1,10 +1,8 @@
 //! Types shared by the HTTP and stdio transports: a request's context, its errors, and the channel to the client.
 
-use super::json::{self, RawObject};
 use crate::pipe::{ClientRequestInfo, undelivered_error};
-use bytes::Bytes;
 use proto::wire::{Reason, Refusal};
-use ringway_mcp::{self as mcp, NotificationTarget, Rpc};
+use ringway_mcp::{self as mcp, Kind, Message, Method, NotificationTarget, RawObject};
 use ringway_upstream::Replica;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -59,9 +57,9 @@ impl CallError {
         }
     }
 
-    pub(super) fn into_response(self, id: Box<RawValue>) -> Bytes {
+    pub(super) fn into_response(self, id: &RawValue) -> Message {
         match self {
-            Self::Rpc(error) => json::object("id", id).with("error", error).into_message(),
+            Self::Rpc(error) => Message::response(id, "error", error),
             Self::Undelivered(refusal) => undelivered_error(id, "gave no response", refusal),
         }
     }
@@ -83,23 +81,21 @@ pub(super) fn result_of(response: &[u8]) -> Result<RawObject<'_>, CallError> {
 
 /// The channel that carries the translator's messages to the client.
 #[derive(Clone)]
-pub(super) struct Output(pub(super) mpsc::Sender<Bytes>);
+pub(super) struct Output(pub(super) mpsc::Sender<Message>);
 
 impl Output {
-    pub(super) async fn send(&self, message: Bytes) {
+    pub(super) async fn send(&self, message: Message) {
         let _ = self.0.send(message).await; // the session may have ended
     }
 
     /// Forwards a server's notification, unless it concerns only the translator.
-    pub(super) async fn forward(&self, rpc: &Rpc<'_>, message: &Bytes, on_acknowledgement: impl FnOnce()) {
-        match rpc {
-            Rpc::Notification { method, .. } if method == "notifications/subscriptions/acknowledged" => {
-                on_acknowledgement();
-            }
-            Rpc::Notification { target: NotificationTarget::Cancelled(_), .. }
-            | Rpc::Request { .. }
-            | Rpc::Response { .. } => {}
-            Rpc::Notification { .. } => self.send(message.clone()).await,
+    pub(super) async fn forward(&self, message: Message, on_acknowledgement: impl FnOnce()) {
+        match message.kind() {
+            Kind::Notification(_) if message.method() == Method::Acknowledged => on_acknowledgement(),
+            Kind::Notification(NotificationTarget::Cancelled(_))
+            | Kind::Request { .. }
+            | Kind::Response { .. } => {}
+            Kind::Notification(_) => self.send(message).await,
         }
     }
 }

@@ -8,7 +8,6 @@ mod call;
 mod dispatch;
 mod handshake;
 mod http;
-mod json;
 mod link;
 mod questions;
 mod results;

@@ -1,10 +1,8 @@
 //! Turns a server's `inputRequests` into requests to the client, and the client's responses into `inputResponses`.
 
-use super::json::{self, RawObject};
 use super::link::{CallError, INTERNAL_ERROR, INVALID, Output, send_detached};
-use bytes::Bytes;
 use ring::rand::{SecureRandom, SystemRandom};
-use ringway_mcp::{self as mcp, Id};
+use ringway_mcp::{Id, Message, RawObject};
 use ringway_runtime::MutexExt;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -13,7 +11,7 @@ use tokio::sync::oneshot;
 
 pub(super) struct Questions {
     output: Output,
-    pending: Mutex<HashMap<String, oneshot::Sender<Bytes>>>,
+    pending: Mutex<HashMap<String, oneshot::Sender<Message>>>,
 }
 
 /// Withdraws a question that is still pending on drop.
@@ -33,9 +31,9 @@ impl Questions {
         Ok(answers)
     }
 
-    pub(super) fn on_response(&self, id: &Id, response: Bytes) {
-        if let Id::Text(id) = id
-            && let Some(to) = self.pending.locked().remove(&**id)
+    pub(super) fn on_response(&self, response: Message) {
+        if let Id::Text(id) = Id::from_raw(response.id())
+            && let Some(to) = self.pending.locked().remove(&*id)
         {
             let _ = to.send(response);
         }
@@ -52,13 +50,11 @@ impl Questions {
         let (to, response) = oneshot::channel();
         self.pending.locked().insert(id.clone(), to);
         let _guard = WithdrawGuard(self, &id);
-        self.output.send(json::request(Value::from(&*id), &method, params)).await;
+        self.output.send(Message::request(Value::from(&*id), &method, params)).await;
 
-        let response = response.await.unwrap_or_default();
-        mcp::value_at(&response, &["result"]).map(str::to_owned).ok_or_else(|| {
-            let cause: String = RawObject::index(&response, "error")
-                .and_then(|error| error.get("message"))
-                .unwrap_or_default();
+        let response = response.await.map_err(|_| INVALID)?;
+        response.raw(&["result"]).map(str::to_owned).ok_or_else(|| {
+            let cause: String = response.get(&["error", "message"]).unwrap_or_default();
             CallError::new(
                 INTERNAL_ERROR,
                 &format!("The server needs an answer to {method}, which failed: {cause}"),
@@ -71,7 +67,7 @@ impl Drop for WithdrawGuard<'_> {
     fn drop(&mut self) {
         let Self(questions, id) = *self;
         if questions.pending.locked().remove(id).is_some() {
-            send_detached(&questions.output.0, json::cancellation(Value::from(id)));
+            send_detached(&questions.output.0, Message::cancellation(Value::from(id)));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Converts results into the form that clients with sessions accept.
 
-use super::json::{self, RawObject};
+use ringway_mcp::RawObject;
 use serde_json::value::RawValue;
 
 pub(super) fn downgrade_result(method: &str, result: RawObject<'_>) -> String {
@@ -17,7 +17,7 @@ pub(super) fn downgrade_result(method: &str, result: RawObject<'_>) -> String {
         result = match result.raw("structuredContent") {
             Some(content) if content.starts_with('{') => result,
             Some(content) => {
-                let wrapped = json::object("result", content);
+                let wrapped = RawObject::of("result", content);
                 result.with("structuredContent", wrapped)
             }
             None => result.without(|key| key == "structuredContent"),

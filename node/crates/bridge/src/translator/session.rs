@@ -1,14 +1,13 @@
 //! The client's settings, which the client sends once per session and a sessionless server needs in every request.
 
 use super::http::HttpLink;
-use super::json::{self, RawObject};
 use super::link::{CallContext, Output};
 use super::questions::Questions;
 use super::stdio::StdioLink;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_http::headers::Headers;
-use ringway_mcp::FIRST_MODERN_REVISION;
+use ringway_mcp::{FIRST_MODERN_REVISION, Message, RawObject};
 use ringway_runtime::MutexExt;
 use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,14 +59,14 @@ impl Session {
         context: &mut CallContext,
     ) -> Result<Bytes, Refusal> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let body = json::request(id, method, params.clone().with("_meta", self.meta(params)));
+        let body = Message::request(id, method, params.clone().with("_meta", self.meta(params)));
         match &self.link {
             Link::Http(link) => {
                 let headers = match &context.origin {
                     Some(origin) => origin.headers.clone_to_extend(),
                     None => self.headers.locked().clone_to_extend(),
                 };
-                Box::pin(link.request(method, headers, body, context)).await
+                Box::pin(link.request(method, headers, body.into_bytes(), context)).await
             }
             Link::Stdio(link) => link.request(id, body, context).await,
         }

@@ -1,12 +1,11 @@
 //! Exchanges requests with the session's own child process.
 
-use super::json;
 use super::link::{BROKEN, CallContext, CallError, Output, UNREACHABLE, send_detached};
 use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_mcp::modern::{MessageTarget, message_target};
-use ringway_mcp::{self as mcp, Json, Rpc};
+use ringway_mcp::{self as mcp, Kind, Message, Method};
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -34,7 +33,7 @@ struct CancelGuard<'a>(&'a StdioLink, u64);
 impl StdioLink {
     pub(super) fn new(
         to: mpsc::Sender<ServerBoundMessage>,
-        mut from: mpsc::Receiver<Bytes>,
+        mut from: mpsc::Receiver<Message>,
         output: Output,
     ) -> Self {
         let (pending, exited) = (Arc::<PendingRequests>::default(), CancellationToken::new());
@@ -52,7 +51,7 @@ impl StdioLink {
     pub(super) async fn request(
         &self,
         id: u64,
-        body: Bytes,
+        body: Message,
         context: &mut CallContext,
     ) -> Result<Bytes, Refusal> {
         let room = self.to.reserve().await.map_err(|_| UNREACHABLE)?;
@@ -74,34 +73,31 @@ impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
         let Self(link, id) = self;
         if link.pending.locked().remove(id).is_some() {
-            send_detached(&link.to, json::cancellation(id).into());
+            send_detached(&link.to, Message::cancellation(id).into());
         }
     }
 }
 
 async fn handle_message(
-    message: Bytes,
+    message: Message,
     pending: &PendingRequests,
     output: &Output,
     to_server: &mpsc::Sender<ServerBoundMessage>,
 ) {
-    let rpc = Rpc::read(Json::valid(&message));
     // This revision has no requests from servers, but a server that sends one would wait for the response.
-    if let Ok(Rpc::Request { id, method, .. }) = &rpc {
-        let response = if method == "ping" {
-            mcp::result_body(id, &serde_json::json!({}))
+    if let Kind::Request { id, .. } = message.kind() {
+        let response = if message.method() == Method::Ping {
+            Message::result(id, "{}")
         } else {
-            CallError::new(mcp::METHOD_NOT_FOUND, "Method not found").into_response((*id).to_owned())
+            CallError::new(mcp::METHOD_NOT_FOUND, "Method not found").into_response(id)
         };
         return drop(to_server.try_send(response.into()));
     }
 
-    let error = rpc.is_err().then(|| mcp::error_for_malformed(&message)).flatten();
-    let message = error.as_ref().unwrap_or(&message);
-    let subscription = match message_target(message) {
+    let subscription = match message_target(&message) {
         MessageTarget::Response { to, .. } => {
             if let Some(request) = pending.locked().remove(&to) {
-                let _ = request.response.send(message.clone());
+                let _ = request.response.send(message.into_bytes());
             }
             return;
         }
@@ -115,7 +111,5 @@ async fn handle_message(
             request.acknowledged.cancel();
         }
     };
-    if let Ok(rpc) = rpc {
-        output.forward(&rpc, message, acknowledge).await;
-    }
+    output.forward(message, acknowledge).await;
 }

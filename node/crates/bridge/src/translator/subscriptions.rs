@@ -1,9 +1,8 @@
 //! Keeps one `subscriptions/listen` open for the lists that can change and the resources that the client subscribed to.
 
-use super::json::{self, RawObject};
 use super::link::{BROKEN, CallContext, CallError, result_of};
 use super::session::Session;
-use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND};
+use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, RawObject};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -136,7 +135,7 @@ impl Filter {
         if !self.uris.is_empty() {
             wanted = wanted.with("resourceSubscriptions", json!(self.uris));
         }
-        json::object("notifications", wanted)
+        RawObject::of("notifications", wanted)
     }
 
     /// Sends change notifications for all lists and subscribed resources, since the client may have missed one.
@@ -144,14 +143,14 @@ impl Filter {
         for kind in &self.lists {
             session
                 .output
-                .send(json::notification(&format!("notifications/{kind}/list_changed"), "{}"))
+                .send(Message::notification(
+                    Method::from_name(&format!("notifications/{kind}/list_changed")),
+                    "{}",
+                ))
                 .await;
         }
         for uri in &self.uris {
-            session
-                .output
-                .send(json::notification("notifications/resources/updated", json!({ "uri": uri })))
-                .await;
+            session.output.send(Message::notification(Method::ResourceUpdated, json!({ "uri": uri }))).await;
         }
     }
 }

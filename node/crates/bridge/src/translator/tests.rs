@@ -1,5 +1,6 @@
 use super::*;
 use crate::pipe::ServerBoundMessage;
+use ringway_mcp::{Message, RawObject};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -10,12 +11,12 @@ struct Client(Pipe);
 
 struct Server {
     input: mpsc::Receiver<ServerBoundMessage>,
-    output: mpsc::Sender<Bytes>,
+    output: mpsc::Sender<Message>,
 }
 
-fn encode(mut message: Value) -> Bytes {
+fn encode(mut message: Value) -> Message {
     message["jsonrpc"] = "2.0".into();
-    message.to_string().into()
+    Message::parse(message.to_string().into()).expect("JSON-RPC")
 }
 
 fn decode(message: &[u8]) -> Value {
@@ -48,7 +49,7 @@ impl Client {
 
 impl Server {
     async fn take(&mut self, method: &str) -> Value {
-        let message = decode(&timeout(LONG, self.input.recv()).await.expect(method).expect(method).json);
+        let message = decode(&timeout(LONG, self.input.recv()).await.expect(method).expect(method).message);
         assert_eq!(message["method"], method, "{message}");
         message
     }
@@ -81,7 +82,7 @@ async fn discover(found: Value) -> (Result<Pipe, OpenPipeError>, Server) {
     let mut server = Server { input, output };
     let params = json!({"protocolVersion": "2025-06-18", "capabilities": {"roots": {}, "tasks": {}}, "clientInfo": {"name": "c"}});
     let translator = Translator {
-        initialize: encode(json!({"params": params})),
+        initialize: Message::request(0, "initialize", params).into_bytes(),
         target: String::new(),
         headers: Headers::new(),
     };
@@ -308,10 +309,7 @@ fn structured_output_becomes_an_object() {
             r#"{"tools":[{},{"outputSchema":{"type":"object"}}]}"#,
         ),
     ] {
-        assert_eq!(
-            results::downgrade_result(method, super::json::RawObject::parse(result).expect("an object")),
-            expected
-        );
+        assert_eq!(results::downgrade_result(method, RawObject::parse(result).expect("an object")), expected);
     }
 }
 
@@ -320,7 +318,8 @@ async fn server_requests_get_a_response() {
     let (_client, mut server) = open(json!({})).await;
     for (method, outcome) in [("ping", "result"), ("roots/list", "error")] {
         server.send(json!({"id": 7, "method": method})).await;
-        let response = decode(&timeout(LONG, server.input.recv()).await.expect(method).expect(method).json);
+        let response =
+            decode(&timeout(LONG, server.input.recv()).await.expect(method).expect(method).message);
         assert!(response["id"] == 7 && response[outcome].is_object(), "{response}");
     }
 }

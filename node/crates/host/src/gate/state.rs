@@ -73,7 +73,7 @@ impl GatedCall {
 pub(super) struct GateState {
     /// Dropping this sender stops the server.
     pub(super) to_server: Option<mpsc::Sender<ServerBoundMessage>>,
-    pub(super) to_client: Option<mpsc::Sender<Bytes>>,
+    pub(super) to_client: Option<mpsc::Sender<ringway_mcp::Message>>,
     /// Calls that wait to start, with their requests.
     pub(super) queued: VecDeque<(GatedCall, Bytes)>,
     pub(super) running: HashMap<Id, GatedCall>,
@@ -149,13 +149,13 @@ impl Gate {
 
     pub(super) async fn send_to_server(&self, message: Bytes) {
         if let Some(to) = self.read(|state| state.to_server.clone()) {
-            let _ = to.send(message.into()).await;
+            let _ = to.send(crate::typed(message).into()).await;
         }
     }
 
     pub(super) async fn send_to_client(&self, message: Bytes) {
         if let Some(to) = self.read(|state| state.to_client.clone()) {
-            let _ = to.send(message).await;
+            let _ = to.send(crate::typed(message)).await;
         }
     }
 

@@ -1,7 +1,6 @@
 //! Gate tests, which act as both the client and the server.
 
 use super::*;
-use bytes::Bytes;
 use ringway_config::{StatePolicy, StateTools, ToolCall};
 use ringway_mcp::channel::ServerBoundMessage;
 use ringway_state::test_util::{Cluster, ROUTE, ThisProcess, file};
@@ -16,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 struct GateHarness {
     client: Channel,
     stdin: mpsc::Receiver<ServerBoundMessage>,
-    stdout: mpsc::Sender<Bytes>,
+    stdout: mpsc::Sender<ringway_mcp::Message>,
     file: PathBuf,
     settings: watch::Sender<Arc<ChildCommand>>,
     interrupted: CancellationToken,
@@ -62,18 +61,18 @@ impl GateHarness {
     /// Sends a call, and returns what the server receives (null if nothing).
     async fn call(&mut self, id: u64) -> Value {
         let call = json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call" });
-        self.client.to.send(Bytes::from(call.to_string()).into()).await.expect("a gate");
+        self.client.to.send(crate::typed(call.to_string()).into()).await.expect("a gate");
         self.next_request().await
     }
 
     async fn next_request(&mut self) -> Value {
         let message = timeout(Duration::from_millis(10), self.stdin.recv()).await.ok().flatten();
-        message.map_or(Value::Null, |message| serde_json::from_slice(&message.json).expect("JSON"))
+        message.map_or(Value::Null, |message| serde_json::from_slice(&message.message).expect("JSON"))
     }
 
     async fn respond(&self, id: &Value, key: &str, value: Value) {
         let response = json!({ "jsonrpc": "2.0", "id": id, key: value });
-        self.stdout.send(response.to_string().into()).await.expect("a gate");
+        self.stdout.send(crate::typed(response.to_string())).await.expect("a gate");
     }
 
     async fn complete(&self, id: u64, content: Option<&str>) {
@@ -365,7 +364,7 @@ async fn call_that_expects_a_task_gets_a_notice_as_an_error() {
 
     let mut harness = GateHarness::start(&cluster, false).await;
     let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": { "task": {} } });
-    harness.client.to.send(Bytes::from(call.to_string()).into()).await.expect("a gate");
+    harness.client.to.send(crate::typed(call.to_string()).into()).await.expect("a gate");
     let response: Value =
         serde_json::from_slice(&harness.client.from.recv().await.expect("a response")).expect("JSON");
     assert!(response["error"]["message"].as_str().expect("an error").contains("may be missing"));

@@ -22,7 +22,8 @@ pub(super) async fn read_client(
     evicted: impl Future<Output = ()>,
 ) {
     let reading = async {
-        while let Some(ServerBoundMessage { json, .. }) = input.recv().await {
+        while let Some(ServerBoundMessage { message, .. }) = input.recv().await {
+            let json = message.into_bytes();
             if route_input(gate, &json) {
                 gate.send_to_server(json).await;
             }
@@ -136,14 +137,11 @@ pub(super) async fn start_queued_calls(gate: &Gate, text: &TextState<'_>) {
 }
 
 /// Holds the server's results, and forwards its other messages.
-pub(super) async fn read_server(gate: &Gate, mut output: mpsc::Receiver<Bytes>) {
+pub(super) async fn read_server(gate: &Gate, mut output: mpsc::Receiver<ringway_mcp::Message>) {
     while let Some(line) = output.recv().await {
         for message in mcp::split_batch(&line).unwrap_or_default() {
-            let message = if Rpc::read(Json::valid(&message)).is_ok() {
-                Some(message)
-            } else {
-                mcp::error_for_malformed(&message)
-            };
+            let message =
+                if Rpc::read(Json::valid(&message)).is_ok() { Some(message) } else { None::<Bytes> };
             if let Some(message) = message.filter(|message| route_output(gate, message)) {
                 gate.send_to_client(message).await;
             }

@@ -81,7 +81,7 @@ impl Hub {
                     if !std::mem::replace(&mut has_request, true) && !is_draining {
                         may_close_at = start_deadline; // wait for the first response, however slowly the server starts
                     }
-                    permit.send(self.outbox.pop_front().unwrap_or_default().into());
+                    permit.send(crate::typed(self.outbox.pop_front().unwrap_or_default()).into());
                 }
                 message = from.recv() => {
                     let Some(message) = message else { return self.handle_exit(joins) };
@@ -104,7 +104,7 @@ impl Hub {
             self.interrupted.cancel();
         }
         for message in self.outbox {
-            let _ = to.try_send(message.into());
+            let _ = to.try_send(crate::typed(message).into());
         }
 
         drop((to, from));
@@ -167,7 +167,9 @@ impl Hub {
                 return self.outbox.push_back(ringway_mcp::result_body(id, &serde_json::json!({})));
             }
             Ok(rpc) if self.is_shared => return self.route_shared(rpc, message).await,
-            Ok(rpc) => _ = self.work.on_server_message(&rpc, message),
+            Ok(_) => {
+                _ = self.work.on_server_message(&crate::typed(message.clone()), tokio::time::Instant::now())
+            }
             Err(_) if self.is_shared => return,
             Err(_) => {}
         }

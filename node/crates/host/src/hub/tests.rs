@@ -30,10 +30,13 @@ async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::U
 /// Runs a hub, and returns its server's link.
 pub(super) fn spawn_hub(hub: Hub) -> (FrameLink, mpsc::UnboundedSender<NewSession>) {
     let (server, FrameLink { to: stdin, from }) = FrameLink::pair();
+    let (output, typed) = mpsc::channel(8);
+    tokio::spawn(crate::remote::pipe(from, output, crate::typed));
+    let from = typed;
     let (to, mut input) = mpsc::channel::<ServerBoundMessage>(8);
     tokio::spawn(async move {
         while let Some(input) = input.recv().await {
-            let _ = stdin.send(input.json).await;
+            let _ = stdin.send(input.message.into_bytes()).await;
         }
     });
 

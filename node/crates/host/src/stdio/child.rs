@@ -2,13 +2,13 @@
 
 use super::guarded::{GuardedChild, WardenReports};
 use super::health::ChildMonitor;
-use super::lines::{LineSplitter, LineTooLong, parse_message};
+use super::lines::{LineSplitter, LineTooLong};
 use super::log::{ChildLabel, InvalidOutputLogger, log_stderr};
 use super::roots;
 use bytes::{Buf, Bytes};
 use ringway_http::budget::yield_if_large;
-use ringway_mcp as mcp;
 use ringway_mcp::channel::ServerBoundMessage;
+use ringway_mcp::{self as mcp, Message};
 use std::pin::pin;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(super) async fn serve(
     child: GuardedChild,
     monitor: ChildMonitor,
     messages: mpsc::Receiver<ServerBoundMessage>,
-    output_tx: mpsc::Sender<Bytes>,
+    output_tx: mpsc::Sender<Message>,
     withholds_roots: bool,
 ) {
     let GuardedChild { pid, stdin, stdout, stderr, warden_link, reports } = child;
@@ -113,11 +113,11 @@ async fn write_stdin(
     monitor: &ChildMonitor,
     signals: &ShutdownSignals,
 ) {
-    while let Some(ServerBoundMessage { json, .. }) = messages.recv().await {
-        let json = if withholds_roots { roots::withhold(json) } else { Some(json) };
-        let Some(json) = json else { continue };
-        monitor.record_input(&json);
-        let mut line = json.chain(&b"\n"[..]);
+    while let Some(ServerBoundMessage { message, .. }) = messages.recv().await {
+        let message = if withholds_roots { roots::withhold(message) } else { Some(message) };
+        let Some(message) = message else { continue };
+        monitor.record_input(&message);
+        let mut line = message.into_bytes().chain(&b"\n"[..]);
         loop {
             match timeout(BLOCKED_WRITE_POLL, stdin.write_all_buf(&mut line)).await {
                 Ok(Ok(())) => break,
@@ -137,7 +137,7 @@ async fn write_stdin(
 async fn read_stdout(
     label: &ChildLabel,
     mut stdout: pipe::Receiver,
-    output_tx: mpsc::Sender<Bytes>,
+    output_tx: mpsc::Sender<Message>,
     monitor: &ChildMonitor,
     signals: &ShutdownSignals,
 ) {
@@ -191,7 +191,7 @@ async fn read_stdout(
 /// Forwards a child's stdout lines to its session.
 struct MessageSink<'a> {
     /// `None` once the receiver is gone. Stdout is still drained, so that the child can exit normally.
-    output_tx: Option<mpsc::Sender<Bytes>>,
+    output_tx: Option<mpsc::Sender<Message>>,
     monitor: &'a ChildMonitor,
     invalid_output: InvalidOutputLogger<'a>,
 }
@@ -200,39 +200,30 @@ impl MessageSink<'_> {
     async fn forward(&mut self, line: Bytes, signals: &ShutdownSignals) {
         let Some(output_tx) = &self.output_tx else { return };
         yield_if_large(line.len()).await;
-        let message = match parse_message(line.clone()) {
-            Some(message) => {
-                if mcp::to_text(&line).is_err() {
-                    self.invalid_output
-                        .log(&line, "a message is not UTF-8: replacing the invalid bytes")
-                        .await;
-                }
-                message
-            }
-            None => match mcp::error_for_malformed(&line) {
-                Some(error) => {
-                    self.invalid_output
-                        .log(&line, "a response is not valid JSON: its call gets an error")
-                        .await;
-                    error
-                }
-                None => {
-                    return self
-                        .invalid_output
-                        .log(&line, "a line on stdout that is not JSON is dropped")
-                        .await;
-                }
-            },
-        };
+        let mut is_invalid = false;
+        let messages = Message::from_server(&line.slice_ref(line.trim_ascii()), |_| is_invalid = true);
+        if is_invalid {
+            let problem = if messages.is_empty() {
+                "a line on stdout that is not JSON-RPC is dropped"
+            } else if mcp::to_text(&line).is_err() {
+                "a message is not UTF-8: replacing the invalid bytes"
+            } else {
+                "a response is not valid JSON-RPC: its call gets an error"
+            };
+            self.invalid_output.log(&line, problem).await;
+        }
 
-        self.monitor.record_output(&message);
-        let is_delivered = tokio::select! {
-            sent = output_tx.send(message) => sent.is_ok(),
-            () = signals.session_closed.cancelled() => false,
-        };
-        if !is_delivered {
-            self.output_tx = None;
-            signals.stop.cancel();
+        for message in messages {
+            self.monitor.record_output(&message);
+            let is_delivered = tokio::select! {
+                biased;
+                sent = output_tx.send(message) => sent.is_ok(),
+                () = signals.session_closed.cancelled() => false,
+            };
+            if !is_delivered {
+                self.output_tx = None;
+                return signals.stop.cancel();
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Splits the output of a child into lines.
 
 use bytes::{Buf, Bytes, BytesMut};
-use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer};
+use ringway_mcp::{BodyFormat, MessageBuffer};
 
 /// The capacity of a pipe, so that most lines take one read and one copy.
 const READ_LEN: usize = 64 * 1024;
@@ -52,13 +52,6 @@ impl LineSplitter {
         self.line.push(&self.buffer);
         self.line.take_for_replay()
     }
-}
-
-/// Returns the line as a message if it is JSON. Replaces invalid UTF-8, and removes carriage returns (trailing or
-/// between tokens), which other parsers treat as line breaks.
-pub fn parse_message(line: Bytes) -> Option<Bytes> {
-    let line = mcp::to_utf8_lossy(line);
-    mcp::is_json(&line).then(|| mcp::to_single_line(line.slice_ref(line.trim_ascii())))
 }
 
 /// Splits bytes into text lines, truncated to a length that suits a log.
@@ -146,23 +139,6 @@ mod tests {
         assert_eq!(lines.next_line().map(|line| line.map(|line| line.len())), Ok(Some(1024 * 1024)));
         assert_eq!((lines.next_line(), lines.buffer.capacity()), (Ok(None), 0));
         assert_eq!(lines.into_remainder(), &b"next"[..]);
-    }
-
-    #[test]
-    fn parses_only_json_and_removes_carriage_returns() {
-        let read = |line: &'static [u8]| parse_message(Bytes::from_static(line));
-        assert_eq!(read(b" {\"a\":\t[1]} \r"), Some(Bytes::from_static(b"{\"a\":\t[1]}")));
-        assert_eq!(read(b"{\"a\":\r1}"), Some(Bytes::from_static(b"{\"a\": 1}")));
-        assert_eq!(read(b"{\"a\":\"\xc1\xd6!\"}"), Some(Bytes::from("{\"a\":\"\u{fffd}\u{fffd}!\"}")));
-        for noise in [&b""[..], b"  ", b"Server started", b"[INFO] ready [x]", b"{\"a\":1", b"\xff"] {
-            assert_eq!(parse_message(Bytes::from_static(noise)), None, "{noise:?}");
-        }
-    }
-
-    #[test]
-    fn accepts_deeply_nested_message() {
-        let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
-        assert_eq!(parse_message(Bytes::from(deep)).map(|message| message.len()), Some(200_000));
     }
 
     #[test]

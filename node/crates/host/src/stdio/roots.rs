@@ -3,8 +3,7 @@
 //! Roots are paths on the client's machine, but servers apply them to the node in place of their own arguments. The
 //! server is not offered the capability. A server that asks anyway gets an empty list.
 
-use bytes::Bytes;
-use ringway_mcp::RawObject;
+use ringway_mcp::{Message, Method, RawObject};
 
 /// The objects of a client's message that can have `roots`, and its replacement. `*` stands for every key.
 const PLACES: [(&[&str], Option<&str>); 4] = [
@@ -15,21 +14,21 @@ const PLACES: [(&[&str], Option<&str>); 4] = [
 ];
 
 /// Returns the message without roots, or `None` if the server must not get the message.
-pub(super) fn withhold(message: Bytes) -> Option<Bytes> {
+pub(super) fn withhold(message: Message) -> Option<Message> {
+    if message.method() == Method::RootsChanged {
+        return None;
+    }
     // Only an escape can spell the word in another way.
     if [&b"roots"[..], b"\\u00"].iter().all(|text| memchr::memmem::find(&message, text).is_none()) {
         return Some(message);
     }
 
     let original = RawObject::parse(str::from_utf8(&message).ok()?)?;
-    if original.get::<String>("method").is_some_and(|method| method == "notifications/roots/list_changed") {
-        return None;
-    }
     let mut edited = None;
     for (path, replacement) in PLACES {
         edited = replace_roots(edited.as_ref().unwrap_or(&original), path, replacement).or(edited);
     }
-    Some(edited.map_or_else(|| message.clone(), RawObject::into_message))
+    edited.map_or_else(|| Some(message.clone()), |edited| Message::parse(edited.into_message()).ok())
 }
 
 /// Returns `None` if there are no roots at `path`.
@@ -63,6 +62,10 @@ fn replace_roots<'a>(
 mod tests {
     use super::*;
 
+    fn message(fields: &str) -> Message {
+        Message::parse(format!(r#"{{"id":1,"jsonrpc":"2.0",{fields}}}"#).into()).expect("JSON-RPC")
+    }
+
     #[test]
     fn removes_roots_in_all_revisions() {
         for (fields, expected) in [
@@ -77,18 +80,15 @@ mod tests {
                 r#""params":{"_meta":{"io.modelcontextprotocol/clientCapabilities":{}},"inputResponses":{"a":{"roots":[]},"b":{"c":1.0}}}"#,
             ),
         ] {
-            let message = |fields| Bytes::from(format!(r#"{{"id":1,"jsonrpc":"2.0",{fields}}}"#));
             assert_eq!(withhold(message(fields)), Some(message(expected)));
         }
-        assert_eq!(withhold(r#"{"method":"notifications/roots/list_changed"}"#.into()), None);
+        assert_eq!(withhold(Message::signal(Method::RootsChanged)), None);
     }
 
     #[test]
     fn keeps_users_own_data() {
-        for message in
-            [r#"{"params": {"arguments":{"roots":[2]}}}"#, r#"{"result": {"content":{"roots":"a"}}}"#]
-        {
-            assert_eq!(withhold(message.into()), Some(message.into()));
+        for fields in [r#""params": {"arguments":{"roots":[2]}}"#, r#""result": {"content":{"roots":"a"}}"#] {
+            assert_eq!(withhold(message(fields)), Some(message(fields)));
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::spares::Spares;
 use bytes::Bytes;
 use nix::sys::signal::{self, Signal};
 use nix::unistd::Pid;
+use ringway_mcp::Message;
 use ringway_mcp::channel::Channel;
 use std::fs;
 use std::time::{Duration, Instant};
@@ -41,11 +42,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const ROUTE: &str = "/shell";
 const SESSION: &str = "test";
 
+/// The `printf` format with which scripts send a value.
+const RESULT: &str = r#"{"jsonrpc":"2.0","id":0,"result":%s}\n"#;
+
 fn command(program: &str, arguments: &[&str]) -> ChildCommand {
     ChildCommand {
         program: program.to_owned(),
         arguments: arguments.iter().map(|&one| one.to_owned()).collect(),
         start_timeout: TIMEOUT,
+        env: [("RESULT".to_owned(), RESULT.to_owned())].into(),
         ..ChildCommand::default()
     }
 }
@@ -61,7 +66,7 @@ fn children_on(system: &'static dyn System) -> Children {
 
 /// Starts `script` as a child. Also returns its pid, which is the id of its process group.
 async fn start(children: &Children, script: &str) -> (Channel, Pid) {
-    let command = sh(&format!("echo $$; {script}"));
+    let command = sh(&format!("printf $RESULT $$; {script}"));
     let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
     let pid = next_pid(&mut pipe).await;
     (pipe, pid)
@@ -71,12 +76,17 @@ async fn next_pid(pipe: &mut Channel) -> Pid {
     Pid::from_raw(serde_json::from_slice(&next(pipe).await.expect("a line")).expect("a pid"))
 }
 
+/// Returns the result or error in the child's next response.
 async fn next(pipe: &mut Channel) -> Option<Bytes> {
-    tokio::time::timeout(TIMEOUT, pipe.from.recv()).await.expect("in time")
+    let message = tokio::time::timeout(TIMEOUT, pipe.from.recv()).await.expect("in time")?;
+    Some(message.raw(&["result"]).or(message.raw(&["error"])).unwrap_or_default().to_owned().into())
 }
 
-async fn send(pipe: &Channel, message: &'static str) {
-    pipe.to.send(Bytes::from_static(message.as_bytes()).into()).await.expect("a child that listens");
+/// Sends a message, or a response with this result.
+async fn send(pipe: &Channel, json: &str) {
+    let message = Message::parse(json.to_owned().into())
+        .or_else(|_| Message::parse(format!(r#"{{"jsonrpc":"2.0","id":0,"result":{json}}}"#).into()));
+    pipe.to.send(message.expect("JSON").into()).await.expect("a child that listens");
 }
 
 async fn wait_all_exited(children: &Children) {
@@ -131,14 +141,14 @@ async fn child_echoes_messages_in_order(children: Children) {
 on_each_system!(forwards_4_mib_message);
 async fn forwards_4_mib_message(children: Children) {
     let mut pipe = children.start(ROUTE, &command("cat", &[]), "large", None).await.expect("cat");
-    let large = Bytes::from(format!("\"{}\"", "x".repeat(4 * 1024 * 1024)));
-    pipe.to.send(large.clone().into()).await.expect("a child that listens");
-    assert!(next(&mut pipe).await == Some(large));
+    let large = format!("\"{}\"", "x".repeat(4 * 1024 * 1024));
+    send(&pipe, &large).await;
+    assert!(next(&mut pipe).await == Some(large.into()));
 }
 
 on_each_system!(drops_non_json_and_accepts_unterminated_line);
 async fn drops_non_json_and_accepts_unterminated_line(children: Children) {
-    let script = r#"printf 'Starting\n\n{"a":1}\r\n[INFO] up\n{"b":2}'"#;
+    let script = r#"printf 'Starting\n\n {"jsonrpc":"2.0","id":1,"result":{"a":1}}\r\n[INFO] up\n{"jsonrpc":"2.0","id":2,"result":{"b":2}}'"#;
     let (mut pipe, _) = start(&children, script).await;
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{\"a\":1}")));
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{\"b\":2}")));
@@ -147,12 +157,12 @@ async fn drops_non_json_and_accepts_unterminated_line(children: Children) {
 
 on_each_system!(malformed_response_is_repaired_or_fails_call);
 async fn malformed_response_is_repaired_or_fails_call(children: Children) {
-    let script = r#"printf '{"jsonrpc":"2.0","id":1,"result":"\326\334!"}\n{"jsonrpc":"2.0","id":2,"result":NaN}\n{}\n'"#;
+    let script = r#"printf '{"jsonrpc":"2.0","id":1,"result":"\326\334!"}\n{"jsonrpc":"2.0","id":2,"result":NaN}\n'; printf $RESULT {}"#;
     let (mut pipe, _) = start(&children, script).await;
-    let repaired = "{\"jsonrpc\":\"2.0\",\"id\":1,\"result\":\"\u{fffd}\u{fffd}!\"}";
+    let repaired = "\"\u{fffd}\u{fffd}!\"";
     assert_eq!(next(&mut pipe).await, Some(Bytes::from(repaired)));
     let error = next(&mut pipe).await.expect("a response");
-    assert!(error.starts_with(br#"{"jsonrpc":"2.0","id":2,"error""#), "{error:?}");
+    assert!(error.starts_with(br#"{"code":-31001"#), "{error:?}");
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")));
 }
 
@@ -174,8 +184,8 @@ async fn start_error_names_program(children: Children) {
 on_each_system!(child_gets_configured_env_and_no_extra_fds);
 async fn child_gets_configured_env_and_no_extra_fds(children: Children) {
     let (_other, _) = start(&children, "cat").await;
-    let script = r#"for fd in 3 4 5 6 7 8 9; do (: >&$fd) 2>/dev/null && echo $fd; done
-        echo "[\"$GREETING\",\"$RINGWAY_SESSION\",\"$RINGWAY_SYSTEM\"]""#;
+    let script = r#"for fd in 3 4 5 6 7 8 9; do (: >&$fd) 2>/dev/null && printf $RESULT $fd; done
+        printf $RESULT "[\"$GREETING\",\"$RINGWAY_SESSION\",\"$RINGWAY_SYSTEM\"]""#;
     let mut command = sh(script);
     command.env.insert("GREETING".to_owned(), "hello".to_owned());
     let mut pipe = children.start(ROUTE, &command, "name", None).await.expect("a shell");
@@ -188,9 +198,12 @@ on_each_system!(child_inherits_no_fds_or_signal_settings);
 async fn child_inherits_no_fds_or_signal_settings(children: Children) {
     let _inheritable = nix::unistd::dup(fs::File::open("/dev/null").expect("a file")).expect("a descriptor");
     let (_other, _) = start(&children, "cat").await;
-    let (mut pipe, _) = start(&children, "ls /proc/self/fd | wc -l").await;
+    let (mut pipe, _) = start(&children, "printf $RESULT $(ls /proc/self/fd | wc -l)").await;
     assert_eq!(next(&mut pipe).await, Some(Bytes::from("4")), "stdio, and the directory that `ls` reads");
-    let masks = command("sed", &["-En", r#"s/^Sig(Blk|Ign):.(.*)/"\2"/p"#, "/proc/self/status"]);
+    let masks = command(
+        "sed",
+        &["-En", r#"s/^Sig(Blk|Ign):.(.*)/{"jsonrpc":"2.0","id":0,"result":"\2"}/p"#, "/proc/self/status"],
+    );
     let mut pipe = children.start(ROUTE, &masks, SESSION, None).await.expect("sed");
 
     for which in ["blocked", "ignored"] {
@@ -206,7 +219,7 @@ async fn spares_are_used_once_and_replaced(children: Children) {
     let children = &Arc::new(children);
     let launcher = Arc::new(Launcher::new(children.clone(), ringway_state::test_util::dummy_states()));
     let spares = Spares::default();
-    let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("echo $$; cat") });
+    let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("printf $RESULT $$; cat") });
     let wait_for_count = async |count: usize| {
         let waiting = async {
             while children.count() != count {

@@ -7,13 +7,15 @@ const SECOND: Duration = Duration::from_secs(1);
 impl WorkLedger {
     fn client_sends(&mut self, method: &str, params: Value) -> bool {
         let request = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params});
-        self.on_request(|| numeric_id(1), request.to_string().as_bytes())
+        self.on_request(|| numeric_id(1), request.to_string().as_bytes(), Instant::now())
     }
 
     fn server_sends(&mut self, mut message: Value) {
         message["jsonrpc"] = json!("2.0");
-        let text = message.to_string();
-        self.on_server_message(&Rpc::read(text.as_bytes()).expect("JSON-RPC"), text.as_bytes());
+        self.on_server_message(
+            &Message::parse(message.to_string().into()).expect("JSON-RPC"),
+            Instant::now(),
+        );
     }
 
     fn reply(&mut self, result: Value) {
@@ -38,10 +40,10 @@ async fn polled_task_is_open_until_its_result_is_fetched() {
     for _ in 0..60 {
         advance(60 * SECOND).await;
         ledger.poll("working");
-        assert_eq!(ledger.open().tasks, 1);
+        assert_eq!(ledger.open(Instant::now()).tasks, 1);
     }
     ledger.poll("completed");
-    assert!(ledger.open().is_empty());
+    assert!(ledger.open(Instant::now()).is_empty());
 }
 
 #[test]
@@ -50,10 +52,10 @@ fn task_of_a_session_is_open_until_tasks_result() {
     ledger.reply(json!({"task": {"taskId": "t", "status": "working", "ttl": 60_000}}));
     ledger.client_sends("tasks/get", json!({"taskId": "t"}));
     ledger.reply(json!({"taskId": "t", "status": "completed"}));
-    assert_eq!(ledger.open().tasks, 1);
+    assert_eq!(ledger.open(Instant::now()).tasks, 1);
     ledger.client_sends("tasks/result", json!({"taskId": "t"}));
     ledger.reply(json!({"content": []}));
-    assert!(ledger.open().is_empty());
+    assert!(ledger.open(Instant::now()).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,9 +69,9 @@ async fn task_closes_when_it_expires_or_is_abandoned_or_cancelled() {
 
     for (ledger, seconds) in ledgers.iter().zip([5, 20, 300, 600]) {
         advance((seconds - 1) * SECOND - began.elapsed()).await;
-        assert_eq!(ledger.open().tasks, 1, "{seconds}");
+        assert_eq!(ledger.open(Instant::now()).tasks, 1, "{seconds}");
         advance(SECOND).await;
-        assert!(ledger.open().is_empty(), "{seconds}");
+        assert!(ledger.open(Instant::now()).is_empty(), "{seconds}");
     }
 }
 
@@ -78,11 +80,11 @@ async fn subscription_keeps_its_task_open() {
     let mut ledger = with_task(None, 1_000);
     ledger.client_sends("subscriptions/listen", json!({"notifications": {"taskIds": ["t"]}}));
     advance(10 * ABANDONED_AFTER).await;
-    assert_eq!(ledger.open().tasks, 1);
+    assert_eq!(ledger.open(Instant::now()).tasks, 1);
     ledger.server_sends(
         json!({"method": "notifications/tasks", "params": {"taskId": "t", "status": "completed"}}),
     );
-    assert!(ledger.open().is_empty());
+    assert!(ledger.open(Instant::now()).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -94,21 +96,21 @@ async fn questions_are_open_until_answered_or_abandoned() {
 
     ledger.server_sends(json!({"id": 7, "method": "elicitation/create"}));
     ledger.server_sends(json!({"id": 8, "method": "ping"}));
-    assert_eq!(ledger.open().questions, 3);
+    assert_eq!(ledger.open(Instant::now()).questions, 3);
     ledger.on_answer(numeric_id(7));
     ledger.client_sends("tools/call", json!({"name": "x", "requestState": "s"}));
     ledger.reply(json!({"resultType": "complete"}));
-    assert_eq!(ledger.open().questions, 1);
+    assert_eq!(ledger.open(Instant::now()).questions, 1);
     advance(ABANDONED_AFTER).await;
-    assert!(ledger.open().is_empty());
+    assert!(ledger.open(Instant::now()).is_empty());
 }
 
 #[test]
 fn question_ends_with_the_last_call_unless_a_task_is_open() {
     for (mut ledger, questions) in [(WorkLedger::default(), 0), (with_task(None, 1_000), 1)] {
         ledger.server_sends(json!({"id": 7, "method": "elicitation/create"}));
-        ledger.on_last_call_cancelled();
-        assert_eq!(ledger.open().questions, questions);
+        ledger.on_last_call_cancelled(Instant::now());
+        assert_eq!(ledger.open(Instant::now()).questions, questions);
     }
 }
 
@@ -132,5 +134,5 @@ fn closed_items_are_forgotten_first() {
         ledger.reply(json!({"resultType": "complete", "taskId": id, "status": "failed"}));
     }
     assert!(ledger.items.len() <= ITEMS_MAX);
-    assert_eq!(ledger.open().tasks, 1);
+    assert_eq!(ledger.open(Instant::now()).tasks, 1);
 }

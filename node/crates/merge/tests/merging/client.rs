@@ -1,8 +1,8 @@
 //! The client of a merger.
 
-use bytes::Bytes;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
+use ringway_mcp::Message;
 use ringway_mcp::channel::ClientRequestInfo;
 use ringway_merge::Merger;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 pub(crate) struct Session {
     pub(crate) merger: Merger,
-    output: mpsc::Receiver<Bytes>,
+    output: mpsc::Receiver<Message>,
     pub(crate) headers: Arc<Headers>,
     /// The messages that no request has waited for.
     inbox: Vec<Value>,
@@ -25,7 +25,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn new(merger: Merger, output: mpsc::Receiver<Bytes>, headers: Arc<Headers>) -> Self {
+    pub(crate) fn new(merger: Merger, output: mpsc::Receiver<Message>, headers: Arc<Headers>) -> Self {
         Self {
             merger,
             output,

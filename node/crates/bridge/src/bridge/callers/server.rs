@@ -7,7 +7,7 @@ use ringway_http::headers::Headers;
 use ringway_mcp::modern::{self, MirroredParams};
 use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, Routed};
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numeric_id};
-use ringway_mcp::{self as mcp, Json, METHOD_NOT_FOUND, NotificationTarget, Rpc};
+use ringway_mcp::{Json, METHOD_NOT_FOUND, Message, NotificationTarget, Rpc};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -110,13 +110,14 @@ impl CallerServer {
     /// Returns the idle time, or `None` while a request is in flight or work is open.
     pub(super) fn idle_for(&self) -> Option<Duration> {
         let state = self.state.locked();
-        (state.calls.is_idle() && state.work.open().is_empty()).then(|| state.last_used.elapsed())
+        (state.calls.is_idle() && state.work.open(Instant::now()).is_empty())
+            .then(|| state.last_used.elapsed())
     }
 
     pub(super) fn open_work(&self) -> OpenWork {
         let state = self.state.locked();
         let calls = state.calls.running().filter(|call| call.context.kind != RequestKind::Listens).count();
-        OpenWork { calls, ..state.work.open() }
+        OpenWork { calls, ..state.work.open(Instant::now()) }
     }
 
     /// Stops the server and fails its pending requests.
@@ -155,11 +156,11 @@ impl CallerServer {
         let number = call.number;
         state.calls.start(call);
 
-        let names_foreign_work = state.work.on_request(|| numeric_id(number), body);
+        let names_foreign_work = state.work.on_request(|| numeric_id(number), body, Instant::now());
         state.last_used = Instant::now();
         drop(state);
 
-        permit.send(mcp::to_single_line(request).into());
+        permit.send(Message::parse(request).map_err(|_| Refusal::not_run(Reason::UpstreamInvalid))?.into());
         Ok(CallHandle { server: self.clone(), number, names_foreign_work, from })
     }
 
@@ -173,7 +174,9 @@ impl CallerServer {
         }
         let permit = tokio::time::timeout(NOTIFY_TIMEOUT, self.reserve()).await;
         let permit = permit.map_err(|_| Refusal::not_run(Reason::Overloaded))??;
-        permit.send(mcp::to_single_line(body.clone()).into());
+        permit.send(
+            Message::parse(body.clone()).map_err(|_| Refusal::not_run(Reason::UpstreamInvalid))?.into(),
+        );
         Ok(())
     }
 
@@ -187,7 +190,7 @@ impl CallerServer {
         }
     }
 
-    async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Bytes>, idle_timeout: Duration) {
+    async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Message>, idle_timeout: Duration) {
         loop {
             let idle_at = self.state.locked().idle_at(idle_timeout);
             tokio::select! {
@@ -233,7 +236,7 @@ impl CallerServerState {
             return tracing::debug!("dropped a server's message that matches no in-flight request");
         };
 
-        self.work.on_report(message);
+        self.work.on_report(message, Instant::now());
         let notification = CallMessage::new(call, message);
         let is_over_limit = call.context.unread.load(Ordering::Relaxed) > UNREAD_LEN_MAX;
         if is_over_limit || call.context.to.try_send(notification).is_err() {
@@ -243,7 +246,7 @@ impl CallerServerState {
     }
 
     fn finish(&mut self, call: &NumberedCall<InFlightCall>, response: &Bytes, is_error: bool) {
-        self.work.on_response(|| numeric_id(call.number), response);
+        self.work.on_response(|| numeric_id(call.number), response, Instant::now());
         self.last_used = Instant::now();
 
         let message = CallMessage { is_response: true, is_error, ..CallMessage::new(call, response) };
@@ -269,11 +272,12 @@ impl CallerServerState {
 
     fn record_cancelled(&mut self, number: u64) {
         self.last_used = Instant::now();
-        self.work.on_cancel(&numeric_id(number));
+        self.work.on_cancel(&numeric_id(number), Instant::now());
     }
 
     fn send_if_ready(&self, message: Bytes) {
         if let Some(to_server) = &self.to_server
+            && let Ok(message) = Message::parse(message)
             && to_server.try_send(message.into()).is_err()
         {
             tracing::debug!("dropped a cancellation or error: the server is not reading its input");

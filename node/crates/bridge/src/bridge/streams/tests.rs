@@ -47,7 +47,7 @@ impl Harness {
 
     fn server_sends(&mut self, message: &str) {
         let message = Bytes::copy_from_slice(message.as_bytes());
-        self.streams.handle_message(&Rpc::read(&message).expect("JSON-RPC"), message.clone(), self.now);
+        self.streams.handle_message(&Message::validate(&message).expect("JSON-RPC"), self.now);
     }
 
     fn respond(&mut self, id: &str) {

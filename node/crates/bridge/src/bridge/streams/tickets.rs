@@ -3,11 +3,11 @@
 use super::super::stream::{BridgedStream, EventId, ResponseFormat, StreamNo};
 use super::Streams;
 use bytes::Bytes;
-use ringway_merge::Checkpoint;
+use ringway_mcp::channel::Checkpoint;
 use std::time::Instant;
 
 impl Streams {
-    pub(in crate::bridge) fn handle_checkpoint(&mut self, checkpoint: &Checkpoint<'_>, now: Instant) {
+    pub(in crate::bridge) fn handle_checkpoint(&mut self, checkpoint: &Checkpoint, now: Instant) {
         let Some(stream_no) = self.in_flight.get(&checkpoint.call).map(|call| call.stream) else { return };
         let Some(stream) = self.streams.get_mut(&stream_no) else { return };
         // An event id can hold only one call's ticket, so batches get none.

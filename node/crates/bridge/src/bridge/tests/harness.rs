@@ -13,7 +13,7 @@ use ringway_http::body::{BodyError, BodyStream};
 use ringway_http::headers::{Headers, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, Message};
 use ringway_upstream::request::UpstreamRequest;
 use serde_json::{Value, json};
 use std::future::ready;
@@ -28,7 +28,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// The server's end of a pipe.
 pub(super) struct FakeServer {
     pub(super) recv: mpsc::Receiver<ServerBoundMessage>,
-    pub(super) output: mpsc::Sender<Bytes>,
+    pub(super) output: mpsc::Sender<Message>,
 }
 
 pub(super) fn pipe(capacity: usize) -> (Pipe, FakeServer) {
@@ -40,7 +40,7 @@ pub(super) fn pipe(capacity: usize) -> (Pipe, FakeServer) {
 impl FakeServer {
     pub(super) async fn recv(&mut self) -> String {
         let message = tokio::time::timeout(HANG_TIMEOUT, self.recv.recv()).await.expect("a message in time");
-        String::from_utf8(message.expect("a message").json.to_vec()).expect("text")
+        String::from_utf8(message.expect("a message").message.to_vec()).expect("text")
     }
 
     pub(super) async fn assert_ended(&mut self) {
@@ -49,7 +49,9 @@ impl FakeServer {
     }
 
     pub(super) async fn send(&self, message: impl Into<Bytes>) {
-        self.output.send(message.into()).await.expect("the bridge reads");
+        for message in Message::from_server(&message.into(), |_| {}) {
+            self.output.send(message).await.expect("the bridge reads");
+        }
     }
 
     pub(super) async fn respond(&self, id: Value) {

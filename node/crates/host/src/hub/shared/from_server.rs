@@ -34,7 +34,7 @@ impl Hub {
             Rpc::Request { .. } => {}
         }
 
-        self.work.on_server_message(&rpc, message);
+        self.work.on_server_message(&crate::typed(message.clone()), tokio::time::Instant::now());
         match self.calls.route(message) {
             Routed::Response { number, is_error, call } => {
                 self.route_response(number, is_error, call, message).await

@@ -132,7 +132,7 @@ impl Hub {
             }
             if call.is_exclusive
                 && self.isolation.queue.iter().any(|request| needs_turn(&request.method))
-                && (task.is_stalled() || self.work.open().tasks == 0)
+                && (task.is_stalled() || self.work.open(tokio::time::Instant::now()).tasks == 0)
             {
                 call.abandon();
             }

@@ -7,7 +7,7 @@ use super::*;
 /// process group and session. Returns the pids of child and daemon.
 async fn start_with_daemon(children: &Children, script: &str) -> (Channel, [Pid; 2]) {
     let detach = if adopts_orphans(children) { "setsid" } else { "" };
-    let daemon = r#"sh -c 'trap "" TERM HUP INT; sleep 1000 & echo $$; wait'"#;
+    let daemon = r#"sh -c 'trap "" TERM HUP INT; sleep 1000 & printf $RESULT $$; wait'"#;
     let (mut pipe, child) = start(children, &format!("{detach} {daemon} & {script}")).await;
     let daemon = next_pid(&mut pipe).await;
     assert!(!are_groups_empty(&[child]));
@@ -31,7 +31,7 @@ async fn session_end_kills_detached_daemons(children: Children) {
 on_each_system!(child_gets_time_to_exit_gracefully);
 async fn child_gets_time_to_exit_gracefully(children: Children) {
     let file = marker_file();
-    let script = format!("cat >/dev/null; sleep 0.2; echo '{{}}'; : > '{}'", file.display());
+    let script = format!("cat >/dev/null; sleep 0.2; printf $RESULT '{{}}'; : > '{}'", file.display());
     let (pipe, _) = start(&children, &script).await;
     drop(pipe);
     wait_all_exited(&children).await;
@@ -41,7 +41,7 @@ async fn child_gets_time_to_exit_gracefully(children: Children) {
 on_each_system!(child_that_ignores_signals_is_killed);
 async fn child_that_ignores_signals_is_killed(children: Children) {
     let (mut pipe, child) =
-        start(&children, "trap '' TERM INT HUP; echo '{}'; while :; do sleep 1; done").await;
+        start(&children, "trap '' TERM INT HUP; printf $RESULT '{}'; while :; do sleep 1; done").await;
     next(&mut pipe).await.expect("the trap is set");
     let begun = Instant::now();
     drop(pipe);
@@ -51,8 +51,7 @@ async fn child_that_ignores_signals_is_killed(children: Children) {
 
 on_each_system!(child_exit_closes_pipe_and_kills_descendants);
 async fn child_exit_closes_pipe_and_kills_descendants(children: Children) {
-    let script =
-        "read line; (trap 'echo 15' TERM; echo '{}'; sleep 1000 & wait) & read line; echo '{}'; exit 3";
+    let script = "read line; (trap 'printf $RESULT 15' TERM; printf $RESULT '{}'; sleep 1000 & wait) & read line; printf $RESULT '{}'; exit 3";
     let (mut pipe, groups) = start_with_daemon(&children, script).await;
     for _ in 0..2 {
         send(&pipe, "{}").await;
@@ -74,7 +73,7 @@ async fn child_that_closes_stdout_is_stopped(children: Children) {
 on_each_system!(blocked_child_does_not_stall_other_children);
 async fn blocked_child_does_not_stall_other_children(children: Children) {
     let (pipe, child) = start(&children, "exec sleep 1000").await;
-    let large = Bytes::from(vec![b' '; 1024 * 1024]); // a pipe holds 64 KiB
+    let large = Message::cancellation("1".repeat(1024 * 1024)); // a pipe holds 64 KiB
     let mut sent = 0;
     while pipe.to.send_timeout(large.clone().into(), Duration::from_secs(1)).await.is_ok() {
         sent += 1;
@@ -103,7 +102,7 @@ async fn stdout_is_drained_so_child_can_exit(children: Children) {
 
 on_each_system!(oversized_line_stops_child);
 async fn oversized_line_stops_child(children: Children) {
-    let (mut pipe, child) = start(&children, "echo '{}'; cat /dev/zero").await;
+    let (mut pipe, child) = start(&children, "printf $RESULT '{}'; cat /dev/zero").await;
     assert_eq!(next(&mut pipe).await, Some(Bytes::from_static(b"{}")));
     assert_eq!(next(&mut pipe).await, None);
     assert_groups_exit(&children, &[child]).await;

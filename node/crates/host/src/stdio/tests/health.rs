@@ -4,12 +4,13 @@ use super::*;
 use proto::wire::StartFailure;
 
 const REQUEST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"initialize"}"#;
+const NOTIFY: &str = r#"read line; echo '{"jsonrpc":"2.0","method":"a"}'; read line"#;
 const RESPOND: &str = r#"read line; echo '{"jsonrpc":"2.0","id":1,"result":{}}'"#;
 
 /// Starts a child, sends it a request, and waits until the child has ended by itself.
 async fn run_to_end(children: &Children, command: &ChildCommand) -> Arc<CommandHealth> {
     if let Ok(mut pipe) = children.start(ROUTE, command, SESSION, None).await {
-        let _ = pipe.to.send(Bytes::from_static(REQUEST.as_bytes()).into()).await;
+        let _ = pipe.to.send(Message::parse(REQUEST.into()).expect("JSON-RPC").into()).await;
         while next(&mut pipe).await.is_some() {}
     }
     wait_all_exited(children).await;
@@ -74,7 +75,7 @@ async fn crash_marks_command_as_failing_temporarily() {
 #[tokio::test]
 async fn stop_is_a_failure_only_after_start_timeout() {
     for (start_timeout, is_failing) in [(TIMEOUT, false), (Duration::ZERO, true)] {
-        let command = ChildCommand { start_timeout, ..sh("read line; echo 1; read line; exit 1") };
+        let command = ChildCommand { start_timeout, ..sh(&format!("{NOTIFY}; exit 1")) };
         let children = Children::new();
         let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
         send(&pipe, REQUEST).await;
@@ -88,7 +89,7 @@ async fn stop_is_a_failure_only_after_start_timeout() {
 #[tokio::test]
 async fn unresponsive_child_counts_as_failing_unless_running_a_tool() {
     for (method, is_failing) in [("server/discover", true), ("tools/call", false)] {
-        let command = sh("read line; echo 1; read line");
+        let command = sh(NOTIFY);
         let children = Children::new();
         let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
         send(&pipe, REQUEST.replace("initialize", method).leak()).await;
