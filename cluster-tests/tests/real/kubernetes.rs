@@ -239,3 +239,29 @@ async fn chart_gives_a_valid_backup_setting() {
     let checked = run_ringway(&["check", config.to_str().unwrap()]).await.unwrap().assert_code(0);
     assert!(checked.stdout.contains("only reads the backup in s3://a/b"), "{checked:?}");
 }
+
+#[tokio::test]
+#[ignore = "needs Helm"]
+async fn chart_keeps_package_caches_on_the_volume() {
+    let enabled = json!({ "enabled": true });
+    let own_tmp = json!([{ "name": "home", "mountPath": "/tmp" }]);
+    let installer =
+        json!([{ "name": "a", "image": "b", "volumeMounts": [{ "name": "tmp", "mountPath": "/a" }] }]);
+    for (values, is_kept) in [
+        (json!({}), false),
+        (json!({ "persistence": enabled }), true),
+        (json!({ "persistence": enabled, "volumeMounts": own_tmp }), false),
+        (json!({ "persistence": enabled, "initContainers": installer }), false),
+    ] {
+        assert_eq!(stateful_set(&values).await.contains("/tmp/.npm name: state"), is_kept, "{values}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Helm"]
+async fn chart_requires_programs_unless_turned_off() {
+    for (values, count) in [(json!({}), 1), (json!({ "check": { "programs": false } }), 0)] {
+        let yaml = stdout_of(helm(&["template"], &values).await);
+        assert_eq!(yaml.matches("RINGWAY_REQUIRE_PROGRAMS").count(), count, "{values}");
+    }
+}

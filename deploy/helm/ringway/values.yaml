@@ -38,11 +38,12 @@ secret:
 # Checks before an upgrade. If one fails, nothing is changed.
 check:
   config: true            # `ringway check` in the new image; also before a rollback
+  programs: true          # that check also fails if the new image lacks a route's program
   upstreams: true         # new upstreams in this namespace exist and have the port
   state: true             # the upgrade leaves a pod or a volume that keeps the state
   connect: false          # every upstream URL answers an HTTP request
 
-# A volume per node for the state of stdio servers. Without it, state lasts only while some node is running.
+# A volume per node for the state and packages of stdio servers. Without it, state lasts only while some node runs.
 persistence:
   enabled: false
   size: 10Gi

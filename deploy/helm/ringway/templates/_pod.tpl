@@ -94,6 +94,17 @@ imagePullPolicy: {{ .pullPolicy }}
 - { name: config, mountPath: /etc/ringway, readOnly: true }
 - { name: state, mountPath: /var/lib/ringway }
 - { name: tmp, mountPath: /tmp }
+{{- /*
+Package caches in the home of ringway-runtimes. Variables would override an image's own caches, and a sandbox hides
+paths in state_dir. The mounts must not hide files that the user provides in /tmp.
+*/}}
+{{- $usesTmp := pick .Values "volumes" "volumeMounts" "initContainers" "sidecars" | toJson | contains `"name":"tmp"` }}
+{{- range .Values.volumeMounts }}{{ $usesTmp = or $usesTmp (eq (clean .mountPath) "/tmp") }}{{ end }}
+{{- if and (.Values.persistence).enabled (not $usesTmp) }}
+{{- range list "npm" "cache" "local" }}
+- { name: state, mountPath: /tmp/.{{ . }}, subPath: packages/{{ . }} }
+{{- end }}
+{{- end }}
 {{- if (.Values.backup).url }}
 - { name: ringway-backup, mountPath: /run/ringway-backup, readOnly: true }
 {{- end }}

@@ -81,11 +81,13 @@ spec:
 {{- $pods := dict }}
 {{- if or (dig "config" true (.Values.check | default dict)) (.Values.check).connect }}
   {{- $pod := include "ringway.checkPod" . }}
-  {{- $_ := set $pods "pre-upgrade" $pod }}
+  {{- $upgrade := fromYaml $pod }}
+  {{- $check := first $upgrade.spec.containers }}
+  {{- if and (eq $check.name "config") (dig "programs" true (.Values.check | default dict)) }}
+    {{- $_ := set $check "env" (append $check.env (dict "name" "RINGWAY_REQUIRE_PROGRAMS" "value" "true")) }}
+  {{- end }}
   {{- if and (dig "config" true (.Values.check | default dict)) (include "ringway.hasCluster" .) }}
-    {{- $withLimits := fromYaml $pod }}
-    {{- $_ := mergeOverwrite (first $withLimits.spec.containers).resources.limits (include "ringway.raisedLimits" . | fromJson) }}
-    {{- $_ := set $pods "pre-upgrade" (toYaml $withLimits) }}
+    {{- $_ := mergeOverwrite $check.resources.limits (include "ringway.raisedLimits" . | fromJson) }}
 
     {{- /* By the time of a rollback, the chart's own account may be gone. An upstream that is down must not block it. */}}
     {{- $pod = fromYaml $pod }}
@@ -93,6 +95,7 @@ spec:
     {{- if (.Values.check).connect }}{{ $_ := set $pod.spec "containers" (initial $pod.spec.containers) }}{{ end }}
     {{- $_ := set $pods "pre-rollback" (toYaml $pod) }}
   {{- end }}
+  {{- $_ := set $pods "pre-upgrade" (toYaml $upgrade) }}
 {{- end }}
 {{- range $hook, $pod := $pods }}
 ---

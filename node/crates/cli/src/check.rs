@@ -13,12 +13,15 @@ use ringway_text::{escape_unprintable, join_list};
 use std::path::Path;
 use std::sync::Arc;
 
+/// Makes a missing program an error. Unlike a flag, a variable can also be passed to versions that don't know it.
+const REQUIRE_PROGRAMS: &str = "RINGWAY_REQUIRE_PROGRAMS";
+
 pub(super) fn run(file: &Path) -> Result<(), CliError> {
     let shown = file.display().to_string();
     let shown = escape_unprintable(&shown);
     let text = std::fs::read(file).map_err(|error| CliError::Usage(format!("ringway: {shown}: {error}")))?;
     let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
-    for name in flags.variables.unknown_names() {
+    for name in flags.variables.unknown_names().filter(|name| name != REQUIRE_PROGRAMS) {
         eprintln!("ringway: the environment variable {name} is not a Ringway setting");
     }
 
@@ -34,6 +37,12 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             }
             if let Some(Err(error)) = config.backup.as_ref().map(ringway_backup::Repository::new) {
                 return Err(CliError::Usage(format!("{shown}: {error}")));
+            }
+            if std::env::var(REQUIRE_PROGRAMS).is_ok_and(|value| value == "true")
+                && let Some(problem) =
+                    config.routes.iter().find_map(|route| missing_program(route, state_dir))
+            {
+                return Err(CliError::Usage(format!("{shown}: {problem}")));
             }
             let noun = if config.routes.len() == 1 { "route" } else { "routes" };
             table::print_line(&format!("{shown}: valid, {} {noun}", config.routes.len()));
@@ -78,6 +87,12 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
         }
         Err(errors) => Err(CliError::Usage(format!("{shown}: errors: {}\n{errors}", errors.0.len()))),
     }
+}
+
+/// Skips a program in `state_dir`, because a check may run without the node's disk.
+fn missing_program(route: &Route, state_dir: &Path) -> Option<String> {
+    let command = route.command().filter(|command| !Path::new(&command.program).starts_with(state_dir))?;
+    Some(format!("command of {}: {}", route.path, command.program_warning()?))
 }
 
 fn print_routes(routes: &[Arc<Route>]) {

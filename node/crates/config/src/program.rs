@@ -22,8 +22,13 @@ impl ChildCommand {
         if is_path { self.program.clone() } else { first_word(&self.program) }
     }
 
+    /// Returns whether a start needs a caller's values, or a program from a saved state.
+    pub fn depends_on_caller(&self) -> bool {
+        self.program.contains(STATE_PLACEHOLDER) || self.sources().iter().any(ValueSource::is_per_request)
+    }
+
     /// Returns why the program can't be started. The text contains no arguments and no values of references.
-    pub(super) fn program_warning(&self) -> Option<String> {
+    pub fn program_warning(&self) -> Option<String> {
         let launch = self.launch(None, &Default::default()).ok()?;
         let problem = find_problem(&self.candidates(&launch)?)?;
 
