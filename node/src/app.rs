@@ -12,6 +12,7 @@ mod tasks;
 
 use crate::lifecycle::drain::Drain;
 use crate::lifecycle::reload::ConfigSource;
+use crate::membership::command_check::CommandCheck;
 use anyhow::Context;
 use clients::ClientService;
 use components::{Components, Telemetry};
@@ -27,6 +28,7 @@ use ringway_peer::Greeting;
 use ringway_state::Store;
 use ringway_traces::SpanExport;
 use sockets::Sockets;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tasks::Tasks;
 use tokio::sync::mpsc;
@@ -80,7 +82,17 @@ impl Node {
             PeerService::start(&config, &me, &sockets.client_addresses, &components, &mut tasks).await?;
         tasks.spawn(broadcast_events(telemetry.outgoing_events, cluster.clone(), components.peers.clone()));
         components.start_maintenance(&mut tasks);
-        peers.join_cluster(me, sockets.control, may_lack_state, &mut tasks);
+        if source.flags.trial.is_some() {
+            components.backends.finish_startup(); // the command line reports its servers' failures itself
+        }
+        let commands = Arc::new(CommandCheck::new(
+            cluster,
+            &peers.gossip,
+            &components.backends,
+            &components.queries,
+            has_secret,
+        ));
+        peers.join_cluster(me, sockets.control, may_lack_state, &commands, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {
             tasks.spawn(name_server.run(cluster.clone(), peers.gossip.clone()));
@@ -94,6 +106,7 @@ impl Node {
             sockets.operators,
             guard,
             clients.front,
+            commands,
             &peers.gossip,
             &components,
             &mut tasks,

@@ -61,6 +61,7 @@ mod prepare;
 mod principals;
 mod promtool;
 mod proxies;
+mod readiness;
 mod redaction;
 mod released;
 mod reload;

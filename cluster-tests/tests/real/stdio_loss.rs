@@ -210,7 +210,8 @@ impl FlakySetup {
     }
 
     fn starts(&self) -> usize {
-        self.cluster.node("a").process.log().matches("a child has started").count()
+        let log = self.cluster.node("a").process.log();
+        log.lines().filter(|line| line.contains("a child has started") && !line.contains("probe")).count()
     }
 
     async fn wait_for_child_exit(&self) {

@@ -16,13 +16,15 @@ pub(super) fn readiness_response(admin: &Admin) -> Response {
         Phase::Active if admin.backends.states().store().is_down() => {
             unready("disk: the disk of state_dir hangs or fails\n")
         }
-        Phase::Active if admin.cluster.is_leased() => match explain_restoration(admin) {
-            Some(why) => unready(&why),
-            None if admin.front.load().is_preparing_lists() => {
-                unready("preparing: this node is fetching the lists of merged routes' members\n")
+        Phase::Active if admin.cluster.is_leased() => {
+            match explain_restoration(admin).or_else(|| admin.commands.explain()) {
+                Some(why) => unready(&why),
+                None if admin.front.load().is_preparing_lists() => {
+                    unready("preparing: this node is fetching the lists of merged routes' members\n")
+                }
+                None => text_response(StatusCode::OK, "text/plain", "ready\n"),
             }
-            None => text_response(StatusCode::OK, "text/plain", "ready\n"),
-        },
+        }
         Phase::Active => {
             let message = "parked: this node has no lease, because too few other nodes answer it";
             match &admin.cluster.missing_witnesses()[..] {
@@ -33,7 +35,9 @@ pub(super) fn readiness_response(admin: &Admin) -> Response {
                 }
             }
         }
-        Phase::Joining => unready(&admin.cluster.join_status().borrow().explain()),
+        Phase::Joining => unready(
+            &admin.commands.explain().unwrap_or_else(|| admin.cluster.join_status().borrow().explain()),
+        ),
         Phase::Draining | Phase::Dead => unready("draining\n"),
     }
 }

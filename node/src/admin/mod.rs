@@ -37,6 +37,7 @@ use crate::config_drift::Comparison;
 use crate::drain_signal::DrainSignal;
 use crate::events::Events;
 use crate::front::Front;
+use crate::membership::command_check::CommandCheck;
 use crate::membership::retired_upstreams::RetiredUpstreams;
 use crate::offsite::Offsite;
 use crate::sessions::Sessions;
@@ -59,6 +60,7 @@ pub(crate) struct Admin {
     pub(crate) events: Arc<Events>,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) front: Arc<ArcSwap<Front>>,
+    pub(crate) commands: Arc<CommandCheck>,
     pub(crate) comparison: watch::Receiver<Comparison>,
     pub(crate) silence: SilenceWatch,
     pub(crate) queries: Arc<ClusterQueries>,

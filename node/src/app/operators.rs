@@ -7,6 +7,7 @@ use crate::config_drift;
 use crate::events::Events;
 use crate::front::{Front, Listener};
 use crate::lifecycle::drain::RunningListener;
+use crate::membership::command_check::CommandCheck;
 use crate::membership::retired_upstreams::RetiredUpstreams;
 use arc_swap::ArcSwap;
 use ringway_config::{AdminToken, Config};
@@ -30,6 +31,7 @@ impl AdminService {
         listener: Listener,
         guard: AdminGuard,
         front: Arc<ArcSwap<Front>>,
+        commands: Arc<CommandCheck>,
         gossip: &Arc<Gossip>,
         components: &Components,
         tasks: &mut Tasks,
@@ -58,6 +60,7 @@ impl AdminService {
 
         let (drain_tx, drain_rx) = mpsc::channel(1);
         let admin = Admin {
+            commands,
             comparison,
             front,
             silence: SilenceWatch::start(gossip.clone()),

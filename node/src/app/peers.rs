@@ -5,6 +5,7 @@ use super::tasks::Tasks;
 use crate::cluster::Cluster;
 use crate::events::OutgoingEvent;
 use crate::lifecycle::secret_rotation::SecretRotation;
+use crate::membership::command_check::CommandCheck;
 use crate::membership::departures::DepartureTracker;
 use crate::membership::effects::EffectRunner;
 use crate::membership::forgotten_machines;
@@ -124,13 +125,15 @@ impl PeerService {
         me: NodeInfo,
         control: ControlInbox,
         may_lack_state: bool,
+        commands: &Arc<CommandCheck>,
         tasks: &mut Tasks,
     ) {
         let Self { gossip, runner, seeds, .. } = self;
         let EffectRunner { cluster, peers, .. } = &**runner;
         let name_check = NameCheck { gossip: gossip.clone(), runner: runner.clone(), own_addr: me.peer };
         tasks.spawn(run_membership(Arc::new(name_check), me));
-        tasks.spawn(join(cluster.clone(), !seeds.snapshot().is_empty(), may_lack_state));
+        tasks.spawn_essential("the command check stopped", commands.clone().run());
+        tasks.spawn(join(commands.clone(), !seeds.snapshot().is_empty(), may_lack_state));
 
         let endpoint = runner.endpoint.clone();
         let (lifelines, lifeline_events) = Lifelines::new(endpoint.clone());

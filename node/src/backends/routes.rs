@@ -9,7 +9,8 @@ use hyper::header::HeaderValue;
 use proto::id::{RouteId, UpstreamPlace};
 use proto::wire::{Record, Refusal};
 use ringway_config::{Route, ServedRoutes};
-use ringway_host::Hubs;
+use ringway_host::Host;
+use ringway_host::stdio::probe::Probes;
 use ringway_http::cookies::Cookies;
 use ringway_mcp::work_ledger::OpenWork;
 use ringway_merge::Gateway;
@@ -30,7 +31,7 @@ const WORK_POLL: Duration = Duration::from_millis(50);
 pub(crate) struct Backends {
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
-    pub(super) upstreams: Upstreams,
+    pub(super) upstreams: Arc<Upstreams>,
     pub(super) delete_permits: Semaphore,
     /// The open tasks and request states that sessionless requests have created at sidecars.
     pub(super) sidecar_work: Arc<SidecarWork>,
@@ -68,7 +69,7 @@ impl Backends {
             }
         }
         self.routes.store(Arc::new(Routes { served: served.clone(), backends }));
-        self.upstreams.configure(served);
+        self.host().configure(served);
     }
 
     pub(crate) fn served_routes(&self) -> Arc<ServedRoutes> {
@@ -85,15 +86,25 @@ impl Backends {
     }
 
     pub(crate) fn states(&self) -> &Arc<States> {
-        self.upstreams.states()
+        self.host().states()
     }
 
     pub(crate) fn set_gateway(&self, gateway: Arc<dyn Gateway>) {
         self.upstreams.gateway.get_or_init(|| gateway);
     }
 
-    pub(crate) fn hubs(&self) -> &Arc<Hubs> {
-        &self.upstreams.hubs
+    pub(crate) fn probes(&self) -> &Probes {
+        &self.upstreams.probes
+    }
+
+    /// Lets children start without waiting for a probe, and starts the spares.
+    pub(crate) fn finish_startup(&self) {
+        self.probes().startup.cancel();
+        self.upstreams.configure(&self.served_routes());
+    }
+
+    pub(crate) fn host(&self) -> &Arc<Host> {
+        &self.upstreams.host
     }
 
     /// Returns a route even if it was removed from the configuration, since sessions may still use it.
@@ -112,7 +123,7 @@ impl Backends {
     }
 
     pub(crate) fn child_count(&self) -> usize {
-        self.upstreams.child_count()
+        self.host().child_count()
     }
 
     /// Counts the work that would be lost if this node's child processes and sidecars ended now.

@@ -2,7 +2,7 @@
 
 use super::faults::is_valid_initialize;
 use hyper::StatusCode;
-use ringway_host::session_support::lacks_sessions;
+use ringway_host::stdio::probe::lacks_sessions;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, HEADER_MISMATCH, INVALID_PARAMS};

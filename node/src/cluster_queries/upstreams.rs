@@ -2,7 +2,7 @@
 
 use super::ClusterQueries;
 use proto::id::{NodeName, NodeRef};
-use proto::wire::{ListUpstreams, ReplicaKey, ReplicaReport};
+use proto::wire::{ListUpstreams, NodeInfo, ReplicaKey, ReplicaReport};
 use ringway_peer::Peers;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,11 @@ impl ClusterQueries {
     /// Returns the status of the replicas at this node only.
     pub(crate) fn own_upstreams(&self) -> Vec<UpstreamStatus> {
         merge_by_replica(vec![(self.cluster.name().clone(), self.backends.replicas())])
+    }
+
+    /// Returns the replicas of another node, or none if it does not respond.
+    pub(crate) async fn upstreams_at(&self, info: &NodeInfo) -> Vec<ReplicaReport> {
+        fetch_replicas(self.peers.clone(), info.node, info.peer).await.unwrap_or_default()
     }
 
     /// Returns the status of the replicas at all nodes, and the nodes that did not respond.

@@ -116,6 +116,7 @@ impl Drain {
         if !is_alone {
             runner.sessions.takeover().hold_new_calls(true);
             self.gossip.announce_phase(Phase::Draining).await;
+            let _ = tokio::time::timeout(NEWCOMERS_TIMEOUT.min(timeout / 4), self.wait_for_heir()).await;
         }
 
         let has_cut_work = self.wait_for_work(&schedule, is_alone, requested_timeout.map(|_| signal)).await;
@@ -134,7 +135,7 @@ impl Drain {
         let states = self.backends.states();
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
         if !is_alone
-            && tokio::time::timeout(KILL_TIMEOUT, self.backends.hubs().kill_shared_servers()).await
+            && tokio::time::timeout(KILL_TIMEOUT, self.backends.host().hubs().kill_shared_servers()).await
                 != Ok(false)
         {
             let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
@@ -272,6 +273,22 @@ impl Drain {
         let is_in_view =
             |peer: &_| self.runner.cluster.topology().view.nodes().iter().any(|info| info.peer == *peer);
         while self.is_alone() && !self.gossip.peer_addresses().await.iter().all(is_in_view) {
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Waits while the only possible heirs are joining. One that can't start a command joins once no peer is active.
+    async fn wait_for_heir(&self) {
+        let cluster = &self.runner.cluster;
+        let has_other = |phase| {
+            cluster
+                .topology()
+                .view
+                .nodes()
+                .iter()
+                .any(|info| info.node != cluster.me() && info.phase == phase)
+        };
+        while has_other(Phase::Joining) && !has_other(Phase::Active) {
             tokio::time::sleep(POLL_EVERY).await;
         }
     }

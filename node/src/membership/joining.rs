@@ -1,6 +1,7 @@
 //! Joins the cluster: checks that this node's name is free, announces the node, and activates it once another node is
 //! found or the seed timeout passes.
 
+use super::command_check::CommandCheck;
 use super::name_check::NameCheck;
 use crate::cluster::Cluster;
 use proto::protocol::LEASE;
@@ -15,7 +16,7 @@ use std::time::Duration;
 /// How often this node's load is published in gossip. Forwarded responses carry it too.
 const LOAD_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node without seeds waits to be found. Running nodes contact a missing seed every 2 s.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Announces `me` to the cluster, then keeps the cluster state and gossip in sync.
 ///
@@ -64,22 +65,28 @@ async fn publish_own_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result
     }
 }
 
-/// Activates the node once it finds a peer or times out.
+/// Activates the node once it finds a peer or times out, and can start the commands that its peers serve.
 ///
 /// A node without seeds is active at once, unless it `may_lack_state`. It may then be the seed of running nodes, and an
 /// empty state that it created before they find it would replace the real one.
-pub(crate) async fn join(cluster: Arc<Cluster>, has_seeds: bool, may_lack_state: bool) -> anyhow::Result<()> {
+pub(crate) async fn join(
+    commands: Arc<CommandCheck>,
+    has_seeds: bool,
+    may_lack_state: bool,
+) -> anyhow::Result<()> {
+    let cluster = &commands.cluster;
     let mut topology_rx = cluster.watch_topology();
     let is_alive = |info: &&NodeInfo| info.phase != Phase::Dead;
     if has_seeds || may_lack_state {
         tokio::select! {
             _ = topology_rx.wait_for(|topology| topology.view.nodes().iter().filter(is_alive).count() > 1) => {}
-            () = seed_timeout(&cluster), if has_seeds => {
+            () = seed_timeout(cluster), if has_seeds => {
                 tracing::warn!("no other node found; serving alone and retrying the seeds");
             }
             () = tokio::time::sleep(CONTACT_TIMEOUT), if !has_seeds => {}
         }
     }
+    commands.wait_until_able().await;
     cluster.enter_active();
     std::future::pending().await
 }

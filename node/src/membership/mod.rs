@@ -1,7 +1,8 @@
-//! Cluster membership: finding this node's address ([`own_address`]), joining ([`joining`], [`seed_check`])
-//! under a unique name ([`name_check`]), sharing operators' decisions ([`forgotten_machines`],
+//! Cluster membership: finding this node's address ([`own_address`]), joining ([`joining`], [`seed_check`],
+//! [`command_check`]) under a unique name ([`name_check`]), sharing operators' decisions ([`forgotten_machines`],
 //! [`retired_upstreams`]), and reacting when nodes join, leave or die ([`effects`]).
 
+pub(crate) mod command_check;
 pub(crate) mod departures;
 pub(crate) mod effects;
 pub(crate) mod forgotten_machines;

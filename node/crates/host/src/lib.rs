@@ -21,7 +21,6 @@ mod process;
 mod profile;
 mod relay;
 mod remote;
-pub mod session_support;
 pub mod spares;
 pub mod stdio;
 

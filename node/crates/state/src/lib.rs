@@ -75,7 +75,7 @@ pub use disk::device::DiskSpace;
 pub use disk::manifest::Manifest;
 pub use disk::store::Store;
 pub use error::{Result, StateError, run_blocking};
-pub use folder::working::remove as remove_tree;
+pub use folder::working::{WorkingFolder, remove as remove_tree};
 pub use network::{FrameLink, Network, Seeds, StatePeer};
 pub use states::{OpenMode, SHARED_CALLER, StateLimits, States, caller_state_id, random_state_id};
 pub use volume::Volume;

@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use ringway_bridge::json_with_status;
 use ringway_config::Route;
-use ringway_host::session_support::{SessionSupport, lacks_sessions};
+use ringway_host::stdio::probe::{SessionSupport, lacks_sessions};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
@@ -24,7 +24,7 @@ const DISCOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns how long a request may wait for the probe of its server's session support.
 pub(super) fn probe_timeout(body: &RequestBody, start_timeout: Duration) -> Duration {
-    if peek_discover(body).0 { DISCOVER_TIMEOUT } else { start_timeout }
+    if peek_discover(body).0 { DISCOVER_TIMEOUT } else { start_timeout.saturating_add(QUEUE_TIME_MAX) }
 }
 
 /// Rejects a 2026-07-28 request for which no child process is started.

@@ -45,6 +45,8 @@ struct Status {
     last_error: Option<LastError>,
     /// The number of children that have neither responded nor ended.
     starting: usize,
+    /// The number of children that have responded, and not ended.
+    running: usize,
     stderr: RecentStderr,
 }
 
@@ -66,6 +68,19 @@ impl CommandHealth {
 
     pub fn last_error(&self) -> Option<LastError> {
         self.0.borrow().last_error.clone()
+    }
+
+    pub(super) fn running(&self) -> usize {
+        self.0.borrow().running
+    }
+
+    /// Describes the last start, if it has failed.
+    pub(super) fn start_error(&self) -> Option<String> {
+        let status = self.0.borrow();
+        status
+            .start_failure_since(None)
+            .and(status.last_error.as_ref())
+            .map(|error| error.message.to_string())
     }
 
     /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
@@ -92,6 +107,22 @@ impl CommandHealth {
         self.record_failure(Some(classify_spawn_error(error)), error.to_string());
     }
 
+    pub(super) fn record_program_check(&self, problem: Option<String>) {
+        let missing = Some(StartFailure::NotFound);
+        match problem {
+            Some(problem) => self.record_failure(missing, problem),
+            None => self.0.send_modify(|status| _ = status.failure.take_if(|(_, cause)| *cause == missing)),
+        }
+    }
+
+    /// Records a probe without a response, unless its monitor has already given a cause.
+    pub(super) fn record_unanswered_probe(&self, waited: Duration) {
+        if self.start_error().is_none() {
+            let cause = StartFailure::Silent { seconds: waited.as_secs() as u32 };
+            self.record_failure(Some(cause), format!("it {cause}"));
+        }
+    }
+
     fn record_failure(&self, cause: Option<StartFailure>, what: String) {
         self.0.send_modify(|status| {
             // An older child's crash must not hide that new children can't start.
@@ -114,6 +145,7 @@ pub(super) struct ChildMonitor {
     /// Set once the child has a request that it should answer at once. A spare has none, and a tool may take minutes.
     got_request: CancellationToken,
     has_written: AtomicBool,
+    has_responded: AtomicBool,
     stderr: Mutex<StderrTail>,
 }
 
@@ -141,6 +173,7 @@ impl ChildMonitor {
             is_starting: AtomicBool::new(true),
             got_request: CancellationToken::new(),
             has_written: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
             stderr: Mutex::default(),
         }
     }
@@ -170,7 +203,11 @@ impl ChildMonitor {
         }
         match Rpc::read(message) {
             Ok(Rpc::Response { .. }) => {
-                self.health.0.send_modify(|status| status.failure = None);
+                self.has_responded.store(true, Relaxed);
+                self.health.0.send_modify(|status| {
+                    status.failure = None;
+                    status.running += 1;
+                });
                 self.mark_start_finished();
             }
             Ok(Rpc::Request { .. } | Rpc::Notification { .. }) => self.has_written.store(true, Relaxed),
@@ -258,6 +295,7 @@ impl ChildMonitor {
 
 impl Drop for ChildMonitor {
     fn drop(&mut self) {
+        self.health.0.send_modify(|status| status.running -= usize::from(self.has_responded.load(Relaxed)));
         self.mark_start_finished();
     }
 }

@@ -29,6 +29,7 @@ mod health;
 pub mod lines;
 mod log;
 pub mod output;
+pub mod probe;
 mod processes;
 mod rate_limit;
 mod recent_stderr;

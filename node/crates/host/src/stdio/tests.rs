@@ -35,6 +35,7 @@ mod control;
 mod endings;
 mod health;
 mod logs;
+mod probe;
 mod processes;
 
 /// A generous timeout, for busy machines.

@@ -17,7 +17,7 @@ const FREE_SPACE_MIN: u64 = 16 * 1024;
 
 /// A server's working directory, deleted on drop.
 #[derive(Debug)]
-pub(crate) struct WorkingFolder {
+pub struct WorkingFolder {
     path: PathBuf,
     scratch: PathBuf,
     /// The directory, held with a shared lock. The server's supervisor process (the warden) takes the same lock.
@@ -26,14 +26,14 @@ pub(crate) struct WorkingFolder {
 
 impl WorkingFolder {
     /// Creates an empty directory under a temporary name.
-    pub(crate) fn create(store: &Store) -> io::Result<Self> {
+    pub fn create(store: &Store) -> io::Result<Self> {
         let path = store.scratch_path()?;
         private_dir_builder().create(&path)?;
         let dir = Flock::lock(File::open(&path)?, FlockArg::LockShared).map_err(|(_, errno)| errno)?;
         Ok(Self { scratch: path.clone(), path, dir })
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
