@@ -65,6 +65,7 @@ pub(crate) struct InitializeRequest {
     pub(crate) state: Option<StateRef>,
     pub(crate) merger: MergerStart,
     pub(crate) translation: Translation,
+    pub(crate) is_for_listener: bool,
 }
 
 impl InitializeRequest {
@@ -88,6 +89,7 @@ impl InitializeRequest {
             state: None,
             merger,
             translation,
+            is_for_listener: false,
         }
     }
 
@@ -361,6 +363,7 @@ impl Backends {
             caller: Some(*caller),
             state: state.as_ref(),
             merger: Some(merger),
+            is_for_listener: handshake.is_for_listener,
         };
 
         let sent = if translates {

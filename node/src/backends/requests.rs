@@ -126,8 +126,17 @@ impl Backends {
         let mut headers = headers.clone_to_extend();
         upstream.apply_headers(&mut headers);
         let body = &RequestBody::Buffered(body);
-        let request =
-            UpstreamRequest { route, method, target, headers, body, caller: None, state: None, merger: None };
+        let request = UpstreamRequest {
+            route,
+            method,
+            target,
+            headers,
+            body,
+            caller: None,
+            state: None,
+            merger: None,
+            is_for_listener: false,
+        };
         self.send_upstream(upstream.count_guard.replica(), request).await
     }
 
@@ -147,6 +156,7 @@ impl Backends {
             caller: request.key_principal(),
             state: None,
             merger: None,
+            is_for_listener: false,
         };
         self.send_upstream(replica, request).await
     }

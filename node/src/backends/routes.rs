@@ -94,13 +94,13 @@ impl Backends {
     }
 
     pub(crate) fn probes(&self) -> &Probes {
-        &self.upstreams.probes
+        self.host().probes()
     }
 
     /// Lets children start without waiting for a probe, and starts the spares.
     pub(crate) fn finish_startup(&self) {
         self.probes().startup.cancel();
-        self.upstreams.configure(&self.served_routes());
+        self.host().configure(&self.served_routes());
     }
 
     pub(crate) fn host(&self) -> &Arc<Host> {

@@ -140,7 +140,7 @@ impl PeerRequests {
         match stream {
             StateStream::Store => ringway_runtime::spawn(backends.states().holder().clone().serve(ours)),
             StateStream::Server(route) => ringway_runtime::spawn(
-                backends.hubs().clone().serve(backends.route_path(route).unwrap_or_default(), ours),
+                backends.host().hubs().clone().serve(backends.route_path(route).unwrap_or_default(), ours),
             ),
         };
         ringway_runtime::spawn(relay_frames(reader, writer, theirs.to, theirs.from));

@@ -31,12 +31,14 @@ struct NodeUsage {
 
 impl Admission {
     pub(super) fn new(backends: &Arc<Backends>, limits: &SessionLimits) -> Arc<Self> {
+        backends.host().permits().set_node_limit(limits.sessions_max);
         let usage = Mutex::new(NodeUsage { sessions_max: limits.sessions_max, ..NodeUsage::default() });
         Arc::new(Self { backends: backends.clone(), open_queue: OpenQueue::new(limits.per_second), usage })
     }
 
     pub(super) fn configure(&self, limits: &SessionLimits) {
         self.usage.locked().sessions_max = limits.sessions_max;
+        self.backends.host().permits().set_node_limit(limits.sessions_max);
         self.open_queue.set_rate(limits.per_second);
     }
 
@@ -50,16 +52,25 @@ impl Admission {
         Ok(permits)
     }
 
+    /// Returns whether the node and the route could take another session.
+    pub(super) fn has_room(&self, route: &Route) -> bool {
+        let usage = self.usage.locked();
+        !self.is_node_full(&usage)
+            && usage.routes.get(&route.id).is_none_or(|usage| usage.session_count() < route.sessions_max)
+    }
+
+    fn is_node_full(&self, usage: &NodeUsage) -> bool {
+        let Some(max) = usage.sessions_max else { return false };
+        // Order matters: a session is counted at its replica before it stops counting as opening.
+        let opening: usize = usage.routes.values().map(|route| route.opening.load(Ordering::Relaxed)).sum();
+        let open: usize = self.backends.all().iter().map(|backend| backend.replicas.sessions()).sum();
+        open + opening >= max
+    }
+
     fn admit(&self, route: &Route, opener: Opener) -> Result<SessionPermits, Refusal> {
         let mut usage = self.usage.locked();
-        if let Some(max) = usage.sessions_max {
-            // Order matters: a session is counted at its replica before it stops counting as opening.
-            let opening: usize =
-                usage.routes.values().map(|route| route.opening.load(Ordering::Relaxed)).sum();
-            let open: usize = self.backends.all().iter().map(|backend| backend.replicas.sessions()).sum();
-            if open + opening >= max {
-                return Err(Refusal::not_run(Reason::Limited(Limit::NodeSessions)));
-            }
+        if self.is_node_full(&usage) {
+            return Err(Refusal::not_run(Reason::Limited(Limit::NodeSessions)));
         }
 
         usage

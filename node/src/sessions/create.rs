@@ -7,6 +7,7 @@ use super::event_ids;
 use super::replication::Replicator;
 use super::saving::StateSaver;
 use super::stream_readers::SessionStream;
+use super::sweeper::Sweeper;
 use super::table::SessionTable;
 use super::table::live::{LiveSession, SessionGuard};
 use crate::backends::Backends;
@@ -59,6 +60,7 @@ pub(super) struct SessionCreator {
     table: Arc<SessionTable>,
     backends: Arc<Backends>,
     admission: Arc<Admission>,
+    sweeper: Arc<Sweeper>,
     replicator: Arc<Replicator>,
     saver: Arc<StateSaver>,
 }
@@ -67,6 +69,7 @@ impl SessionCreator {
     pub(super) fn new(
         deps: &SessionDeps,
         admission: &Arc<Admission>,
+        sweeper: &Arc<Sweeper>,
         replicator: &Arc<Replicator>,
         saver: &Arc<StateSaver>,
     ) -> Arc<Self> {
@@ -77,6 +80,7 @@ impl SessionCreator {
             table,
             backends,
             admission: admission.clone(),
+            sweeper: sweeper.clone(),
             replicator: replicator.clone(),
             saver: saver.clone(),
         })
@@ -116,8 +120,9 @@ impl SessionCreator {
                 }
                 _ => return permits,
             };
-            let Some(asleep) = self.table.evict_idlest(route) else { return permits };
-            self.backends.spawn_deletes(asleep.delete_request());
+            if !self.sweeper.make_room_for_session(route) {
+                return permits;
+            }
         }
     }
 

@@ -21,7 +21,7 @@ use proto::id::{Nonce, SessionId};
 use proto::wire::{GoneReason, Reason, Refusal, RequestKind, StateContent};
 use ringway_bridge::is_translated;
 use ringway_decisions::link::{AfterAttempt, AfterRepair, CallRetry, LinkRules, Observation};
-use ringway_http::body::full;
+use ringway_http::body::{full, with_guard};
 use ringway_http::headers::Headers;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::SESSION;
@@ -173,7 +173,9 @@ impl Exchange {
             Err(Observation::Asleep)
                 if request.method == Method::GET && request.kind != RequestKind::Resumes =>
             {
-                return sole_reader::silent_stream(live, guard).map(Attempt::Served);
+                let stream = sole_reader::silent_stream(live, guard)?;
+                let waking = self.recovery.wake_for_listener(live, request);
+                return Ok(Attempt::Served(stream.map(|body| with_guard(body, waking))));
             }
             Err(cause) => return Ok(Attempt::NeedsRepair(cause, None)),
         };

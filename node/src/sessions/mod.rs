@@ -7,12 +7,12 @@
 //! | [`replication`] | copies records to other nodes |
 //! | [`saving`] | ties sessions to their durable state |
 //! | [`members`] | ties merged sessions to their member sessions |
+//! | [`sweeper`] | expires idle sessions, and puts them to sleep |
 //! | [`create`] | opens sessions |
 //! | [`takeover`] | takes over and hands over sessions |
 //! | [`recovery`] | repairs a session whose upstream fails |
 //! | [`exchange`] | serves one request |
 //! | [`http_sse`] | serves HTTP+SSE clients |
-//! | [`sweeper`] | expires idle sessions |
 //! | [`listing`] | lists sessions for operators |
 
 mod admission;
@@ -102,12 +102,13 @@ impl Sessions {
             backends: backends.clone(),
         };
         let saver = StateSaver::new(&deps, peers);
-        let creator = SessionCreator::new(&deps, &admission, &replicator, &saver);
+        let sweeper = Sweeper::new(&deps);
+        backends.host().permits().register(&sweeper);
+        let creator = SessionCreator::new(&deps, &admission, &sweeper, &replicator, &saver);
         let takeover = Takeover::new(&deps, &replicator, &saver);
-        let recovery = SessionRecovery::new(&deps, &saver);
+        let recovery = SessionRecovery::new(&deps, &admission, &saver);
         let exchange = Exchange::new(&deps, &replicator, &recovery, &saver);
         let legacy_sse = LegacySse::new(&deps, &proxy, &replicator, &creator, &exchange);
-        let sweeper = Sweeper::new(&deps);
         let directory = SessionDirectory::new(&deps, &replicator, &takeover);
         Self {
             backends,
@@ -168,8 +169,8 @@ impl Sessions {
 
     /// Applies a new configuration. Must precede the first request to one of its routes.
     pub(crate) fn configure(&self, served: &Arc<ServedRoutes>, limits: &SessionLimits) {
-        self.backends.configure(served);
         self.admission.configure(limits);
+        self.backends.configure(served);
     }
 
     /// Lets mergers reach their members through `gateway`. Returns the task that deletes the members of ended sessions.

@@ -6,6 +6,7 @@ use proto::wire::Refusal;
 use ringway_decisions::link::{LinkState, RepairOutcome};
 use ringway_http::response::Response;
 use ringway_metrics::Gauge;
+use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -17,6 +18,17 @@ const SHORT_LIFETIME: Duration = Duration::from_secs(10);
 /// The session is given up after this many short-lived upstream sessions in a row. That many restarts are unlikely even
 /// in a rolling deploy: the upstream keeps no sessions, or its balancer has no affinity.
 const SHORT_LIVED_MAX: u32 = 4;
+
+/// Why a session has no server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SleepCause {
+    /// `sleep_after` has passed, or the session is about to move. A stream does not wake it.
+    Unneeded,
+    /// Another server needed the room.
+    Evicted,
+    /// The server ended with the session's former owner.
+    Inherited,
+}
 
 /// Counts a sleeping session in a gauge until dropped.
 #[derive(Debug)]
@@ -40,6 +52,8 @@ impl Drop for AsleepGuard {
 pub(super) struct RepairState {
     /// The repair task, which outlives its waiters: a child may take longer to start than a request can wait.
     pub(super) running: Option<JoinHandle<RepairResult>>,
+    /// Whether `running` was started for a client that only listens.
+    pub(super) is_for_listener: bool,
     /// The end time and result of the latest repair.
     pub(super) latest: Option<(tokio::time::Instant, RepairOutcome, Refusal)>,
 }
@@ -59,7 +73,9 @@ pub(super) struct RecoveryState {
     pub(super) repairs: tokio::sync::Mutex<RepairState>,
     /// Whether the upstream has responded to this node.
     pub(super) confirmed: AtomicBool,
-    asleep: OnceLock<AsleepGuard>,
+    asleep: OnceLock<(SleepCause, AsleepGuard)>,
+    /// When the last call ended, or 0 if this node has had none. Streams don't count.
+    pub(super) called_at: AtomicU64,
     /// Whether the server has had a call that may have changed its state.
     pub(super) is_changed: AtomicBool,
     /// Whether the session is about to be handed over, so that new calls wait for its next owner.
@@ -105,14 +121,23 @@ impl RecoveryState {
             notice: Mutex::new(self.take_notice()),
             is_notice_pending: AtomicBool::new(self.has_notice()),
             since: self.since,
+            called_at: AtomicU64::new(self.called_at.load(Ordering::Relaxed)),
             ..Self::new(self.short_lived, self.list_changes.locked().take())
         }
     }
 
     /// Marks the session as asleep, and counts it in `gauge` until it is replaced.
-    pub(super) fn put_to_sleep(&self, gauge: &Gauge) {
+    pub(super) fn put_to_sleep(&self, cause: SleepCause, gauge: &Gauge) {
         *self.link.locked() = LinkState::Asleep;
-        self.asleep.get_or_init(|| AsleepGuard::new(gauge));
+        self.asleep.get_or_init(|| (cause, AsleepGuard::new(gauge)));
+    }
+
+    pub(super) fn sleep_cause(&self) -> Option<SleepCause> {
+        self.asleep.get().map(|(cause, _)| *cause)
+    }
+
+    pub(super) fn time_since_call(&self) -> Duration {
+        Duration::from_millis(clock::coarse_now().saturating_sub(self.called_at.load(Ordering::Relaxed)))
     }
 
     fn new(short_lived: u32, list_changes: Option<Bytes>) -> Self {
@@ -121,6 +146,7 @@ impl RecoveryState {
             repairs: tokio::sync::Mutex::default(),
             confirmed: AtomicBool::new(false),
             asleep: OnceLock::new(),
+            called_at: AtomicU64::new(clock::coarse_now()),
             is_changed: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             resume_by: AtomicU64::new(0),

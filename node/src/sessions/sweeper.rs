@@ -6,11 +6,14 @@ use super::table::live::LiveSession;
 use super::table::{BATCH_PAUSE, SessionTable};
 use crate::backends::Backends;
 use crate::cluster::Cluster;
-use proto::wire::{GoneReason, NodeInfo, Phase};
+use proto::id::RouteId;
+use proto::wire::{GoneReason, NodeInfo, Phase, StateContent};
+use ringway_host::IdleServers;
 use ringway_log::SESSION;
 use ringway_metrics::Metrics;
 use ringway_upstream::Replica;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Visits the sessions in batches, so that requests get the table's lock in between.
 #[derive(Debug)]
@@ -73,24 +76,55 @@ impl Sweeper {
         if self.backends.served_routes().iter().all(|route| route.sleep_after().is_none()) {
             return;
         }
-        let sleep_after = |live: &LiveSession| {
-            let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
-            let is_saved = || state.is_none_or(|state| !self.backends.states().holder().is_unsaved(state.id));
-            live.route().sleep_after().filter(|_| is_saved())
-        };
+        let sleep_after = |live: &LiveSession| live.route().sleep_after().filter(|_| self.is_saved(live));
 
-        in_batches(|cursor| { let (asleep, next) = self.table.put_to_sleep(cursor, sleep_after);
+        in_batches(|cursor| {
+            let (asleep, next) = self.table.put_to_sleep(cursor, sleep_after);
             if !asleep.is_empty() {
                 tracing::debug!(target: SESSION, sessions = asleep.len(), "stopping the servers of idle sessions");
             }
             self.backends.spawn_deletes(asleep.iter().filter_map(|live| live.delete_request()));
-            next }).await;
+            next
+        })
+        .await;
     }
 
     /// Applies their routes' new settings to existing sessions.
     pub(super) async fn reroute(&self) {
         let served = self.backends.served_routes();
         in_batches(|cursor| self.table.reroute(cursor, &served)).await;
+    }
+
+    /// Puts the idlest session of one route or of all to sleep. Returns `false` if none can sleep without a loss.
+    pub(super) fn make_room_for_session(&self, route: Option<RouteId>) -> bool {
+        let Some(evicted) = self.table.evict_idlest(route, |live| self.is_saved(live)) else { return false };
+        if self.frees_permit(&evicted) {
+            self.backends.host().permits().expect_exit(evicted.route().id);
+        }
+        self.backends.spawn_deletes(evicted.delete_request());
+        true
+    }
+
+    fn is_saved(&self, live: &LiveSession) -> bool {
+        let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
+        state.is_none_or(|state| !self.backends.states().holder().is_unsaved(state.id))
+    }
+
+    /// Returns whether a session has a process of its own, rather than a hub's, with no unsaved changes.
+    fn frees_permit(&self, live: &LiveSession) -> bool {
+        let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
+        state.is_none_or(|state| state.content != StateContent::RecordOnly) && self.is_saved(live)
+    }
+}
+
+impl IdleServers for Sweeper {
+    fn idlest(&self, route: RouteId) -> Option<Duration> {
+        self.table.longest_idle_time(route, |live| self.frees_permit(live))
+    }
+
+    fn stop_idlest(&self, route: RouteId) {
+        let evicted = self.table.evict_idlest(Some(route), |live| self.frees_permit(live));
+        self.backends.spawn_deletes(evicted.and_then(|live| live.delete_request()));
     }
 }
 

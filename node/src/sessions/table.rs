@@ -156,7 +156,7 @@ impl SessionTable {
         // Also covers a session that this node inherited before it had the route.
         if entries.records.me() == owner && entries.holding(record.nonce) == SessionHolding::Unknown {
             let origin = if record.epoch == 1 { SessionOrigin::Born } else { SessionOrigin::Revived };
-            let live = self.new_live_session(&record, origin, route, upstream, Some(Box::default()));
+            let live = self.new_inherited_session(&record, origin, route, upstream);
             entries.records.insert_owned(record, clock::now());
             entries.live.insert(live);
         }

@@ -36,12 +36,7 @@ impl Bridges {
             let (client, members) = start.ok_or(Refusal::not_run(Reason::UpstreamUnreachable))?;
             Ok(open(client, &members))
         };
-        let start = StartOptions {
-            open,
-            timeout: MERGED_START_TIMEOUT,
-            outlives_client: false,
-            is_cpu_heavy: || false,
-        };
+        let start = StartOptions::new(open, MERGED_START_TIMEOUT);
         self.exchange(start, request).await
     }
 }

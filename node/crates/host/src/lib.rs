@@ -12,6 +12,7 @@
 //! apart. While a node's disk is down, the gates and children of its sessions run at a [`remote`] node.
 
 mod gate;
+mod host;
 mod hub;
 mod hubs;
 mod join;
@@ -21,9 +22,12 @@ mod process;
 mod profile;
 mod relay;
 mod remote;
-pub mod spares;
+#[cfg(test)]
+mod sim;
+mod spares;
 pub mod stdio;
 
+pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{AddGate, Launcher, Server, ServerState};
 pub use permits::{Cpu, IdleServers, Permit, Permits, Priority, QUEUE_TIME_MAX};

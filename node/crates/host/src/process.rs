@@ -60,15 +60,6 @@ pub struct LaunchSpec {
 }
 
 impl LaunchSpec {
-    /// Derives a principal from the caller and its variables, so that different variables get different servers.
-    pub fn scoped_principal(&self, caller: Principal) -> Principal {
-        if self.env.is_empty() {
-            return caller;
-        }
-        let hash = blake3::hash(format!("{caller} {:?}", self.env).as_bytes());
-        Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
-    }
-
     pub(super) fn label(&self, content: StateContent) -> StateLabel {
         StateLabel { route: self.route.clone(), content, ..StateLabel::default() }
     }

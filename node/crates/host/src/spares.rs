@@ -19,7 +19,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The spare child processes of all routes.
 #[derive(Debug, Default)]
-pub struct Spares(Mutex<Vec<Arc<SparePool>>>);
+pub(crate) struct Spares(Mutex<Vec<Arc<SparePool>>>);
 
 #[derive(Debug)]
 struct SparePool {
@@ -32,7 +32,7 @@ struct SparePool {
 
 impl Spares {
     /// Sets the routes and commands to keep spares for, and stops all other spares.
-    pub fn configure(
+    pub(crate) fn configure(
         &self,
         launcher: &Arc<Launcher>,
         wanted: impl Iterator<Item = (String, Arc<ChildCommand>)>,
@@ -60,7 +60,7 @@ impl Spares {
     }
 
     /// Takes an unused spare, if one is running.
-    pub fn take(&self, route: &str, command: &Arc<ChildCommand>) -> Option<Server> {
+    pub(crate) fn take(&self, route: &str, command: &Arc<ChildCommand>) -> Option<Server> {
         let pools = self.0.locked();
         let pool = pools.iter().find(|pool| pool.route == route && pool.command == *command)?;
         let taken = pool.ready.locked().extract_if(.., |_| true).find(|pipe| !pipe.channel.from.is_closed());
@@ -68,13 +68,7 @@ impl Spares {
         taken
     }
 
-    pub fn has_ready(&self, route: &str, command: &Arc<ChildCommand>) -> bool {
-        let pools = self.0.locked();
-        let pool = pools.iter().find(|pool| pool.route == route && pool.command == *command);
-        pool.is_some_and(|pool| pool.ready.locked().iter().any(|pipe| !pipe.channel.from.is_closed()))
-    }
-
-    pub fn end_all(&self) {
+    pub(crate) fn end_all(&self) {
         for pool in self.0.locked().drain(..) {
             pool.end();
         }

@@ -124,7 +124,7 @@ pub(super) const CATALOG: [MetricInfo; 63] = [
     gauge(
         "ringway_sessions_asleep",
         "",
-        "Sessions without a child process until their next request (sleep_after)",
+        "Sessions without a child process until their next request (idle, evicted or inherited)",
     ),
     gauge(
         "ringway_backup_lag_seconds",

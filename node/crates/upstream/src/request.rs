@@ -55,6 +55,8 @@ pub struct UpstreamRequest<'a> {
     pub state: Option<&'a StateRef>,
     /// Set if the request may start a merger.
     pub merger: Option<&'a MergerStart>,
+    /// Whether a new server is only for a client's stream, and so yields to calls.
+    pub is_for_listener: bool,
 }
 
 /// What a merger needs besides the client's `initialize`.

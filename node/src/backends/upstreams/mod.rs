@@ -12,7 +12,8 @@ use ringway_bridge::{
     translator,
 };
 use ringway_config::{ChildCommand, Route, Upstream};
-use ringway_host::{Host, IdleServers, Server, ServerPlan, ServerState, SessionSupport};
+use ringway_host::stdio::probe::SessionSupport;
+use ringway_host::{Host, IdleServers, Server, ServerPlan, ServerState};
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -35,11 +36,7 @@ const HTTP_START_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Upstreams {
     bridges: Arc<Bridges>,
     callers: CallerServers,
-    pub(super) probes: Probes,
-    children: Arc<Children>,
-    launcher: Arc<Launcher>,
-    pub(crate) hubs: Arc<Hubs>,
-    spares: Arc<Spares>,
+    pub(super) host: Arc<Host>,
     /// How mergers reach their members; set once the node is built.
     pub(crate) gateway: OnceLock<Arc<dyn Gateway>>,
 }
@@ -119,8 +116,14 @@ impl Upstreams {
         request: UpstreamRequest<'a>,
     ) -> BoxFuture<'a, Result<Response, Refusal>> {
         match &replica.upstream {
-            Upstream::Stdio(command) if !request.headers.contains_key(SESSION_ID) || mcp::is_modern(&request.headers) => pin_in_place(|| self.send_to_child(replica, command, request, None)),
-            Upstream::Stdio(_) | Upstream::Http(_) => pin_in_place(|| self.bridges.exchange_in_session(request)),
+            Upstream::Stdio(command)
+                if !request.headers.contains_key(SESSION_ID) || mcp::is_modern(&request.headers) =>
+            {
+                pin_in_place(|| self.send_to_child(replica, command, request, None))
+            }
+            Upstream::Stdio(_) | Upstream::Http(_) => {
+                pin_in_place(|| self.bridges.exchange_in_session(request))
+            }
             Upstream::Merged => pin_in_place(|| self.bridges.send_to_merger(self.gateway.get(), request)),
             Upstream::HttpSse(_) => pin_in_place(|| self.send_by_sse(replica, request)),
         }
@@ -157,8 +160,8 @@ impl Upstreams {
             }
         }
 
-        if !self.probes.startup.is_cancelled() && !self.probes.is_checked(route) {
-            out_of_line(|| self.probes.check(route)).await; // the first start fills the package cache alone
+        if !self.host.probes().startup.is_cancelled() && !self.host.probes().is_checked(route) {
+            out_of_line(|| self.host.probes().check(route)).await; // the first start fills the package cache alone
         }
 
         // Another client of the same caller may pick up an abandoned start.
@@ -180,7 +183,7 @@ impl Upstreams {
         let (spawning, spawned) = tokio::sync::oneshot::channel();
         let open = async {
             let child = open.await?;
- drop(spawning);
+            drop(spawning);
             match translator {
                 Some(translator) => Box::pin(translator.over_stdio(child)).await,
                 None => Ok(child),
@@ -193,9 +196,9 @@ impl Upstreams {
             out_of_line(|| self.bridges.exchange_with_prefix(id_prefix, start, request)).await?;
         if initializes && !translates && route.key.is_none() {
             if response.headers().contains_key(SESSION_ID) {
-                self.probes.record_session(&route.path, command);
+                self.host.probes().record_session(&route.path, command);
             } else if sessionless::explain_refusal(route, &mut response) {
-                self.probes.record_rejection(&route.path, command);
+                self.host.probes().record_rejection(&route.path, command);
             }
         }
         Ok(response)
@@ -220,7 +223,8 @@ impl Upstreams {
 
     /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
     pub(crate) async fn add_start_failure_cause(&self, route: &Route, refusal: Refusal) -> Refusal {
-        let (Some(health), Refusal::Undelivered { reason, may_have_run }) = (self.host.health(route), refusal)
+        let (Some(health), Refusal::Undelivered { reason, may_have_run }) =
+            (self.host.health(route), refusal)
         else {
             return refusal;
         };
@@ -249,7 +253,6 @@ impl Upstreams {
     /// Stops all bridged servers, and waits until no child process is left.
     pub(crate) async fn close_bridged(&self) {
         self.callers.end_all();
-        self.probes.abort_all();
         self.bridges.abort_starts();
         self.host.close().await;
     }

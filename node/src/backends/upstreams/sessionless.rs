@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 use ringway_bridge::json_with_status;
 use ringway_config::Route;
+use ringway_host::QUEUE_TIME_MAX;
 use ringway_host::stdio::probe::{SessionSupport, lacks_sessions};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::payload::RequestBody;

@@ -3,7 +3,7 @@
 use super::{HTTP_START_TIMEOUT, Upstreams};
 use proto::wire::Refusal;
 use ringway_bridge::translator::{self, ReplicaSource, Translator};
-use ringway_bridge::{self as bridge, OpenPipeError, Pipe, StartOptions};
+use ringway_bridge::{self as bridge, StartOptions};
 use ringway_config::{Route, Upstream};
 use ringway_http::response::Response;
 use ringway_runtime::out_of_line;
@@ -25,7 +25,8 @@ impl Upstreams {
         match &replica.upstream {
             Upstream::Http(_) => {
                 let open = translator.over_http(route.clone(), replica.clone(), others);
-                out_of_line(|| self.send_to_translator(open, request)).await
+                let start = StartOptions::new(open, HTTP_START_TIMEOUT);
+                out_of_line(|| self.bridges.exchange_with_prefix(translator::ID_PREFIX, start, request)).await
             }
             Upstream::Stdio(command) => {
                 out_of_line(|| self.send_to_child(replica, command, request, Some(Box::new(translator))))
@@ -33,19 +34,5 @@ impl Upstreams {
             }
             Upstream::HttpSse(_) | Upstream::Merged => Ok(bridge::reject_sessionless(request.body)),
         }
-    }
-
-    pub(super) async fn send_to_translator(
-        &self,
-        open: impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
-        request: UpstreamRequest<'_>,
-    ) -> Result<Response, Refusal> {
-        let start = StartOptions {
-            open,
-            timeout: HTTP_START_TIMEOUT,
-            outlives_client: false,
-            is_cpu_heavy: || false,
-        };
-        out_of_line(|| self.bridges.exchange_with_prefix(translator::ID_PREFIX, start, request)).await
     }
 }

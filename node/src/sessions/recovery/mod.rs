@@ -1,18 +1,21 @@
 //! Repairs sessions whose upstream fails. [`ringway_decisions::link`] decides; this module observes and acts.
 
+mod listeners;
 pub(super) mod observe;
 mod replay;
 mod run;
 mod search;
 
+use super::admission::Admission;
 use super::deps::SessionDeps;
-use super::recovery_state::RepairResult;
+use super::recovery_state::{RepairResult, RepairState};
 use super::saving::StateSaver;
 use super::table::SessionTable;
 use super::table::live::LiveSession;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::routed_request::RoutedRequest;
+use proto::id::RouteId;
 use proto::protocol::OnLoss;
 use ringway_config::{Route, Upstream};
 use ringway_decisions::link::{Observation, RepairOutcome};
@@ -21,7 +24,9 @@ use ringway_metrics::Metrics;
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use run::{RepairRun, UNREACHABLE};
-use std::sync::Arc;
+use search::Prober;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -39,11 +44,14 @@ pub(super) struct SessionRecovery {
     table: Arc<SessionTable>,
     backends: Arc<Backends>,
     saver: Arc<StateSaver>,
+    admission: Arc<Admission>,
     opening: Semaphore,
+    /// The queue of each route's [`listeners`].
+    waking: Mutex<HashMap<RouteId, Arc<Semaphore>>>,
 }
 
 impl SessionRecovery {
-    pub(super) fn new(deps: &SessionDeps, saver: &Arc<StateSaver>) -> Arc<Self> {
+    pub(super) fn new(deps: &SessionDeps, admission: &Arc<Admission>, saver: &Arc<StateSaver>) -> Arc<Self> {
         let SessionDeps { cluster, metrics, table, backends } = deps.clone();
         Arc::new(Self {
             cluster,
@@ -51,7 +59,9 @@ impl SessionRecovery {
             table,
             backends,
             saver: saver.clone(),
+            admission: admission.clone(),
             opening: Semaphore::new(OPENING_MAX),
+            waking: Mutex::default(),
         })
     }
 
@@ -63,10 +73,27 @@ impl SessionRecovery {
         cause: Observation,
         is_new: bool,
     ) -> RepairResult {
+        self.repair_with(live, &Prober::new(&self.backends, live.route(), request), cause, is_new).await
+    }
+
+    async fn repair_with(
+        self: &Arc<Self>,
+        live: &Arc<LiveSession>,
+        prober: &Prober,
+        cause: Observation,
+        is_new: bool,
+    ) -> RepairResult {
         let unreachable_result = |outcome| RepairResult { outcome, failure: Err(UNREACHABLE) };
         let requested_at = Instant::now();
         let repairing = async {
             let mut repairs = live.recovery().repairs.lock().await;
+            // A listener's failure says nothing about a call, which may evict other servers.
+            if repairs.is_for_listener && !prober.is_for_listener {
+                if let Some(running) = &mut repairs.running {
+                    let _ = running.await;
+                }
+                *repairs = RepairState::default();
+            }
             if let Some((_, outcome, refusal)) = repairs.latest.filter(|(ended, ..)| *ended > requested_at) {
                 return RepairResult { outcome, failure: Err(refusal) };
             }
@@ -74,8 +101,9 @@ impl SessionRecovery {
                 return unreachable_result(RepairOutcome::Restored); // the next attempt sees the session's new state
             };
             repairs.running.take_if(|running| running.is_finished()); // its result is stale
+            repairs.is_for_listener |= prober.is_for_listener;
             let running = repairs.running.get_or_insert_with(|| {
-                let run = RepairRun::new(self, live, record, request);
+                let run = RepairRun::new(self, live, record, prober.clone());
                 ringway_runtime::spawn(with_current(run.repair(cause, is_new)))
             });
             let repaired = running.await.unwrap_or_else(|_| unreachable_result(RepairOutcome::Unavailable));
@@ -102,7 +130,7 @@ impl SessionRecovery {
 /// Returns how long a request waits for a repair. A child process or a merger gets as long to start as in a new session.
 fn repair_wait_timeout(route: &Route) -> Duration {
     if route.upstreams.iter().any(Upstream::is_local) {
-        replay::replay_timeout(route).saturating_add(WAIT_MAX)
+        replay::open_timeout(route).saturating_add(WAIT_MAX)
     } else {
         WAIT_MAX
     }

@@ -54,7 +54,7 @@ pub(super) struct SpareSession {
 
 impl<'a> HandshakeReplay<'a> {
     pub(super) fn new(
-        Prober { backends, route, target, client_ip, .. }: &'a Prober,
+        Prober { backends, route, target, client_ip, is_for_listener, .. }: &'a Prober,
         record: &Record,
         mut headers: Headers,
         state: Option<StateRef>,
@@ -66,6 +66,7 @@ impl<'a> HandshakeReplay<'a> {
         };
         let mut handshake = InitializeRequest::new(route, target, headers, body, record.birth.principal);
         handshake.state = state;
+        handshake.is_for_listener = *is_for_listener;
         if was_translated(record) {
             handshake.translation = Translation::Again;
         }
@@ -130,13 +131,10 @@ impl<'a> HandshakeReplay<'a> {
         drop(opening);
 
         let outcome = read_result(response).await;
-        // For a per-caller server, this error comes from Ringway's relay and not from the server.
         if let Some(Err(error)) = &outcome
-            && error["data"]["reason"] == Reason::StateUnavailable(StateFailure::Other).word()
+            && let Some(reason) = relay_failure(&error["data"])
         {
-            let cause =
-                serde_json::from_value(error["data"]["stateFailure"].clone()).unwrap_or(StateFailure::Other);
-            return Err(inconclusive_failure(Refusal::not_run(Reason::StateUnavailable(cause))));
+            return Err(inconclusive_failure(Refusal::not_run(reason)));
         }
 
         let Some(Ok(result)) = outcome else {
@@ -191,6 +189,14 @@ impl SpareSession {
     }
 }
 
+/// Reads the `data` of an error that comes from Ringway's relay to a hub, and not from the server.
+fn relay_failure(data: &Value) -> Option<Reason> {
+    let cause = serde_json::from_value(data["stateFailure"].clone()).unwrap_or(StateFailure::Other);
+    [Reason::Overloaded, Reason::StateUnavailable(cause)]
+        .into_iter()
+        .find(|reason| data["reason"] == reason.word())
+}
+
 pub(super) fn inconclusive_failure(refusal: Refusal) -> OpenFailure {
     (Observation::Inconclusive, Err(refusal))
 }
@@ -211,6 +217,20 @@ pub(super) fn replay_timeout(route: &Route) -> Duration {
         Upstream::Merged => MERGED_START_TIMEOUT,
     });
     start_times.max().unwrap_or_default().saturating_add(HANDSHAKE_TIME_MAX)
+}
+
+/// Returns the timeout for opening a session, including a process's wait for its permit.
+pub(super) fn open_timeout(route: &Route) -> Duration {
+    replay_timeout(route)
+        .saturating_add(route.command().map_or(Duration::ZERO, |_| ringway_host::QUEUE_TIME_MAX))
+}
+
+/// Appends an update for each subscribed resource, since no server has watched them for a while.
+pub(super) fn with_resource_updates(events: Option<Bytes>, record: &Record) -> Option<Bytes> {
+    let update = |uri| mcp::Message::notification(mcp::Method::ResourceUpdated, json!({ "uri": uri }));
+    let updates = record.subscriptions.iter().map(|uri| mcp::format_event(&update(uri)));
+    let events: Vec<_> = events.into_iter().chain(updates).collect();
+    (!events.is_empty()).then(|| events.concat().into())
 }
 
 /// Builds a `list_changed` notification for each kind of list that the server says can change.

@@ -7,8 +7,7 @@ use super::search::Prober;
 use crate::backends::SessionToDelete;
 use crate::backends::upstream_session::{UpstreamSession, was_translated};
 use crate::cluster::placement;
-use crate::routed_request::RoutedRequest;
-use crate::sessions::recovery_state::RepairResult;
+use crate::sessions::recovery_state::{RepairResult, SleepCause};
 use crate::sessions::responses::loss_notice;
 use crate::sessions::table::live::LiveSession;
 use hyper::header;
@@ -19,11 +18,11 @@ use ringway_decisions::link::{
     Evidence, LinkRules, Observation, Repair, RepairAction, RepairOutcome, RepairPolicy,
 };
 use ringway_http::headers::AsFieldValue;
-use ringway_http::headers::{JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use ringway_metrics::LossLabels;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{Replica, UNREACHABLE_ADDRESS};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -51,22 +50,8 @@ impl RepairRun {
         recovery: &Arc<SessionRecovery>,
         live: &Arc<LiveSession>,
         record: Arc<Record>,
-        request: &RoutedRequest,
+        prober: Prober,
     ) -> Self {
-        let mut headers = request.headers.clone();
-        headers.remove(LAST_EVENT_ID);
-        headers.remove(header::CONTENT_LENGTH);
-        headers.insert(header::ACCEPT, JSON_OR_EVENTS);
-        headers.insert(header::CONTENT_TYPE, JSON);
-
-        let prober = Prober {
-            backends: recovery.backends.clone(),
-            route: live.route(),
-            target: request.target.clone(),
-            headers,
-            client_ip: request.client_ip,
-        };
-
         let former = live
             .upstream
             .is_none()
@@ -86,6 +71,8 @@ impl RepairRun {
     /// Runs the repair. `is_new` means that the failing upstream session was opened for this very request.
     pub(super) async fn repair(mut self, cause: Observation, is_new: bool) -> RepairResult {
         let cause = if cause == Observation::Retired { self.detach_cause() } else { cause };
+        let is_inherited = self.live.recovery().sleep_cause() == Some(SleepCause::Inherited);
+        let cause = if is_inherited { Observation::Exited } else { cause };
         let is_futile =
             !self.live.is_bridged() && (is_new || self.live.recovery().is_reinitializing_futile());
         let keeps_losing_sessions =
@@ -203,8 +190,10 @@ impl RepairRun {
 
     async fn open(&mut self, at_own_address: bool) -> (Observation, SendResult) {
         let recovery = self.recovery.clone();
-        let _permit = recovery.opening.acquire().await;
-        let opened = timeout(replay::replay_timeout(self.route()), self.open_spare(at_own_address)).await;
+        // Processes wait for their permits instead, where calls go first.
+        let _permit =
+            if self.route().command().is_none() { recovery.opening.acquire().await.ok() } else { None };
+        let opened = timeout(replay::open_timeout(self.route()), self.open_spare(at_own_address)).await;
         match opened.unwrap_or(Err(inconclusive_failure(UNREACHABLE))) {
             Ok(spare) => {
                 self.spare = Some(spare);
@@ -225,17 +214,10 @@ impl RepairRun {
             headers.insert(header::COOKIE, others);
         }
 
-        let SessionRecovery { saver, backends, table, cluster, .. } = &*self.recovery;
+        let SessionRecovery { saver, cluster, .. } = &*self.recovery;
         let mut state = None;
         if self.route().command().is_some() {
             state = saver.state_of(&self.live).await.map_err(inconclusive_failure)?;
-            if self.live.upstream.is_none()
-                && backends.backend(self.route()).replicas.sessions() >= self.route().sessions_max
-            {
-                backends.spawn_deletes(
-                    table.evict_idlest(Some(self.route().id)).and_then(|asleep| asleep.delete_request()),
-                );
-            }
         }
 
         let replay = HandshakeReplay::new(&self.prober, &self.record, headers, state);
@@ -277,8 +259,18 @@ impl RepairRun {
         // Only a shared server can change while a session sleeps.
         let list_changes =
             list_changes.filter(|_| evidence != Evidence::Slept || self.route().has_shared_state());
-        let renewed = recovery.table.replace_upstream(live, upstream, list_changes, |_| {}).ok_or(MOVED)?;
+        let is_evicted = live.recovery().sleep_cause() == Some(SleepCause::Evicted);
+        let changes =
+            if is_evicted { replay::with_resource_updates(list_changes, record) } else { list_changes };
+        let renewed = recovery.table.replace_upstream(live, upstream, changes, |_| {}).ok_or(MOVED)?;
         cleanup.disarm();
+        if self.prober.is_for_listener {
+            // The session is as idle as before, so a call can take its room at once.
+            renewed
+                .recovery()
+                .called_at
+                .store(live.recovery().called_at.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
         match notice {
             Some(_) if !record.has_state() => {
                 self.report_loss(evidence, "session reinitialized at an upstream")

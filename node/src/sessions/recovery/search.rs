@@ -3,14 +3,15 @@
 use super::observe::{SendResult, observe};
 use crate::backends::Backends;
 use crate::backends::upstream_session::{UpstreamSession, recorded_place};
+use crate::routed_request::RoutedRequest;
 use bytes::Bytes;
-use hyper::StatusCode;
 use hyper::header::HeaderValue;
+use hyper::{StatusCode, header};
 use proto::wire::{Reason, Record, Refusal};
 use ringway_config::Route;
 use ringway_decisions::link::Observation;
 use ringway_http::cookies::Cookies;
-use ringway_http::headers::Headers;
+use ringway_http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
 use ringway_upstream::Replica;
 use serde_json::json;
 use std::net::IpAddr;
@@ -37,9 +38,20 @@ pub(super) struct Prober {
     pub(super) target: String,
     pub(super) headers: Headers,
     pub(super) client_ip: Option<IpAddr>,
+    pub(super) is_for_listener: bool,
 }
 
 impl Prober {
+    pub(super) fn new(backends: &Arc<Backends>, route: Arc<Route>, request: &RoutedRequest) -> Self {
+        let mut headers = request.headers.clone();
+        headers.remove(LAST_EVENT_ID);
+        headers.remove(header::CONTENT_LENGTH);
+        headers.insert(header::ACCEPT, JSON_OR_EVENTS);
+        headers.insert(header::CONTENT_TYPE, JSON);
+        let (target, client_ip) = (request.target.clone(), request.client_ip);
+        Self { backends: backends.clone(), route, target, headers, client_ip, is_for_listener: false }
+    }
+
     pub(super) async fn ping(&self, upstream: &UpstreamSession, is_brief: bool) -> (Observation, SendResult) {
         // Ids must be unique, since concurrent pings at several addresses may reach one server.
         static NEXT: AtomicU64 = AtomicU64::new(0);

@@ -260,7 +260,7 @@ impl StateSaver {
     /// Saves all remaining state, as the last step of a drain.
     pub(crate) async fn drain(self: &Arc<Self>) {
         self.sync().await;
-        self.backends.hubs().wait_drained().await;
+        self.backends.host().hubs().wait_drained().await;
         handover::finish(&self.states).await;
     }
 }

@@ -115,7 +115,7 @@ impl LiveSession {
         self.recovery.get_or_init(|| Box::new(RecoveryState::confirmed_state()))
     }
 
-    /// Returns whether the session's server was stopped for being idle.
+    /// Returns whether the session's server starts only on demand.
     pub(in crate::sessions) fn is_asleep(&self) -> bool {
         self.link() == LinkState::Asleep
     }
@@ -316,6 +316,9 @@ impl Drop for SessionGuard {
             self.live.recovery().resume_by.store(now + RESUME_TIME, Ordering::Relaxed);
         }
         self.live.last_used_ms.store(now.saturating_sub(self.started), Ordering::Relaxed);
+        if let Some(recovery) = self.live.recovery.get().filter(|_| !self.is_stream) {
+            recovery.called_at.store(now, Ordering::Relaxed);
+        }
         let took_s = now.saturating_sub(self.acquired) / 1_000;
         if took_s > 0 && !self.is_stream {
             self.live.longest_call_s.fetch_max(took_s.try_into().unwrap_or(u8::MAX), Ordering::Relaxed);

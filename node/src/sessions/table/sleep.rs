@@ -4,6 +4,7 @@ use super::live::LiveSession;
 use super::live_sessions::CheckKey;
 use super::state::is_settled;
 use super::{BATCH_LEN, SessionTable, TableEntries};
+use crate::sessions::recovery_state::SleepCause;
 use proto::id::RouteId;
 use proto::wire::Record;
 use ringway_config::EVICTABLE_AFTER;
@@ -31,33 +32,42 @@ impl SessionTable {
                 && is_idle
                 && entries.records.record(live.nonce).is_some_and(|record| can_sleep(&live, &record))
             {
-                self.disconnect(&mut entries, &live);
+                self.disconnect(&mut entries, &live, SleepCause::Unneeded);
                 asleep.push(live);
             }
         }
         (asleep, after)
     }
 
-    /// Disconnects the longest-idle session that has no stream and no unsaved state.
-    pub(in crate::sessions) fn evict_idlest(&self, route: Option<RouteId>) -> Option<Arc<LiveSession>> {
-        let mut entries = self.entries.locked();
-        let may_sleep = |live: &&Arc<LiveSession>| {
-            self.is_idle(live, EVICTABLE_AFTER)
-                && live.can_stop_losslessly()
-                && !live.has_work()
-                && entries.records.record(live.nonce).is_some_and(|record| {
-                    can_sleep(live, &record) && route.is_none_or(|route| route == record.birth.route)
-                })
-        };
-        let idlest =
-            entries.live.stdio_sessions().filter(may_sleep).max_by_key(|live| self.idle_for(live))?.clone();
-        self.disconnect(&mut entries, &idlest).map(|_| idlest)
+    /// Returns the idle time of the session that [`Self::evict_idlest`] would choose.
+    pub(in crate::sessions) fn longest_idle_time(
+        &self,
+        route: RouteId,
+        filter: impl Fn(&LiveSession) -> bool,
+    ) -> Option<Duration> {
+        Some(idlest(&self.entries.locked(), Some(route), filter)?.recovery().time_since_call())
     }
 
-    fn disconnect(&self, entries: &mut TableEntries, live: &Arc<LiveSession>) -> Option<Arc<LiveSession>> {
+    /// Disconnects the longest-idle session that matches `filter` and loses nothing, even if it has a stream.
+    pub(in crate::sessions) fn evict_idlest(
+        &self,
+        route: Option<RouteId>,
+        filter: impl Fn(&LiveSession) -> bool,
+    ) -> Option<Arc<LiveSession>> {
+        let mut entries = self.entries.locked();
+        let idlest = idlest(&entries, route, filter)?;
+        self.disconnect(&mut entries, &idlest, SleepCause::Evicted).map(|_| idlest)
+    }
+
+    fn disconnect(
+        &self,
+        entries: &mut TableEntries,
+        live: &Arc<LiveSession>,
+        cause: SleepCause,
+    ) -> Option<Arc<LiveSession>> {
         let detached = self.successor(live, None, live.renewals, None);
         detached.confirm();
-        detached.recovery().put_to_sleep(&self.metrics.asleep);
+        detached.recovery().put_to_sleep(cause, &self.metrics.asleep);
         detached.last_used_ms.store(live.last_used_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         let replaced = self.replace(entries, live, detached, |record| record.current_upstream = None);
         live.readers().end();
@@ -88,10 +98,27 @@ impl SessionTable {
         if live.upstream.is_none() {
             return Some(live.clone());
         }
-        let detached = self.disconnect(&mut entries, live)?;
+        let detached = self.disconnect(&mut entries, live, SleepCause::Unneeded)?;
         detached.recovery().is_leaving.store(true, Ordering::Relaxed);
         Some(detached)
     }
+}
+
+fn idlest(
+    entries: &TableEntries,
+    route: Option<RouteId>,
+    filter: impl Fn(&LiveSession) -> bool,
+) -> Option<Arc<LiveSession>> {
+    let may_sleep = |live: &&Arc<LiveSession>| {
+        route.is_none_or(|route| route == live.route.load().id)
+            && live.can_stop_losslessly()
+            && !live.has_work()
+            && live.recovery().time_since_call() >= EVICTABLE_AFTER
+            && entries.records.record(live.nonce).is_some_and(|record| can_sleep(live, &record))
+            && filter(live)
+    };
+    let awake = entries.live.stdio_sessions().filter(|live| live.upstream.is_some());
+    awake.filter(may_sleep).max_by_key(|live| live.recovery().time_since_call()).cloned()
 }
 
 /// Returns `false` if a session's `initialize` was too large to record, so that no other server could take it over, or if

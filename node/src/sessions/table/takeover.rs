@@ -4,9 +4,10 @@
 use super::live::LiveSession;
 use super::{SessionTable, TableEntries};
 use crate::backends::upstream_session::UpstreamSession;
-use crate::sessions::recovery_state::RecoveryState;
+use crate::sessions::recovery_state::{RecoveryState, SleepCause};
 use crate::sessions::table::TakeoverStep;
 use proto::id::{NodeRef, Nonce};
+use proto::protocol::OnLoss;
 use proto::wire::{Record, SessionOrigin};
 use ringway_config::Route;
 use ringway_decisions::records::SessionHolding;
@@ -14,6 +15,7 @@ use ringway_decisions::succession::Succession;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Sessions per batch. Each takes a few microseconds, with the table locked.
 const TAKEOVER_BATCH: usize = 256;
@@ -100,16 +102,33 @@ impl SessionTable {
         resolve: &impl Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>,
     ) -> bool {
         let Some((route, upstream)) = resolve(record) else { return false };
-        let recovery = Box::<RecoveryState>::default();
-        if record.current_upstream.is_none() && route.sleep_after().is_some() {
-            recovery.put_to_sleep(&self.metrics.asleep); // streams alone don't start a server
-        }
-        let live = self.new_live_session(record, origin, route, upstream, Some(recovery));
+        let live = self.new_inherited_session(record, origin, route, upstream);
         let former = entries.live.insert(live);
         if let Some(former) = &former {
             former.close();
         }
         former.is_none()
+    }
+
+    /// Builds a session from its record. A stdio session that can get a new server arrives asleep.
+    pub(super) fn new_inherited_session(
+        &self,
+        record: &Record,
+        origin: SessionOrigin,
+        route: Arc<Route>,
+        mut upstream: Option<UpstreamSession>,
+    ) -> Arc<LiveSession> {
+        let recovery = Box::<RecoveryState>::default();
+        recovery.called_at.store(0, Ordering::Relaxed);
+        let needs_process =
+            route.command().is_some() && upstream.as_ref().is_none_or(UpstreamSession::is_bridged);
+        if record.current_upstream.is_none() && route.sleep_after().is_some() {
+            recovery.put_to_sleep(SleepCause::Unneeded, &self.metrics.asleep);
+        } else if needs_process && route.on_loss == OnLoss::Reinitialize && !record.initialize.is_empty() {
+            recovery.put_to_sleep(SleepCause::Inherited, &self.metrics.asleep);
+            upstream = None;
+        }
+        self.new_live_session(record, origin, route, upstream, Some(recovery))
     }
 
     /// Continues as a new incarnation, keeping the sessions that it inherits. Returns the lost sessions, on which

@@ -241,7 +241,7 @@ fn inherited_session_is_taken_over_once() {
 
 #[test]
 fn evicts_only_idle_server_without_unsaved_state() {
-    let mut table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
+    let table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     let http = Arc::into_inner(route(Duration::MAX)).expect("not shared");
     let stdio = Arc::new(Route { upstreams: vec![Upstream::Stdio(Arc::default())], ..http });
     let [changed, _busy, unused] =
@@ -249,11 +249,14 @@ fn evicts_only_idle_server_without_unsaved_state() {
     changed.live.recovery();
     changed.live.mark_changed();
     drop((changed, unused));
-    assert!(table.evict_idlest(None).is_none(), "all were used just now");
-    table.started -= 11_000;
-    assert!(table.evict_idlest(Some(RouteId::from_path("/other"))).is_none());
-    assert_eq!(table.evict_idlest(Some(stdio.id)).map(|live| live.nonce), Some(nonce(3)));
-    assert!(table.evict_idlest(None).is_none());
+    assert!(table.evict_idlest(None, |_| true).is_none(), "all were used just now");
+    let streams = [1, 2, 3].map(|number| table.acquire(nonce(number), true).expect("a session"));
+    for stream in &streams {
+        stream.live.recovery().called_at.store(0, Ordering::Relaxed);
+    }
+    assert!(table.evict_idlest(Some(RouteId::from_path("/other")), |_| true).is_none());
+    assert_eq!(table.evict_idlest(Some(stdio.id), |_| true).map(|live| live.nonce), Some(nonce(3)));
+    assert!(table.evict_idlest(None, |_| true).is_none());
     assert!(table.acquire(nonce(3), false).is_some_and(|guard| guard.live.is_asleep()));
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A [`session`] talks to one server. [`streams`] routes its messages and buffers each [`stream`], [`reader`] turns
 //! them into bodies, and [`respond`] builds the bridge's own responses. [`starts`] keeps server starts alive after
-//! their client leaves, and [`start_permits`] throttles them. [`callers`] serves 2026-07-28, which has no sessions.
+//! their client leaves. [`callers`] serves 2026-07-28, which has no sessions.
 
 mod callers;
 mod keep_alive;
@@ -11,7 +11,6 @@ mod post;
 mod reader;
 mod respond;
 mod session;
-mod start_permits;
 mod starts;
 pub(super) mod stream;
 mod streams;
@@ -37,13 +36,13 @@ use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
 use session::{BridgeSendError, BridgedSession, ListenResult, SentCall};
-use start_permits::{PERMIT_HOLD_MAX, StartQueues};
 use starts::{DetachedStarts, StartKey, StartResult};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use stream::ResponseFormat;
 use streams::AddCallError;
+use tokio::sync::oneshot;
 
 /// Length of a session id: 128 random bits, so that it can't be guessed.
 const ID_LEN: usize = 16;
@@ -53,19 +52,24 @@ const ID_LEN: usize = 16;
 pub struct Bridges {
     sessions: Arc<BridgedSessions>,
     starts: DetachedStarts,
-    start_queues: StartQueues,
 }
 
 /// How to start a session's server.
-pub struct StartOptions<F, W> {
+pub struct StartOptions<F> {
     /// Awaited if the request opens a session.
     pub open: F,
     /// Timeout for the server's first response.
     pub timeout: Duration,
     /// Whether the start continues if its client disconnects. False for a server that has seen the client's request.
     pub outlives_client: bool,
-    /// Returns whether the start uses this machine's CPU, and so must wait for a start permit.
-    pub is_cpu_heavy: W,
+    /// Delays `timeout` until the sender is dropped, for a process that must wait for its turn.
+    pub spawned: Option<oneshot::Receiver<()>>,
+}
+
+impl<F> StartOptions<F> {
+    pub fn new(open: F, timeout: Duration) -> Self {
+        Self { open, timeout, outlives_client: false, spawned: None }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -91,23 +95,25 @@ impl Bridges {
     /// Handles a request as a Streamable HTTP server would. 404 means that the session does not exist.
     pub fn exchange(
         &self,
-        start: StartOptions<
-            impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
-            impl FnOnce() -> bool,
-        >,
+        start: StartOptions<impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static>,
         request: UpstreamRequest<'_>,
     ) -> impl Future<Output = Result<Response, Refusal>> {
         self.exchange_with_prefix("", start, request)
+    }
+
+    /// Handles a request that names its session, and so starts no server.
+    pub fn exchange_in_session(
+        &self,
+        request: UpstreamRequest<'_>,
+    ) -> impl Future<Output = Result<Response, Refusal>> {
+        self.exchange(StartOptions::new(std::future::pending(), Duration::ZERO), request)
     }
 
     /// Like [`Self::exchange`], but the id of a new session begins with `id_prefix`.
     pub async fn exchange_with_prefix(
         &self,
         id_prefix: &'static str,
-        start: StartOptions<
-            impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
-            impl FnOnce() -> bool,
-        >,
+        start: StartOptions<impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static>,
         request: UpstreamRequest<'_>,
     ) -> Result<Response, Refusal> {
         let UpstreamRequest { route, method, headers, body, caller, .. } = request;
@@ -123,9 +129,15 @@ impl Bridges {
                         let accepts_json =
                             match_accept_header(&headers, "application/json") != AcceptMatch::Refused;
                         let format = if accepts_json { ResponseFormat::Json } else { ResponseFormat::Events };
-                        let initialized = self
-                            .initialize(id_prefix, start, (route.id, caller), &headers, post, format)
-                            .await;
+                        let initialized = Box::pin(self.initialize(
+                            id_prefix,
+                            start,
+                            (route.id, caller),
+                            &headers,
+                            post,
+                            format,
+                        ))
+                        .await;
                         initialized.inspect_err(|refusal| {
                             tracing::warn!(route = route.path, %refusal, "the server did not open a session");
                         })
@@ -149,6 +161,17 @@ impl Bridges {
     /// Aborts the server starts that no client waits for, now and in the future.
     pub fn abort_starts(&self) {
         self.starts.abort_all();
+    }
+
+    pub fn has_abandoned_start(&self, route: RouteId) -> bool {
+        self.starts.oldest(route).is_some()
+    }
+
+    /// Aborts the route's oldest server start that no client waits for.
+    pub fn abort_abandoned_start(&self, route: RouteId) {
+        if let Some(number) = self.starts.oldest(route) {
+            self.starts.abort(number);
+        }
     }
 
     /// Returns the id and kind of the durable state of a session's server.
@@ -193,34 +216,27 @@ impl Bridges {
     async fn initialize(
         &self,
         id_prefix: &'static str,
-        start: StartOptions<
-            impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
-            impl FnOnce() -> bool,
-        >,
+        start: StartOptions<impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static>,
         (route, caller): (RouteId, Option<Principal>),
         headers: &Arc<Headers>,
         post: ParsedPost,
         format: ResponseFormat,
     ) -> Result<Response, Refusal> {
-        let StartOptions { open, timeout, outlives_client, is_cpu_heavy } = start;
+        let StartOptions { open, timeout, outlives_client, spawned } = start;
         let initialize = post.messages.first().cloned().map(mcp::Message::into_bytes).unwrap_or_default();
         let started = self.sessions.clone().open(id_prefix, open, post.messages, headers.clone());
-        let start_queue = is_cpu_heavy().then(|| self.start_queues.for_route(route));
+        let timed_out = async move {
+            if let Some(spawned) = spawned {
+                let _ = spawned.await;
+            }
+            tokio::time::sleep(timeout).await;
+        };
         let started = async move {
-            let permit = match start_queue {
-                Some(start_queue) => Some(start_queue.acquire().await),
-                None => None,
-            };
-            // After a timeout or an exit, the server is gone either way.
-            let unreachable = Refusal::not_run(Reason::UpstreamUnreachable);
-            let mut started = std::pin::pin!(tokio::time::timeout(timeout, started));
-            let early_result = tokio::time::timeout(PERMIT_HOLD_MAX, &mut started).await;
-            drop(permit);
-            let started = match early_result {
-                Ok(started) => started,
-                Err(_) => started.await,
-            };
-            started.unwrap_or(Err(unreachable.into()))
+            tokio::select! {
+                biased;
+                started = started => started,
+                () = timed_out => Err(Refusal::not_run(Reason::UpstreamUnreachable).into()),
+            }
         };
 
         let credentials = headers.get_owned(header::AUTHORIZATION);

@@ -10,16 +10,17 @@ use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal};
 use ringway_mcp::modern;
 use ringway_runtime::MutexExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// How long an abandoned start is retained after its timeout. Clients retry within seconds.
 const ABANDONED_GRACE: Duration = Duration::from_secs(60);
-/// Limit on abandoned starts that have finished. Each holds a server of tens of MiB that no session limit counts.
+/// Limit on abandoned starts that have finished. Each holds a server of tens of MiB.
 const UNUSED_SERVERS_MAX: usize = 16;
-/// Limit on all abandoned starts, most of which still wait for a start permit.
+/// Limit on all abandoned starts, most of which still wait for a permit.
 const ABANDONED_MAX: usize = 1_000;
 
 /// A started server and its response to `initialize`.
@@ -51,14 +52,21 @@ struct StartsState {
 struct AbandonedStart {
     number: u64,
     key: StartKey,
-    start: JoinHandle<StartResult>,
+    start: RunningStart,
+}
+
+/// Dropping this aborts the start, or stops its server.
+#[derive(Debug)]
+struct RunningStart {
+    task: AbortOnDropHandle<StartResult>,
+    has_failed: Arc<AtomicBool>,
 }
 
 /// A client's wait for a start. Dropping it marks the start as abandoned.
 struct StartWaiter {
     starts: DetachedStarts,
     timeout: Duration,
-    start: Option<(StartKey, JoinHandle<StartResult>)>,
+    start: Option<(StartKey, RunningStart)>,
 }
 
 impl DetachedStarts {
@@ -81,15 +89,15 @@ impl DetachedStarts {
 
         let (started, response) = match earlier.filter(|(started, _)| !started.session.has_ended()) {
             Some(result) => result,
-            None => self.wait(key, ringway_runtime::spawn(start), timeout).await?,
+            None => self.wait(key, RunningStart::spawn(start), timeout).await?,
         };
         Ok((started, modern::restore_ids(&response, &original_ids).concat().into()))
     }
 
-    async fn wait(&self, key: StartKey, start: JoinHandle<StartResult>, timeout: Duration) -> StartResult {
+    async fn wait(&self, key: StartKey, start: RunningStart, timeout: Duration) -> StartResult {
         let mut waiter = StartWaiter { starts: self.clone(), timeout, start: Some((key, start)) };
         let result = match &mut waiter.start {
-            Some((_, start)) => start.await.ok(),
+            Some((_, start)) => (&mut start.task).await.ok(),
             None => None,
         };
         waiter.start = None;
@@ -100,28 +108,33 @@ impl DetachedStarts {
     pub(super) fn abort_all(&self) {
         let mut state = self.0.locked();
         state.is_shut_down = true;
-        for abandoned in state.abandoned.drain(..) {
-            abandoned.start.abort();
-        }
+        state.abandoned.clear();
     }
 
-    fn take(&self, key: &StartKey) -> Option<JoinHandle<StartResult>> {
+    /// Returns the number of the route's oldest abandoned start that has not failed.
+    pub(super) fn oldest(&self, route: RouteId) -> Option<u64> {
+        let state = self.0.locked();
+        let mut starts = state.abandoned.iter().filter(|abandoned| abandoned.key.route == route);
+        Some(starts.find(|abandoned| !abandoned.start.has_failed.load(Ordering::Relaxed))?.number)
+    }
+
+    fn take(&self, key: &StartKey) -> Option<RunningStart> {
         let mut state = self.0.locked();
         let index = state.abandoned.iter().position(|abandoned| abandoned.key == *key)?;
         Some(state.abandoned.remove(index).start)
     }
 
-    fn abandon(&self, key: StartKey, start: JoinHandle<StartResult>, timeout: Duration) {
+    fn abandon(&self, key: StartKey, start: RunningStart, timeout: Duration) {
         let mut state = self.0.locked();
         let Some(runtime) = Handle::try_current().ok().filter(|_| !state.is_shut_down) else {
-            return start.abort();
+            return;
         };
         let mut unused =
-            state.abandoned.iter().enumerate().filter(|(_, abandoned)| abandoned.start.is_finished());
+            state.abandoned.iter().enumerate().filter(|(_, abandoned)| abandoned.start.task.is_finished());
         let oldest_unused =
             unused.next().map(|(index, _)| index).filter(|_| unused.count() + 1 >= UNUSED_SERVERS_MAX);
         if let Some(index) = oldest_unused.or((state.abandoned.len() >= ABANDONED_MAX).then_some(0)) {
-            state.abandoned.remove(index).start.abort();
+            state.abandoned.remove(index);
         }
 
         state.last_number += 1;
@@ -134,11 +147,17 @@ impl DetachedStarts {
         });
     }
 
-    fn abort(&self, number: u64) {
-        let mut state = self.0.locked();
-        if let Some(index) = state.abandoned.iter().position(|abandoned| abandoned.number == number) {
-            state.abandoned.remove(index).start.abort();
-        }
+    pub(super) fn abort(&self, number: u64) {
+        self.0.locked().abandoned.retain(|abandoned| abandoned.number != number);
+    }
+}
+
+impl RunningStart {
+    fn spawn(start: impl Future<Output = StartResult> + Send + 'static) -> Self {
+        let has_failed = Arc::<AtomicBool>::default();
+        let flag = has_failed.clone();
+        let start = async move { start.await.inspect_err(|_| flag.store(true, Ordering::Relaxed)) };
+        Self { task: AbortOnDropHandle::new(ringway_runtime::spawn(start)), has_failed }
     }
 }
 

@@ -148,6 +148,7 @@ impl HttpLink {
                 caller: None,
                 state: None,
                 merger: None,
+                is_for_listener: false,
             };
             match replica.http().ok_or(UNREACHABLE)?.send(request).await {
                 Ok(response) => {

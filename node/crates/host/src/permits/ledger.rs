@@ -7,10 +7,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a start waits while nothing is about to make room for it.
-pub(super) const ROOM_WAIT: Duration = Duration::from_secs(2);
+/// How long a start waits while nothing is about to make room for it. A server whose session was deleted may first
+/// finish its calls for 2 s, and save its state.
+pub(super) const ROOM_WAIT: Duration = Duration::from_secs(4);
+/// How long a listener or a spare waits. Short, because a call for the same server waits for the result.
+const BACKGROUND_WAIT: Duration = Duration::from_secs(1);
 /// How long a server that was told to stop may take to begin stopping. Another server is stopped after that.
-const STOP_DELAY_MAX: Duration = Duration::from_secs(2);
+const STOP_DELAY_MAX: Duration = ROOM_WAIT;
 /// No start waits for a process that has been starting or stopping for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 /// A start leaves its CPU slot after this long, since it is then hung or not waiting for CPU.
@@ -138,7 +141,7 @@ impl Ledger {
                 starting.add(route);
                 self.advance(ticket, Phase::Starting, now);
                 decisions.answers.push((ticket, Ok(())));
-            } else if now >= since + ROOM_WAIT {
+            } else if now >= since + BACKGROUND_WAIT {
                 decisions.answers.push((ticket, Err(Limit::RouteSessions)));
             }
         }

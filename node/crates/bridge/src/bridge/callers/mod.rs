@@ -30,6 +30,8 @@ const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to cache that a route's server needs sessions, instead of starting one to probe again. It expires since the
 /// server may be replaced.
 const NEEDS_SESSION_TTL: Duration = Duration::from_secs(600);
+/// From this many callers on, idle relays are closed. They hold no process, so no permit limits them.
+const RELAYS_MAX: usize = 1_000;
 
 /// The lazily started server of each route and caller.
 type ServersByCaller = HashMap<(RouteId, Principal), Arc<OnceCell<Arc<CallerServer>>>>;
@@ -105,7 +107,17 @@ impl CallerServers {
         }
     }
 
-    fn end(&self, route: RouteId, caller: Principal) {
+    /// Returns the idle time and the caller of the route's idlest process that loses nothing by stopping.
+    pub fn idlest(&self, route: RouteId) -> Option<(Duration, Principal)> {
+        let servers = self.servers.locked();
+        let idle = servers.iter().filter_map(|((id, caller), server)| {
+            let server = server.get().filter(|server| *id == route && server.is_evictable())?;
+            Some((server.idle_for()?, *caller))
+        });
+        idle.filter(|(time, _)| *time >= EVICTABLE_AFTER).max_by_key(|(time, _)| *time)
+    }
+
+    pub fn end(&self, route: RouteId, caller: Principal) {
         let ended = self.servers.locked().remove(&(route, caller));
         if let Some(server) = ended.as_ref().and_then(|server| server.get()) {
             server.end();
@@ -126,29 +138,29 @@ impl CallerServers {
     ) -> Result<Arc<CallerServer>, Refusal> {
         let server = {
             let mut servers = self.servers.locked();
-            // Also remove entries whose server failed to start, or they would count toward the limit forever.
+            let known = servers.get(&(route.id, caller)).and_then(|server| server.get());
+            if let Some(running) = known.filter(|server| !server.has_ended()) {
+                return Ok(running.clone());
+            }
+
+            if servers.len() >= RELAYS_MAX {
+                let relays =
+                    servers.values().filter_map(|server| server.get()).filter(|server| server.is_relay);
+                relays
+                    .filter(|relay| relay.idle_for() >= Some(EVICTABLE_AFTER))
+                    .for_each(|relay| relay.end());
+            }
+            // Also remove entries whose server failed to start.
             servers.retain(|_, server| match server.get() {
                 Some(started) => !started.has_ended(),
                 None => Arc::strong_count(server) > 1,
             });
-            let server_count = servers.keys().filter(|(id, _)| *id == route.id).count();
-            let is_new = !servers.contains_key(&(route.id, caller));
-            if is_new && server_count >= route.sessions_max {
-                // An idle server can be evicted if its state is saved.
-                let others = servers.iter().filter(|((id, _), _)| *id == route.id && route.keeps_state());
-                let idle = others.filter_map(|(_, server)| {
-                    server.get().and_then(|server| Some((server.idle_for()?, server)))
-                });
-                let longest_idle =
-                    idle.filter(|(time, _)| *time >= EVICTABLE_AFTER).max_by_key(|(time, _)| *time);
-                longest_idle.ok_or(Refusal::not_run(Reason::Overloaded))?.1.end();
-            }
             servers.entry((route.id, caller)).or_default().clone()
         };
 
         let started = server.get_or_try_init(async || {
             let pipe = open.await?;
-            Ok(CallerServer::spawn(pipe, route.idle_timeout))
+            Ok(CallerServer::spawn(pipe, route))
         });
         let started: Result<_, Refusal> = started.await;
         started.cloned()

@@ -1,8 +1,9 @@
 //! The connection to one caller's server. Requests are renumbered, since the caller's clients may use the same ids.
 
-use crate::pipe::{Pipe, ServerBoundMessage};
+use crate::pipe::{Pipe, PipeState, ServerBoundMessage};
 use bytes::Bytes;
-use proto::wire::{Reason, Refusal, RequestKind};
+use proto::wire::{Reason, Refusal, RequestKind, StateContent};
+use ringway_config::Route;
 use ringway_http::headers::Headers;
 use ringway_mcp::modern::{self, MirroredParams};
 use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, Routed};
@@ -33,6 +34,10 @@ pub(super) type Chunks = Vec<Bytes>;
 pub(super) struct CallerServer {
     state: Mutex<CallerServerState>,
     ended: CancellationToken,
+    /// Whether the pipe leads to a hub, which holds the process.
+    pub(super) is_relay: bool,
+    /// Whether the route has `sleep_after`, and so allows discarding the server's memory.
+    may_sleep: bool,
 }
 
 #[derive(Debug)]
@@ -42,6 +47,8 @@ struct CallerServerState {
     calls: Multiplexer<InFlightCall>,
     mirrored: MirroredParams,
     last_used: Instant,
+    /// Whether a call may have changed the server's memory.
+    is_changed: bool,
     work: WorkLedger,
 }
 
@@ -90,21 +97,32 @@ pub(super) struct CallHandle {
 
 impl CallerServer {
     /// Starts the task that reads from the server, until the server exits or is idle for `idle_timeout`.
-    pub(super) fn spawn(pipe: Pipe, idle_timeout: Duration) -> Arc<Self> {
+    pub(super) fn spawn(pipe: Pipe, route: &Route) -> Arc<Self> {
         let state = CallerServerState {
             to_server: Some(pipe.to),
             calls: Multiplexer::default(),
             mirrored: MirroredParams::default(),
             last_used: Instant::now(),
+            is_changed: false,
             work: WorkLedger::default(),
         };
-        let server = Arc::new(Self { state: Mutex::new(state), ended: CancellationToken::new() });
-        ringway_runtime::spawn(server.clone().read_loop(pipe.from, idle_timeout));
+        let server = Arc::new(Self {
+            state: Mutex::new(state),
+            ended: CancellationToken::new(),
+            is_relay: matches!(pipe.state, PipeState::Durable(_, StateContent::RecordOnly)),
+            may_sleep: route.sleep_after().is_some(),
+        });
+        ringway_runtime::spawn(server.clone().read_loop(pipe.from, route.idle_timeout));
         server
     }
 
     pub(super) fn has_ended(&self) -> bool {
         self.ended.is_cancelled()
+    }
+
+    /// Returns whether ending the server frees a process, and loses no state.
+    pub(super) fn is_evictable(&self) -> bool {
+        !self.is_relay && !self.has_ended() && (self.may_sleep || !self.state.locked().is_changed)
     }
 
     /// Returns the idle time, or `None` while a request is in flight or work is open.
@@ -157,6 +175,7 @@ impl CallerServer {
         state.calls.start(call);
 
         let names_foreign_work = state.work.on_request(|| numeric_id(number), body, Instant::now());
+        state.is_changed |= kind == RequestKind::NotRepeatable;
         state.last_used = Instant::now();
         drop(state);
 

@@ -28,15 +28,6 @@ fn call(id: Value, name: &str, meta: Value) -> Value {
 
 /// Posts a message; `server` is used if the caller needs a new one.
 async fn post(callers: &CallerServers, server: Option<Pipe>, message: &Value) -> Result<Response, Refusal> {
-    post_as(Principal::ANYONE, callers, server, message).await
-}
-
-async fn post_as(
-    caller: Principal,
-    callers: &CallerServers,
-    server: Option<Pipe>,
-    message: &Value,
-) -> Result<Response, Refusal> {
     let mut headers = Headers::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json, text/event-stream"));
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -53,9 +44,10 @@ async fn post_as(
         target: "/mcp",
         headers,
         body: &RequestBody::Buffered(Bytes::from(message.to_string())),
-        caller: Some(caller),
+        caller: Some(Principal::ANYONE),
         state: None,
         merger: None,
+        is_for_listener: false,
     };
 
     let open = ready(server.ok_or(Refusal::not_run(Reason::UpstreamUnreachable)));
@@ -229,18 +221,23 @@ async fn idle_server_is_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_start_does_not_count_toward_limit() {
-    let callers = CallerServers::default();
-    let call = call(json!(1), "a", json!({}));
-    post_as(Principal([1; 16]), &callers, None, &call).await.expect_err("no server");
-    // The route allows one server.
-    let (pipe, mut server) = pipe(4);
-    let serving = async {
-        let request = read(&mut server).await;
-        server.respond(request["id"].clone()).await;
-    };
-    let (response, ()) = tokio::join!(post_as(Principal([2; 16]), &callers, Some(pipe), &call), serving);
-    assert_eq!(EventReader::new(response.expect("a response")).data().await["id"], 1);
+async fn only_idle_server_without_tool_calls_is_evictable() {
+    for (method, is_evictable) in [("prompts/get", true), ("tools/call", false)] {
+        let (callers, (pipe, mut server)) = (CallerServers::default(), pipe(4));
+        let mut call = call(json!(1), "a", json!({}));
+        call["method"] = json!(method);
+        post(&callers, None, &call).await.expect_err("no server");
+        let serving = async {
+            let request = read(&mut server).await;
+            server.respond(request["id"].clone()).await;
+        };
+        let (response, ()) = tokio::join!(post(&callers, Some(pipe), &call), serving);
+        assert_eq!(EventReader::new(response.expect("a response")).data().await["id"], 1);
+
+        assert_eq!(callers.idlest(route().id), None);
+        tokio::time::sleep(ringway_config::EVICTABLE_AFTER).await;
+        assert_eq!(callers.idlest(route().id).is_some(), is_evictable);
+    }
 }
 
 #[tokio::test(start_paused = true)]

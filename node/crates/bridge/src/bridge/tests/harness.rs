@@ -154,10 +154,7 @@ impl TestClient {
         &self,
         method: Method,
         body: Bytes,
-        start: StartOptions<
-            impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static,
-            impl FnOnce() -> bool,
-        >,
+        start: StartOptions<impl Future<Output = Result<Pipe, OpenPipeError>> + Send + 'static>,
     ) -> Result<Response, Refusal> {
         let route = route();
         let request = UpstreamRequest {
@@ -169,6 +166,7 @@ impl TestClient {
             caller: self.caller,
             state: None,
             merger: None,
+            is_for_listener: false,
         };
         let exchange = self.bridges.exchange(start, request);
         tokio::time::timeout(HANG_TIMEOUT, exchange).await.expect("an answer in time")
@@ -232,8 +230,8 @@ impl EventReader {
     }
 }
 
-pub(super) fn start_options<F>(open: F, outlives_client: bool) -> StartOptions<F, fn() -> bool> {
-    StartOptions { open, timeout: START_TIMEOUT, outlives_client, is_cpu_heavy: || false }
+pub(super) fn start_options<F>(open: F, outlives_client: bool) -> StartOptions<F> {
+    StartOptions { outlives_client, ..StartOptions::new(open, START_TIMEOUT) }
 }
 
 pub(super) fn initialize() -> String {

@@ -1,0 +1,224 @@
+//! The node's interface to its stdio servers.
+
+use crate::spares::Spares;
+use crate::stdio::probe::{Probes, SessionSupport};
+use crate::stdio::{Children, CommandHealth};
+use crate::{
+    Hubs, LaunchSpec, Launcher, Permits, Priority, QUEUE_TIME_MAX, Server, ServerState, StartError,
+    Translate, relay,
+};
+use proto::id::Principal;
+use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
+use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes};
+use ringway_mcp as mcp;
+use ringway_state::{States, random_state_id};
+use ringway_upstream::request::UpstreamRequest;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
+
+/// Owns the processes of all stdio routes on this node.
+#[derive(Debug)]
+pub struct Host {
+    children: Arc<Children>,
+    launcher: Arc<Launcher>,
+    hubs: Arc<Hubs>,
+    spares: Arc<Spares>,
+    probes: Probes,
+    translate: Translate,
+}
+
+/// The server that a request needs, and where it comes from.
+pub struct ServerPlan {
+    launch: LaunchSpec,
+    source: Source,
+}
+
+enum Source {
+    /// A spare, or a new process if there is none.
+    Spare,
+    New,
+    Session(StateRef),
+    /// A caller's or a shared process. The id is that of the session's record.
+    Hub(Principal, Option<StateId>),
+}
+
+impl Host {
+    pub fn new(states: Arc<States>, translate: Translate) -> Arc<Self> {
+        let children = Arc::new(Children::new());
+        let launcher = Arc::new(Launcher::new(children.clone(), states));
+        let spares = Arc::<Spares>::default();
+        launcher.permits.register(&spares);
+        let hubs = Hubs::new(&launcher);
+        let probes = Probes::new(children.clone(), launcher.clone());
+        Arc::new(Self { children, launcher, hubs, spares, probes, translate })
+    }
+
+    /// Applies the settings of stdio routes, and starts their spares.
+    pub fn configure(&self, served: &ServedRoutes) {
+        let mut commands = Vec::new();
+        let mut removed = HashSet::new();
+        for (index, route) in served.iter().enumerate() {
+            let Some(command) = route.command() else { continue };
+            self.states().set_policy(&route.path, command.state);
+            self.permits().set_route_limit(route.id, route.sessions_max);
+            self.launcher.configure(&route.path, command);
+            if served.is_former(index) {
+                removed.insert(route.path.clone());
+            } else if self.probes.startup.is_cancelled() {
+                commands.push((route.path.clone(), command.clone()));
+            }
+        }
+        self.launcher.set_removed_routes(removed);
+        self.spares.configure(&self.launcher, commands.into_iter());
+    }
+
+    /// Starts the planned server. A hub's server starts with the first message instead.
+    pub async fn start(
+        self: Arc<Self>,
+        ServerPlan { launch, source }: ServerPlan,
+    ) -> Result<Server, Refusal> {
+        let started = match source {
+            Source::Hub(caller, record) => {
+                let state =
+                    ServerState::Durable(record.unwrap_or_else(random_state_id), StateContent::RecordOnly);
+                return Ok(Server {
+                    state,
+                    channel: relay(self.hubs.clone(), launch, caller, self.translate),
+                });
+            }
+            Source::Session(state) => Box::pin(self.launcher.resume(&launch, &state)).await,
+            Source::Spare => match self.spares.take(&launch.route, &launch.command) {
+                Some(spare) => Ok(spare),
+                None => Box::pin(self.launcher.start_new(&launch)).await,
+            },
+            Source::New => Box::pin(self.launcher.start_new(&launch)).await,
+        };
+
+        started.map_err(|error| {
+            tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
+            let refusal = match error {
+                StartError::NoRoom(limit) => Refusal::not_run(Reason::Limited(limit)),
+                StartError::State(error) => error.to_refusal(),
+            };
+            // `StateFailure::Other` includes a failure to spawn the process.
+            let is_unexplained = refusal == Refusal::not_run(Reason::StateUnavailable(StateFailure::Other));
+            if is_unexplained { UNREACHABLE } else { refusal }
+        })
+    }
+
+    /// Returns whether a route's server supports sessions. If that is unknown, waits up to `time_max` for a probe, and
+    /// fails if the probe can't start.
+    pub async fn detect_session_support(
+        &self,
+        route: &Route,
+        ServerPlan { launch, .. }: &ServerPlan,
+        time_max: Duration,
+    ) -> Result<SessionSupport, Refusal> {
+        if route.keeps_state() {
+            return Ok(SessionSupport::Unknown); // such a route needs `affinity` to serve without sessions
+        }
+
+        let support = self.probes.session_support(launch, time_max).await;
+        if support == SessionSupport::Unknown {
+            if self.children.health(&launch.route, &launch.command).recent_start_failure().await.is_some() {
+                return Err(UNREACHABLE);
+            }
+            if !self.permits().has_spare_room(route.id) {
+                return Err(Refusal::not_run(Reason::Overloaded));
+            }
+        }
+        Ok(support)
+    }
+
+    pub fn probes(&self) -> &Probes {
+        &self.probes
+    }
+
+    /// Returns the health of a route's command, if it has one.
+    pub fn health(&self, route: &Route) -> Option<Arc<CommandHealth>> {
+        Some(self.children.health(&route.path, route.command()?))
+    }
+
+    pub fn permits(&self) -> &Permits {
+        &self.launcher.permits
+    }
+
+    pub fn hubs(&self) -> &Arc<Hubs> {
+        &self.hubs
+    }
+
+    pub fn states(&self) -> &Arc<States> {
+        &self.launcher.states
+    }
+
+    /// Returns the number of child processes, including those that are exiting.
+    pub fn child_count(&self) -> usize {
+        self.children.count()
+    }
+
+    /// Stops probes and spares, and waits until no child process is left.
+    pub async fn close(&self) {
+        self.probes.abort_all();
+        self.spares.end_all();
+        self.children.wait_all_exited().await;
+    }
+}
+
+impl ServerPlan {
+    pub fn new(command: &Arc<ChildCommand>, request: &UpstreamRequest<'_>) -> Self {
+        let is_modern = mcp::is_modern(&request.headers);
+        // Without a session, `request.caller` stands for the affinity key, which any caller may send.
+        let is_keyed =
+            is_modern && request.route.key.as_ref().is_some_and(|key| *key != AffinityKey::Principal);
+        let launch = LaunchSpec {
+            route: request.route.path.clone(),
+            command: command.clone(),
+            env: command.caller_env(&request.headers),
+            caller: request.caller.filter(|_| !is_keyed),
+            priority: if request.is_for_listener { Priority::Listener } else { Priority::Call },
+        };
+
+        let uses_hub = match request.state {
+            Some(state) => state.content == StateContent::RecordOnly,
+            None => command.state.outlives_sessions() || (command.state_content().is_some() && is_modern),
+        };
+        let record = request.state.map(|state| state.id);
+        let source = match (request.caller, request.state) {
+            // Each anonymous session is a separate caller, identified by the record's id, which stays the same when the
+            // session moves.
+            (Some(Principal::ANYONE), _) if uses_hub && !is_modern => {
+                let record = record.unwrap_or_else(random_state_id);
+                Source::Hub(Principal(record.0), Some(record))
+            }
+            (Some(caller), _) if uses_hub => Source::Hub(caller, record),
+            (_, Some(state)) => Source::Session(state.clone()),
+            (_, None) if launch.env.is_empty() => Source::Spare,
+            (_, None) => Source::New,
+        };
+        Self { launch, source }
+    }
+
+    /// Returns whether the server has no state or settings of one client, so that another client could use it.
+    pub fn is_interchangeable(&self) -> bool {
+        matches!(self.source, Source::Spare)
+    }
+
+    /// Returns the timeout for the first response after [`Host::start`]. A hub has yet to wait for its permit, and
+    /// applies `start_timeout` itself.
+    pub fn response_timeout(&self) -> Duration {
+        let queue_time = if matches!(self.source, Source::Hub(..)) { QUEUE_TIME_MAX } else { Duration::ZERO };
+        self.launch.command.start_timeout.saturating_add(queue_time)
+    }
+
+    /// Derives a principal from the caller and its variables, so that different variables get different servers.
+    pub fn scoped_principal(&self, caller: Principal) -> Principal {
+        if self.launch.env.is_empty() {
+            return caller;
+        }
+        let hash = blake3::hash(format!("{caller} {:?}", self.launch.env).as_bytes());
+        Principal(*hash.as_bytes().first_chunk().expect("32 bytes"))
+    }
+}
