@@ -1,272 +1,244 @@
-//! Connects a session to its caller's server, and starts that server if no node runs it.
+//! Finds the *hub* of a caller or a route, the process that its sessions share, and starts it if no node runs it.
 
-use super::hub::{Hub, NewSession};
-use super::join::{ConnectError, JoinError, JoinFrame, JoinRequest};
-use super::launcher::Launcher;
-use super::permits::Priority;
-use super::process::{LaunchSpec, Spawner, StartError};
-use super::profile::Profile;
-use super::remote;
-use proto::id::{NodeName, RouteId};
+use crate::actor::{Actor, Attachment};
+use crate::launcher::Launcher;
+use crate::link::{self, JoinError, JoinRequest, Opening};
+use crate::machine::{Ending, Leave, Machine, Policy, Scope};
+use crate::permits::{IdleServers, Priority, QUEUE_TIME_MAX};
+use crate::process::{LaunchSpec, StartError};
+use crate::profile::Profile;
+use crate::remote;
+use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{StateId, StateLabel, StateStream};
-use ringway_config::ChildCommand;
+use ringway_config::{ChildCommand, EVICTABLE_AFTER};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use ringway_state::{FrameLink, Network, OpenMode, SHARED_CALLER, StateError, caller_state_id};
+use ringway_state::{FrameLink, OpenMode, SHARED_CALLER, StateError, Volume, caller_state_id};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// How long a session retries finding the owner while the cluster changes, unless a takeover can take longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_POLL: Duration = Duration::from_millis(250);
+const BUSY: &str = "another client of this caller keeps the server busy";
 
-/// A handle to a running hub, which closes when this is dropped.
-struct HubHandle {
-    profile: Profile,
-    joins: mpsc::UnboundedSender<NewSession>,
-}
+/// A state's latest process, and the time of its start. Locked while a session joins.
+type Slot = tokio::sync::Mutex<Option<(Arc<Actor>, Instant)>>;
 
-type HubSlot = tokio::sync::Mutex<Option<HubHandle>>;
-
-/// The hubs that run on this node, one per caller's state.
+/// The hubs that run on this node, by state.
 #[derive(Debug)]
 pub struct Hubs {
-    launcher: Arc<Launcher>,
-    slots: Mutex<HashMap<StateId, std::sync::Weak<HubSlot>>>,
+    pub(crate) launcher: Arc<Launcher>,
+    slots: Mutex<HashMap<(RouteId, StateId), Weak<Slot>>>,
 }
 
 impl Hubs {
     pub fn new(launcher: &Arc<Launcher>) -> Arc<Self> {
-        Arc::new(Self { launcher: launcher.clone(), slots: Mutex::default() })
+        let hubs = Arc::new(Self { launcher: launcher.clone(), slots: Mutex::default() });
+        launcher.permits.register(&hubs);
+        hubs
     }
 
-    fn network(&self) -> &dyn Network {
-        self.launcher.states.network()
-    }
-
-    pub(super) fn spawner(&self) -> &dyn Spawner {
-        &*self.launcher.spawner
-    }
-
-    /// Returns `launch` with the route's current command, which a reload may have changed.
-    pub(super) fn current_launch(&self, launch: &LaunchSpec) -> LaunchSpec {
-        let command = self.launcher.command(&launch.route).unwrap_or_else(|| launch.command.clone());
-        LaunchSpec { command, ..launch.clone() }
-    }
-
-    /// Connects to the hub at the owner of the caller's state. This node becomes the owner if there is none.
-    pub(super) async fn connect(
+    /// Attaches to the hub at the owner of the caller's state. This node becomes the owner if there is none.
+    pub(crate) async fn connect(
         self: &Arc<Self>,
         launch: &LaunchSpec,
         join: &JoinRequest,
-    ) -> Result<FrameLink, ConnectError> {
-        let began = Instant::now();
+    ) -> Result<Attachment, JoinError> {
+        let (network, began) = (self.launcher.states.network(), Instant::now());
         let mut owner = None;
         loop {
-            let peer = self.network().others().into_iter().find(|peer| Some(&peer.name) == owner.as_ref());
-            let mut link = match &peer {
-                Some(peer) => {
-                    self.network().connect(peer.node, StateStream::Server(RouteId::from_path(&launch.route)))
+            let is_shared = self.launcher.current(launch).command.state.is_shared();
+            let peer = network.others().into_iter().find(|peer| Some(&peer.name) == owner.as_ref());
+            let joining = async {
+                let join = join.clone();
+                if let Some(peer) = peer {
+                    let link =
+                        network.connect(peer.node, StateStream::Server(RouteId::from_path(&launch.route)));
+                    let opening =
+                        if is_shared { Opening::Shared { shared: join } } else { Opening::PerCaller(join) };
+                    return Some(link::join(link, &opening).await);
                 }
-                None => {
-                    let (ours, theirs) = FrameLink::pair();
-                    ringway_runtime::spawn(self.clone().serve(launch.route.clone(), theirs));
-                    ours
-                }
+                // In a task, so that a session that leaves can't interrupt a start.
+                let ((mut reply, replied), hubs, route) =
+                    (oneshot::channel(), self.clone(), launch.route.clone());
+                ringway_runtime::spawn(async move {
+                    let joined = Box::pin(hubs.join(route, join, is_shared, reply.closed())).await;
+                    let _ = reply.send(joined);
+                });
+                replied.await.ok()
             };
 
-            let is_shared =
-                self.launcher.command(&launch.route).is_some_and(|command| command.state.is_shared());
-            let frame =
-                if is_shared { JoinFrame::Shared { shared: join } } else { JoinFrame::PerCaller(join) };
-            let _ = link.send_json(&frame).await;
-            let reply = timeout(launch.command.start_timeout, link.from.recv()).await;
-            let reply = reply.map_err(|_| ConnectError::Busy)?;
-            owner = None;
-            let error = match reply.and_then(|reply| serde_json::from_slice(&reply).ok()) {
-                Some(Ok(())) => return Ok(link),
-                Some(Err(JoinError::Failed(error))) => {
-                    return Err(ConnectError::refused(error, &mut link).await);
-                }
-                Some(Err(JoinError::NotStarted(cause))) => return Err(ConnectError::NotStarted(Some(cause))),
-                Some(Err(JoinError::Retry(error))) => ConnectError::refused(error, &mut link).await,
-                Some(Err(JoinError::Ask(node))) => ConnectError::OwnedBy(owner.insert(node).clone()),
-                None => ConnectError::OwnerSilent,
+            let joined = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), joining).await;
+            let may_retry = began.elapsed() <= SEARCH_TIMEOUT.max(network.takeover_time_max());
+            owner = match joined.ok().flatten().ok_or(JoinError::Failed(BUSY.into()))? {
+                Err(JoinError::Ask(node)) if may_retry => Some(node),
+                Err(JoinError::Retry(_)) if may_retry => None,
+                joined => return joined,
             };
-            if began.elapsed() > SEARCH_TIMEOUT.max(self.network().takeover_time_max()) {
-                return Err(error);
-            }
             sleep(self.launcher.states.retry_delay(began)).await;
         }
     }
 
-    /// Handles a [`JoinRequest`], starting a hub if needed, or a [`remote::RemoteRequest`].
+    /// Serves another node's link to a server.
     pub fn serve(self: Arc<Self>, route: String, mut link: FrameLink) -> BoxFuture<'static, ()> {
         boxed(async move {
-            let Ok(first) = link.receive().await else { return };
-            if let Ok(request) = serde_json::from_slice(&first) {
-                return remote::serve(&self.launcher, route, request, link).await;
-            }
-
-            let Ok(frame) = serde_json::from_slice::<JoinFrame<JoinRequest>>(&first) else { return };
-            let Some(command) = self.launcher.command(&route) else { return };
-            let (caller, mut join) = match (frame, command.state.is_shared()) {
-                (JoinFrame::PerCaller(join), false) => (join.caller, join),
-                // All clients get the same profile, so that none of them restarts the server.
-                (JoinFrame::Shared { shared }, true) => (
-                    shared.caller,
-                    JoinRequest { caller: SHARED_CALLER, profile: Profile::default(), ..shared },
-                ),
-                (JoinFrame::PerCaller(_), true) | (JoinFrame::Shared { .. }, false) => {
-                    let error = JoinError::Retry("the route's `state` differs between nodes".into());
-                    let _ = link.send_json(&Err::<(), _>(error)).await;
-                    return;
+            let (join, is_shared) = match link.receive_json().await {
+                Ok(Opening::Shared { shared }) => (shared, true),
+                Ok(Opening::PerCaller(join)) => (join, false),
+                Ok(Opening::Remote(request)) => {
+                    return remote::serve(&self.launcher, route, request, link).await;
                 }
+                Err(_) => return,
             };
-
-            let slot = self.slot(caller_state_id(&route, join.caller));
-            let mut running = slot.lock().await;
-            running.take_if(|running| running.joins.is_closed());
-            let priority =
-                if join.is_passive || join.is_for_listener { Priority::Listener } else { Priority::Call };
-            let launch = LaunchSpec {
-                route,
-                command,
-                env: join.profile.env.clone(),
-                caller: Some(join.caller),
-                priority,
-            };
-            if let Some(running) = &*running {
-                join.profile = running.profile.merged_with(&join.profile);
-            }
-            let started = match &*running {
-                Some(running) if running.profile == join.profile => Ok(()),
-                Some(_) if join.is_passive => {
-                    Err(JoinError::Failed("the server is in use by an incompatible client".into()))
-                }
-                _ if link.to.is_closed() => return,
-                _ => self.start(&launch, join, &slot, &mut running).await,
-            };
-            let _ = link.send_json(&started).await;
-            if let Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) = &started {
-                let _ = link.send_json(&explanation.cause).await;
-            }
-            if let (Ok(()), Some(running)) = (started, &*running)
-                && let Err(mpsc::error::SendError(session)) = running.joins.send(NewSession { link, caller })
-            {
-                let _ = session.link.send("").await; // the hub has just closed
-            }
+            let joined = Box::pin(self.join(route, join, is_shared, link.to.closed())).await;
+            link::reply(link, joined).await;
         })
     }
 
-    fn slot(&self, id: StateId) -> Arc<HubSlot> {
-        let mut slots = self.slots.locked();
-        slots.retain(|_, slot| slot.strong_count() > 0);
-        let slot = slots.get(&id).and_then(std::sync::Weak::upgrade).unwrap_or_default();
-        slots.insert(id, Arc::downgrade(&slot));
-        slot
-    }
+    async fn join(
+        self: Arc<Self>,
+        route: String,
+        mut join: JoinRequest,
+        is_shared: bool,
+        departure: impl Future<Output = ()>,
+    ) -> Result<Attachment, JoinError> {
+        let command = self.launcher.command(&route).filter(|command| command.state.is_shared() == is_shared);
+        let command = command.ok_or(JoinError::Retry("the route's `state` differs between nodes".into()))?;
+        let (scope, owner) =
+            if is_shared { (Scope::Everyone, SHARED_CALLER) } else { (Scope::Caller, join.caller) };
+        if is_shared {
+            join.profile = Profile::default(); // so that no client restarts the server
+        }
+        let priority =
+            if join.is_passive || join.is_for_listener { Priority::Listener } else { Priority::Call };
+        let launch =
+            LaunchSpec { route, command, env: join.profile.env.clone(), caller: Some(owner), priority };
+        let mut policy = Policy { scope, profile: join.profile.clone(), ..self.launcher.policy(&launch) };
 
-    async fn start(
-        self: &Arc<Self>,
-        launch: &LaunchSpec,
-        join: JoinRequest,
-        slot: &Arc<HubSlot>,
-        running: &mut Option<HubHandle>,
-    ) -> Result<(), JoinError> {
-        let id = caller_state_id(&launch.route, join.caller);
-        if let Some(heir) = self.heir(id) {
-            return Err(JoinError::Ask(heir));
+        let id = caller_state_id(&launch.route, owner);
+        let slot = self.slot((RouteId::from_path(&launch.route), id));
+        let mut latest = slot.lock().await;
+        if let Some((actor, began)) = &*latest {
+            let is_compatible = actor.update(|machine| machine.admit(&mut policy, join.can_translate));
+            if is_compatible && let Some(attachment) = actor.attach(join.caller) {
+                return Ok(self.with_start_failure(attachment, launch, *began));
+            }
+            if join.is_passive && actor.read(Machine::has_sessions) {
+                return Err(JoinError::Failed("the server is in use by an incompatible client".into()));
+            }
         }
 
-        let content = launch.command.state_content().unwrap_or_default();
-        let label = StateLabel {
-            route: launch.route.clone(),
-            caller: Some(join.caller),
-            caller_name: None,
-            session: None,
-            content,
-        };
-        let policy = launch.command.state;
-        // After a move, a removed route's process would take writes that nobody reads, and might lock out the new one.
-        let needs_state = policy.is_shared() && self.launcher.is_removed(&launch.route);
-        let mode = if needs_state { OpenMode::Existing } else { OpenMode::OrCreate(&label) };
-        let volume = match self.launcher.states.try_open(id, mode).await {
-            Err(StateError::NotFound) if needs_state => {
-                return Err(JoinError::Failed(
-                    "the route was removed, and its state was moved or deleted".into(),
-                ));
+        // The claim precedes the permit, because a full node must still refer a session to the state's owner.
+        let volume = self.open_state(&launch, id, owner).await?;
+        let making_room = async {
+            if let Some((actor, _)) = &*latest {
+                actor.update(|machine| machine.leave(Leave::Displaced));
             }
-            opened => opened?,
+            let exit = timeout(launch.command.start_timeout, volume.lock_exclusive()).await;
+            drop(exit.map_err(|_| JoinError::Failed(BUSY.into()))?);
+            Ok::<_, JoinError>(self.launcher.permit(&launch).await?)
         };
-        *running = None;
-        // The permit follows the claim, because a full node must still refer a session to the state's owner. A restart
-        // waits for the old process, whose room it may need.
-        drop(volume.lock_exclusive().await);
-        let permit = self.launcher.permit(launch).await?;
-        let hub = if policy.is_shared() {
-            Hub::new_shared(&launch.route, policy.is_serial, launch.command.is_sessionless)
-                .refusing_unattributed(launch.command.refuses_unattributed)
-        } else {
-            Hub::new(join.profile.clone(), policy.is_serial)
+        let permit = tokio::select! {
+            biased;
+            () = departure => return Err(JoinError::Failed("the session has left".into())),
+            permit = making_room => permit?,
         };
+
         let began = Instant::now();
-        let server = match self.launcher.start_with(launch, volume, permit, hub.interrupted.clone()).await {
-            Err(error @ StartError::State(StateError::Io(_))) if policy.is_shared() => {
-                let cause = self.spawner().start_failure_since(launch, began).await;
+        let started = match self.launcher.start(&launch, policy, join.caller, Some(volume), permit).await {
+            Err(error @ StartError::State(StateError::Io(_))) if is_shared => {
+                let cause = self.launcher.spawner.start_failure_since(&launch, began).await;
                 return Err(cause.map_or_else(|| error.into(), JoinError::NotStarted));
             }
             started => started?,
         };
-
-        let (joins, joining) = mpsc::unbounded_channel();
-        *running = Some(HubHandle { profile: join.profile, joins });
-        let closing = self.clone().close_on_drain_or_reload(id, launch.clone(), hub.draining.clone());
-        let hub = hub.run(server.channel, joining, launch.command.start_timeout);
-        let (hubs, launch, slot) = (self.clone(), launch.clone(), slot.clone());
-        ringway_runtime::spawn(async move {
-            let unserved = tokio::select! { unserved = hub => unserved, () = closing => Vec::new() };
-            drop(slot); // the slot exists for as long as its hub runs
-            if !unserved.is_empty() {
-                let cause = hubs.spawner().start_failure_since(&launch, began).await;
-                let frame = ConnectError::not_started_frame(cause);
-                for link in unserved {
-                    let _ = link.send(frame.clone()).await;
-                }
-            }
-        });
-        Ok(())
+        *latest = Some((started.actor.clone(), began));
+        ringway_runtime::spawn(self.clone().watch(id, launch.clone(), started.actor, slot.clone()));
+        Ok(self.with_start_failure(started.attachment, launch, began))
     }
 
-    async fn close_on_drain_or_reload(
-        self: Arc<Self>,
+    fn slot(&self, key: (RouteId, StateId)) -> Arc<Slot> {
+        let mut slots = self.slots.locked();
+        slots.retain(|_, slot| slot.strong_count() > 0);
+        let slot = slots.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        slots.insert(key, Arc::downgrade(&slot));
+        slot
+    }
+
+    async fn open_state(
+        &self,
+        launch: &LaunchSpec,
         id: StateId,
-        launch: LaunchSpec,
-        draining: CancellationToken,
-    ) {
-        loop {
-            sleep(DRAIN_POLL).await;
-            let configured = self.launcher.command(&launch.route);
-            let is_outdated =
-                configured.is_some_and(|configured| needs_restart(&launch.command, &configured));
-            if is_outdated || self.heir(id).is_some() {
-                draining.cancel();
-            }
+        owner: Principal,
+    ) -> Result<Arc<Volume>, JoinError> {
+        if let Some(heir) = self.heir(id) {
+            return Err(JoinError::Ask(heir));
         }
+        let content = launch.command.state_content().unwrap_or_default();
+        let label = StateLabel { caller: Some(owner), ..launch.label(content) };
+        // After a move, a removed route's process would take writes that nobody reads, and might lock out the new one.
+        let needs_state = launch.command.state.is_shared() && self.launcher.is_removed(&launch.route);
+        let mode = if needs_state { OpenMode::Existing } else { OpenMode::OrCreate(&label) };
+        match self.launcher.states.try_open(id, mode).await {
+            Err(StateError::NotFound) if needs_state => {
+                Err(JoinError::Failed("the route was removed, and its state was moved or deleted".into()))
+            }
+            opened => Ok(opened.map_err(StartError::from)?),
+        }
+    }
+
+    /// Adds the cause to the ending of an attachment whose server did not start.
+    fn with_start_failure(
+        &self,
+        Attachment { channel, ending }: Attachment,
+        launch: LaunchSpec,
+        began: Instant,
+    ) -> Attachment {
+        let spawner = self.launcher.spawner.clone();
+        let ending = boxed(async move {
+            match ending.await {
+                Ending::NotStarted(_) => {
+                    Ending::NotStarted(spawner.start_failure_since(&launch, began).await)
+                }
+                ending @ (Ending::Released | Ending::Broken) => ending,
+            }
+        });
+        Attachment { channel, ending }
+    }
+
+    /// Retires a process for a drain or a reload. Holds its slot until the sessions have had time to join again.
+    async fn watch(self: Arc<Self>, id: StateId, launch: LaunchSpec, actor: Arc<Actor>, _slot: Arc<Slot>) {
+        while !actor.read(|machine| machine.life.is_ending()) {
+            let configured = self.launcher.current(&launch).command;
+            let is_outdated = if actor.read(Machine::has_sessions) {
+                needs_restart(&launch.command, &configured)
+            } else {
+                launch.command != configured || self.launcher.is_removed(&launch.route)
+            };
+            if is_outdated || self.heir(id).is_some() {
+                actor.update(|machine| machine.leave(Leave::Retired));
+            }
+            sleep(DRAIN_POLL).await;
+        }
+        sleep(DRAIN_POLL).await;
     }
 
     /// Waits for the calls that this node runs for other nodes, and until the calls and open work of all hubs have
     /// finished or no active node remains.
     pub async fn wait_drained(&self) {
-        while !self.launcher.remote_calls.is_empty()
+        let is_serving = |slot: Arc<Slot>| {
+            let Ok(latest) = slot.try_lock() else { return true };
+            latest.as_ref().is_some_and(|(actor, _)| !actor.read(|machine| machine.life.is_ending()))
+        };
+        while self.launcher.has_remote_calls()
             || self
                 .slots
                 .locked()
                 .iter()
-                .any(|(id, slot)| slot.strong_count() > 0 && self.heir(*id).is_some())
+                .any(|((_, id), slot)| slot.upgrade().is_some_and(is_serving) && self.heir(*id).is_some())
         {
             sleep(DRAIN_POLL).await;
         }
@@ -281,11 +253,38 @@ impl Hubs {
 
     /// Returns the node that should take over the server, if this node is draining or its disk is down.
     fn heir(&self, id: StateId) -> Option<NodeName> {
-        if self.network().me().is_active && !self.launcher.states.store().is_down() {
+        let states = &self.launcher.states;
+        if states.network().me().is_active && !states.store().is_down() {
             return None;
         }
-        remote::candidates(&self.launcher.states, id).into_iter().next().map(|peer| peer.name)
+        remote::candidates(states, id).into_iter().next().map(|peer| peer.name)
     }
+
+    fn find_idlest(&self, route: RouteId) -> Option<(Duration, Arc<Actor>)> {
+        let slots = self.slots.locked();
+        let idle = slots.iter().filter(|((id, _), _)| *id == route).filter_map(|(_, slot)| {
+            let (actor, _) = slot.upgrade()?.try_lock().ok()?.clone()?;
+            Some((actor.read(evictable_for)?, actor))
+        });
+        idle.max_by_key(|(idle_time, _)| *idle_time)
+    }
+}
+
+impl IdleServers for Hubs {
+    fn idlest(&self, route: RouteId) -> Option<Duration> {
+        Some(self.find_idlest(route)?.0)
+    }
+
+    fn stop_idlest(&self, route: RouteId) {
+        if let Some((_, actor)) = self.find_idlest(route) {
+            actor.update(|machine| evictable_for(machine).map(|_| machine.sleep()));
+        }
+    }
+}
+
+/// Returns the idle time of a process that may be stopped for its room.
+fn evictable_for(machine: &Machine) -> Option<Duration> {
+    machine.idle_time(Instant::now()).filter(|time| *time >= EVICTABLE_AFTER || !machine.has_sessions())
 }
 
 /// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise

@@ -1,17 +1,20 @@
-//! Starts a child process, behind a gate if it has durable state.
+//! Starts a process with its permit, its state and its actor.
 
-use super::gate::{self, GatedServer};
+use super::actor::{Actor, Attachment};
+use super::machine::{Policy, Saving};
 use super::permits::{Permit, Permits};
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
 use super::remote;
-use proto::id::RouteId;
+use super::saver::SavedProcess;
+use proto::id::{Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
-use ringway_state::{Checkout, OpenMode, StateError, States, Volume, random_state_id};
+use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -19,20 +22,54 @@ use tokio_util::task::TaskTracker;
 type Result<T> = std::result::Result<T, StartError>;
 
 /// A running server.
+#[derive(Debug)]
 pub struct Server {
     pub channel: Channel,
     pub state: ServerState,
 }
 
 /// Whether and how a server's state is saved.
+#[derive(Debug)]
 pub enum ServerState {
     Durable(StateId, StateContent),
     /// The state is saved only if the server's `initialize` response advertises it.
-    IfOffered(AddGate),
+    IfOffered(StateOffer),
 }
 
-/// Puts a gate in front of a running server.
-pub type AddGate = Box<dyn FnOnce(Channel) -> Server + Send + Sync>;
+#[derive(Debug)]
+pub struct StateOffer {
+    actor: Weak<Actor>,
+    id: StateId,
+}
+
+impl StateOffer {
+    /// Saves the text that the server exports from now on, under the returned id.
+    pub fn accept(self) -> StateId {
+        if let Some(actor) = self.actor.upgrade() {
+            actor.update(|machine| machine.gate.saving = Saving::Unloaded);
+        }
+        self.id
+    }
+}
+
+pub(super) struct Started {
+    pub(super) actor: Arc<Actor>,
+    pub(super) attachment: Attachment,
+    pub(super) state: ServerState,
+}
+
+impl From<Started> for Server {
+    fn from(started: Started) -> Self {
+        Self { channel: started.attachment.channel, state: started.state }
+    }
+}
+
+#[derive(Debug, Default)]
+struct RouteEntry {
+    command: watch::Sender<Arc<ChildCommand>>,
+    /// See [`Policy::lacks_discover`].
+    lacks_discover: Arc<AtomicBool>,
+}
 
 #[derive(Debug)]
 pub struct Launcher {
@@ -40,14 +77,13 @@ pub struct Launcher {
     pub states: Arc<States>,
     pub permits: Arc<Permits>,
     /// The current command of each route.
-    commands: Mutex<HashMap<String, watch::Sender<Arc<ChildCommand>>>>,
+    commands: Mutex<HashMap<String, RouteEntry>>,
     /// The routes that are no longer configured, but may still have sessions.
     removed_routes: Mutex<HashSet<String>>,
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
-    /// The running calls of the servers that this node runs for [other nodes](remote).
-    pub(super) remote_calls: TaskTracker,
+    remote: Mutex<Vec<Weak<Actor>>>,
 }
 
 impl Launcher {
@@ -60,13 +96,13 @@ impl Launcher {
             removed_routes: Mutex::default(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
-            remote_calls: TaskTracker::new(),
+            remote: Mutex::default(),
         }
     }
 
     /// Sets the command with which the route's next servers start.
     pub fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
-        self.commands.locked().entry(route.to_owned()).or_default().send_replace(command.clone());
+        self.commands.locked().entry(route.to_owned()).or_default().command.send_replace(command.clone());
     }
 
     pub fn set_removed_routes(&self, routes: HashSet<String>) {
@@ -78,11 +114,23 @@ impl Launcher {
     }
 
     pub(super) fn command(&self, route: &str) -> Option<Arc<ChildCommand>> {
-        Some(self.commands.locked().get(route)?.borrow().clone())
+        Some(self.commands.locked().get(route)?.command.borrow().clone())
+    }
+
+    /// Returns `launch` with the route's current command, which a reload may have changed.
+    pub(super) fn current(&self, launch: &LaunchSpec) -> LaunchSpec {
+        LaunchSpec { command: self.watch_command(launch).borrow().clone(), ..launch.clone() }
+    }
+
+    /// Returns the policy of a session's own process.
+    pub(super) fn policy(&self, LaunchSpec { route, command, .. }: &LaunchSpec) -> Policy {
+        let lacks_discover = self.commands.locked().get(route).map(|entry| entry.lacks_discover.clone());
+        let lacks_discover = lacks_discover.unwrap_or_default();
+        Policy { route: route.clone(), command: command.clone(), lacks_discover, ..Policy::default() }
     }
 
     fn watch_command(&self, launch: &LaunchSpec) -> watch::Receiver<Arc<ChildCommand>> {
-        let configured = self.commands.locked().get(&launch.route).map(watch::Sender::subscribe);
+        let configured = self.commands.locked().get(&launch.route).map(|entry| entry.command.subscribe());
         configured.unwrap_or_else(|| watch::channel(launch.command.clone()).1)
     }
 
@@ -93,66 +141,92 @@ impl Launcher {
             .map_err(StartError::NoRoom)
     }
 
-    /// Starts the first child of a session.
+    /// Starts the first process of a session.
     pub async fn start_new(&self, launch: &LaunchSpec) -> Result<Server> {
-        let Some(content) = launch.command.state_content() else { return self.start_plain(launch).await };
         let permit = self.permit(launch).await?;
-        let volume = self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?;
-        self.start_with(launch, volume, permit, CancellationToken::new()).await
+        let mut volume = None;
+        if let Some(content) = launch.command.state_content() {
+            volume =
+                Some(self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?);
+        }
+        Ok(self.start(launch, self.policy(launch), Principal::ANYONE, volume, permit).await?.into())
     }
 
-    /// Starts a child that continues from a session's state. Another node runs the child if this node's disk is down.
+    /// Starts a process that continues from a session's state. Another node runs it if this node's disk is down.
     pub async fn resume(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
         match self.resume_locally(launch, state).await {
             Err(error @ StartError::State(StateError::DiskDown)) => {
                 remote::resume(self, launch, state).await.ok_or(error)
             }
-            resumed => resumed,
+            resumed => Ok(resumed?.into()),
         }
     }
 
-    pub(super) async fn resume_locally(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
+    pub(super) async fn resume_locally(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Started> {
         let permit = self.permit(launch).await?;
-        let volume = self
-            .states
-            .open(state.id, OpenMode::StoredAt(&launch.label(state.content), &state.holder))
-            .await?;
-        self.start_with(launch, volume, permit, CancellationToken::new()).await
+        let label = launch.label(state.content);
+        let volume = self.states.open(state.id, OpenMode::StoredAt(&label, &state.holder)).await?;
+        self.start(launch, self.policy(launch), Principal::ANYONE, Some(volume), permit).await
     }
 
-    /// Starts a child behind a gate. See [`GatedServer::interrupted`].
-    pub(super) async fn start_with(
+    /// Starts a process of any scope, and attaches its first session.
+    pub(super) async fn start(
         &self,
         launch: &LaunchSpec,
-        volume: Arc<Volume>,
+        policy: Policy,
+        caller: Principal,
+        volume: Option<Arc<Volume>>,
         permit: Permit,
-        interrupted: CancellationToken,
-    ) -> Result<Server> {
-        let command = &launch.command;
-        if command.state.scope.is_some() {
-            volume.draft().await.head.label.content = StateContent::Folder; // the route may have had no folder before
+    ) -> Result<Started> {
+        let mut checkout = None;
+        if let Some(volume) = volume {
+            if launch.command.state.scope.is_some() {
+                volume.draft().await.head.label.content = StateContent::Folder; // the route may have had no folder before
+            }
+            checkout =
+                Some(Checkout::excluding(&self.states, volume, launch.command.excluded_files.clone()).await?);
         }
+        let folder = checkout.as_ref().and_then(Checkout::path);
+        let content = if folder.is_some() { StateContent::Folder } else { StateContent::Text };
+        let (channel, control) = self.spawner.spawn(launch, folder, permit).await?;
 
-        let checkout = Checkout::excluding(&self.states, volume, command.excluded_files.clone()).await?;
-        let content = if checkout.path().is_some() { StateContent::Folder } else { StateContent::Text };
-        let state = ServerState::Durable(checkout.volume.id, content);
-        let (channel, control) = self.spawner.spawn(launch, checkout.path(), permit).await?;
-        if command.state.is_shared() {
-            self.track_shared_server(&launch.route, &control, interrupted.clone());
+        let actor = Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off });
+        let attachment = actor.attach(caller).expect("the process is new");
+        if launch.command.state.is_shared() {
+            self.track_shared_server(&launch.route, &control, actor.clone());
         }
-        let configured = self.watch_command(launch);
-        let server = GatedServer {
-            channel,
+        let process = SavedProcess {
+            actor: actor.clone(),
             control,
-            command: command.clone(),
-            configured,
-            offers_state: false,
-            interrupted,
+            configured: self.watch_command(launch),
+            measure: DiskSpace::of,
         };
-        Ok(Server { state, channel: gate::spawn_gate(server, async { Ok(checkout) }) })
+        let (state, saver) = match checkout {
+            Some(checkout) => (ServerState::Durable(checkout.volume.id, content), process.save(checkout)),
+            None => {
+                let offer = StateOffer { actor: Arc::downgrade(&actor), id: random_state_id() };
+                let saver = process.save_on_demand(self.states.clone(), offer.id, launch.label(content));
+                (ServerState::IfOffered(offer), saver)
+            }
+        };
+        actor.clone().spawn(channel, saver);
+        Ok(Started { actor, attachment, state })
     }
 
-    fn track_shared_server(&self, route: &str, control: &ChildControl, interrupted: CancellationToken) {
+    /// Records a process that this node runs for [another node](remote), so that a drain waits for its calls.
+    pub(super) fn track_remote(&self, actor: &Arc<Actor>) {
+        let mut remote = self.remote.locked();
+        remote.retain(|actor| actor.strong_count() > 0);
+        remote.push(Arc::downgrade(actor));
+    }
+
+    pub(super) fn has_remote_calls(&self) -> bool {
+        let has_calls =
+            |actor: Arc<Actor>| actor.read(|machine| machine.has_sessions() && !machine.calls.is_empty());
+        self.remote.locked().iter().filter_map(Weak::upgrade).any(has_calls)
+    }
+
+    fn track_shared_server(&self, route: &str, control: &ChildControl, actor: Arc<Actor>) {
         let (route, kill) = (route.to_owned(), self.kills_shared_servers.clone());
         let (processes, ended) = (control.processes.clone(), control.ended.clone());
         ringway_runtime::spawn(self.shared_servers.track_future(async move {
@@ -161,7 +235,7 @@ impl Launcher {
                     route,
                     "killing a shared server at the drain's deadline, before another node starts it"
                 );
-                interrupted.cancel();
+                actor.update(|machine| machine.life.is_interrupted = true);
                 processes.kill();
                 ended.cancelled().await;
             }
@@ -175,38 +249,5 @@ impl Launcher {
         self.shared_servers.close();
         self.shared_servers.wait().await;
         has_servers
-    }
-
-    /// Starts a child without a gate. One is added later if its `initialize` response advertises state.
-    async fn start_plain(&self, launch: &LaunchSpec) -> Result<Server> {
-        let (channel, control) = self.spawner.spawn(launch, None, self.permit(launch).await?).await?;
-        let states = self.states.clone();
-        let label = launch.label(StateContent::Text);
-        let command = launch.command.clone();
-        let configured = self.watch_command(launch);
-        let add_gate = move |channel| {
-            let id = random_state_id();
-            let checkout =
-                async move { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await };
-            let server = GatedServer {
-                channel,
-                control,
-                command,
-                configured,
-                offers_state: true,
-                interrupted: CancellationToken::new(),
-            };
-            Server {
-                state: ServerState::Durable(id, StateContent::Text),
-                channel: gate::spawn_gate(server, checkout),
-            }
-        };
-        Ok(Server { state: ServerState::IfOffered(Box::new(add_gate)), channel })
-    }
-}
-
-impl std::fmt::Debug for Server {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.channel.fmt(f)
     }
 }

@@ -1,10 +1,11 @@
-//! The settings that a shared server receives once, at its start.
+//! The settings that a caller's server receives once, at its start.
 
-use bytes::Bytes;
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, Message, RawObject};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+const REQUESTED_REVISION: [&str; 2] = ["params", "protocolVersion"];
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Profile {
@@ -20,16 +21,18 @@ impl Profile {
         Self { env, ..Self::default() }
     }
 
-    pub(super) fn read_initialize(&mut self, request: &[u8]) {
-        self.revision = Some(requested_revision(request));
-        self.capabilities = mcp::value_at(request, &["params", "capabilities"])
-            .and_then(|json| json.parse().ok())
-            .unwrap_or_default();
+    pub(super) fn read_initialize(&mut self, request: &Message) {
+        self.revision = Some(request.get(&REQUESTED_REVISION).unwrap_or_default());
+        self.capabilities = request.get(&["params", "capabilities"]).unwrap_or_default();
+    }
+
+    pub(super) fn has_session(&self) -> bool {
+        self.revision.is_some()
     }
 
     /// Returns a profile that also suits `client`, or the client's own if the two can't share a server.
     pub(super) fn merged_with(&self, client: &Self) -> Self {
-        if self.env != client.env || self.revision.is_some() != client.revision.is_some() {
+        if self.env != client.env {
             return client.clone();
         }
         let mut merged =
@@ -38,28 +41,24 @@ impl Profile {
         merged
     }
 
-    /// Puts this profile's revision and capabilities into a client's `initialize`.
-    pub(super) fn rewrite_initialize(&self, request: Bytes) -> Bytes {
-        let revision = self.revision.clone().unwrap_or_else(|| requested_revision(&request));
-        let request = replace_at(request, &["params", "protocolVersion"], &revision.into());
-        replace_at(request, &["params", "capabilities"], &self.capabilities)
+    /// Returns the parameters of a client's `initialize`, with this profile's revision and capabilities.
+    pub(super) fn initialize_params<'a>(&self, request: &'a Message) -> RawObject<'a> {
+        let params = RawObject::index(request, "params").unwrap_or_default();
+        let fields = [("protocolVersion", json!(self.revision)), ("capabilities", self.capabilities.clone())];
+        let known = fields.into_iter().filter(|(_, value)| !value.is_null());
+        known.fold(params, |params, (key, value)| params.with(key, value))
     }
-}
-
-pub(super) fn requested_revision(initialize: &[u8]) -> String {
-    mcp::value_at(initialize, &["params", "protocolVersion"])
-        .and_then(|json| serde_json::from_str(json).ok())
-        .unwrap_or_default()
 }
 
 /// Lowers the revision in an `initialize` response to the one that the client requested.
-pub(super) fn downgrade_response(revision: &str, response: Bytes) -> Bytes {
-    if mcp::Revision::from_name(revision).is_none()
-        || mcp::negotiated_revision(&response).is_none_or(|negotiated| *negotiated <= *revision)
+pub(super) fn downgrade_response(initialize: &Message, response: Message) -> Message {
+    let revision: String = initialize.get(&REQUESTED_REVISION).unwrap_or_default();
+    if mcp::Revision::from_name(&revision).is_none()
+        || mcp::negotiated_revision(&response).is_none_or(|negotiated| negotiated <= revision)
     {
         return response;
     }
-    replace_at(response, &["result", "protocolVersion"], &revision.into())
+    response.edit("result", |result| result.with("protocolVersion", json!(revision)))
 }
 
 fn merge_json(target: &mut Value, source: &Value) {
@@ -74,36 +73,31 @@ fn merge_json(target: &mut Value, source: &Value) {
     }
 }
 
-fn replace_at(json: Bytes, path: &[&str], value: &Value) -> Bytes {
-    let Some(old) = mcp::value_at(&json, path) else { return json };
-    let start = old.as_ptr().addr() - json.as_ptr().addr();
-    [&json[..start], value.to_string().as_bytes(), &json[start + old.len()..]].concat().into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn initialize(revision: &str, capabilities: &str) -> (Bytes, Profile) {
-        let request =
-            format!(r#"{{"params":{{"protocolVersion":"{revision}","capabilities":{capabilities}}}}}"#);
-        let mut profile = Profile::default();
-        profile.read_initialize(request.as_bytes());
-        (request.into(), profile)
-    }
-
     #[test]
-    fn merges_profiles_of_clients_with_sessions() {
-        let (request, old) = initialize("2025-06-18", r#"{"roots":{}}"#);
-        let (_, new) = initialize("2025-11-25", r#"{"sampling":{}}"#);
+    fn merges_profiles_of_all_clients() {
+        let [(request, old), (_, new)] =
+            [("2025-06-18", "roots"), ("2025-11-25", "sampling")].map(|(revision, name)| {
+                let params = json!({ "protocolVersion": revision, "capabilities": { name: {} } });
+                let (request, mut profile) = (Message::request(1, "initialize", params), Profile::default());
+                profile.read_initialize(&request);
+                (request, profile)
+            });
         let merged = old.merged_with(&new);
-        assert!(merged.merged_with(&old) == merged && merged.merged_with(&new) == merged);
-        let expected = initialize("2025-11-25", r#"{"roots":{},"sampling":{}}"#).0;
-        assert_eq!(merged.rewrite_initialize(request), expected);
-        assert!(merged.merged_with(&Profile::default()) == Profile::default());
+        assert!([old, new, Profile::default()].iter().all(|client| merged.merged_with(client) == merged));
+        let expected =
+            json!({ "capabilities": { "roots": {}, "sampling": {} }, "protocolVersion": "2025-11-25" });
+        assert_eq!(merged.initialize_params(&request).to_string().parse().ok(), Some(expected));
 
-        let answer = |revision| Bytes::from(format!(r#"{{"result":{{"protocolVersion":"{revision}"}}}}"#));
-        assert_eq!(downgrade_response("2025-06-18", answer("2025-11-25")), answer("2025-06-18"));
-        assert_eq!(downgrade_response("2025-06-18", answer("2024-11-05")), answer("2024-11-05"));
+        for (negotiated, seen) in [("2025-11-25", "2025-06-18"), ("2024-11-05", "2024-11-05")] {
+            let response = Message::result(request.id(), json!({ "protocolVersion": negotiated }));
+            assert_eq!(
+                mcp::negotiated_revision(&downgrade_response(&request, response)).as_deref(),
+                Some(seen)
+            );
+        }
     }
 }

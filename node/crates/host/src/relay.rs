@@ -1,21 +1,22 @@
-//! A session's channel to its caller's server. When the server moves or restarts, the relay reconnects and replays the
-//! handshake, the subscriptions, and the requests that have not run.
+//! A session's channel to its hub. When the process sleeps, moves or restarts, the relay attaches to the next one, and
+//! replays the handshake, the subscriptions, and the requests that have not run.
 
-use super::hubs::Hubs;
-use super::join::{ConnectError, JoinRequest};
-use super::process::LaunchSpec;
-use super::profile::{Profile, downgrade_response, requested_revision};
-use super::remote::pipe;
+use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
+use crate::hubs::Hubs;
+use crate::link::{Cause, Explanation, JoinError, JoinRequest};
+use crate::machine::Ending;
+use crate::permits::Priority;
+use crate::process::LaunchSpec;
+use crate::profile::{Profile, downgrade_response};
 use bytes::Bytes;
 use proto::id::Principal;
-use proto::wire::Reason;
+use proto::wire::{Reason, StartFailure, StateFailure};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_mcp::work_ledger::WorkLedger;
-use ringway_mcp::{self as mcp, Id, Json, NOT_SERVED, NotificationTarget, Rpc, modern};
-use ringway_runtime::BoxFuture;
-use ringway_state::FrameLink;
+use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
+use ringway_runtime::{BoxFuture, boxed};
+use ringway_state::StateError;
 use serde_json::json;
-use serde_json::value::RawValue;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout};
 const LISTENER_RETRY: Duration = Duration::from_secs(2);
 /// The first id of replayed requests, whose responses are dropped: one above the largest safe JSON integer.
 const REPLAY_ID: u64 = 1 << 53;
-const OUTBOX_MAX: usize = 8;
 /// Limits on the number and size of the subscriptions that are replayed.
 const SETTINGS_MAX: usize = 1_024;
 const SETTING_LEN_MAX: usize = 8 * 1024;
@@ -37,15 +37,20 @@ pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
 
 /// Returns a channel to the caller's server. The first request opens the connection.
 pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
-    let (to, input) = mpsc::channel(OUTBOX_MAX);
-    let (output, from) = mpsc::channel(2);
-    let profile = Profile::sessionless(launch.env.clone());
-    let is_for_listener = launch.priority == crate::Priority::Listener;
+    let (to, input) = mpsc::channel(INPUT_CAPACITY);
+    let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
+    let join = JoinRequest {
+        caller,
+        profile: Profile::sessionless(launch.env.clone()),
+        is_passive: false,
+        is_for_listener: launch.priority == Priority::Listener,
+        can_translate: true,
+    };
     let relay = Relay {
         hubs,
-        launch,
+        launch: LaunchSpec { priority: Priority::Call, ..launch },
         translate,
-        join: JoinRequest { caller, profile, is_passive: false, is_for_listener },
+        join,
         input,
         output: output.clone(),
         initialize: None,
@@ -68,11 +73,21 @@ enum ReplayedSetting {
     Subscription(String),
 }
 
-struct RelayedRequest {
-    id: Box<RawValue>,
-    message: Bytes,
-    is_streaming: bool,
-    is_handshake: bool,
+/// Why a session's requests were not run.
+enum ConnectError {
+    Refused(Explanation),
+    NotStarted(Option<StartFailure>),
+    InitializeRefused,
+}
+
+impl From<JoinError> for ConnectError {
+    fn from(error: JoinError) -> Self {
+        match error {
+            JoinError::Ask(node) => Self::Refused(StateError::OwnedBy(node).to_string().as_str().into()),
+            JoinError::Retry(explanation) | JoinError::Failed(explanation) => Self::Refused(explanation),
+            JoinError::NotStarted(cause) => Self::NotStarted(Some(cause)),
+        }
+    }
 }
 
 struct Relay {
@@ -81,10 +96,10 @@ struct Relay {
     translate: Translate,
     join: JoinRequest,
     input: mpsc::Receiver<ServerBoundMessage>,
-    output: mpsc::Sender<mcp::Message>,
-    initialize: Option<Bytes>,
-    settings: BTreeMap<ReplayedSetting, Bytes>,
-    pending: Vec<RelayedRequest>,
+    output: mpsc::Sender<Message>,
+    initialize: Option<Message>,
+    settings: BTreeMap<ReplayedSetting, Message>,
+    pending: Vec<(Id, Message)>,
     /// The work begun since the latest reconnect, if there was one. Other work may have been lost with its server.
     successor_work: Option<WorkLedger>,
 }
@@ -92,50 +107,60 @@ struct Relay {
 impl Relay {
     /// Runs until the session ends, or until it is unknown whether a request has run.
     async fn run(mut self) -> Option<()> {
+        let mut listener_delay = LISTENER_RETRY;
         loop {
-            self.wait_for_demand().await?;
+            self.wait_for_demand(listener_delay).await?;
             let began = Instant::now();
-            let error = match self.connect().await {
-                Ok(link) => self.forward(link).await?.err(),
-                Err(error) => Some(error),
+            let ending = match self.connect().await {
+                Ok(attachment) => Ok(self.forward(attachment).await?),
+                Err(error) => Err(error),
             };
             self.join.is_for_listener = false;
-            self.launch.priority = crate::Priority::Call;
-            match error {
-                None => {
+            listener_delay =
+                if matches!(ending, Ok(Ending::Released)) { Duration::ZERO } else { LISTENER_RETRY };
+            match ending {
+                Ok(Ending::Broken) if self.has_calls() => return None,
+                Ok(Ending::Released | Ending::Broken) => {
                     let work = self.successor_work.insert(WorkLedger::default());
-                    for RelayedRequest { id, message, .. } in &self.pending {
-                        work.on_request(|| Id::from_raw(id), message, tokio::time::Instant::now());
+                    for (id, request) in &self.pending {
+                        work.on_request(|| id.clone(), request, Instant::now());
                     }
                 }
-                Some(_) if self.join.is_passive && !self.has_calls() => {}
-                Some(error) => self.fail_all(error, began).await?,
+                _ if self.join.is_passive && !self.has_calls() => {}
+                Ok(Ending::NotStarted(cause)) => {
+                    self.fail_all(ConnectError::NotStarted(cause), began).await?
+                }
+                Err(error) => self.fail_all(error, began).await?,
             }
         }
     }
 
     fn has_calls(&self) -> bool {
-        self.pending.iter().any(|request| !request.is_streaming)
+        self.pending.iter().any(|(_, request)| !request.method().is_streaming())
+    }
+
+    fn is_pending(&self, method: Method) -> bool {
+        self.pending.iter().any(|(_, request)| request.method() == method)
+    }
+
+    fn is_shared(&self) -> bool {
+        self.hubs.launcher.current(&self.launch).command.state.is_shared()
     }
 
     /// Waits until a request or a subscription needs the server. Returns `None` if the session ends first.
-    async fn wait_for_demand(&mut self) -> Option<()> {
+    async fn wait_for_demand(&mut self, listener_delay: Duration) -> Option<()> {
         self.join.is_passive = false;
         let subscription_count = self.pending.len();
         let is_listener = subscription_count > 0
             || matches!(self.settings.last_key_value(), Some((ReplayedSetting::Subscription(_), _)));
         while !self.has_calls() && self.pending.len() <= subscription_count {
             tokio::select! {
-                input = self.input.recv() => {
-                    let message = input?.message.into_bytes();
-                    match Rpc::read(Json::valid(&message)) {
-                        Ok(Rpc::Request { id, method, .. }) if method == "ping" => {
-                            self.output.send(mcp::Message::result(id, &json!({}))).await.ok()?;
-                        }
-                        _ => self.record_for_replay(&message),
-                    }
-                }
-                () = sleep(LISTENER_RETRY), if is_listener => {
+                biased;
+                input = self.input.recv() => match input?.message {
+                    ping if ping.method() == Method::Ping => self.output.send(Message::result(ping.id(), "{}")).await.ok()?,
+                    message => self.record_for_replay(&message),
+                },
+                () = sleep(listener_delay), if is_listener => {
                     self.join.is_passive = true;
                     break;
                 }
@@ -144,81 +169,83 @@ impl Relay {
         Some(())
     }
 
-    async fn connect(&self) -> Result<FrameLink, ConnectError> {
-        let is_answered =
-            |initialize: &&Bytes| self.pending.iter().all(|request| request.message != **initialize);
+    /// Attaches to the hub, and makes the session's handshake. A process without a session is reached by a translator.
+    async fn connect(&mut self) -> Result<Attachment, ConnectError> {
         loop {
-            let mut link = self.hubs.connect(&self.launch, &self.join).await?;
-            let Some(initialize) = self.initialize.as_ref().filter(is_answered) else { return Ok(link) };
-            let mut is_open = self.replay_initialize(&mut link, initialize).await;
-            // A reload may have replaced a shared server with one that has no sessions.
-            if matches!(is_open, Err(ConnectError::InitializeRefused)) && self.is_shared() {
-                let server = relay(self.hubs.clone(), self.launch.clone(), self.join.caller, self.translate);
-                let translating =
-                    timeout(self.launch.command.start_timeout, (self.translate)(initialize.clone(), server));
-                link = into_link(translating.await.ok().flatten().ok_or(ConnectError::InitializeRefused)?);
-                is_open = self.replay_initialize(&mut link, initialize).await;
+            let mut attachment = self.hubs.connect(&self.launch, &self.join).await?;
+            let Some(initialize) = self.initialize.clone() else { return Ok(attachment) };
+            let Some(mut response) = self.handshake(&mut attachment, &initialize).await? else { continue };
+
+            // The bridge translates the new sessions of a shared server, since all of the route's sessions need that.
+            let is_new = self.is_pending(Method::Initialize);
+            let lacks_session = mcp::error_code(&response) == Some(mcp::UNSUPPORTED_VERSION);
+            if response.is_error()
+                && (!is_new || (lacks_session && !self.is_shared()))
+                && let Some(channel) = self.open_translator(&initialize).await
+            {
+                attachment = Attachment { channel, ending: boxed(async { Ending::Broken }) };
+                response = self.handshake(&mut attachment, &initialize).await?.unwrap_or(response);
             }
-            if is_open? {
-                return Ok(link);
+
+            if is_new {
+                self.deliver(downgrade_response(&initialize, response)).await;
+            } else if response.is_error() {
+                return Err(ConnectError::InitializeRefused);
             }
+            return Ok(attachment);
         }
     }
 
-    /// Returns `false` if the hub closes before it responds.
-    async fn replay_initialize(
-        &self,
-        link: &mut FrameLink,
-        initialize: &Bytes,
-    ) -> Result<bool, ConnectError> {
-        let _ = link.send(with_id(initialize, REPLAY_ID)).await;
+    async fn open_translator(&self, initialize: &Bytes) -> Option<Channel> {
+        let server = relay(self.hubs.clone(), self.launch.clone(), self.join.caller, self.translate);
+        timeout(self.launch.command.start_timeout, (self.translate)(initialize.clone(), server)).await.ok()?
+    }
+
+    /// Returns the response to `initialize`, or `None` if the process has left the session to the next one.
+    async fn handshake(
+        &mut self,
+        attachment: &mut Attachment,
+        initialize: &Message,
+    ) -> Result<Option<Message>, ConnectError> {
+        let _ = attachment.channel.to.send(initialize.clone().into()).await;
+        // The hub applies `start_timeout` and knows the cause. This timeout is for hubs before 0.5.0.
+        let time_max = self.launch.command.start_timeout.saturating_add(LISTENER_RETRY);
         loop {
-            let message = timeout(self.launch.command.start_timeout, link.from.recv()).await;
-            let message = message.ok().flatten().ok_or(ConnectError::NotStarted(None))?;
-            if let Some(error) = ConnectError::from_frame(&message) {
-                return Err(error);
+            let message = timeout(time_max, attachment.channel.from.recv()).await;
+            let Some(message) = message.map_err(|_| ConnectError::NotStarted(None))? else { break };
+            match message.kind() {
+                Kind::Response { .. } => return Ok(Some(message)),
+                Kind::Notification(_) if !self.is_pending(Method::Initialize) => {}
+                Kind::Notification(_) | Kind::Request { .. } => _ = self.output.send(message).await,
             }
-            match modern::message_target(&message) {
-                _ if message.is_empty() => return Ok(false),
-                modern::MessageTarget::Response { is_error: false, .. } => return Ok(true),
-                modern::MessageTarget::Response { .. } => return Err(ConnectError::InitializeRefused),
-                modern::MessageTarget::ServerRequest(_) => {
-                    drop(self.output.send(crate::typed(message)).await)
-                }
-                modern::MessageTarget::Request(_)
-                | modern::MessageTarget::Cancel(_)
-                | modern::MessageTarget::Log
-                | modern::MessageTarget::Nothing => {}
-            }
+        }
+        match attachment.ending.as_mut().await {
+            Ending::Released => Ok(None),
+            Ending::Broken => Err(ConnectError::NotStarted(None)),
+            Ending::NotStarted(cause) => Err(ConnectError::NotStarted(cause)),
         }
     }
 
-    fn is_shared(&self) -> bool {
-        self.hubs.current_launch(&self.launch).command.state.is_shared()
-    }
-
-    /// Forwards messages in both directions until the link closes. Returns `None` if the relay must end.
-    async fn forward(&mut self, FrameLink { to, mut from }: FrameLink) -> Option<Result<(), ConnectError>> {
-        let pending = self.pending.iter().map(|request| request.message.clone());
-        let settings = self.settings.values().zip(REPLAY_ID + 1..).map(|(message, id)| with_id(message, id));
-        let mut outbox: VecDeque<_> = settings.chain(pending).collect();
-        if self.successor_work.is_some() && self.is_shared() {
+    /// Forwards messages in both directions until the attachment ends. Returns `None` if the session ends first.
+    async fn forward(&mut self, Attachment { mut channel, ending }: Attachment) -> Option<Ending> {
+        let renumber = |(setting, id): (&Message, u64)| {
+            setting.renumber(id).map_or(setting.clone(), |(request, _)| request)
+        };
+        let mut outbox: VecDeque<_> = self.settings.values().zip(REPLAY_ID..).map(renumber).collect();
+        outbox.extend(self.pending.iter().map(|(_, request)| request.clone()));
+        if self.successor_work.is_some() {
             self.announce_possible_updates().await?;
         }
         loop {
             tokio::select! {
                 biased;
-                Ok(permit) = to.reserve(), if !outbox.is_empty() => permit.send(outbox.pop_front()?),
-                message = from.recv() => match message {
-                    None => return (!self.has_calls()).then_some(Ok(())),
-                    Some(message) if message.is_empty() => return Some(Ok(())),
-                    Some(message) => match ConnectError::from_frame(&message) {
-                        Some(error) => return Some(Err(error)),
-                        None => self.deliver(message).await?,
-                    },
+                Ok(permit) = channel.to.reserve(), if !outbox.is_empty() => permit.send(outbox.pop_front()?.into()),
+                message = channel.from.recv() => match message {
+                    Some(message) => self.deliver(message).await?,
+                    None => return Some(ending.await),
                 },
-                input = self.input.recv(), if outbox.len() < OUTBOX_MAX => {
-                    let message = input?.message.into_bytes();
+                input = self.input.recv(), if outbox.len() < INPUT_CAPACITY => {
+                    let message = input?.message;
                     self.record_for_replay(&message);
                     outbox.push_back(message);
                 }
@@ -226,156 +253,134 @@ impl Relay {
         }
     }
 
-    /// Tells the client to read its subscribed resources again. Other callers may have changed them while this session
-    /// was not connected.
+    /// Tells the client to read its subscribed resources again. Other sessions may have changed them while this session
+    /// was not attached.
     async fn announce_possible_updates(&self) -> Option<()> {
         for setting in self.settings.keys() {
             if let ReplayedSetting::Subscription(uri) = setting {
-                let method = "notifications/resources/updated";
-                let update = json!({ "jsonrpc": "2.0", "method": method, "params": { "uri": uri } });
-                self.output.send(crate::typed(update.to_string())).await.ok()?;
+                self.output
+                    .send(Message::notification(Method::ResourceUpdated, json!({ "uri": uri })))
+                    .await
+                    .ok()?;
             }
         }
         Some(())
     }
 
-    async fn deliver(&mut self, mut message: Bytes) -> Option<()> {
-        if let Some(initialize) =
-            self.initialize.as_ref().filter(|_| !self.settings.contains_key(&ReplayedSetting::Initialized))
-        {
-            message = downgrade_response(&requested_revision(initialize), message);
-        }
-
-        if let (Some(work), Ok(_)) = (&mut self.successor_work, Rpc::read(Json::valid(&message)))
-            && work.on_server_message(&crate::typed(message.clone()), tokio::time::Instant::now())
-            && let Some(lost) = mcp::work::lost_work_error(&message).map(mcp::Message::into_bytes)
+    async fn deliver(&mut self, mut message: Message) -> Option<()> {
+        if let Some(work) = &mut self.successor_work
+            && work.on_server_message(&message, Instant::now())
+            && let Some(lost) = mcp::work::lost_work_error(&message)
         {
             message = lost;
         }
 
-        if self.complete_pending(&message) {
-            self.output.send(crate::typed(message)).await.ok()?;
+        let is_expected = match message.kind() {
+            Kind::Response { id } => self.remove_pending(&Id::from_raw(id)),
+            Kind::Notification(NotificationTarget::Cancelled(id)) if self.initialize.is_none() => {
+                self.remove_pending(id)
+            }
+            Kind::Notification(_) | Kind::Request { .. } => true,
+        };
+        if is_expected {
+            self.output.send(message).await.ok()?;
         }
         Some(())
     }
 
-    /// Removes the request that a server's message ends. Returns whether to forward the message.
-    fn complete_pending(&mut self, message: &Bytes) -> bool {
-        match Rpc::read(Json::valid(message)) {
-            Ok(Rpc::Response { id }) => self.remove_pending(&Id::from_raw(id)),
-            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. })
-                if self.initialize.is_none() =>
-            {
-                self.remove_pending(&id)
-            }
-            _ => true,
-        }
-    }
-
     fn remove_pending(&mut self, id: &Id) -> bool {
-        self.pending.extract_if(.., |request| Id::from_raw(&request.id) == *id).count() > 0
+        self.pending.extract_if(.., |(pending, _)| pending == id).count() > 0
     }
 
     /// Records the parts of a client's message that may have to be replayed.
-    fn record_for_replay(&mut self, message: &Bytes) {
-        let method = match Rpc::read(Json::valid(message)) {
-            Ok(Rpc::Request { id, method, .. }) => {
+    fn record_for_replay(&mut self, message: &Message) {
+        match message.kind() {
+            Kind::Request { id, .. } => {
                 if let Some(work) = &mut self.successor_work {
-                    work.on_request(|| Id::from_raw(id), message, tokio::time::Instant::now());
+                    work.on_request(|| Id::from_raw(id), message, Instant::now());
                 }
-                self.pending.push(RelayedRequest {
-                    id: id.to_owned(),
-                    message: message.clone(),
-                    is_streaming: mcp::is_streaming_method(&method),
-                    is_handshake: matches!(&*method, "initialize" | "server/discover"),
-                });
-                method
+                self.pending.push((Id::from_raw(id), message.clone()));
             }
-            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
-                self.remove_pending(&id);
+            Kind::Notification(NotificationTarget::Cancelled(id)) => {
+                self.remove_pending(id);
                 if let Some(work) = &mut self.successor_work {
-                    work.on_cancel(&id, tokio::time::Instant::now());
+                    work.on_cancel(id, Instant::now());
                 }
-                return;
             }
-            Ok(Rpc::Notification { method, .. }) => method,
-            Ok(Rpc::Response { .. }) | Err(_) => return,
-        };
+            Kind::Notification(_) | Kind::Response { .. } => {}
+        }
 
-        // Copy the message, so that it does not pin the request's share of the memory budget.
-        let copy = || Bytes::copy_from_slice(message);
         let subscription = || ReplayedSetting::Subscription(mcp::resource_uri(message).unwrap_or_default());
-        match &*method {
-            "initialize" => {
+        let fits = self.settings.len() < SETTINGS_MAX && message.len() < SETTING_LEN_MAX;
+        match (message.method(), message.kind()) {
+            (Method::Initialize, Kind::Request { .. }) => {
                 self.join.profile.read_initialize(message);
-                self.initialize.replace(copy())
+                self.initialize.replace(message.detached())
             }
-            "notifications/initialized" => self.settings.insert(ReplayedSetting::Initialized, copy()),
-            "logging/setLevel" => self.settings.insert(ReplayedSetting::LogLevel, copy()),
-            "resources/subscribe"
-                if self.settings.len() < SETTINGS_MAX && message.len() < SETTING_LEN_MAX =>
-            {
-                self.settings.insert(subscription(), copy())
+            (Method::Initialized, _) => {
+                self.settings.insert(ReplayedSetting::Initialized, message.detached())
             }
-            "resources/unsubscribe" => self.settings.remove(&subscription()),
+            (Method::SetLevel, _) => self.settings.insert(ReplayedSetting::LogLevel, message.detached()),
+            (Method::Subscribe, _) if fits => self.settings.insert(subscription(), message.detached()),
+            (Method::Unsubscribe, _) => self.settings.remove(&subscription()),
             _ => None,
         };
     }
 
     /// Fails the pending requests after an attempt to connect, which started at `began`. Returns `None` if the relay
     /// must end.
-    async fn fail_all(&mut self, error: ConnectError, began: Instant) -> Option<()> {
-        tracing::warn!(route = self.launch.route, caller = %self.join.caller, why = %error, "can't reach the stdio server that holds a caller's state");
-        let launch = self.hubs.current_launch(&self.launch);
-        let error = if launch.command.state.is_shared() {
-            error
-        } else {
-            let cause = self.hubs.spawner().start_failure_since(&launch, began).await;
-            cause.map_or(error, |cause| ConnectError::NotStarted(Some(cause)))
-        };
-
-        let (text, reason) = match &error {
-            ConnectError::NotStarted(cause) => {
-                if let Some(cause) = cause.filter(|_| launch.command.state.is_shared()) {
-                    self.hubs.spawner().record_shared_start_failure(&launch, cause);
-                    // End the relay, because the client would mistake an error response for the server's refusal. The
-                    // bridge then reports the recorded cause.
-                    if self.pending.iter().any(|request| request.is_handshake) {
-                        return None;
-                    }
-                }
-                (error.to_string(), Reason::UpstreamUnreachable.word())
+    async fn fail_all(&mut self, mut error: ConnectError, began: Instant) -> Option<()> {
+        let (launch, spawner) = (self.hubs.launcher.current(&self.launch), &self.hubs.launcher.spawner);
+        if let ConnectError::NotStarted(cause) = error {
+            if let Some(cause) = cause {
+                spawner.record_shared_start_failure(&launch, cause);
             }
-            ConnectError::InitializeRefused => (error.to_string(), Reason::UpstreamInvalid.word()),
-            ConnectError::Busy
-            | ConnectError::Refused(_)
-            | ConnectError::OwnedBy(_)
-            | ConnectError::OwnerSilent => {
-                (format!("the server's state is unavailable: {error}"), "state_unavailable")
+            // The client would mistake an error response for the server's refusal. The bridge reports the cause.
+            if self.is_pending(Method::Initialize) || self.is_pending(Method::Discover) {
+                return None;
             }
-        };
-
-        let text = format!("The request was not run, because {text}");
-        let mut data = json!({ "reason": reason, "mayHaveRun": false });
-        if let Some(cause) = error.cause() {
-            data["stateFailure"] = json!(cause);
         }
-        for request in std::mem::take(&mut self.pending) {
-            self.output.send(mcp::Message::error(&request.id, NOT_SERVED, &text, Some(&data))).await.ok()?;
+        let lacks_room =
+            matches!(error, ConnectError::Refused(Explanation { cause: Some(Cause::NoRoom { .. }), .. }));
+        if !self.is_shared()
+            && !lacks_room
+            && let Some(cause) = spawner.start_failure_since(&launch, began).await
+        {
+            error = ConnectError::NotStarted(Some(cause));
+        }
+
+        let mut data = json!({ "mayHaveRun": false });
+        let (reason, why) = match error {
+            ConnectError::NotStarted(Some(cause)) => {
+                (Reason::UpstreamUnreachable, format!("the server did not start; it {cause}"))
+            }
+            ConnectError::NotStarted(None) => {
+                (Reason::UpstreamUnreachable, "the server did not respond to initialize".into())
+            }
+            ConnectError::InitializeRefused => {
+                (Reason::UpstreamInvalid, "the server has refused initialize".into())
+            }
+            ConnectError::Refused(Explanation { text, cause: Some(Cause::NoRoom { limit }) }) => {
+                (data["limit"], data["scope"]) = (limit.setting().into(), limit.scope().into());
+                (Reason::Limited(limit), format!("its server can't start: {text}"))
+            }
+            ConnectError::Refused(Explanation { text, cause }) => {
+                if let Some(cause) = cause {
+                    data["stateFailure"] = json!(cause);
+                }
+                (
+                    Reason::StateUnavailable(StateFailure::Other),
+                    format!("the server's state is unavailable: {text}"),
+                )
+            }
+        };
+        data["reason"] = reason.word().into();
+
+        tracing::warn!(route = launch.route, caller = %self.join.caller, why, "can't reach the stdio server that holds a caller's state");
+        let text = format!("The request was not run, because {why}");
+        for (_, request) in std::mem::take(&mut self.pending) {
+            self.output.send(Message::error(request.id(), mcp::NOT_SERVED, &text, Some(&data))).await.ok()?;
         }
         Some(())
     }
-}
-
-fn with_id(message: &Bytes, id: u64) -> Bytes {
-    modern::renumber_request(message, id)
-        .map_or_else(|| message.clone(), |(chunks, _)| chunks.concat().into())
-}
-
-fn into_link(Channel { to: server, from }: Channel) -> FrameLink {
-    let (to, input) = mpsc::channel(OUTBOX_MAX);
-    ringway_runtime::spawn(pipe(input, server, |json: Bytes| crate::typed(json).into()));
-    let (output, frames) = mpsc::channel(1);
-    ringway_runtime::spawn(pipe(from, output, mcp::Message::into_bytes));
-    FrameLink { to, from: frames }
 }

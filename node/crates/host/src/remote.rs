@@ -1,33 +1,26 @@
 //! Has another node work on a session's state, while the disk of the session's owner is down.
 //!
-//! The session stays with its owner. The other node opens the state, and runs the gate and the child until the link
+//! The session stays with its owner. The other node opens the state, and runs the process until the link
 //! between the two nodes closes or the session's owner ends.
 
-use super::launcher::{Launcher, Server, ServerState};
-use super::process::LaunchSpec;
-use bytes::Bytes;
-use proto::id::{NodeRef, RouteId};
+use crate::actor::Attachment;
+use crate::launcher::{Launcher, Server, ServerState, Started};
+use crate::link;
+use crate::machine::Ending;
+use crate::process::LaunchSpec;
+use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef, StateStream};
-use ringway_mcp::channel::{Channel, ServerBoundMessage};
-use ringway_mcp::{Id, Json, NotificationTarget, Rpc};
-use ringway_runtime::MutexExt;
+use ringway_runtime::boxed;
 use ringway_state::decide::placement;
 use ringway_state::{FrameLink, Result, StateError, StatePeer, States, operations};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Mutex;
+use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// The capacity of the channels between a session and its link, which has buffers of its own.
-const MESSAGES_MAX: usize = 2;
 /// How often the session's owner is checked. The link to a dead node closes too late for the session's next owner.
 const OWNER_POLL: Duration = Duration::from_millis(250);
 
-/// The first frame of the link. Nodes before 0.4.0 can't parse the frame, and close the link.
 #[derive(Serialize, Deserialize)]
 pub(super) enum RemoteRequest {
     Resume(ResumeRequest),
@@ -40,6 +33,7 @@ pub(super) struct ResumeRequest {
     state: StateRef,
     session_owner: NodeRef,
     env: BTreeMap<String, String>,
+    caller: Option<Principal>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -94,8 +88,12 @@ async fn resume_at(
     let stream = StateStream::Server(RouteId::from_path(&launch.route));
     let network = launcher.states.network();
     let mut link = network.connect(peer.node, stream);
-    let request =
-        ResumeRequest { state: state.clone(), session_owner: network.me().node, env: launch.env.clone() };
+    let request = ResumeRequest {
+        state: state.clone(),
+        session_owner: network.me().node,
+        env: launch.env.clone(),
+        caller: launch.caller,
+    };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let reply = timeout(launch.command.start_timeout, link.from.recv()).await.ok()??;
     let content = match serde_json::from_slice(&reply).ok()? {
@@ -107,17 +105,7 @@ async fn resume_at(
     };
 
     tracing::info!(state = %state.id, node = %peer.name, "started a session's stdio server on another node");
-    let (to, input) = mpsc::channel(MESSAGES_MAX);
-    let (output, from) = mpsc::channel(MESSAGES_MAX);
-    ringway_runtime::spawn(async move {
-        let requests = pipe(input, link.to, |message: ServerBoundMessage| message.message.into_bytes());
-        let mut responses = std::pin::pin!(pipe(link.from, output, crate::typed));
-        tokio::select! {
-            () = requests => responses.await,
-            () = &mut responses => {}
-        }
-    });
-    Some(Server { channel: Channel { to, from }, state: ServerState::Durable(state.id, content) })
+    Some(Server { channel: link::attach(link).channel, state: ServerState::Durable(state.id, content) })
 }
 
 pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteRequest, link: FrameLink) {
@@ -136,11 +124,18 @@ pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteReq
 /// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
 async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
     let Some(command) = launcher.command(&route) else { return };
-    let launch =
-        LaunchSpec { route, command, env: request.env, caller: None, priority: crate::Priority::Call };
-    let (channel, content) = match launcher.resume_locally(&launch, &request.state).await {
-        Ok(Server { channel, state: ServerState::Durable(_, content) }) => (channel, content),
-        Ok(Server { state: ServerState::IfOffered(_), .. }) => return,
+    let launch = LaunchSpec {
+        route,
+        command,
+        env: request.env,
+        caller: request.caller,
+        priority: crate::Priority::Call,
+    };
+    let (actor, channel, content) = match launcher.resume_locally(&launch, &request.state).await {
+        Ok(Started { actor, attachment, state: ServerState::Durable(_, content) }) => {
+            (actor, attachment.channel, content)
+        }
+        Ok(_) => return,
         Err(error) => {
             let _ = link.send_json(&ResumeReply::Failed(error.to_string())).await;
             return;
@@ -153,57 +148,12 @@ async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, 
         }
     };
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
-        let calls = RunningCalls { tracker: &launcher.remote_calls, tokens: Mutex::default() };
+        launcher.track_remote(&actor);
+        // The session's node knows no other ending than a closed link.
+        let attachment = Attachment { channel, ending: boxed(async { Ending::Broken }) };
         tokio::select! {
-            () = pipe(link.from, channel.to, |json| crate::typed(calls.on_client_message(json)).into()) => {}
-            () = pipe(channel.from, link.to, |json| calls.on_server_message(json.into_bytes())) => {}
+            () = link::serve(link, attachment) => {}
             () = owner_ended => {}
-        }
-    }
-}
-
-/// Counts a server's unanswered requests in `tracker`, so that a drain of this node waits for them.
-struct RunningCalls<'a> {
-    tracker: &'a TaskTracker,
-    tokens: Mutex<HashMap<Id, TaskTrackerToken>>,
-}
-
-impl RunningCalls<'_> {
-    fn on_client_message(&self, json: Bytes) -> Bytes {
-        match Rpc::read(Json::valid(&json)) {
-            Ok(Rpc::Request { id, .. }) => {
-                self.tokens.locked().insert(Id::from_raw(id), self.tracker.token())
-            }
-            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(id), .. }) => {
-                self.tokens.locked().remove(&id)
-            }
-            Ok(Rpc::Notification { .. } | Rpc::Response { .. }) | Err(_) => None,
-        };
-        json
-    }
-
-    fn on_server_message(&self, json: Bytes) -> Bytes {
-        if let Ok(Rpc::Response { id }) = Rpc::read(Json::valid(&json)) {
-            self.tokens.locked().remove(&Id::from_raw(id));
-        }
-        json
-    }
-}
-
-/// Forwards messages until either channel closes.
-pub(super) async fn pipe<In, Out>(
-    mut from: mpsc::Receiver<In>,
-    to: mpsc::Sender<Out>,
-    convert: impl Fn(In) -> Out,
-) {
-    loop {
-        let message = tokio::select! {
-            message = from.recv() => message,
-            () = to.closed() => None,
-        };
-        let Some(message) = message else { return };
-        if to.send(convert(message)).await.is_err() {
-            return;
         }
     }
 }

@@ -285,9 +285,7 @@ fn is_in_translated_session(request: &UpstreamRequest<'_>) -> bool {
 fn into_pipe(server: Server) -> Pipe {
     let state = match server.state {
         ServerState::Durable(id, content) => PipeState::Durable(id, content),
-        ServerState::IfOffered(add_gate) => {
-            PipeState::IfOffered(Box::new(|channel| into_pipe(add_gate(channel))))
-        }
+        ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
     };
     Pipe { state, ..server.channel.into() }
 }

@@ -1,24 +1,29 @@
 //! Gate tests, which act as both the client and the server.
 
 use super::*;
+use crate::machine::Policy;
+use proto::id::Principal;
 use ringway_config::{StatePolicy, StateTools, ToolCall};
-use ringway_mcp::channel::ServerBoundMessage;
+use ringway_mcp::Message;
+use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_state::DiskSpace;
 use ringway_state::test_util::{Cluster, ROUTE, ThisProcess, file};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 struct GateHarness {
     client: Channel,
     stdin: mpsc::Receiver<ServerBoundMessage>,
-    stdout: mpsc::Sender<ringway_mcp::Message>,
+    stdout: mpsc::Sender<Message>,
     file: PathBuf,
     settings: watch::Sender<Arc<ChildCommand>>,
-    interrupted: CancellationToken,
+    actor: Arc<Actor>,
 }
 
 /// Reports a full disk while a marker exists beside the folder.
@@ -39,29 +44,18 @@ impl GateHarness {
         control.ended.cancel();
         let file = file(&checkout);
         let (settings, configured) = watch::channel(command.clone());
-        let interrupted = CancellationToken::new();
-        let server = GatedServer {
-            channel: Channel { to, from },
-            control,
-            command,
-            configured,
-            offers_state,
-            interrupted: interrupted.clone(),
-        };
-        Self {
-            client: spawn_gate_with(server, async { Ok(checkout) }, measure_space),
-            stdin,
-            stdout,
-            file,
-            settings,
-            interrupted,
-        }
+        let actor = Actor::new(Policy { command, ..Policy::default() }, Saving::Unloaded);
+        let client = actor.attach(Principal::ANYONE).expect("new").channel;
+        actor.update(|machine| machine.gate.offers_state = offers_state);
+        let process = SavedProcess { actor: actor.clone(), control, configured, measure: measure_space };
+        actor.clone().spawn(Channel { to, from }, process.save(checkout));
+        Self { client, stdin, stdout, file, settings, actor }
     }
 
     /// Sends a call, and returns what the server receives (null if nothing).
     async fn call(&mut self, id: u64) -> Value {
-        let call = json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call" });
-        self.client.to.send(crate::typed(call.to_string()).into()).await.expect("a gate");
+        let call = Message::request(id, "tools/call", "{}");
+        self.client.to.send(call.into()).await.expect("a gate");
         self.next_request().await
     }
 
@@ -72,7 +66,7 @@ impl GateHarness {
 
     async fn respond(&self, id: &Value, key: &str, value: Value) {
         let response = json!({ "jsonrpc": "2.0", "id": id, key: value });
-        self.stdout.send(crate::typed(response.to_string())).await.expect("a gate");
+        self.stdout.send(Message::parse(response.to_string().into()).expect("valid")).await.expect("a gate");
     }
 
     async fn complete(&self, id: u64, content: Option<&str>) {
@@ -173,8 +167,8 @@ async fn saves_changes_made_outside_calls() {
 #[tokio::test(start_paused = true)]
 async fn changes_of_an_interrupted_server_are_not_saved_after_its_exit() {
     let (cluster, harness) = start_with_saved_file(StatePolicy::default()).await;
-    let GateHarness { client, mut stdin, stdout, file, interrupted, .. } = harness;
-    interrupted.cancel();
+    let GateHarness { client, mut stdin, stdout, file, actor, .. } = harness;
+    actor.update(|machine| machine.life.is_interrupted = true);
     drop(client);
     assert!(stdin.recv().await.is_none());
     fs::write(&file, "").expect("truncated");
@@ -363,8 +357,8 @@ async fn call_that_expects_a_task_gets_a_notice_as_an_error() {
     drop(checkout);
 
     let mut harness = GateHarness::start(&cluster, false).await;
-    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": { "task": {} } });
-    harness.client.to.send(crate::typed(call.to_string()).into()).await.expect("a gate");
+    let call = Message::request(1, "tools/call", json!({ "task": {} }));
+    harness.client.to.send(call.into()).await.expect("a gate");
     let response: Value =
         serde_json::from_slice(&harness.client.from.recv().await.expect("a response")).expect("JSON");
     assert!(response["error"]["message"].as_str().expect("an error").contains("may be missing"));

@@ -2,8 +2,7 @@
 //!
 //! The disk may have room again by the time of the save. An error's text is no evidence: it may concern another host.
 
-use super::state::Gate;
-use ringway_mcp::{Json, value_at};
+use crate::actor::Actor;
 use ringway_state::DiskSpace;
 use ringway_state::run_blocking;
 use std::fs::{self, File};
@@ -20,10 +19,10 @@ const LOW_SPACE: u64 = 16 * 1024 * 1024;
 /// Several blocks, so that the probe does not fit into an inode.
 const PROBE_LEN: usize = 16 * 1024;
 
-pub(super) type MeasureSpace = fn(&Path) -> Option<DiskSpace>;
+pub(crate) type MeasureSpace = fn(&Path) -> Option<DiskSpace>;
 
 pub(super) struct SpaceMonitor<'a> {
-    pub(super) gate: &'a Gate,
+    pub(super) actor: &'a Actor,
     pub(super) folder: Option<Arc<Path>>,
     pub(super) measure: MeasureSpace,
 }
@@ -32,7 +31,7 @@ impl SpaceMonitor<'_> {
     /// Marks the calls that run while space is low.
     pub(super) async fn run(&self) {
         while self.folder.is_some() {
-            self.gate.wait_until(|state| state.is_space_low || !state.running.is_empty()).await;
+            self.actor.wait_until(|machine| machine.gate.is_space_low || machine.calls.is_writing()).await;
             self.sample().await;
             sleep(SAMPLE_INTERVAL).await;
         }
@@ -40,13 +39,12 @@ impl SpaceMonitor<'_> {
 
     /// Returns whether a held call has failed while the disk lacked space.
     pub(super) async fn explains_failed_call(&self) -> bool {
-        if !holds_failed_call(self.gate) {
+        if !holds_failed_call(self.actor) {
             return false;
         }
         self.sample().await;
-        self.gate.read(|state| {
-            state.held.iter().any(|(call, response)| call.saw_low_space && is_failure(response))
-        }) || self.refuses_writes().await
+        self.actor.read(|machine| machine.calls.held_failures().any(|call| call.saw_low_space))
+            || self.refuses_writes().await
     }
 
     async fn sample(&self) {
@@ -54,9 +52,9 @@ impl SpaceMonitor<'_> {
         let measure = self.measure;
         let space = run_blocking(move || Ok(measure(&folder))).await.ok().flatten();
         let is_low = space.is_some_and(|space| space.free < LOW_SPACE.min(space.total / 100));
-        self.gate.update(|state| {
-            state.is_space_low = is_low;
-            for call in state.running.values_mut().chain(state.held.iter_mut().map(|(call, _)| call)) {
+        self.actor.update(|machine| {
+            machine.gate.is_space_low = is_low;
+            for call in machine.calls.iter_mut() {
                 call.saw_low_space |= is_low;
             }
         });
@@ -77,13 +75,6 @@ impl SpaceMonitor<'_> {
     }
 }
 
-pub(super) fn holds_failed_call(gate: &Gate) -> bool {
-    gate.read(|state| state.held.iter().any(|(_, response)| is_failure(response)))
-}
-
-/// Returns whether a response is a JSON-RPC error or a tool's error.
-pub(super) fn is_failure(response: &[u8]) -> bool {
-    let json = Json::valid(response);
-    value_at(json, &["error"]).is_some_and(|error| error != "null")
-        || value_at(json, &["result", "isError"]) == Some("true")
+pub(super) fn holds_failed_call(actor: &Actor) -> bool {
+    actor.read(|machine| machine.calls.held_failures().next().is_some())
 }

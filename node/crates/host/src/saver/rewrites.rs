@@ -4,7 +4,8 @@
 //! that has shrunk is suspect.
 
 use super::space::SpaceMonitor;
-use super::state::{Gate, GateState};
+use crate::actor::Actor;
+use crate::machine::Machine;
 use ringway_state::{PendingSave, Processes, Result};
 use std::io;
 use std::sync::Arc;
@@ -29,22 +30,23 @@ pub(super) enum ScanOutcome {
 /// Pauses the gate and scans the folder. Also returns how many held results the scan covers. `is_optional` means that
 /// no result depends on this save.
 pub(super) async fn scan(
-    gate: &Gate,
+    actor: &Actor,
     space: &SpaceMonitor<'_>,
     save: &mut PendingSave<'_>,
     processes: &Arc<dyn Processes>,
     is_optional: bool,
 ) -> Result<(ScanOutcome, usize)> {
-    gate.update(|state| state.is_paused = true);
-    if let Some(youngest) = gate.read(|state| state.running.values().map(|call| call.since).max()) {
+    actor.update(|machine| machine.gate.is_paused = true);
+    if let Some(youngest) = actor.read(|machine| machine.calls.writing().map(|call| call.since).max()) {
         let is_settled =
-            |state: &GateState| state.running.values().all(|call| call.since.elapsed() >= SHORT_CALL);
-        let _ = timeout_at(youngest + SHORT_CALL, gate.wait_until(is_settled)).await;
+            |machine: &Machine| machine.calls.writing().all(|call| call.since.elapsed() >= SHORT_CALL);
+        let _ = timeout_at(youngest + SHORT_CALL, actor.wait_until(is_settled)).await;
     }
 
     let first_scan = Instant::now();
     loop {
-        let (is_busy, held_count) = gate.read(|state| (!state.running.is_empty(), state.held.len()));
+        let (is_busy, held_count) =
+            actor.read(|machine| (machine.calls.is_writing(), machine.calls.held().count()));
         save.scan(processes.clone(), is_busy).await?;
         if !save.has_shrunk() {
             return Ok((ScanOutcome::Consistent, held_count));
@@ -55,13 +57,13 @@ pub(super) async fn scan(
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
 
-        let is_rewriting = is_rewriting_outside_calls(gate, save);
-        let has_crashed = gate.read(|state| state.has_ended && state.stopping_since.is_none());
+        let is_rewriting = is_rewriting_outside_calls(actor, save);
+        let has_crashed = actor.read(|machine| machine.life.has_crashed());
         if is_optional && held_count == 0 && (is_busy || (has_crashed && is_rewriting)) {
             return Ok((ScanOutcome::Skipped, held_count));
         }
 
-        let wait_max = if gate.read(|state| state.has_ended) {
+        let wait_max = if actor.read(|machine| machine.life.has_ended) {
             Duration::ZERO
         } else if is_busy || is_rewriting {
             REWRITE_TIME
@@ -73,13 +75,14 @@ pub(super) async fn scan(
         if first_scan.elapsed() >= wait_max {
             return Ok((if is_busy { ScanOutcome::MayBeTorn } else { ScanOutcome::Consistent }, held_count));
         }
-        let _ = timeout(REWRITE_POLL, gate.wait_until(|state| state.held.len() > held_count)).await;
+        let _ = timeout(REWRITE_POLL, actor.wait_until(|machine| machine.calls.held().count() > held_count))
+            .await;
     }
 }
 
 /// Returns whether a file was truncated recently, but before any held call started.
-fn is_rewriting_outside_calls(gate: &Gate, save: &PendingSave<'_>) -> bool {
-    let first_call = gate.read(|state| state.held.iter().map(|(call, _)| call.started).min());
+fn is_rewriting_outside_calls(actor: &Actor, save: &PendingSave<'_>) -> bool {
+    let first_call = actor.read(|machine| machine.calls.held().map(|call| call.started).min());
     let now = SystemTime::now();
     save.truncations().into_iter().any(|truncated_at| {
         now < truncated_at + REWRITE_TIME && first_call.is_none_or(|call| truncated_at <= call)

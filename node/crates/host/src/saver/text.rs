@@ -1,21 +1,19 @@
 //! Saves and loads state that a server exports as text, through tools that its route names or through the capability
 //! (docs/session-state.md).
 
-use super::state::Gate;
-use bytes::Bytes;
+use super::wait_stop_timeout;
+use crate::actor::Actor;
+use crate::machine::{Machine, Saving};
 use ringway_config::{ChildCommand, SAVED_PLACEHOLDER, STATE_PLACEHOLDER, StateTools, ToolCall};
-use ringway_mcp::{self as mcp, Id, SESSION_STATE};
+use ringway_mcp::{Message, Method, RawObject, SESSION_STATE};
 use ringway_state::Checkout;
 use serde_json::{Value, json};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub(super) const REVISION: &str = "io.modelcontextprotocol/protocolVersion";
 /// Timeout for save and load requests; a browser takes seconds to load its pages. Extended while a call runs, since
 /// many servers are serial.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,37 +49,48 @@ impl fmt::Display for TextStateError {
 impl std::error::Error for TextStateError {}
 
 pub(super) struct TextState<'a> {
-    gate: &'a Gate,
+    actor: &'a Actor,
     command: Arc<ChildCommand>,
     configured: watch::Receiver<Arc<ChildCommand>>,
     route: String,
     folder: Option<String>,
     /// The text that the previous server exported.
     inherited: Option<Arc<str>>,
-    requests: AtomicU64,
 }
 
 impl<'a> TextState<'a> {
     pub(super) fn new(
-        gate: &'a Gate,
-        command: Arc<ChildCommand>,
+        actor: &'a Actor,
         configured: watch::Receiver<Arc<ChildCommand>>,
         checkout: &Checkout,
     ) -> Self {
         Self {
-            gate,
-            command,
+            actor,
+            command: actor.read(|machine| machine.policy.command.clone()),
             configured,
             route: checkout.route.clone(),
             folder: checkout.path().map(str::to_owned),
             inherited: checkout.text.clone(),
-            requests: AtomicU64::new(0),
         }
     }
 
-    /// Whether a reload has changed the route's settings since the server started.
-    pub(super) fn is_server_outdated(&self) -> bool {
-        *self.configured.borrow() != self.command
+    /// Has the server load its state before the first call. Each call fails until that has succeeded.
+    pub(super) async fn load_on_demand(&self) {
+        loop {
+            self.actor.wait_until(Machine::needs_load).await;
+            let Err(why) = self.load().await else { break };
+            let is_outdated = *self.configured.borrow() != self.command;
+            self.actor.update(|machine| {
+                machine.fail_load(&format!(
+                    "This call was not run, because the server failed to load its saved state: {why}"
+                ));
+                // The next call then starts a server with the current settings, which may load the state.
+                if is_outdated && !machine.needs_load() {
+                    machine.stop();
+                }
+            });
+        }
+        self.actor.update(|machine| machine.gate.saving = Saving::On);
     }
 
     /// Returns the save and load tools. A reload updates them for a running server, unless it also changes the program.
@@ -95,7 +104,9 @@ impl<'a> TextState<'a> {
 
     /// Returns whether the server may have state to export.
     pub(super) fn is_in_use(&self) -> bool {
-        self.gate.read(|state| state.is_used && (state.offers_state || self.command.state_tools.is_some()))
+        self.actor.read(|machine| {
+            machine.gate.is_used && (machine.gate.offers_state || self.command.state_tools.is_some())
+        })
     }
 
     pub(super) async fn save(&self) -> Result<Arc<str>, TextStateError> {
@@ -103,20 +114,24 @@ impl<'a> TextState<'a> {
             let text = self.call_tool(&tools.save, "").await?;
             return Ok(if tools.needs_saved_text() { text.into() } else { "".into() });
         }
-        let response = self.request(&format!("{SESSION_STATE}/save"), &[]).await?;
-        Ok(mcp::value_at(&response, &["result", "state"]).ok_or(TextStateError::MissingState)?.into())
+        let response = self.request(&format!("{SESSION_STATE}/save"), RawObject::default()).await?;
+        Ok(response.raw(&["result", "state"]).ok_or(TextStateError::MissingState)?.into())
     }
 
     /// Loads the previous server's text into this server.
-    pub(super) async fn load(&self) -> Result<(), TextStateError> {
+    async fn load(&self) -> Result<(), TextStateError> {
         if self.command.state_tools.is_none()
-            && self.gate.read(|state| state.modern_revision.is_some() && !state.offers_state)
+            && self.actor.read(|machine| machine.speaks_sessionless() && !machine.gate.offers_state)
         {
             // Send `server/discover`, so that the gate can read the capability from the response. Some servers
             // advertise the capability only in `initialize`, so also try a save.
-            let is_unknown = self.request("server/discover", &[]).await.is_err() || self.inherited.is_some();
-            if is_unknown && !self.gate.read(|state| state.offers_state) && self.save().await.is_ok() {
-                self.gate.update(|state| state.offers_state = true);
+            let is_unknown = self.request(Method::Discover.name(), RawObject::default()).await.is_err()
+                || self.inherited.is_some();
+            if is_unknown
+                && !self.actor.read(|machine| machine.gate.offers_state)
+                && self.save().await.is_ok()
+            {
+                self.actor.update(|machine| machine.gate.offers_state = true);
             }
         }
 
@@ -124,9 +139,10 @@ impl<'a> TextState<'a> {
         let is_json = || serde_json::from_str::<serde::de::IgnoredAny>(saved).is_ok();
         let loaded = match self.state_tools() {
             Some(tools) => self.call_tool(&tools.load, saved).await.map(drop),
-            None if self.gate.read(|state| state.offers_state) && is_json() => {
-                self.request(&format!("{SESSION_STATE}/load"), &[("state", saved)]).await.map(drop)
-            }
+            None if self.actor.read(|machine| machine.gate.offers_state) && is_json() => self
+                .request(&format!("{SESSION_STATE}/load"), RawObject::default().with("state", saved))
+                .await
+                .map(drop),
             None if saved.is_empty() => Ok(()), // the previous save tool wrote to the folder
             None => Err(TextStateError::LoadUnsupported),
         };
@@ -146,12 +162,8 @@ impl<'a> TextState<'a> {
             (STATE_PLACEHOLDER, self.folder.as_deref().unwrap_or_default()),
             (SAVED_PLACEHOLDER, saved),
         ]);
-        let response = self
-            .request(
-                "tools/call",
-                &[("name", &json!(call.tool).to_string()), ("arguments", &arguments.to_string())],
-            )
-            .await?;
+        let params = RawObject::default().with("name", json!(call.tool)).with("arguments", arguments);
+        let response = self.request(Method::CallTool.name(), params).await?;
         let response: Value = serde_json::from_slice(&response).map_err(TextStateError::InvalidResponse)?;
         let content = response["result"]["content"].as_array().into_iter().flatten();
         let text: String = content.filter_map(|part| part["text"].as_str()).collect();
@@ -161,44 +173,29 @@ impl<'a> TextState<'a> {
         Ok(text)
     }
 
-    /// Sends a request and returns its successful response. The values in `params` are raw JSON.
-    async fn request(&self, method: &str, params: &[(&str, &str)]) -> Result<Bytes, TextStateError> {
-        let id = format!("ringway-state-{}", self.requests.fetch_add(1, Relaxed));
-        let mut fields: Vec<_> = params.iter().map(|(name, json)| format!(r#""{name}":{json}"#)).collect();
-        let (reply, mut response) = oneshot::channel();
-        self.gate.update(|state| {
-            let meta = state.modern_revision.iter().map(
-                |revision| json!({ REVISION: revision, "io.modelcontextprotocol/clientCapabilities": {} }),
-            );
-            fields.extend(meta.map(|meta| format!(r#""_meta":{meta}"#)));
-            state.internal.retain(|_, reply| !reply.is_closed());
-            if !state.has_ended {
-                state.internal.insert(Id::Text(id.as_str().into()), reply);
-            }
-        });
-
-        let request = format!(
-            r#"{{"jsonrpc":"2.0","id":"{id}","method":"{method}","params":{{{}}}}}"#,
-            fields.join(",")
-        );
-        let mut exchange = std::pin::pin!(async {
-            self.gate.send_to_server(mcp::to_single_line(request.into())).await;
-            (&mut response).await
-        });
-
-        let response = loop {
-            let was_busy = self.gate.read(|state| state.running.values().any(|call| !call.is_cancelled));
+    /// Sends a request and returns its successful response.
+    async fn request(&self, method: &str, params: RawObject<'_>) -> Result<Message, TextStateError> {
+        self.actor.update(|machine| machine.request_state(method, &params));
+        loop {
+            let was_busy = self.actor.read(|machine| machine.calls.is_writing());
+            let answered = self
+                .actor
+                .wait_until(|machine| machine.gate.state_response.is_some() || machine.life.has_ended);
             tokio::select! {
-                answer = timeout(RESPONSE_TIMEOUT, &mut exchange) => match answer {
-                    Ok(response) => break response.map_err(|_| TextStateError::ServerExited)?,
+                answer = timeout(RESPONSE_TIMEOUT, answered) => match answer {
+                    Ok(()) => break,
                     Err(_) if was_busy => {}
                     Err(_) => return Err(TextStateError::TimedOut { method: method.to_owned() }),
                 },
-                () = self.gate.wait_stop_timeout() => return Err(TextStateError::ServerStopping),
+                () = wait_stop_timeout(self.actor) => return Err(TextStateError::ServerStopping),
             }
-        };
-        if mcp::value_at(&response, &["result"]).is_none() {
-            let error = mcp::value_at(&response, &["error"]).unwrap_or_default().to_owned();
+        }
+        let response = self
+            .actor
+            .update(|machine| machine.gate.state_response.take())
+            .ok_or(TextStateError::ServerExited)?;
+        if response.raw(&["result"]).is_none() {
+            let error = response.raw(&["error"]).unwrap_or_default().to_owned();
             return Err(TextStateError::RequestFailed { method: method.to_owned(), error });
         }
         Ok(response)

@@ -12,7 +12,7 @@ async fn start_second_call([server, ann, bob]: &mut [FrameLink; 3]) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn second_caller_gets_one_notice_instead_of_logs() {
-    let (mut links, _joins) = start(true).await;
+    let (mut links, _hub) = start(true).await;
     start_second_call(&mut links).await;
     let [server, _ann, mut bob] = links;
     for _ in 0..2 {
@@ -25,7 +25,7 @@ async fn second_caller_gets_one_notice_instead_of_logs() {
 #[tokio::test(start_paused = true)]
 async fn request_outside_calls_gets_later_requests_rejected() {
     for is_idle in [true, false] {
-        let (mut links, _joins) = start(true).await;
+        let (mut links, _hub) = start(true).await;
         let response = json!({ "id": start_second_call(&mut links).await, "result": {} });
         let [mut server, _ann, mut bob] = links;
         for message in if is_idle { [response, question(7)] } else { [question(7), response] } {
@@ -43,8 +43,8 @@ async fn request_outside_calls_gets_later_requests_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn refuses_request_during_second_callers_call() {
-    let (mut links, _joins) =
-        start_hub(Hub::new_shared("/mcp", true, false).refusing_unattributed(true)).await;
+    let (mut links, _hub) =
+        start_hub(policy(Scope::Everyone, |command| command.refuses_unattributed = true)).await;
     start_second_call(&mut links).await;
     send(&links[0], question(7)).await;
     assert_eq!(next(&mut links[0]).await["error"]["code"], mcp::NOT_SERVED);

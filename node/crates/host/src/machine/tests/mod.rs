@@ -1,18 +1,55 @@
-mod checker;
+//! Tests that act as the server and as the clients of one process, over the links between nodes.
+
+mod caller;
 mod late_messages;
 mod restarts;
 mod turns;
-mod world;
 
-use super::turns::{CANCEL_DELAY, CANCELLED_LINGER};
+use super::timers::*;
 use super::*;
-use crate::hub::tests::{join, next, respond_to_next, send, spawn_hub};
-use crate::hub::{NewSession, SERVER_REQUEST_TIMEOUT};
+use crate::actor::Actor;
+use crate::link;
+use bytes::Bytes;
+use ringway_mcp as mcp;
 use ringway_state::FrameLink;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::sync::mpsc::UnboundedSender;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+
+fn policy(scope: Scope, adjust: impl FnOnce(&mut ChildCommand)) -> Policy {
+    let mut command = ChildCommand { start_timeout: Duration::from_secs(60), ..ChildCommand::default() };
+    command.state.is_serial = true;
+    adjust(&mut command);
+    Policy { scope, command: command.into(), ..Policy::default() }
+}
+
+/// Runs a hub without a state, and returns its server's link.
+fn spawn_hub(policy: Policy) -> (FrameLink, Arc<Actor>) {
+    let ((server, stdio), hub) = (FrameLink::pair(), Actor::new(policy, Saving::Off));
+    hub.clone().spawn(link::attach(stdio).channel, Box::pin(async {}));
+    (server, hub)
+}
+
+fn join(hub: &Actor, caller: u8) -> FrameLink {
+    let (ours, theirs) = FrameLink::pair();
+    tokio::spawn(link::serve(theirs, hub.attach(Principal([caller; 16])).expect("running")));
+    ours
+}
+
+async fn send(link: &FrameLink, mut message: Value) {
+    message["jsonrpc"] = "2.0".into();
+    link.send_json(&message).await.expect("open");
+}
+
+async fn next(link: &mut FrameLink) -> Value {
+    let message = timeout(Duration::from_secs(1), link.receive_json()).await;
+    message.map_or(Value::Null, |message| message.expect("JSON"))
+}
+
+async fn respond_to_next(server: &mut FrameLink) {
+    let id = next(server).await["id"].take();
+    send(server, json!({ "id": id, "result": {} })).await;
+}
 
 fn initialize() -> Value {
     let capabilities = json!({ "elicitation": {}, "sampling": {}, "roots": {} });
@@ -20,20 +57,20 @@ fn initialize() -> Value {
 }
 
 /// Starts a hub, and returns the links of its server and of two callers' sessions.
-async fn start(is_serial: bool) -> ([FrameLink; 3], UnboundedSender<NewSession>) {
-    start_hub(Hub::new_shared("/mcp", is_serial, false)).await
+async fn start(is_serial: bool) -> ([FrameLink; 3], Arc<Actor>) {
+    start_hub(policy(Scope::Everyone, |command| command.state.is_serial = is_serial)).await
 }
 
-async fn start_hub(hub: Hub) -> ([FrameLink; 3], UnboundedSender<NewSession>) {
-    let (mut server, joins) = spawn_hub(hub);
-    let [mut ann, mut bob] = [join(&joins, 1), join(&joins, 2)];
+async fn start_hub(policy: Policy) -> ([FrameLink; 3], Arc<Actor>) {
+    let (mut server, hub) = spawn_hub(policy);
+    let [mut ann, mut bob] = [join(&hub, 1), join(&hub, 2)];
     respond_to_next(&mut server).await;
     assert_eq!(next(&mut server).await["method"], "notifications/initialized");
     for session in [&mut ann, &mut bob] {
         send(session, initialize()).await;
         assert_eq!(next(session).await["id"], "init");
     }
-    ([server, ann, bob], joins)
+    ([server, ann, bob], hub)
 }
 
 /// Sends a request with the id 1. Returns its id at the server, or null if the server does not get it.
@@ -61,7 +98,7 @@ fn question(id: u64) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn question_reaches_its_caller_while_others_list_and_wait() {
-    let ([mut server, mut ann, mut bob], _joins) = start(true).await;
+    let ([mut server, mut ann, mut bob], _hub) = start(true).await;
     let running = call(&ann, &mut server).await;
     let list = request(&bob, &mut server, "tools/list", json!({})).await;
     send(&server, question(7)).await;
@@ -70,7 +107,7 @@ async fn question_reaches_its_caller_while_others_list_and_wait() {
     assert_eq!([next(&mut ann).await["id"].take(), next(&mut bob).await["id"].take()], [7, 1]);
 
     assert_eq!(call(&bob, &mut server).await, Value::Null);
-    sleep(SERVER_REQUEST_TIMEOUT).await;
+    sleep(QUESTION_TIMEOUT).await;
     assert_eq!(next(&mut server).await["error"]["code"], mcp::NOT_SERVED);
     send(&server, json!({ "id": running, "result": {} })).await;
     assert_eq!(next(&mut server).await["method"], "tools/call");
@@ -78,7 +115,7 @@ async fn question_reaches_its_caller_while_others_list_and_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_read_keeps_its_turn_and_then_prevents_attribution() {
-    let ([mut server, ann, mut bob], _joins) = start(true).await;
+    let ([mut server, ann, mut bob], _hub) = start(true).await;
     request(&ann, &mut server, "resources/read", json!({})).await;
     drop(ann);
     assert_eq!(call(&bob, &mut server).await, Value::Null);
@@ -88,15 +125,15 @@ async fn cancelled_read_keeps_its_turn_and_then_prevents_attribution() {
 
     send(&server, question(7)).await;
     assert_eq!(next(&mut server).await["error"]["code"], mcp::NOT_SERVED);
-    sleep(CANCELLED_LINGER).await;
+    sleep(CANCELLED_WRITES + CANCELLED_LINGER).await;
     send(&server, question(8)).await;
     assert_eq!(next(&mut bob).await["id"], 8);
 }
 
 #[tokio::test(start_paused = true)]
 async fn url_elicitation_needs_its_own_capability() {
-    let ([mut server, ann, _bob], joins) = start(true).await;
-    let mut browser = join(&joins, 3);
+    let ([mut server, ann, _bob], hub) = start(true).await;
+    let mut browser = join(&hub, 3);
     let mut handshake = initialize();
     handshake["params"]["capabilities"]["elicitation"]["url"] = json!({});
     send(&browser, handshake).await;
@@ -116,7 +153,7 @@ async fn url_elicitation_needs_its_own_capability() {
 
 #[tokio::test(start_paused = true)]
 async fn task_with_the_field_names_of_both_revisions_belongs_to_its_caller() {
-    let ([mut server, mut ann, _bob], _joins) = start(true).await;
+    let ([mut server, mut ann, _bob], _hub) = start(true).await;
     let id = call(&ann, &mut server).await;
     let task = json!({ "taskId": "a", "ttl": 9_000, "ttlMs": 9_000, "pollInterval": 5, "pollIntervalMs": 5 });
     send(&server, json!({ "id": id, "result": { "task": task } })).await;
@@ -126,8 +163,8 @@ async fn task_with_the_field_names_of_both_revisions_belongs_to_its_caller() {
 
 #[tokio::test(start_paused = true)]
 async fn each_session_has_its_own_log_level() {
-    let ([mut server, mut ann, _bob], joins) = start(true).await;
-    let mut other_session = join(&joins, 1);
+    let ([mut server, mut ann, _bob], hub) = start(true).await;
+    let mut other_session = join(&hub, 1);
     send(&ann, json!({ "id": 1, "method": "logging/setLevel", "params": { "level": "error" } })).await;
     let setting = next(&mut server).await;
     assert_eq!(setting["params"]["level"], "debug");
@@ -144,8 +181,8 @@ async fn each_session_has_its_own_log_level() {
 
 #[tokio::test(start_paused = true)]
 async fn sessionless_client_uses_the_initialized_server() {
-    let ([mut server, _ann, _bob], joins) = start(true).await;
-    let mut client = join(&joins, 3);
+    let ([mut server, _ann, _bob], hub) = start(true).await;
+    let mut client = join(&hub, 3);
     assert_eq!(request(&client, &mut server, "server/discover", json!({})).await, Value::Null);
     assert_eq!(next(&mut client).await["error"]["code"], mcp::METHOD_NOT_FOUND);
 
@@ -162,8 +199,9 @@ async fn sessionless_client_uses_the_initialized_server() {
 #[tokio::test(start_paused = true)]
 async fn sessionless_server_refuses_sessions_and_foreign_request_states() {
     for is_configured in [true, false] {
-        let (mut server, joins) = spawn_hub(Hub::new_shared("/mcp", true, is_configured));
-        let [mut ann, bob] = [join(&joins, 1), join(&joins, 2)];
+        let (mut server, hub) =
+            spawn_hub(policy(Scope::Everyone, |command| command.is_sessionless = is_configured));
+        let [mut ann, bob] = [join(&hub, 1), join(&hub, 2)];
         send(&ann, initialize()).await;
         if !is_configured {
             let id = next(&mut server).await["id"].take();
@@ -183,7 +221,7 @@ async fn sessionless_server_refuses_sessions_and_foreign_request_states() {
 
 #[tokio::test(start_paused = true)]
 async fn ambiguous_messages_do_not_reach_the_server() {
-    let ([mut server, mut ann, mut bob], _joins) = start(true).await;
+    let ([mut server, mut ann, mut bob], _hub) = start(true).await;
     for (session, task) in [(&mut ann, "a"), (&mut bob, "b")] {
         let id = call(session, &mut server).await;
         send(&server, json!({ "id": id, "result": { "task": { "taskId": task, "status": "completed" } } }))
@@ -206,29 +244,4 @@ async fn ambiguous_messages_do_not_reach_the_server() {
         assert_eq!(next(&mut server).await, Value::Null, "{fields}");
     }
     assert!(request(&bob, &mut server, "tasks/get", json!({ "taskId": "b" })).await.is_number());
-}
-
-#[tokio::test(start_paused = true)]
-async fn callers_stay_apart_in_random_traffic() {
-    let mut delivered = std::collections::BTreeSet::new();
-    for seed in 0..60 {
-        delivered.extend(world::run(seed).await);
-    }
-    for kind in [
-        "answer",
-        "response",
-        "elicitation/create",
-        "sampling/createMessage",
-        "roots/list",
-        "tasks/get",
-        "tasks/cancel",
-        "notifications/cancelled",
-        "notifications/message",
-        "log notice",
-        "notifications/progress",
-        "notifications/resources/updated",
-        "notifications/tasks/status",
-    ] {
-        assert!(delivered.contains(kind), "no {kind} was ever delivered");
-    }
 }

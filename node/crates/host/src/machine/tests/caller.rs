@@ -1,19 +1,11 @@
-use super::run::SERVE_TIME_MIN;
+//! The sessions of one caller share a process.
+
 use super::*;
-use ringway_mcp::channel::Channel;
-use ringway_mcp::channel::ServerBoundMessage;
-use serde_json::Value;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 
 /// Starts a hub, and returns the links of its server and of two initialized sessions.
-async fn start_hub() -> ([FrameLink; 3], mpsc::UnboundedSender<NewSession>) {
-    start_hub_with(CancellationToken::new()).await
-}
-
-async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::UnboundedSender<NewSession>) {
-    let (mut server, joins) = spawn_hub(Hub { draining, ..Hub::new(Profile::default(), true) });
-    let [mut one, mut two] = [join(&joins, 1), join(&joins, 1)];
+async fn start_hub() -> ([FrameLink; 3], Arc<Actor>) {
+    let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+    let [mut one, mut two] = [join(&hub, 1), join(&hub, 1)];
     send(&one, json!({ "id": "one", "method": "initialize" })).await;
     send(&two, json!({ "id": "two", "method": "initialize" })).await;
     respond_to_next(&mut server).await;
@@ -24,58 +16,17 @@ async fn start_hub_with(draining: CancellationToken) -> ([FrameLink; 3], mpsc::U
     }
     assert_eq!(next(&mut server).await["method"], "notifications/initialized");
     assert_eq!(next(&mut server).await, Value::Null, "the server sees one handshake");
-    ([server, one, two], joins)
-}
-
-/// Runs a hub, and returns its server's link.
-pub(super) fn spawn_hub(hub: Hub) -> (FrameLink, mpsc::UnboundedSender<NewSession>) {
-    let (server, FrameLink { to: stdin, from }) = FrameLink::pair();
-    let (output, typed) = mpsc::channel(8);
-    tokio::spawn(crate::remote::pipe(from, output, crate::typed));
-    let from = typed;
-    let (to, mut input) = mpsc::channel::<ServerBoundMessage>(8);
-    tokio::spawn(async move {
-        while let Some(input) = input.recv().await {
-            let _ = stdin.send(input.message.into_bytes()).await;
-        }
-    });
-
-    let (joins, joining) = mpsc::unbounded_channel();
-    tokio::spawn(hub.run(Channel { to, from }, joining, Duration::from_secs(60)));
-    (server, joins)
-}
-
-pub(super) fn join(joins: &mpsc::UnboundedSender<NewSession>, caller: u8) -> FrameLink {
-    let (ours, link) = FrameLink::pair();
-    joins.send(NewSession { link, caller: Principal([caller; 16]) }).expect("open");
-    ours
-}
-
-pub(super) async fn send(link: &FrameLink, mut message: Value) {
-    message["jsonrpc"] = "2.0".into();
-    link.send_json(&message).await.expect("open");
-}
-
-pub(super) async fn next(link: &mut FrameLink) -> Value {
-    timeout(Duration::from_secs(1), link.receive_json())
-        .await
-        .map_or(Value::Null, |message| message.expect("JSON"))
-}
-
-pub(super) async fn respond_to_next(server: &mut FrameLink) {
-    let id = next(server).await["id"].take();
-    send(server, json!({ "id": id, "result": {} })).await;
+    ([server, one, two], hub)
 }
 
 #[tokio::test(start_paused = true)]
 async fn draining_hub_reopens_for_a_task_and_closes_after_it() {
-    let draining = CancellationToken::new();
-    let ([mut server, mut one, mut two], _joins) = start_hub_with(draining.clone()).await;
+    let ([mut server, mut one, mut two], hub) = start_hub().await;
     send(&one, json!({ "id": 1, "method": "tools/call" })).await;
     let id = next(&mut server).await["id"].take();
-    draining.cancel();
+    hub.update(|machine| machine.leave(Leave::Retired));
     sleep(Duration::from_secs(1)).await;
-    send(&two, json!({ "id": 1, "method": "tools/list" })).await;
+    send(&two, json!({ "id": 1, "method": "prompts/get" })).await;
     assert_eq!(next(&mut server).await, Value::Null, "a closing hub holds requests");
 
     send(&server, json!({ "id": id, "result": { "task": { "taskId": "t" } } })).await;
@@ -91,22 +42,21 @@ async fn draining_hub_reopens_for_a_task_and_closes_after_it() {
 
 #[tokio::test(start_paused = true)]
 async fn server_request_of_cancelled_call_does_not_delay_drain() {
-    let draining = CancellationToken::new();
-    let ([mut server, mut one, _two], _joins) = start_hub_with(draining.clone()).await;
+    let ([mut server, mut one, _two], hub) = start_hub().await;
     send(&one, json!({ "id": 1, "method": "tools/call" })).await;
     next(&mut server).await;
     send(&server, json!({ "id": 7, "method": "elicitation/create" })).await;
     assert_eq!(next(&mut one).await["id"], 7);
     send(&one, json!({ "method": "notifications/cancelled", "params": { "requestId": 1 } })).await;
     next(&mut server).await;
-    draining.cancel();
+    hub.update(|machine| machine.leave(Leave::Retired));
     assert_eq!(timeout(Duration::from_secs(1), one.from.recv()).await, Ok(Some(Bytes::new())));
 }
 
 #[tokio::test(start_paused = true)]
 async fn sessions_may_use_the_same_ids() {
-    let ([mut server, mut one, mut two], _joins) = start_hub().await;
-    let call = json!({ "id": 1, "method": "tools/call", "params": { "_meta": { "progressToken": "t" } } });
+    let ([mut server, mut one, mut two], _hub) = start_hub().await;
+    let call = json!({ "id": 1, "method": "prompts/get", "params": { "_meta": { "progressToken": "t" } } });
     send(&one, call.clone()).await;
     let first = next(&mut server).await["id"].take();
     send(&two, call).await;
@@ -125,7 +75,7 @@ async fn sessions_may_use_the_same_ids() {
 
 #[tokio::test(start_paused = true)]
 async fn subscription_lasts_until_last_unsubscribe() {
-    let ([mut server, mut one, mut two], _joins) = start_hub().await;
+    let ([mut server, mut one, mut two], _hub) = start_hub().await;
     let params = json!({ "uri": "note://1" });
     for session in [&mut one, &mut two] {
         send(session, json!({ "id": 1, "method": "resources/subscribe", "params": params })).await;
@@ -142,7 +92,7 @@ async fn subscription_lasts_until_last_unsubscribe() {
 
 #[tokio::test(start_paused = true)]
 async fn update_skips_subscriber_of_similar_uri() {
-    let ([mut server, mut one, mut two], _joins) = start_hub().await;
+    let ([mut server, mut one, mut two], _hub) = start_hub().await;
     for (session, uri) in [(&mut one, "note://1"), (&mut two, "note://10")] {
         send(session, json!({ "id": 1, "method": "resources/subscribe", "params": { "uri": uri } })).await;
         respond_to_next(&mut server).await;
@@ -159,7 +109,7 @@ async fn update_skips_subscriber_of_similar_uri() {
 
 #[tokio::test(start_paused = true)]
 async fn hub_answers_pings() {
-    let ([mut server, _one, mut two], _joins) = start_hub().await;
+    let ([mut server, _one, mut two], _hub) = start_hub().await;
     send(&server, json!({ "id": 7, "method": "ping" })).await;
     assert_eq!(next(&mut server).await, json!({ "jsonrpc": "2.0", "id": 7, "result": {} }));
     assert_eq!(next(&mut two).await, Value::Null);
@@ -167,17 +117,17 @@ async fn hub_answers_pings() {
 
 #[tokio::test(start_paused = true)]
 async fn server_request_fails_without_sessions() {
-    let (mut server, _joins) = spawn_hub(Hub::new(Profile::default(), true));
+    let (mut server, _hub) = spawn_hub(policy(Scope::Caller, |_| {}));
     send(&server, json!({ "id": 7, "method": "roots/list" })).await;
-    assert_eq!(next(&mut server).await["error"]["code"], NOT_SERVED);
+    assert_eq!(next(&mut server).await["error"]["code"], mcp::NOT_SERVED);
 }
 
 #[tokio::test(start_paused = true)]
 async fn closing_hub_finishes_only_running_calls() {
-    let ([mut server, mut one, mut two], joins) = start_hub().await;
+    let ([mut server, mut one, mut two], hub) = start_hub().await;
     send(&one, json!({ "id": 1, "method": "tools/call" })).await;
     sleep(SERVE_TIME_MIN).await;
-    drop(joins);
+    hub.update(|machine| machine.leave(Leave::Displaced));
     sleep(SERVE_TIME_MIN).await;
     send(&two, json!({ "id": 2, "method": "tools/call" })).await;
     sleep(SERVE_TIME_MIN).await;
@@ -189,22 +139,22 @@ async fn closing_hub_finishes_only_running_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn server_request_goes_to_running_call_and_times_out() {
-    let ([mut server, mut one, two], _joins) = start_hub().await;
+    let ([mut server, mut one, two], _hub) = start_hub().await;
     for session in [&one, &two] {
         send(session, json!({ "id": 1, "method": "tools/call" })).await;
         next(&mut server).await;
     }
     send(&server, json!({ "id": 9, "method": "elicitation/create" })).await;
     assert_eq!(next(&mut one).await["id"], 9);
-    sleep(SERVER_REQUEST_TIMEOUT).await;
-    assert_eq!(next(&mut server).await["error"]["code"], NOT_SERVED);
+    sleep(QUESTION_TIMEOUT).await;
+    assert_eq!(next(&mut server).await["error"]["code"], mcp::NOT_SERVED);
 }
 
 #[tokio::test(start_paused = true)]
 async fn session_makes_its_call_at_a_slow_server_while_another_client_waits() {
-    let (mut server, joins) = spawn_hub(Hub::new(Profile::default(), true));
-    let mut session = join(&joins, 1);
-    drop(joins);
+    let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+    let mut session = join(&hub, 1);
+    hub.update(|machine| machine.leave(Leave::Displaced));
     sleep(SERVE_TIME_MIN / 10).await;
     send(&session, json!({ "id": 1, "method": "initialize" })).await;
     sleep(Duration::from_secs(5)).await;
@@ -222,17 +172,69 @@ async fn session_makes_its_call_at_a_slow_server_while_another_client_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn server_that_got_no_request_delays_neither_a_drain_nor_another_client() {
-    for is_drain in [true, false] {
-        let (to, _input) = mpsc::channel(1);
-        let (_output, from) = mpsc::channel(1);
-        let (joins, joining) = mpsc::unbounded_channel();
-        let hub = Hub::new(Profile::default(), true);
-        if is_drain {
-            hub.draining.cancel();
-        } else {
-            drop(joins);
-        }
-        let running = hub.run(Channel { to, from }, joining, Duration::from_secs(120));
-        timeout(Duration::from_secs(1), running).await.expect("the hub closes");
+    for why in [Leave::Retired, Leave::Displaced] {
+        let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+        hub.update(|machine| machine.leave(why));
+        assert_eq!(timeout(Duration::from_secs(1), server.from.recv()).await, Ok(None));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn process_outlives_its_last_session() {
+    for sleep_after in [None, Some(LINGER * 3)] {
+        let (mut server, hub) = spawn_hub(policy(Scope::Caller, |command| command.sleep_after = sleep_after));
+        let linger = sleep_after.unwrap_or(LINGER);
+        for _ in 0..3 {
+            let mut session = join(&hub, 1);
+            let id = call(&session, &mut server).await;
+            assert_eq!(hub.read(|machine| machine.idle_time(Instant::now())), None);
+            send(&server, json!({ "id": id, "result": {} })).await;
+            assert_eq!(next(&mut session).await["id"], 1);
+            drop(session);
+            sleep(linger * 3 / 4).await;
+            assert_eq!(hub.read(|machine| machine.idle_time(Instant::now())), Some(linger * 3 / 4));
+        }
+        assert_eq!(timeout(linger / 2, server.from.recv()).await, Ok(None));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn process_with_a_session_serves_both_eras_until_a_client_needs_more() {
+    let ([mut server, mut one, _two], hub) = start_hub().await;
+    let mut client = join(&hub, 1);
+    assert_eq!(request(&client, &mut server, "server/discover", json!({})).await, Value::Null);
+    assert_eq!(next(&mut client).await["result"]["supportedVersions"][0], "2026-07-28");
+    let id = call(&client, &mut server).await;
+    send(&server, json!({ "id": id, "result": {} })).await;
+    assert_eq!(next(&mut client).await["result"]["resultType"], "complete");
+
+    send(&client, json!({ "id": 2, "method": "subscriptions/listen" })).await;
+    assert_eq!([one.from.recv().await, client.from.recv().await], [Some(Bytes::new()), Some(Bytes::new())]);
+    let mut successor = policy(Scope::Caller, |_| {});
+    hub.update(|machine| machine.admit(&mut successor, true));
+    let (mut server, hub) = spawn_hub(successor);
+    let mut session = join(&hub, 1);
+    let id = request(&session, &mut server, "initialize", json!({})).await;
+    send(&server, json!({ "id": id, "result": { "supportedVersions": ["2026-07-28"] } })).await;
+    assert_eq!(
+        next(&mut session).await["error"]["code"],
+        mcp::UNSUPPORTED_VERSION,
+        "the session is translated"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_that_refuses_discovery_is_never_restarted_for_it() {
+    let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+    let [mut client, mut session] = [join(&hub, 1), join(&hub, 1)];
+    let params = json!({ "_meta": { "io.modelcontextprotocol/clientCapabilities": { "elicitation": {} } } });
+    let id = request(&client, &mut server, "server/discover", params.clone()).await;
+    send(&server, json!({ "id": id, "error": { "code": mcp::INVALID_PARAMS } })).await;
+    next(&mut client).await;
+    send(&session, initialize()).await;
+    respond_to_next(&mut server).await;
+    assert!(next(&mut session).await["result"].is_object());
+
+    assert_eq!(request(&client, &mut server, "server/discover", params).await, Value::Null);
+    assert_eq!(next(&mut client).await["error"]["code"], mcp::METHOD_NOT_FOUND);
 }

@@ -1,9 +1,6 @@
 //! Work that may write never overlaps a later call, and a busy server keeps no client from connecting.
 
 use super::*;
-use crate::hub::shared::tasks::{INPUT_TIMEOUT, RESULT_WAIT};
-use crate::hub::shared::turns::RESTART_DELAY;
-use tokio::time::timeout;
 
 const TASK: &str = "t";
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -32,7 +29,7 @@ async fn queue_call(session: &FrameLink) {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_call_keeps_its_turn_until_its_response() {
-    let ([mut server, ann, bob], _joins) = start(true).await;
+    let ([mut server, ann, bob], _hub) = start(true).await;
     let cancelled = call(&ann, &mut server).await;
     send(&ann, json!({ "method": "notifications/cancelled", "params": { "requestId": 1 } })).await;
     queue_call(&bob).await;
@@ -46,7 +43,7 @@ async fn cancelled_call_keeps_its_turn_until_its_response() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_call_that_never_ends_restarts_the_server() {
-    let ([mut server, ann, mut bob], _joins) = start(true).await;
+    let ([mut server, ann, mut bob], _hub) = start(true).await;
     call(&ann, &mut server).await;
     drop(ann);
     queue_call(&bob).await;
@@ -56,8 +53,8 @@ async fn cancelled_call_that_never_ends_restarts_the_server() {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_read_only_tool_needs_no_restart() {
-    let (mut server, joins, _) = restarts::start_drainable(true, json!({ "tools": {} })).await;
-    let [ann, bob] = [join(&joins, 1), join(&joins, 2)];
+    let (mut server, hub) = restarts::start_offering(true, json!({ "tools": {} })).await;
+    let [ann, bob] = [join(&hub, 1), join(&hub, 2)];
     let list = request(&ann, &mut server, "tools/call", json!({ "name": "find" })).await;
     let tools = json!([{ "name": "find", "annotations": { "readOnlyHint": true } }]);
     send(&server, json!({ "id": list, "result": { "tools": tools } })).await;
@@ -71,7 +68,7 @@ async fn cancelled_read_only_tool_needs_no_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn unpolled_task_keeps_its_turn_until_it_ends() {
-    let ([mut server, mut ann, mut bob], _joins) = start(true).await;
+    let ([mut server, mut ann, mut bob], _hub) = start(true).await;
     start_task(&mut ann, &mut server).await;
     queue_call(&bob).await;
     assert!(timeout(INPUT_TIMEOUT * 2, answer_polls(&mut server, "working")).await.is_err());
@@ -85,22 +82,20 @@ async fn unpolled_task_keeps_its_turn_until_it_ends() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_or_neglected_task_restarts_the_server() {
     for status in ["cancelled", "input_required", "working"] {
-        let hub = Hub::new_shared("/mcp", true, true);
-        let interrupted = hub.interrupted.clone();
-        let (mut server, joins) = spawn_hub(hub);
-        let [mut ann, mut bob] = [join(&joins, 1), join(&joins, 2)];
+        let (mut server, hub) = spawn_hub(policy(Scope::Everyone, |command| command.is_sessionless = true));
+        let [mut ann, mut bob] = [join(&hub, 1), join(&hub, 2)];
         start_task(&mut ann, &mut server).await;
         queue_call(&bob).await;
         assert_eq!(timeout(HOUR, answer_polls(&mut server, status)).await, Ok(None), "{status}");
         assert_eq!(bob.from.recv().await, Some(Bytes::new()));
-        assert!(interrupted.is_cancelled());
+        assert!(hub.read(|machine| machine.life.is_interrupted));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn unpolled_task_does_not_block_questions_of_parallel_calls() {
     for status in ["completed", "input_required"] {
-        let ([mut server, mut ann, mut bob], _joins) = start(false).await;
+        let ([mut server, mut ann, mut bob], _hub) = start(false).await;
         start_task(&mut ann, &mut server).await;
         assert!(timeout(INPUT_TIMEOUT * 2, answer_polls(&mut server, status)).await.is_err());
         queue_call(&bob).await;
@@ -112,18 +107,18 @@ async fn unpolled_task_does_not_block_questions_of_parallel_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn unfetched_result_delays_a_reload_only_briefly() {
-    let (mut server, joins, draining) = restarts::start_drainable(true, json!({})).await;
-    let mut ann = join(&joins, 1);
+    let (mut server, hub) = restarts::start_offering(true, json!({})).await;
+    let mut ann = join(&hub, 1);
     start_task(&mut ann, &mut server).await;
-    draining.cancel();
+    hub.update(|machine| machine.leave(Leave::Retired));
     assert!(timeout(RESULT_WAIT, answer_polls(&mut server, "completed")).await.is_err());
     assert_eq!(timeout(RESULT_WAIT, server.from.recv()).await, Ok(None));
 }
 
 #[tokio::test(start_paused = true)]
 async fn busy_server_is_listed_from_cache_until_tools_change() {
-    let (mut server, joins, _) = restarts::start_drainable(true, json!({ "tools": {} })).await;
-    let [ann, mut bob] = [join(&joins, 1), join(&joins, 2)];
+    let (mut server, hub) = restarts::start_offering(true, json!({ "tools": {} })).await;
+    let [ann, mut bob] = [join(&hub, 1), join(&hub, 2)];
     let list = call(&ann, &mut server).await;
     send(&server, json!({ "id": list, "result": { "tools": [{ "name": "write" }] } })).await;
     assert_eq!(next(&mut server).await["method"], "tools/call");

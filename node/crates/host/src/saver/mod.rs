@@ -1,17 +1,29 @@
 //! Saves a server's state, and releases the results that waited for it.
 
-use super::rewrites::{self, ScanOutcome};
-use super::space::{SpaceMonitor, holds_failed_call, is_failure};
-use super::state::{Gate, GateState};
-use super::text::TextState;
+mod rewrites;
+mod space;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use crate::actor::Actor;
+use crate::machine::timers::STOP_TIMEOUT;
+use crate::machine::{Machine, Saving};
 use crate::process::ChildControl;
-use ringway_state::{Checkout, Result, StateError};
+use proto::wire::{StateId, StateLabel};
+use rewrites::ScanOutcome;
+use ringway_config::ChildCommand;
+use ringway_runtime::{BoxFuture, boxed};
+use ringway_state::{Checkout, OpenMode, Result, StateError, States};
+use space::{MeasureSpace, SpaceMonitor, holds_failed_call};
 use std::io;
-use std::mem::take;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use text::TextState;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// How often the folder is checked for changes outside calls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,8 +32,97 @@ const TEXT_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Upper bound for the poll interval, which grows for large states so that polling takes about a tenth of the time.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
-pub(super) struct Saver<'a> {
-    gate: &'a Gate,
+/// A process whose state may have to be saved.
+pub(crate) struct SavedProcess {
+    pub(crate) actor: Arc<Actor>,
+    pub(crate) control: ChildControl,
+    /// The route's current settings, which a reload may change.
+    pub(crate) configured: watch::Receiver<Arc<ChildCommand>>,
+    pub(crate) measure: MeasureSpace,
+}
+
+impl SavedProcess {
+    /// Returns the saver for [`Actor::spawn`].
+    pub(crate) fn save(self, checkout: Checkout) -> BoxFuture<'static, ()> {
+        boxed(async move {
+            let Self { ref actor, control, configured, measure } = self;
+            actor.update(|machine| {
+                machine.gate.is_serial = checkout.policy().is_serial;
+                machine.gate.is_loss_unreported = checkout.is_incomplete;
+                machine.gate.is_replacement_unreported = checkout.is_replaced;
+            });
+            if checkout.is_incomplete {
+                checkout.count_outcome("lost");
+                tracing::warn!(route = checkout.route, state = %checkout.volume.id, "acknowledged changes of a state may be lost");
+            }
+
+            let text = &TextState::new(actor, configured, &checkout);
+            let space =
+                &SpaceMonitor { actor, folder: checkout.path().map(|path| Path::new(path).into()), measure };
+            let evicted = checkout.evicted();
+            let stop_on_eviction = async {
+                evicted.await;
+                actor.update(Machine::stop);
+                std::future::pending::<()>().await;
+            };
+            let next_poll = Instant::now() + POLL_INTERVAL;
+            let saver = Saver {
+                actor,
+                text,
+                space,
+                checkout,
+                control,
+                next_poll,
+                next_text_poll: next_poll,
+                failing_since: None,
+                torn_at: None,
+            };
+            tokio::select! {
+                biased;
+                _ = async { tokio::join!(stop_on_eviction, text.load_on_demand(), space.run()) } => {}
+                () = Box::pin(saver.run()) => {}
+            }
+        })
+    }
+
+    /// Returns a saver that creates a state only if saving is turned on.
+    pub(crate) fn save_on_demand(
+        self,
+        states: Arc<States>,
+        id: StateId,
+        label: StateLabel,
+    ) -> BoxFuture<'static, ()> {
+        boxed(async move {
+            self.actor
+                .wait_until(|machine| machine.gate.saving != Saving::Off || machine.life.is_ending())
+                .await;
+            if self.actor.read(|machine| machine.gate.saving == Saving::Off) {
+                return;
+            }
+            match boxed(async { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await })
+                .await
+            {
+                Ok(checkout) => self.save(checkout).await,
+                Err(error) => {
+                    tracing::warn!(%error, "can't open the state of a server");
+                    self.actor.update(Machine::sleep);
+                }
+            }
+        })
+    }
+}
+
+/// Resolves [`STOP_TIMEOUT`] after the server was requested to stop.
+async fn wait_stop_timeout(actor: &Actor) {
+    actor.wait_until(|machine| machine.life.stopping_since.is_some()).await;
+    sleep_until(
+        actor.read(|machine| machine.life.stopping_since).unwrap_or_else(Instant::now) + STOP_TIMEOUT,
+    )
+    .await;
+}
+
+struct Saver<'a> {
+    actor: &'a Actor,
     text: &'a TextState<'a>,
     space: &'a SpaceMonitor<'a>,
     checkout: Checkout,
@@ -34,33 +135,7 @@ pub(super) struct Saver<'a> {
     torn_at: Option<Instant>,
 }
 
-impl<'a> Saver<'a> {
-    pub(super) fn new(
-        gate: &'a Gate,
-        text: &'a TextState<'a>,
-        space: &'a SpaceMonitor<'a>,
-        checkout: Checkout,
-        control: ChildControl,
-    ) -> Self {
-        if checkout.is_incomplete {
-            checkout.count_outcome("lost");
-            tracing::warn!(route = checkout.route, state = %checkout.volume.id, "acknowledged changes of a state may be lost");
-        }
-
-        let next_poll = Instant::now() + POLL_INTERVAL;
-        Self {
-            gate,
-            text,
-            space,
-            checkout,
-            control,
-            next_poll,
-            next_text_poll: next_poll,
-            failing_since: None,
-            torn_at: None,
-        }
-    }
-
+impl Saver<'_> {
     /// Runs until the server's processes have exited and the final save is done.
     pub(super) async fn run(mut self) {
         let is_intact = self.serve().await.is_continue();
@@ -68,30 +143,34 @@ impl<'a> Saver<'a> {
             self.control.processes.kill();
         }
 
-        self.gate.update(|state| {
-            state.to_server = None;
-            state.may_lag_until = None;
-            state.to_client.take_if(|_| !is_intact || state.held.is_empty());
+        self.actor.update(|machine| {
+            machine.life.is_input_closed = true;
+            machine.gate.may_lag_until = None;
+            if !is_intact || !machine.calls.has_held() {
+                machine.end_sessions();
+            }
         });
         self.control.ended.cancelled().await;
         if is_intact {
-            self.gate.wait_until(|state| state.has_ended).await;
+            self.actor.wait_until(|machine| machine.life.has_ended).await;
             self.save_after_exit().await;
         }
     }
 
     /// Saves and releases results until the server stops. Returns `Break` if its changes must be discarded.
     async fn serve(&mut self) -> ControlFlow<()> {
-        let gate = self.gate;
+        let actor = self.actor;
         loop {
-            let is_done = |state: &GateState| state.stopping_since.is_some() && state.running.is_empty();
-            let has_work = |state: &GateState| state.has_ended || is_done(state) || !state.held.is_empty();
+            let is_done =
+                |machine: &Machine| machine.life.stopping_since.is_some() && !machine.calls.is_writing();
+            let has_work =
+                |machine: &Machine| machine.life.has_ended || is_done(machine) || machine.calls.has_held();
             let is_last = tokio::select! {
                 biased;
-                () = gate.wait_stop_timeout() => true,
-                _ = timeout_at(self.next_poll, gate.wait_until(has_work)) => gate.read(is_done),
+                () = wait_stop_timeout(actor) => true,
+                _ = timeout_at(self.next_poll, actor.wait_until(has_work)) => actor.read(is_done),
             };
-            if gate.read(|state| state.has_ended) {
+            if actor.read(|machine| machine.life.has_ended) {
                 return ControlFlow::Continue(());
             }
 
@@ -115,11 +194,10 @@ impl<'a> Saver<'a> {
             (last_save * 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)
         };
 
-        self.gate.update(|state| {
-            state.is_serial = policy.is_serial;
-            state.running.retain(|_, call| !call.is_cancelled || call.since.elapsed() < POLL_INTERVAL);
+        self.actor.update(|machine| {
+            machine.gate.is_serial = policy.is_serial;
             self.next_poll = Instant::now()
-                + if state.may_lag_until.is_some() { pause.min(policy.lag / 2) } else { pause };
+                + if machine.gate.may_lag_until.is_some() { pause.min(policy.lag / 2) } else { pause };
         });
         if self.failing_since.is_none() {
             self.checkout.watch_files().await;
@@ -128,16 +206,18 @@ impl<'a> Saver<'a> {
     }
 
     async fn save_and_release(&mut self, is_last: bool) -> ControlFlow<()> {
-        let gate = self.gate;
+        let actor = self.actor;
         let began = Instant::now();
-        let lagging_since = gate.update(|state| state.lagging_since.take());
-        gate.update(|state| state.is_loss_unreported |= self.checkout.volume.take_lost_changes_flag());
-        let mut covered = gate.read(|state| state.held.len());
+        let lagging_since = actor.update(|machine| machine.gate.lagging_since.take());
+        actor.update(|machine| {
+            machine.gate.is_loss_unreported |= self.checkout.volume.take_lost_changes_flag()
+        });
+        let mut covered = actor.read(|machine| machine.calls.held().count());
         let has_results = covered > 0 || lagging_since.is_some();
         self.checkout
             .set_unsaved_since(self.failing_since.or(lagging_since).or(has_results.then_some(began)));
         let saved = self.save(&mut covered, has_results, is_last).await;
-        gate.update(|state| state.is_paused = false);
+        actor.update(|machine| machine.gate.is_paused = false);
 
         let failure_text = match saved {
             Ok(()) => {
@@ -145,9 +225,9 @@ impl<'a> Saver<'a> {
                 None
             }
             Err(error) => {
-                gate.update(|state| {
-                    state.may_lag_until = None;
-                    state.lagging_since = lagging_since.or(state.lagging_since);
+                actor.update(|machine| {
+                    machine.gate.may_lag_until = None;
+                    machine.gate.lagging_since = lagging_since.or(machine.gate.lagging_since);
                 });
                 self.handle_failure(&error, lagging_since.unwrap_or(began)).await?;
                 Some(format!("The call has run, but its changes are not saved and may be lost: {error}."))
@@ -155,19 +235,13 @@ impl<'a> Saver<'a> {
         };
 
         self.checkout.set_unsaved_since(self.failing_since);
-        for (call, response) in gate.read(|state| state.held[..covered].to_vec()) {
-            match &failure_text {
-                None => gate.send_to_client(response).await,
-                Some(failure_text) => gate.fail(call, failure_text, Some(&response)).await,
-            }
-        }
-        gate.update(|state| drop(state.held.drain(..covered)));
+        actor.update(|machine| machine.release(covered, failure_text.as_deref()));
         ControlFlow::Continue(())
     }
 
     /// Saves the state, and sets `covered` to the number of held results whose changes it includes.
     async fn save(&mut self, covered: &mut usize, has_results: bool, is_last: bool) -> Result<()> {
-        let gate = self.gate;
+        let actor = self.actor;
         let began = Instant::now();
         let text = self.request_text(has_results, is_last).await?;
         let lag = self.checkout.policy().lag;
@@ -176,7 +250,7 @@ impl<'a> Saver<'a> {
         if is_folder_due {
             let is_optional = !has_results && self.failing_since.is_none();
             let (outcome, held) =
-                rewrites::scan(gate, self.space, &mut save, &self.control.processes, is_optional).await?;
+                rewrites::scan(actor, self.space, &mut save, &self.control.processes, is_optional).await?;
             match outcome {
                 ScanOutcome::Skipped => return Ok(()),
                 ScanOutcome::MayBeTorn => self.torn_at = Some(Instant::now()),
@@ -185,26 +259,29 @@ impl<'a> Saver<'a> {
             if !self.text.is_in_use() {
                 *covered = held;
             }
-            if gate.read(|state| state.has_ended && !state.running.is_empty()) {
+            if actor.read(|machine| machine.life.has_ended && machine.calls.is_writing()) {
                 return Err(io::Error::other("the server has exited during another call").into());
             }
         }
 
         // Unsaved results may be forwarded only while the saved version is marked incomplete.
         let may_lag = !lag.is_zero() && has_results && !is_last && save.has_changed(text.as_ref());
-        let is_incomplete = gate.update(|state| {
-            state.is_paused = false;
-            state.may_lag_until.take_if(|_| !may_lag);
-            self.torn_at.take_if(|torn_at| state.running.values().all(|call| call.since > *torn_at));
-            may_lag || state.is_loss_unreported || state.lagging_since.is_some() || self.torn_at.is_some()
+        let is_incomplete = actor.update(|machine| {
+            machine.gate.is_paused = false;
+            machine.gate.may_lag_until.take_if(|_| !may_lag);
+            self.torn_at.take_if(|torn_at| machine.calls.writing().all(|call| call.since > *torn_at));
+            may_lag
+                || machine.gate.is_loss_unreported
+                || machine.gate.lagging_since.is_some()
+                || self.torn_at.is_some()
         });
 
-        if !gate.read(|state| state.is_replacement_unreported) {
+        if !actor.read(|machine| machine.gate.is_replacement_unreported) {
             save.mark_replacement_reported();
         }
         save.commit(text, is_incomplete).await?;
         if may_lag {
-            gate.update(|state| state.may_lag_until = began.checked_add(lag));
+            actor.update(|machine| machine.gate.may_lag_until = began.checked_add(lag));
             self.next_poll = self.next_poll.min(began + POLL_INTERVAL_MAX.min(lag / 2));
         }
         Ok(())
@@ -212,7 +289,7 @@ impl<'a> Saver<'a> {
 
     async fn request_text(&mut self, has_results: bool, is_last: bool) -> Result<Option<Arc<str>>> {
         let began = Instant::now();
-        let is_idle = self.gate.read(|state| state.running.is_empty() && !state.has_ended);
+        let is_idle = self.actor.read(|machine| !machine.calls.is_writing() && !machine.life.has_ended);
         let is_due = is_last || self.failing_since.is_some() || self.next_text_poll <= began;
         if !(self.text.is_in_use() && (has_results || (is_idle && is_due))) {
             return Ok(None);
@@ -230,12 +307,13 @@ impl<'a> Saver<'a> {
             return ControlFlow::Break(());
         }
 
-        let gate = self.gate;
-        let (has_calls, is_lagging) =
-            gate.read(|state| (state.held.len() + state.running.len() > 0, state.lagging_since.is_some()));
+        let actor = self.actor;
+        let (has_calls, is_lagging) = actor.read(|machine| {
+            (machine.calls.has_held() || machine.calls.is_writing(), machine.gate.lagging_since.is_some())
+        });
 
         // On a full disk the server's own write may have failed halfway.
-        let may_be_torn = (has_calls && !is_lagging) || holds_failed_call(gate);
+        let may_be_torn = (has_calls && !is_lagging) || holds_failed_call(actor);
         let is_undone =
             matches!(error, StateError::TooLarge(_) | StateError::NodeFull | StateError::FolderGone)
                 || (error.is_disk_full() && may_be_torn);
@@ -249,7 +327,7 @@ impl<'a> Saver<'a> {
             return ControlFlow::Continue(());
         }
 
-        gate.update(|state| state.is_paused = true);
+        actor.update(|machine| machine.gate.is_paused = true);
         if is_lagging || !has_calls {
             let _ = self.checkout.begin_save().await.commit(None, true).await; // no failed call reports this loss
         }
@@ -257,33 +335,25 @@ impl<'a> Saver<'a> {
         let failure_text = format!(
             "The call failed, because the server's state can't be saved: {error}. The server is back at its last saved state."
         );
-        let (held, running, queued) =
-            gate.update(|state| (take(&mut state.held), take(&mut state.running), take(&mut state.queued)));
-
-        for (call, response) in held {
-            gate.fail(call, &failure_text, Some(&response[..]).filter(|response| is_failure(response))).await;
-        }
-        for call in queued.into_iter().map(|(call, _)| call).chain(running.into_values()) {
-            gate.fail(call, &failure_text, None).await;
-        }
+        actor.update(|machine| machine.roll_back(&failure_text));
         ControlFlow::Break(())
     }
 
     /// Saves the folder after the server's exit, unless it died during a call and may have left files half written.
     async fn save_after_exit(&mut self) {
-        let gate = self.gate;
-        let is_lagging = || gate.read(|state| state.lagging_since.is_some());
-        if gate.read(|state| state.running.is_empty() && !state.interrupted.is_cancelled()) {
+        let actor = self.actor;
+        let is_lagging = || actor.read(|machine| machine.gate.lagging_since.is_some());
+        if actor.read(|machine| !machine.calls.is_writing() && !machine.life.is_interrupted) {
             while self.save_and_release(true).await.is_continue() && is_lagging() && !self.text.is_in_use() {
                 if self.checkout.is_node_stopping() {
                     break;
                 }
-                gate.update(|state| state.to_client = None);
+                actor.update(Machine::end_sessions);
                 sleep(POLL_INTERVAL).await;
             }
         }
 
-        gate.update(|state| state.to_client = None);
+        actor.update(Machine::end_sessions);
         if self.failing_since.is_none() {
             let _ = self.checkout.maintain(true).await;
         } else if self.checkout.is_node_leaving() {

@@ -1,0 +1,225 @@
+//! The frames between a session's node and the node that runs its server. Their bytes are part of the wire format.
+
+use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
+use crate::machine::Ending;
+use crate::process::StartError;
+use crate::profile::Profile;
+use crate::remote::RemoteRequest;
+use bytes::Bytes;
+use proto::id::{NodeName, Principal};
+use proto::wire::{Limit, StartFailure, StateFailure};
+use ringway_mcp::Message;
+use ringway_mcp::channel::{Channel, ServerBoundMessage};
+use ringway_runtime::boxed;
+use ringway_state::{FrameLink, StateError};
+use serde::{Deserialize, Serialize};
+use std::ops::Not;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// Timeout for the frame that follows a refusal.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Begins the last frame of a shared server that did not start. The cause follows as JSON, and is `null` if unknown.
+const NOT_STARTED: &str = "not started: ";
+
+/// The first frame of a link. Nodes before 0.4.0 can parse only `PerCaller`, and would not keep callers apart.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Opening {
+    Remote(RemoteRequest),
+    Shared { shared: JoinRequest },
+    PerCaller(JoinRequest),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct JoinRequest {
+    pub(crate) caller: Principal,
+    pub(crate) profile: Profile,
+    /// Whether the session only listens, and so must not displace a server with another profile.
+    pub(crate) is_passive: bool,
+    /// Whether the session wakes only for its stream, so that a start must leave room and CPU to calls.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) is_for_listener: bool,
+    /// Whether the session can use a caller's process that has no session. False for nodes before 0.5.0.
+    #[serde(default)]
+    pub(crate) can_translate: bool,
+}
+
+/// Why a session can't attach to its server.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum JoinError {
+    /// The session must join at this node instead.
+    Ask(NodeName),
+    Retry(Explanation),
+    Failed(Explanation),
+    /// Sent only for a shared server.
+    NotStarted(StartFailure),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Explanation {
+    pub(crate) text: String,
+    /// Follows in a frame of its own, which a node ignores if it does not know the cause.
+    #[serde(skip)]
+    pub(crate) cause: Option<Cause>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Cause {
+    State(StateFailure),
+    NoRoom { limit: Limit },
+}
+
+impl From<&str> for Explanation {
+    fn from(text: &str) -> Self {
+        Self { text: text.to_owned(), cause: None }
+    }
+}
+
+impl From<StartError> for JoinError {
+    fn from(error: StartError) -> Self {
+        let explain = |cause| Explanation { text: error.to_string(), cause: Some(cause) };
+        match &error {
+            &StartError::NoRoom(limit) => Self::Failed(explain(Cause::NoRoom { limit })),
+            StartError::State(StateError::OwnedBy(owner)) => Self::Ask(owner.clone()),
+            StartError::State(error) if error.is_transient() => {
+                Self::Retry(explain(Cause::State(error.to_failure())))
+            }
+            StartError::State(error) => Self::Failed(explain(Cause::State(error.to_failure()))),
+        }
+    }
+}
+
+/// A frame that follows the opening and its reply.
+enum Frame {
+    Message(Message),
+    End(Ending),
+}
+
+impl Frame {
+    /// Returns `None` for text that is not JSON-RPC.
+    fn decode(frame: Bytes) -> Option<Self> {
+        if frame.is_empty() {
+            return Some(Self::End(Ending::Released));
+        }
+        match frame.strip_prefix(NOT_STARTED.as_bytes()) {
+            Some(cause) => {
+                Some(Self::End(Ending::NotStarted(serde_json::from_slice(cause).unwrap_or_default())))
+            }
+            None => Message::parse(frame).ok().map(Self::Message),
+        }
+    }
+
+    /// A broken attachment has no frame: its link just closes.
+    fn encode(self) -> Option<Bytes> {
+        match self {
+            Self::Message(message) => Some(message.into_bytes()),
+            Self::End(Ending::Released) => Some(Bytes::new()),
+            Self::End(Ending::NotStarted(cause)) => {
+                Some(format!("{NOT_STARTED}{}", serde_json::json!(cause)).into())
+            }
+            Self::End(Ending::Broken) => None,
+        }
+    }
+}
+
+/// Asks another node for an attachment.
+pub(crate) async fn join(mut link: FrameLink, opening: &Opening) -> Result<Attachment, JoinError> {
+    let _ = link.send_json(opening).await;
+    let reply = link.from.recv().await.and_then(|reply| serde_json::from_slice(&reply).ok());
+    let mut reply = reply.ok_or(JoinError::Retry("the node that runs the server does not respond".into()))?;
+    if let Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) = &mut reply {
+        explanation.cause = timeout(CAUSE_TIMEOUT, link.receive_json()).await.ok().and_then(Result::ok);
+    }
+    reply.map(|()| attach(link))
+}
+
+/// Replies to [`join`], and serves the attachment.
+pub(crate) async fn reply(link: FrameLink, joined: Result<Attachment, JoinError>) {
+    let _ = link.send_json(&joined.as_ref().map(|_| ())).await;
+    match joined {
+        Ok(attachment) => serve(link, attachment).await,
+        Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) => {
+            _ = link.send_json(&explanation.cause).await
+        }
+        Err(JoinError::Ask(_) | JoinError::NotStarted(_)) => {}
+    }
+}
+
+/// Returns the attachment that the other node [serves](serve).
+pub(crate) fn attach(FrameLink { to: frames, from: mut replies }: FrameLink) -> Attachment {
+    let (to, mut input) = mpsc::channel::<ServerBoundMessage>(INPUT_CAPACITY);
+    let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
+    let sending = async move {
+        while let Some(ServerBoundMessage { message, .. }) = input.recv().await
+            && frames.send(message.into_bytes()).await.is_ok()
+        {}
+    };
+    let ending = ringway_runtime::spawn(async move {
+        tokio::select! {
+            _ = async { tokio::join!(sending, output.closed()) } => Ending::Broken,
+            ending = receive(&mut replies, &output) => ending,
+        }
+    });
+    Attachment {
+        channel: Channel { to, from },
+        ending: boxed(async { ending.await.unwrap_or(Ending::Broken) }),
+    }
+}
+
+/// Forwards messages until the attachment ends or the link closes.
+pub(crate) async fn serve(mut link: FrameLink, Attachment { mut channel, ending }: Attachment) {
+    let send = async |frame: Frame| link.to.send(frame.encode()?).await.ok();
+    let sending = async {
+        while let Some(message) = channel.from.recv().await {
+            send(Frame::Message(message)).await?;
+        }
+        send(Frame::End(ending.await)).await
+    };
+    tokio::select! {
+        _ = sending => {}
+        _ = receive(&mut link.from, &channel.to) => {}
+        () = link.to.closed() => {}
+    }
+}
+
+async fn receive<T: From<Message>>(frames: &mut mpsc::Receiver<Bytes>, to: &mpsc::Sender<T>) -> Ending {
+    while let Some(frame) = frames.recv().await {
+        match Frame::decode(frame) {
+            // If the receiver has closed, the other direction still has to report why.
+            Some(Frame::Message(message)) => _ = to.send(message.into()).await,
+            Some(Frame::End(ending)) => return ending,
+            None => {}
+        }
+    }
+    Ending::Broken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endings_keep_their_released_bytes() {
+        for (ending, bytes) in [
+            (Ending::Released, ""),
+            (Ending::NotStarted(None), "not started: null"),
+            (Ending::NotStarted(Some(StartFailure::Exited(3))), r#"not started: {"Exited":3}"#),
+        ] {
+            assert_eq!(Frame::End(ending).encode(), Some(bytes.into()));
+            assert!(matches!(Frame::decode(bytes.into()), Some(Frame::End(decoded)) if decoded == ending));
+        }
+    }
+
+    #[tokio::test]
+    async fn cause_follows_a_refusal_that_older_nodes_can_read() {
+        let (mut link, owner) = FrameLink::pair();
+        reply(owner, Err(StartError::from(StateError::DiskDown).into())).await;
+        let refusal = serde_json::json!({ "Err": { "Failed": StateError::DiskDown.to_string() } });
+        assert_eq!(link.receive_json().await.ok(), Some(refusal));
+        assert_eq!(link.receive_json().await.ok(), Some(StateFailure::Disk));
+    }
+}

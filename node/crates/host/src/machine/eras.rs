@@ -1,0 +1,265 @@
+//! Lets one process serve clients with and without sessions.
+//!
+//! Many servers accept only the protocol style of their first message. If the process has a session, the machine
+//! converts the requests of sessionless clients. Otherwise it refuses `initialize`, and sessions are translated.
+//!
+//! Conversion can't ask a client for input or notify it. A caller's process restarts once without a session for a
+//! client that needs more. It never switches back, since translation has no such limit.
+
+use super::calls::{Call, Class, Purpose, Stage};
+use super::{CLIENT_CAPABILITIES, Leave, Machine, Policy, Scope, SessionNumber};
+use ringway_mcp::{
+    self as mcp, FIRST_MODERN_REVISION, METHOD_NOT_FOUND, Message, Method, RawObject, UNSUPPORTED_VERSION,
+};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use std::sync::atomic::Ordering::Relaxed;
+
+const REVISION: &str = "io.modelcontextprotocol/protocolVersion";
+const CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
+const TASKS: &str = "io.modelcontextprotocol/tasks";
+const NEEDS_SESSION: &str = "Method not found; send initialize, or set `sessionless = true` on the Ringway route if the \
+    shared server speaks MCP 2026-07-28";
+const SET_SESSIONLESS: &str =
+    "The Ringway route has `sessionless = true`, so its server must speak MCP 2026-07-28";
+const RUNS_SESSIONLESS: &str = "The server's process speaks MCP 2026-07-28 to another client of this caller";
+
+#[derive(Default)]
+enum Handshake {
+    #[default]
+    NotSent,
+    Discovering,
+    Sent,
+    /// All clients get the server's response.
+    Accepted(Message),
+    Refused(Message),
+    /// The machine refuses `initialize` with this text.
+    Skipped(&'static str),
+}
+
+#[derive(Default)]
+pub(super) struct Era {
+    handshake: Handshake,
+    is_initialized: bool,
+    /// The revision of the first sessionless client.
+    revision: Option<Value>,
+    /// Whether the server has got unconverted calls. If it accepts a session too, it needs no conversion.
+    has_sessionless_calls: bool,
+    /// Whether a client needs the next process to run without a session.
+    pub(super) is_outgrown: bool,
+}
+
+impl Era {
+    pub(super) fn has_session(&self) -> bool {
+        matches!(self.handshake, Handshake::Accepted(_))
+    }
+
+    pub(super) fn is_handshaking(&self) -> bool {
+        matches!(self.handshake, Handshake::Sent | Handshake::Discovering)
+    }
+
+    pub(super) fn converts(&self) -> bool {
+        self.has_session() && !self.has_sessionless_calls
+    }
+
+    pub(super) fn offers(&self, capability: &str) -> bool {
+        let path = ["result", "capabilities", capability];
+        matches!(&self.handshake, Handshake::Accepted(response) if response.raw(&path).is_some())
+    }
+
+    pub(super) fn record_revision(&mut self, request: &Message) {
+        self.revision = self.revision.take().or_else(|| request.get(&["params", "_meta", REVISION]));
+    }
+
+    /// Adds the fields that a server without a session requires.
+    pub(super) fn mark_own_request(&self, request: Message) -> Message {
+        let has_session = matches!(self.handshake, Handshake::Sent | Handshake::Accepted(_));
+        let Some(revision) = self.revision.as_ref().filter(|_| !has_session) else { return request };
+        // A save tool must not respond with a task.
+        let is_tool = request.method() == Method::CallTool;
+        let capabilities = if is_tool { json!({}) } else { json!({ "extensions": { TASKS: {} } }) };
+        let meta = json!({ REVISION: revision, CAPABILITIES: capabilities, "io.modelcontextprotocol/clientInfo": client_info() });
+        request.edit("params", |params| params.with("_meta", meta))
+    }
+}
+
+impl Machine {
+    /// Returns whether the machine's own requests follow MCP 2026-07-28.
+    pub(crate) fn speaks_sessionless(&self) -> bool {
+        self.era.revision.is_some() && !self.era.has_session()
+    }
+
+    pub(super) fn is_sessionless(&self, session: SessionNumber) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.settings.capabilities.is_none())
+    }
+
+    /// Returns whether the process can serve a new client, whose needs `next` describes. Completes `next` as the policy
+    /// of a process that would replace this one.
+    pub(crate) fn admit(&mut self, next: &mut Policy, can_translate: bool) -> bool {
+        let needs_session = next.profile.has_session() && !can_translate;
+        next.avoids_session = self.era.is_outgrown && !needs_session;
+        next.profile = self.policy.profile.merged_with(&next.profile);
+        let is_compatible = if self.era.has_session() || matches!(self.era.handshake, Handshake::Sent) {
+            next.profile == self.policy.profile
+        } else {
+            next.profile.env == self.policy.profile.env && !(needs_session && self.era.revision.is_some())
+        };
+        if is_compatible {
+            self.policy.profile = next.profile.clone();
+        }
+        is_compatible
+    }
+
+    /// Makes `server/discover` the first message, before a session's `initialize` can be.
+    pub(super) fn discover(&mut self) {
+        self.era.revision = Some(FIRST_MODERN_REVISION.into());
+        self.era.handshake = Handshake::Discovering;
+        self.send_own_request(Purpose::Discovery, Method::Discover, "{}");
+    }
+
+    /// Initializes a shared server independently of any client. Declares no `roots`, because servers cache them and
+    /// would apply one caller's roots to all callers.
+    pub(super) fn open_shared_session(&mut self) {
+        self.era.revision = Some(FIRST_MODERN_REVISION.into());
+        if self.policy.command.is_sessionless {
+            self.era.handshake = Handshake::Skipped(SET_SESSIONLESS);
+            return;
+        }
+        let capabilities = json!({ "sampling": {}, "elicitation": { "form": {}, "url": {} } });
+        let params = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities, "clientInfo": client_info() });
+        self.era.handshake = Handshake::Sent;
+        self.send_own_request(Purpose::Handshake, Method::Initialize, params);
+    }
+
+    /// Answers a client's `initialize`. The server sees only the first one.
+    pub(super) fn initialize(&mut self, mut call: Call, request: Message) {
+        match &self.era.handshake {
+            Handshake::Accepted(response) | Handshake::Refused(response) => {
+                self.respond(&call, response.with_id(&call.client_id));
+            }
+            Handshake::Skipped(text) => {
+                let data = json!({ "supported": [FIRST_MODERN_REVISION] });
+                self.respond(&call, Message::error(&call.client_id, UNSUPPORTED_VERSION, text, Some(&data)));
+            }
+            Handshake::NotSent | Handshake::Discovering | Handshake::Sent => {
+                self.era.handshake = Handshake::Sent;
+                let params = self.policy.profile.initialize_params(&request);
+                self.send_own_request(Purpose::Handshake, Method::Initialize, params);
+                call.stage = Stage::Queued(request);
+                self.calls.insert(0, call);
+            }
+        }
+    }
+
+    pub(super) fn finish_handshake(&mut self, response: &Message) {
+        if mcp::error_code(response).is_some_and(mcp::is_server_fault) && !self.gate.is_used {
+            self.leave(Leave::Retired); // the next process may work
+        }
+        self.era.handshake = if !response.is_error() {
+            Handshake::Accepted(response.detached())
+        } else if self.is_shared() {
+            Handshake::Refused(response.detached())
+        } else if self.era.has_sessionless_calls {
+            Handshake::Skipped(RUNS_SESSIONLESS)
+        } else {
+            // The client may be at fault, so the next client gets its own attempt.
+            if let Some(call) = self.calls.take(|call| call.method == Method::Initialize) {
+                self.respond(&call, response.with_id(&call.client_id));
+            }
+            Handshake::NotSent
+        };
+        if self.is_shared() {
+            self.complete_handshake();
+        }
+    }
+
+    /// Sends `notifications/initialized`, and returns `false` if the server needs none.
+    pub(super) fn complete_handshake(&mut self) -> bool {
+        let is_due = self.era.has_session() && !std::mem::replace(&mut self.era.is_initialized, true);
+        if is_due {
+            self.to_server.push_back(Message::signal(Method::Initialized));
+        }
+        is_due
+    }
+
+    /// Records whether a caller's server speaks MCP 2026-07-28.
+    pub(super) fn record_discovery(&mut self, response: &Message) {
+        let is_refused = response.is_error() && mcp::error_code(response) != Some(UNSUPPORTED_VERSION);
+        self.policy.lacks_discover.store(is_refused, Relaxed);
+        let versions: Vec<String> = response.get(&["result", "supportedVersions"]).unwrap_or_default();
+        if matches!(self.era.handshake, Handshake::NotSent | Handshake::Discovering) {
+            let can_translate = versions.contains(&FIRST_MODERN_REVISION.into());
+            self.era.handshake =
+                if can_translate { Handshake::Skipped(RUNS_SESSIONLESS) } else { Handshake::NotSent };
+        }
+    }
+
+    pub(super) fn needs_other_process(&self, call: &Call) -> bool {
+        call.needs_own_era
+            && call.is_queued()
+            && self.era.converts()
+            && !self.policy.lacks_discover.load(Relaxed)
+    }
+
+    /// Returns a sessionless client's request as the server gets it, or else the response.
+    pub(super) fn convert_request(&mut self, call: &Call, request: Message) -> Result<Message, Message> {
+        let (Handshake::Accepted(greeting), true) = (&self.era.handshake, self.era.converts()) else {
+            self.era.has_sessionless_calls |= call.class != Class::Handshake;
+            return Ok(request);
+        };
+        if matches!(call.method, Method::Discover | Method::Listen) {
+            let is_served = self.policy.scope == Scope::Caller && !self.policy.lacks_discover.load(Relaxed);
+            let text = if self.is_shared() { NEEDS_SESSION } else { "Method not found" };
+            return Err(if is_served && call.method == Method::Discover {
+                discover_response(&call.client_id, greeting)
+            } else {
+                Message::error(&call.client_id, METHOD_NOT_FOUND, text, None)
+            });
+        }
+
+        self.complete_handshake();
+        Ok(request.edit("params", |params| {
+            let meta = params.object("_meta").without(|key| {
+                let name = key.strip_prefix("io.modelcontextprotocol/");
+                matches!(name, Some("protocolVersion" | "clientCapabilities" | "clientInfo" | "logLevel"))
+            });
+            params.clone().with("_meta", meta)
+        }))
+    }
+}
+
+/// Returns whether a sessionless request needs more than conversion offers.
+pub(super) fn needs_own_era(request: &Message) -> bool {
+    let declared =
+        request.raw(&["params", "_meta", CAPABILITIES]).and_then(RawObject::parse).unwrap_or_default();
+    request.method().is_streaming()
+        || CLIENT_CAPABILITIES.iter().any(|name| declared.raw(name).is_some())
+        || declared.object("extensions").raw(TASKS).is_some()
+}
+
+/// Adds the fields that sessionless clients require in a result.
+pub(super) fn to_sessionless_response(call: &Call, response: &Message) -> Message {
+    let is_list =
+        call.method.name().ends_with("/list") || (call.method, call.class) == (Method::Other, Class::Lookup);
+    response.edit("result", |mut result| {
+        if is_list || matches!(call.method, Method::ReadResource | Method::Discover) {
+            result = result.with("ttlMs", 0).with("cacheScope", r#""private""#);
+        }
+        if result.raw("resultType").is_some() { result } else { result.with("resultType", r#""complete""#) }
+    })
+}
+
+/// Builds the response to `server/discover` from the response to `initialize`.
+fn discover_response(id: &RawValue, greeting: &Message) -> Message {
+    greeting.with_id(id).edit("result", |result| {
+        let server = result.raw("serverInfo").unwrap_or("{}");
+        let kept = result.clone().without(|key| key != "instructions");
+        kept.with("supportedVersions", json!([FIRST_MODERN_REVISION]))
+            .with("capabilities", result.object("capabilities").without(|key| key == "tasks"))
+            .with("_meta", result.object("_meta").with("io.modelcontextprotocol/serverInfo", server))
+    })
+}
+
+fn client_info() -> Value {
+    json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") })
+}

@@ -1,0 +1,152 @@
+//! The output gate: holds a server's results until the [saver](crate::saver) has saved the changes that precede them.
+
+use super::calls::{Call, Class, Origin, Purpose, Stage, is_failure};
+use super::{Machine, Scope};
+use proto::wire::{Reason, StateFailure};
+use ringway_mcp::work_ledger::numeric_id;
+use ringway_mcp::{Message, Method, RawObject};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+const LOSS_NOTICE: &str = "This call was not run. The server has restarted from its saved state, and recent changes may be \
+    missing although they were confirmed. Check what is there, then call again.";
+const REPLACEMENT_NOTICE: &str = "This call was not run. An operator has replaced the server's saved state, so its data \
+    may differ from earlier results. Check what is there, then call again.";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Saving {
+    #[default]
+    Off,
+    /// Calls wait until the server has loaded its state.
+    Unloaded,
+    On,
+}
+
+#[derive(Default)]
+pub(crate) struct Gate {
+    pub(crate) saving: Saving,
+    /// Whether new calls are blocked because the folder is being scanned.
+    pub(crate) is_paused: bool,
+    pub(crate) is_serial: bool,
+    /// Whether the state's disk was nearly full when it was last measured.
+    pub(crate) is_space_low: bool,
+    /// Until this time, results are forwarded without waiting for a save (`max_state_lag`).
+    pub(crate) may_lag_until: Option<Instant>,
+    /// When the first unsaved result was forwarded.
+    pub(crate) lagging_since: Option<Instant>,
+    /// Whether the latest save has failed.
+    pub(crate) is_failing: bool,
+    /// Whether the next tool call must fail, to report lost changes to the model.
+    pub(crate) is_loss_unreported: bool,
+    /// Whether the next tool call must fail, to report an import or a restore to the model.
+    pub(crate) is_replacement_unreported: bool,
+    pub(crate) offers_state: bool,
+    /// Whether the server has received a call that may have changed its state.
+    pub(crate) is_used: bool,
+    /// The response to [`Machine::request_state`].
+    pub(crate) state_response: Option<Message>,
+}
+
+impl Gate {
+    pub(super) fn is_open_for_calls(&self) -> bool {
+        self.saving != Saving::Unloaded
+    }
+
+    pub(super) fn is_saved(&self) -> bool {
+        !self.is_failing && self.lagging_since.is_none()
+    }
+
+    /// Returns the error that the next tool call gets instead of running.
+    pub(super) fn take_notice(&mut self) -> Option<&'static str> {
+        let loss = std::mem::take(&mut self.is_loss_unreported).then_some(LOSS_NOTICE);
+        loss.or_else(|| std::mem::take(&mut self.is_replacement_unreported).then_some(REPLACEMENT_NOTICE))
+    }
+}
+
+impl Machine {
+    pub(super) fn hold_or_finish(&mut self, mut call: Call, response: Message) {
+        let (gate, now) = (&mut self.gate, self.timers.now);
+        gate.offers_state |=
+            call.class == Class::Handshake && !gate.is_used && ringway_mcp::supports_session_state(&response);
+        if gate.saving == Saving::On && call.class.needs_save() {
+            // A failed call may have truncated a file on a full disk, so its result waits for the scan.
+            if gate.may_lag_until.is_none_or(|until| until <= now) || is_failure(&response) {
+                call.stage = Stage::Held(response);
+                return self.calls.push(call);
+            }
+            gate.lagging_since.get_or_insert(now);
+        }
+        self.finish(call, response, None);
+    }
+
+    /// Forwards the `count` oldest held results, or an error with the explanation of a failed save.
+    pub(crate) fn release(&mut self, count: usize, failure: Option<&str>) {
+        self.gate.is_failing = failure.is_some();
+        let held = self.calls.extract_if(.., |call| call.held_response().is_some());
+        for mut call in Vec::from_iter(held.take(count)) {
+            if let Stage::Held(response) = std::mem::replace(&mut call.stage, Stage::Running) {
+                self.finish(call, response, failure);
+            }
+        }
+    }
+
+    /// Fails the calls whose changes are about to be discarded. Queued calls go to the next process, if they can.
+    pub(crate) fn roll_back(&mut self, explanation: &str) {
+        self.life.is_input_closed = true;
+        let can_requeue = self.policy.scope != Scope::Session;
+        let is_lost = |call: &Call| if call.is_queued() { !can_requeue } else { call.class.needs_save() };
+        while let Some(call) = self.calls.take(|call| is_lost(call) && call.task().is_none()) {
+            self.work.on_cancel(&numeric_id(call.number), self.timers.now);
+            self.fail(&call, explanation, call.held_response().filter(|response| is_failure(response)));
+        }
+    }
+
+    /// Returns whether a call waits for the server to load its state.
+    pub(crate) fn needs_load(&self) -> bool {
+        !self.gate.is_open_for_calls()
+            && !self.life.is_ending()
+            && !self.era.is_handshaking()
+            && self.calls.iter().any(|call| self.waits_for_load(call))
+    }
+
+    /// Fails the oldest call that waits for the state. The next call makes another attempt.
+    pub(crate) fn fail_load(&mut self, explanation: &str) {
+        if self.needs_load()
+            && let Some(position) = self.calls.iter().position(|call| self.waits_for_load(call))
+        {
+            let call = self.calls.remove(position);
+            self.fail(&call, explanation, None);
+        }
+    }
+
+    fn waits_for_load(&self, call: &Call) -> bool {
+        call.is_queued() && call.class != Class::Handshake && !self.needs_other_process(call)
+    }
+
+    /// Asks the server to save or load its state, and forgets the previous such request.
+    pub(crate) fn request_state(&mut self, method: &str, params: &RawObject<'_>) {
+        self.calls.retain(|call| call.origin != Origin::Host(Purpose::State));
+        self.gate.state_response = None;
+        self.send_own_request(Purpose::State, method, params);
+    }
+
+    /// Fails a call with an error for the model. `response` is the server's result, if that is still true.
+    pub(super) fn fail(&mut self, call: &Call, explanation: &str, response: Option<&Message>) {
+        if call.method != Method::CallTool || call.expects_task {
+            let reason = Reason::StateUnavailable(StateFailure::Other);
+            return self.respond(
+                call,
+                Message::not_served(&call.client_id, explanation, reason, response.is_some()),
+            );
+        }
+
+        let mut content = vec![json!({ "type": "text", "text": explanation })];
+        let server_content = response.and_then(|response| response.get::<Vec<Value>>(&["result", "content"]));
+        content.extend(server_content.unwrap_or_default());
+        let mut result = json!({ "content": content, "isError": true });
+        if call.owner().is_some_and(|owner| self.is_sessionless(owner.session)) {
+            result["resultType"] = "complete".into();
+        }
+        self.respond(call, Message::result(&call.client_id, result));
+    }
+}

@@ -1,0 +1,253 @@
+//! Attaches sessions to a process, and decides when the process stops.
+
+use super::calls::{Call, Class, Interest};
+use super::timers::{LINGER, RESTART_DELAY, SERVE_TIME_MIN, WORK_POLL};
+use super::{Machine, Output, Scope, Session, SessionNumber};
+use proto::id::Principal;
+use proto::wire::StartFailure;
+use ringway_mcp::{Message, Method};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How a session's attachment to a process has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// The session's pending requests have not run, and can be sent to the next process.
+    Released,
+    /// The session's pending requests may have run.
+    Broken,
+    /// A shared server did not start.
+    NotStarted(Option<StartFailure>),
+}
+
+/// Why a process must make way, once its calls and open work have finished.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leave {
+    /// A client needs a process with other settings.
+    Displaced,
+    /// The node drains, or the process is outdated or broken. Nobody would wait for a slow start.
+    Retired,
+}
+
+pub(crate) struct Lifecycle {
+    pub(super) first_request: Option<Instant>,
+    /// The end of the start.
+    pub(super) first_response: Option<Instant>,
+    pub(super) last_used: Instant,
+    pub(super) last_task_end: Option<Instant>,
+    leaving: Option<(Leave, Instant)>,
+    /// Whether new calls wait for the next process. A running call that creates open work ends this.
+    pub(super) is_closing: bool,
+    pub(crate) stopping_since: Option<Instant>,
+    /// Whether the process is stopped during work that no running call shows. Its last changes are then not saved.
+    pub(crate) is_interrupted: bool,
+    /// Closing the server's input makes the process exit.
+    pub(crate) is_input_closed: bool,
+    /// Whether the server has closed its output.
+    pub(crate) has_ended: bool,
+}
+
+impl Lifecycle {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            first_request: None,
+            first_response: None,
+            last_used: now,
+            last_task_end: None,
+            leaving: None,
+            is_closing: false,
+            stopping_since: None,
+            is_interrupted: false,
+            is_input_closed: false,
+            has_ended: false,
+        }
+    }
+
+    pub(crate) fn is_ending(&self) -> bool {
+        self.stopping_since.is_some() || self.is_input_closed || self.has_ended
+    }
+
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.has_ended && self.stopping_since.is_none()
+    }
+}
+
+impl Machine {
+    /// Returns `None` if the process is stopping.
+    pub(crate) fn attach(&mut self, caller: Principal) -> Option<SessionNumber> {
+        if self.life.is_ending() {
+            return None;
+        }
+        self.last_session += 1;
+        self.life.is_closing &= self.life.leaving.is_some();
+        let session = Session { caller, subscriptions: Default::default(), settings: Default::default() };
+        self.sessions.insert(self.last_session, session);
+        Some(self.last_session)
+    }
+
+    /// Handles a session that sends no more messages.
+    pub(crate) fn detach(&mut self, session: SessionNumber) {
+        if self.policy.scope == Scope::Session {
+            return self.stop();
+        }
+        self.sessions.remove(&session);
+        self.to_sessions.push_back((session, Output::End(Ending::Broken)));
+        self.fail_questions(|question| question.session == session);
+        self.cancel(|call| call.is_from(session));
+        if self.policy.command.sleep_after.is_none() {
+            self.life.last_used = self.timers.now;
+        }
+    }
+
+    pub(crate) fn has_sessions(&self) -> bool {
+        !self.sessions.is_empty()
+    }
+
+    pub(crate) fn leave(&mut self, why: Leave) {
+        if self.life.leaving.is_none_or(|(earlier, _)| earlier != why && why == Leave::Retired) {
+            self.life.leaving = Some((why, self.timers.now));
+        }
+    }
+
+    /// Starts no more calls. The running ones get a moment to finish.
+    pub(crate) fn stop(&mut self) {
+        self.life.stopping_since.get_or_insert(self.timers.now);
+        self.life.is_interrupted |= self.calls.iter().any(|call| call.task().is_some());
+    }
+
+    /// Returns how long the process has been idle, if stopping the process would lose nothing.
+    pub(crate) fn idle_time(&self, now: Instant) -> Option<Duration> {
+        let command = &self.policy.command;
+        // Save tools may cover only part of the state, which a client with a session expects to keep.
+        let is_partly_saved =
+            self.gate.is_used && command.state_tools.is_some() && command.sleep_after.is_none();
+        let is_needed = is_partly_saved && self.sessions.keys().any(|session| !self.is_sessionless(*session));
+        let is_over =
+            |call: &Call| call.class == Class::Stream || call.is_cancelled() || call.owner().is_none();
+        let is_idle = self.calls.iter().all(is_over) && !self.has_open_work(now);
+        (is_idle && !is_needed && self.gate.is_saved() && !self.life.is_ending())
+            .then(|| now - self.life.last_used)
+    }
+
+    /// Stops the process, and leaves the sessions to the next one.
+    pub(crate) fn sleep(&mut self) {
+        self.stop();
+        for (capability, changed) in [
+            ("tools", Method::ToolsChanged),
+            ("prompts", Method::PromptsChanged),
+            ("resources", Method::ResourcesChanged),
+        ] {
+            // The next process may run another command. An idle one says nothing, or its clients would wake it.
+            if self.is_shared() && self.life.leaving.is_some() && self.era.offers(capability) {
+                self.broadcast(&Message::signal(changed));
+            }
+        }
+        self.end_sessions();
+    }
+
+    pub(crate) fn handle_exit(&mut self) {
+        self.life.has_ended = true;
+        if self.life.has_crashed()
+            && self.calls.iter().any(|call| call.method == Method::Discover && call.is_running())
+        {
+            self.policy.lacks_discover.store(true, Relaxed); // some servers exit unless `initialize` comes first
+        }
+        if !self.calls.has_held() {
+            self.end_sessions(); // without waiting for the last save
+        }
+    }
+
+    pub(crate) fn end_sessions(&mut self) {
+        let is_planned = self.life.stopping_since.is_some();
+        let has_failed_start = self.is_starting() && (!is_planned || self.is_start_overdue());
+        for session in std::mem::take(&mut self.sessions).into_keys() {
+            // After a crash, a released session starts the next process at once. That must not become a loop.
+            let is_waiting =
+                self.gate.is_used && self.calls.iter().any(|call| call.is_queued() && call.is_from(session));
+            let may_have_run = self.calls.awaited().any(|call| call.is_from(session));
+            let ending = match has_failed_start {
+                true if self.is_shared() => Ending::NotStarted(None),
+                false if (is_planned || is_waiting) && !may_have_run => Ending::Released,
+                true | false => Ending::Broken,
+            };
+            self.to_sessions.push_back((session, Output::End(ending)));
+        }
+    }
+
+    pub(super) fn advance_lifecycle(&mut self) {
+        let should_close = self.should_close();
+        if std::mem::replace(&mut self.life.is_closing, should_close) && !should_close {
+            self.start_calls();
+        }
+        self.fail_blocking_questions();
+
+        let has_failed_start = self.is_starting() && self.is_start_overdue();
+        let has_closed = should_close && self.calls.awaited().next().is_none();
+        if has_failed_start || has_closed || self.check_restart() {
+            self.sleep();
+        }
+    }
+
+    fn should_close(&self) -> bool {
+        let Lifecycle { leaving, first_request, first_response, last_used, .. } = self.life;
+        if leaving.is_none() && (self.has_sessions() || self.is_lingering()) {
+            return false;
+        }
+        if (self.has_sessions() || leaving.is_none()) && self.has_open_work(self.timers.now) {
+            self.timers.wake_after(WORK_POLL);
+            return false;
+        }
+
+        // A slow start continues after its client has left, so that the client's next attempt can use the process.
+        let hurried = leaving.filter(|(why, _)| *why == Leave::Retired || first_request.is_none());
+        match first_response.or(hurried.map(|(_, since)| since)) {
+            Some(since) => self.timers.has_passed(since, SERVE_TIME_MIN) && !self.needs_load(),
+            None => self.timers.has_passed(last_used, self.policy.command.start_timeout),
+        }
+    }
+
+    /// Returns whether a process without sessions waits for the next one. A process that has never worked does not.
+    fn is_lingering(&self) -> bool {
+        let command = &self.policy.command;
+        // A state does not expire while its process runs.
+        let linger =
+            command.sleep_after.unwrap_or(LINGER).min(command.state.retention.unwrap_or(Duration::MAX));
+        (self.gate.is_used || self.era.has_session()) && !self.timers.has_passed(self.life.last_used, linger)
+    }
+
+    /// Returns whether stopping the process would lose work that a client still wants.
+    fn has_open_work(&self, now: Instant) -> bool {
+        let open = self.work.open(now);
+        open.questions > 0 || (open.tasks > 0 && (!self.is_shared() || self.has_active_task(now)))
+    }
+
+    /// Returns whether the server has sent no response yet, and has got no call that may take long.
+    fn is_starting(&self) -> bool {
+        self.life.first_response.is_none() && !self.calls.started().any(|(call, _)| call.class == Class::Work)
+    }
+
+    fn is_start_overdue(&self) -> bool {
+        let timeout = self.policy.command.start_timeout;
+        self.life.first_request.is_some_and(|since| self.timers.has_passed(since, timeout))
+    }
+
+    /// Returns whether the process must stop to end abandoned work, and logs the reason if so.
+    fn check_restart(&mut self) -> bool {
+        let mut exclusive =
+            self.calls.iter().filter(|call| call.is_exclusive && call.held_response().is_none());
+        let Some(call) = exclusive.find(|call| {
+            matches!(call.interest, Interest::Abandoned(since) if self.timers.has_passed(since, RESTART_DELAY))
+        }) else {
+            return false;
+        };
+        tracing::warn!(
+            route = self.policy.route,
+            call = format!("{:.100}", call.subject.as_deref().unwrap_or(call.method.name())),
+            is_task = call.task().is_some(),
+            "restarting a shared server, because a cancelled or abandoned call may still write"
+        );
+        self.leave(Leave::Retired);
+        true
+    }
+}

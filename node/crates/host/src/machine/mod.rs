@@ -1,0 +1,202 @@
+//! The state machine of one server process. It does no IO and reads no clock: [`crate::actor`] feeds it messages and
+//! the time, and sends what it queues.
+//!
+//! [`from_clients`] and [`from_server`] route the two directions through the table of [`calls`]. [`turns`] decides when
+//! a call starts, [`gate`] when its result leaves, and [`lifecycle`] when the process stops. [`eras`] serves clients
+//! with and without sessions. [`screening`], [`attribution`], [`owners`] and [`tasks`] keep several callers apart.
+
+mod attribution;
+mod calls;
+mod eras;
+mod from_clients;
+mod from_server;
+mod gate;
+mod lifecycle;
+mod lists;
+mod owners;
+mod questions;
+mod screening;
+mod tasks;
+#[cfg(test)]
+mod tests;
+pub(crate) mod timers;
+mod turns;
+
+pub(crate) use gate::Saving;
+pub(crate) use lifecycle::{Ending, Leave};
+
+use crate::profile::Profile;
+use calls::{Call, CallTable, Origin, Purpose};
+use proto::id::Principal;
+use ringway_config::ChildCommand;
+use ringway_mcp::work_ledger::WorkLedger;
+use ringway_mcp::{Id, LOG_LEVELS, Message};
+use serde_json::value::RawValue;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::SystemTime;
+use timers::Timers;
+use tokio::time::Instant;
+
+const CLIENT_CAPABILITIES: [&str; 3] = ["sampling", "elicitation", "roots"];
+const PROGRESS_TOKEN: [&str; 3] = ["params", "_meta", "progressToken"];
+const RELATED_TASK: [&str; 4] = ["params", "_meta", "io.modelcontextprotocol/related-task", "taskId"];
+
+/// Whom a process serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// One session, whose messages pass unchanged. The process ends with the session.
+    #[default]
+    Session,
+    /// The sessions of one caller, which the server sees as a single client.
+    Caller,
+    /// All callers of a route, who must not see each other's messages.
+    Everyone,
+}
+
+#[derive(Default)]
+pub(crate) struct Policy {
+    pub(crate) route: String,
+    pub(crate) command: Arc<ChildCommand>,
+    pub(crate) scope: Scope,
+    pub(crate) profile: Profile,
+    /// Whether a caller's process runs without a session if the server can.
+    pub(crate) avoids_session: bool,
+    /// Whether the command's latest response to `server/discover` on this node was a refusal.
+    pub(crate) lacks_discover: Arc<AtomicBool>,
+}
+
+pub(crate) type SessionNumber = u64;
+
+/// An attached session, or the connection of one caller's sessionless clients.
+struct Session {
+    caller: Principal,
+    subscriptions: BTreeSet<String>,
+    settings: ClientSettings,
+}
+
+/// The settings of a session that the machine applies in place of the server.
+#[derive(Default)]
+struct ClientSettings {
+    /// The kinds of server request that the client supports. `None` if the client has not sent `initialize`.
+    capabilities: Option<Vec<&'static str>>,
+    supports_url_elicitation: bool,
+    /// An index into [`LOG_LEVELS`].
+    log_level: usize,
+    /// Whether the client has been told that log messages are withheld.
+    has_log_notice: bool,
+}
+
+pub(crate) enum Output {
+    Message(Message),
+    End(Ending),
+}
+
+pub(crate) struct Machine {
+    pub(crate) policy: Policy,
+    pub(crate) calls: CallTable,
+    pub(crate) gate: gate::Gate,
+    pub(crate) life: lifecycle::Lifecycle,
+    pub(crate) timers: Timers,
+    pub(crate) to_server: VecDeque<Message>,
+    pub(crate) to_sessions: VecDeque<(SessionNumber, Output)>,
+    sessions: BTreeMap<SessionNumber, Session>,
+    last_session: SessionNumber,
+    era: eras::Era,
+    questions: Vec<questions::Question>,
+    work: WorkLedger,
+    owners: owners::Owners,
+    history: attribution::ProcessHistory,
+    lists: lists::KnownLists,
+}
+
+impl Machine {
+    pub(crate) fn new(policy: Policy, saving: Saving, now: Instant) -> Self {
+        let mut machine = Self {
+            calls: CallTable::default(),
+            gate: gate::Gate { saving, is_serial: policy.command.state.is_serial, ..Default::default() },
+            life: lifecycle::Lifecycle::new(now),
+            timers: Timers::new(now),
+            to_server: VecDeque::new(),
+            to_sessions: VecDeque::new(),
+            sessions: BTreeMap::new(),
+            last_session: 0,
+            era: Default::default(),
+            questions: Vec::new(),
+            work: WorkLedger::default(),
+            owners: Default::default(),
+            history: Default::default(),
+            lists: Default::default(),
+            policy,
+        };
+        if machine.is_shared() {
+            machine.open_shared_session();
+        } else if machine.policy.avoids_session {
+            machine.discover();
+        }
+        machine
+    }
+
+    /// Applies an event at the given time, and then takes every step that has become possible.
+    pub(crate) fn handle<T>(&mut self, now: (Instant, SystemTime), event: impl FnOnce(&mut Self) -> T) -> T {
+        self.timers.restart(now);
+        let result = event(self);
+        if !self.life.is_ending() {
+            self.expire_calls();
+            self.start_calls();
+        }
+        if !self.life.is_ending() && self.policy.scope != Scope::Session {
+            self.settle_questions();
+            self.poll_tasks();
+            self.advance_lifecycle();
+        }
+        result
+    }
+
+    fn is_shared(&self) -> bool {
+        self.policy.scope == Scope::Everyone
+    }
+
+    fn send_to_session(&mut self, session: SessionNumber, message: Message) {
+        self.to_sessions.push_back((session, Output::Message(message)));
+    }
+
+    /// Sends a request whose response reaches no client.
+    fn send_own_request(&mut self, purpose: Purpose, method: impl Display, params: impl Display) {
+        let number = self.calls.next_number();
+        // A session's own process gets the client's ids, which a number could collide with.
+        let id = match purpose {
+            Purpose::Handshake | Purpose::Discovery => number.to_string(),
+            Purpose::State | Purpose::Poll(_) | Purpose::List(_) => format!(r#""ringway-host-{number}""#),
+        };
+        let request = self.era.mark_own_request(Message::request(id, method, params));
+        let call = Call::new(number, Origin::Host(purpose), &request, &self.timers);
+        self.send_call(call, request);
+    }
+
+    fn send_call(&mut self, mut call: Call, request: Message) {
+        call.server_id = Some(Id::from_raw(request.id()));
+        call.since = self.timers.now;
+        call.started = self.timers.wall;
+        call.saw_low_space = self.gate.is_space_low;
+        self.life.first_request.get_or_insert(call.since);
+        self.calls.push(call);
+        self.to_server.push_back(request);
+    }
+}
+
+fn elements_at<'a>(message: &'a Message, path: &[&str]) -> Vec<&'a str> {
+    let elements = message.raw(path).and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok());
+    elements.into_iter().flatten().map(RawValue::get).collect()
+}
+
+fn text_at(object: &str, key: &str) -> Option<String> {
+    serde_json::from_str(ringway_mcp::value_at(object.as_bytes(), &[key])?).ok()
+}
+
+fn log_level_at(message: &Message, path: &[&str]) -> Option<usize> {
+    let name: String = message.get(path)?;
+    LOG_LEVELS.iter().position(|level| *level == name)
+}

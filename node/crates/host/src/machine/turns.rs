@@ -1,0 +1,127 @@
+//! Decides when a queued call starts, and when a cancelled call gives up its turn.
+//!
+//! With `serial_calls`, a shared server's work that may write keeps its turn until the server reports its end, or the
+//! process is stopped. The server is not told that such a call was cancelled: many servers then keep working, and only
+//! omit the response.
+
+use super::calls::{Call, Class, Interest, Stage};
+use super::timers::{CANCEL_DELAY, CANCELLED_LINGER, CANCELLED_WRITES};
+use super::{Leave, Machine, Scope};
+use ringway_mcp::work_ledger::numeric_id;
+use ringway_mcp::{Message, Method};
+
+impl Machine {
+    pub(super) fn start_calls(&mut self) {
+        while let Some(position) = self.next_to_start() {
+            let mut call = self.calls.remove(position);
+            if let Stage::Queued(request) = std::mem::replace(&mut call.stage, Stage::Running) {
+                self.start_call(call, request);
+            }
+        }
+        if self.calls.iter().any(|call| self.needs_other_process(call)) {
+            self.era.is_outgrown = true;
+            self.leave(Leave::Displaced);
+        }
+    }
+
+    fn next_to_start(&self) -> Option<usize> {
+        // A closing process serves lookups only while it waits for a call anyway, so that they can't keep it open.
+        let is_closing = self.life.is_closing;
+        if self.era.is_handshaking() || (is_closing && !self.calls.iter().any(Call::has_turn)) {
+            return None;
+        }
+
+        let is_gate_open = self.gate.is_open_for_calls() && !self.gate.is_paused;
+        let waits_for_turn = self.waits_for_turn();
+        self.calls.iter().position(|call| {
+            let must_wait = waits_for_turn(call) || (is_closing && call.class == Class::Work);
+            call.is_queued()
+                && (is_gate_open || call.class == Class::Handshake)
+                && !must_wait
+                && !self.needs_other_process(call)
+        })
+    }
+
+    /// Returns a test for the queued calls that `serial_calls` holds back.
+    pub(super) fn waits_for_turn(&self) -> impl Fn(&Call) -> bool + use<> {
+        let is_shared = self.is_shared();
+        let is_taken = self.gate.is_serial
+            && if is_shared {
+                self.calls.iter().any(Call::has_turn)
+            } else {
+                self.calls.writing().any(|call| call.method == Method::CallTool)
+            };
+        move |call| {
+            is_taken
+                && call.is_queued()
+                && call.class == Class::Work
+                && (is_shared || call.method == Method::CallTool)
+        }
+    }
+
+    /// Handles calls that their clients no longer wait for.
+    pub(super) fn cancel(&mut self, is_selected: impl Fn(&Call) -> bool) {
+        self.calls.retain(|call| !(call.is_queued() && is_selected(call)));
+        for position in 0..self.calls.len() {
+            let call = &self.calls[position];
+            if !is_selected(call) || call.interest != Interest::Awaited || call.task().is_some() {
+                continue;
+            }
+            if self.is_shared() && call.class != Class::Stream {
+                self.abandon(position);
+            } else {
+                self.send_cancellation(position);
+            }
+        }
+    }
+
+    fn abandon(&mut self, position: usize) {
+        let call = &mut self.calls[position];
+        call.is_exclusive = self.gate.is_serial && self.lists.may_write(call);
+        call.interest = Interest::Abandoned(self.timers.now);
+
+        // Fail the server's open requests, because the call can't finish while it waits for an answer.
+        let Some(owner) = call.owner().filter(|_| call.has_turn()) else { return };
+        let may_ask = |call: &Call| call.interest == Interest::Awaited && call.class == Class::Work;
+        if !self.calls.started().any(|(call, other)| other == owner && may_ask(call)) {
+            self.fail_questions(|question| question.session == owner.session);
+        }
+    }
+
+    fn send_cancellation(&mut self, position: usize) {
+        let (call, now) = (&mut self.calls[position], self.timers.now);
+        call.interest = Interest::Cancelled(now);
+        // A session's own process gets the client's notification.
+        if call.is_running() && self.policy.scope != Scope::Session {
+            self.to_server.push_back(Message::cancellation(call.number));
+            self.work.on_cancel(&numeric_id(call.number), now);
+            if self.calls.awaited().next().is_none() {
+                self.work.on_last_call_cancelled(now);
+            }
+        }
+    }
+
+    /// Moves the calls that nobody waits for toward their removal.
+    pub(super) fn expire_calls(&mut self) {
+        let mut position = 0;
+        while let Some(call) = self.calls.get(position) {
+            match call.interest {
+                _ if call.is_exclusive || call.held_response().is_some() => position += 1,
+                Interest::Abandoned(since) if self.timers.has_passed(since, CANCEL_DELAY) => {
+                    self.send_cancellation(position);
+                }
+                Interest::Cancelled(since) if self.timers.has_passed(since, CANCELLED_WRITES) => {
+                    self.calls[position].interest = Interest::Fading(self.timers.now);
+                }
+                Interest::Fading(since)
+                    if !self.is_shared() || self.timers.has_passed(since, CANCELLED_LINGER) =>
+                {
+                    self.calls.remove(position);
+                }
+                Interest::Awaited | Interest::Abandoned(_) | Interest::Cancelled(_) | Interest::Fading(_) => {
+                    position += 1;
+                }
+            }
+        }
+    }
+}
