@@ -7,8 +7,8 @@ use crate::routed_request::RoutedRequest;
 use proto::wire::Refusal;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp as mcp;
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numeric_id};
-use ringway_mcp::{self as mcp, Rpc};
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use std::sync::{Arc, Mutex};
@@ -57,7 +57,7 @@ struct TrackedRequest {
 impl TrackedRequest {
     /// Records a server's message, and returns the error that replaces it, if any.
     fn on_message(&self, message: &[u8]) -> Option<Vec<u8>> {
-        if !matches!(Rpc::read(message), Ok(Rpc::Response { .. })) {
+        if !mcp::is_response(message) {
             self.work.0.locked().on_report(message, Instant::now());
             return None;
         }

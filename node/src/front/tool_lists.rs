@@ -26,8 +26,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::watch;
 
-const LIST_CHANGED: &str = r#""jsonrpc":"2.0","method":"notifications/tools/list_changed""#;
-
 type Routes = watch::Sender<Arc<ServedRoutes>>;
 
 /// The tools that the caller of one request may see.
@@ -258,7 +256,7 @@ impl EventStage for ListStage {
         }
         match &self.notice_params {
             Some(params) if is_between_events && std::mem::take(&mut self.is_notice_pending) => {
-                Poll::Ready(mcp::format_event(format!(r#"{{{LIST_CHANGED},"params":{params}}}"#).as_bytes()))
+                Poll::Ready(mcp::format_event(&mcp::Message::notification(mcp::Method::ToolsChanged, params)))
             }
             Some(_) | None => Poll::Pending,
         }

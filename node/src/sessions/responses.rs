@@ -59,11 +59,7 @@ pub(super) fn loss_notice(description: &str) -> Bytes {
         "The server of this session was restarted, {description}. Check its state before you continue."
     );
     let params = json!({ "level": "warning", "logger": "ringway", "data": data });
-    mcp::format_event(
-        json!({ "jsonrpc": "2.0", "method": "notifications/message", "params": params })
-            .to_string()
-            .as_bytes(),
-    )
+    mcp::format_event(&mcp::Message::notification(mcp::Method::Log, params))
 }
 
 /// Notifies the client of lost state: by a log message before a streamed response, or in the `_meta` of a JSON result.
@@ -102,14 +98,12 @@ pub(super) async fn with_notice(
 
 /// Adds the `ringway/stateLost` flag to a result, leaving all other bytes unchanged.
 fn with_lost_flag(json: &[u8]) -> Option<Vec<u8>> {
-    let (object, property) = match mcp::value_at(json, &["result", "_meta"]) {
-        Some(meta) => (meta, r#""ringway/stateLost":true"#),
-        None => (mcp::value_at(json, &["result"])?, r#""_meta":{"ringway/stateLost":true}"#),
+    let (path, field): (&[&str], _) = match mcp::value_at(json, &["result", "_meta"]) {
+        Some(_) => (&["result", "_meta"], r#""ringway/stateLost":true"#),
+        None => (&["result"], r#""_meta":{"ringway/stateLost":true}"#),
     };
-    let properties = object.strip_prefix('{')?;
-    let comma = if properties.trim_start().starts_with('}') { "" } else { "," };
-    let (before, after) = json.split_at(properties.as_ptr().addr() - json.as_ptr().addr());
-    Some([before, property.as_bytes(), comma.as_bytes(), after].concat())
+    let is_object = mcp::value_at(json, path)?.starts_with('{');
+    is_object.then(|| mcp::edit::add_fields(Bytes::copy_from_slice(json), path, field).into())
 }
 
 pub(super) fn buffered_body(request: &RoutedRequest) -> &[u8] {

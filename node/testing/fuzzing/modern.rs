@@ -9,9 +9,9 @@ use ringway_http::headers::AsFieldValue;
 use ringway_http::headers::Headers;
 use ringway_mcp::modern::{
     ExpectedIds, MirroredParams, RequestIds, decode_header, encode_value, has_required_meta, header_mismatch,
-    message_target, renumber_request, restore_ids, splice, with_rewritten_ids,
+    splice, with_rewritten_ids,
 };
-use ringway_mcp::{EventAdapter, is_json};
+use ringway_mcp::{EventAdapter, Message, Method, is_json};
 use serde_json::Value;
 
 pub(super) const TOKENS: &[&str] = &[
@@ -119,12 +119,10 @@ fn check_renumbering(body: &[u8], parsed: &FullParse) {
     if !is_json(body) {
         return;
     }
-    let _ = message_target(body);
-    let body = Bytes::copy_from_slice(body);
-    let (_, original_ids) =
-        renumber_request(&Bytes::from_static(br#"{"id":"x","params":{"_meta":{"progressToken":9}}}"#), 7)
-            .expect("a request");
-    let output = restore_ids(&body, &original_ids).concat();
+    let Ok(message) = Message::parse(Bytes::copy_from_slice(body)) else { return };
+    let _ = message.call_number();
+    let call = Message::request(r#""x""#, Method::Listen, r#"{"_meta":{"progressToken":9}}"#);
+    let output = message.restore_ids(&call.renumber(7).expect("a request").1);
     let FullParse::Json(parsed) = parsed else { return };
     let without_ids = |json: &Value| {
         let mut json = json.clone();
@@ -140,13 +138,12 @@ fn check_renumbering(body: &[u8], parsed: &FullParse) {
 
     let read = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("valid JSON");
     assert_eq!(without_ids(&read(&output)), without_ids(parsed), "only ids are restored");
-    let Some((chunks, original_ids)) = renumber_request(&body, 7) else { return };
-    let renumbered = chunks.concat();
+    let Some((renumbered, original_ids)) = message.renumber(7) else { return };
     assert_eq!(without_ids(&read(&renumbered)), without_ids(parsed), "only ids are numbered");
     assert_eq!(read(&renumbered)["id"], 7);
     assert_eq!(original_ids.id.get().parse::<Value>().ok().as_ref(), parsed.get("id"));
-    let (again, _) = renumber_request(&Bytes::from(renumbered.clone()), 7).expect("a request still");
-    assert_eq!(again.concat(), renumbered, "other bytes must not change");
+    let (again, _) = renumbered.renumber(7).expect("a request still");
+    assert_eq!(again, renumbered, "other bytes must not change");
 }
 
 fn check_mirrored_headers(body: &[u8]) {

@@ -2,7 +2,7 @@
 
 use super::reference::{FullParse, JsonEntries, parse_fully};
 use bytes::Bytes;
-use ringway_mcp::{self as mcp, CallKind, Calls, Id, Json, Method, Rpc, RpcParseError, peek};
+use ringway_mcp::{self as mcp, CallKind, Calls, Id, Json, Kind, Message, Method, RpcParseError, peek};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -62,11 +62,14 @@ fn check_skipping(body: &[u8]) {
 
     if mcp::is_json(body) {
         let spaced = [body, &[b' '; 1_024]].concat();
-        let read = |json| {
+        let read = |json, message: Result<Message, _>| {
             let name = mcp::possible_values_at(json, &["params", "name"]);
-            format!("{:?} {:?} {name:?}", Rpc::read(json).ok(), peek(json, true).ok())
+            format!("{:?} {:?} {name:?}", message.ok().as_ref().map(Message::kind), peek(json, true).ok())
         };
-        assert_eq!(read(Json::valid(&spaced)), read(body.into()));
+        assert_eq!(
+            read(Json::valid(&spaced), Message::parse(spaced.clone().into())),
+            read(body.into(), Message::validate(&body.to_vec().into()))
+        );
     }
 }
 
@@ -189,7 +192,7 @@ fn check_response_matching(calls: &Calls) {
 }
 
 fn check_single_message(body: &[u8], text: &str, parsed: &FullParse) {
-    let read = Rpc::read(body);
+    let read = Message::validate(&Bytes::copy_from_slice(body));
     let expected = match parsed {
         FullParse::ExceedsLimits => return,
         FullParse::NotJson => return assert!(read.is_err(), "invalid JSON was accepted"),
@@ -198,18 +201,15 @@ fn check_single_message(body: &[u8], text: &str, parsed: &FullParse) {
 
     match (read, expected) {
         (Err(_), None) => {}
-        (Ok(Rpc::Request { id, method, token }), Some(expected)) => {
+        (Ok(message), Some(expected)) => {
+            assert_eq!(message.id().get(), expected.id.as_deref().unwrap_or("null"));
             assert_eq!(
-                (Some(id.get()), Some(&*method)),
-                (expected.id.as_deref(), expected.method.as_deref())
+                (!message.is_response()).then(|| message.method_name()).as_deref(),
+                expected.method.as_deref()
             );
-            assert_eq!(token, expected.token());
-        }
-        (Ok(Rpc::Notification { method, .. }), Some(expected)) => {
-            assert_eq!((None, Some(&*method)), (expected.id.as_deref(), expected.method.as_deref()));
-        }
-        (Ok(Rpc::Response { id }), Some(expected)) => {
-            assert_eq!((Some(id.get()), None), (expected.id.as_deref(), expected.method.as_deref()));
+            if let Kind::Request { token, .. } = message.kind() {
+                assert_eq!(*token, expected.token());
+            }
         }
         (read, expected) => panic!("{read:?}, and it should be {:?}", expected.and_then(|it| it.method)),
     }

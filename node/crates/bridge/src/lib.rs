@@ -5,6 +5,7 @@
 //! provides a session in front of a server that has none.
 
 mod bridge;
+mod connection;
 pub mod http_sse;
 mod merged;
 mod pipe;

@@ -1,6 +1,6 @@
 //! A transport-independent channel of JSON-RPC messages to and from one MCP server.
 
-use proto::wire::{Reason, Refusal, StateContent, StateId};
+use proto::wire::{Refusal, StateContent, StateId};
 use ringway_http::response::Response;
 use ringway_mcp::channel::Channel;
 pub(super) use ringway_mcp::channel::{ClientRequestInfo, ServerBoundMessage};
@@ -38,8 +38,8 @@ impl From<Channel> for Pipe {
 pub enum PipeState {
     None,
     Durable(StateId, StateContent),
-    /// Wraps the pipe in a gate, if the server's `initialize` response advertises state.
-    IfOffered(Box<dyn FnOnce(Channel) -> Pipe + Send + Sync>),
+    /// Starts saving, if the server's `initialize` response advertises state.
+    IfOffered(Box<dyn FnOnce() -> StateId + Send + Sync>),
     /// The server is a merger, whose state is the sessions of its members.
     Merged(Arc<Ledger>),
 }
@@ -67,12 +67,7 @@ impl From<Refusal> for OpenPipeError {
 /// Builds the response that a pipe emits in place of the server's. `what` says what the server did.
 pub(super) fn undelivered_error(id: &RawValue, what: &str, refusal: Refusal) -> Message {
     let data = match refusal {
-        Refusal::Undelivered { reason: Reason::UpstreamStatus(status), may_have_run } => {
-            json!({"reason": "upstream_status", "status": status, "mayHaveRun": may_have_run})
-        }
-        Refusal::Undelivered { reason, may_have_run } => {
-            json!({"reason": reason.word(), "mayHaveRun": may_have_run})
-        }
+        Refusal::Undelivered { reason, may_have_run } => mcp::not_served_data(reason, may_have_run),
         Refusal::Gone(why) => json!({"reason": why.word(), "mayHaveRun": false}),
     };
 

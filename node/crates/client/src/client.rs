@@ -6,6 +6,7 @@ use crate::tools::{Tool, header_text, mirror_arguments};
 use crate::transport::{Header, RequestKind, Response, Transport};
 use anyhow::anyhow;
 use hyper::HeaderMap;
+use ringway_mcp::{Message, Method};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -83,10 +84,10 @@ impl<T: Transport> Client<T> {
         let params = format!(
             r#"{{"protocolVersion":"{revision}","capabilities":{capabilities},"clientInfo":{CLIENT_INFO}}}"#
         );
-        let result = self.request("initialize", &params).await?;
+        let result = self.request(Method::Initialize.name(), &params).await?;
         let revision = result["protocolVersion"].as_str();
         self.revision = Some(revision.ok_or_else(|| unexpected_response(&result))?.to_owned());
-        let message = self.transport.format(false, None, "notifications/initialized", "");
+        let message = self.transport.format(false, None, Method::Initialized.name(), "");
         self.send_without_result(RequestKind::Post(&message)).await
     }
 
@@ -110,9 +111,9 @@ impl<T: Transport> Client<T> {
     /// Checks that the server responds. Modern revisions have no `ping`, and some older servers lack it too.
     pub async fn ping(&mut self) -> Result<(), Error> {
         if self.family == RevisionFamily::Modern {
-            return self.request("server/discover", "").await.map(drop);
+            return self.request(Method::Discover.name(), "").await.map(drop);
         }
-        match self.request("ping", "").await {
+        match self.request(Method::Ping.name(), "").await {
             Err(error) if !is_unknown_method(&error) => Err(error),
             _ => Ok(()),
         }
@@ -123,7 +124,7 @@ impl<T: Transport> Client<T> {
         let mut tools = Vec::new();
         let mut params = String::new();
         for _ in 0..PAGES_MAX {
-            let page = match self.request("tools/list", &params).await {
+            let page = match self.request(Method::ListTools.name(), &params).await {
                 Err(error) if params.is_empty() && is_unknown_method(&error) => return Ok(tools),
                 page => page?,
             };
@@ -140,7 +141,7 @@ impl<T: Transport> Client<T> {
     /// Calls a tool and returns its result, which may have `isError`.
     pub async fn call_tool(&mut self, tool: &Tool, arguments: &Value) -> Result<Value, Error> {
         let params = json!({ "name": tool.name(), "arguments": arguments }).to_string();
-        let (id, message, mut headers) = self.next_request("tools/call", &params);
+        let (id, message, mut headers) = self.next_request(Method::CallTool.name(), &params);
         if self.family == RevisionFamily::Modern {
             mirror_arguments(tool.schema(), arguments, &mut headers);
         }
@@ -288,16 +289,13 @@ impl<T: Transport> Client<T> {
 }
 
 fn answer_ping(message: &Value) -> Option<&'static str> {
-    (message["method"] == "ping").then_some("{}")
+    (message["method"] == Method::Ping.name()).then_some("{}")
 }
 
 fn format_reply(id: &Value, result: Option<&str>) -> String {
-    match result {
-        Some(result) => format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#),
-        None => {
-            format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{{"code":-32601,"message":"Method not found"}}}}"#)
-        }
-    }
+    let id = serde_json::value::to_raw_value(id).unwrap_or_default();
+    let reply = result.map_or_else(|| Message::method_not_found(&id), |result| Message::result(&id, result));
+    String::from_utf8_lossy(&reply).into_owned()
 }
 
 fn into_result(mut response: Value, id: u64) -> Result<Value, Error> {

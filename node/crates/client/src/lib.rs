@@ -16,5 +16,6 @@ pub use client::{Client, RevisionFamily};
 pub use error::Error;
 pub use events::EventStream;
 pub use http::HttpTransport;
+pub use ringway_mcp::format_message;
 pub use tools::{Tool, result_text};
-pub use transport::{Body, Header, RequestKind, Response, Transport, format_message};
+pub use transport::{Body, Header, RequestKind, Response, Transport};

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use hyper::HeaderMap;
+use ringway_mcp::format_message;
 use std::borrow::Cow;
 
 /// An MCP header's name and value.
@@ -57,11 +58,4 @@ pub trait Transport: Send {
     fn format(&self, _is_modern: bool, id: Option<u64>, method: &str, params: &str) -> String {
         format_message(id, method, params)
     }
-}
-
-/// Formats a JSON-RPC request, or a notification if `id` is `None`. `params` is raw JSON or empty.
-pub fn format_message(id: Option<u64>, method: &str, params: &str) -> String {
-    let id = id.map(|id| format!(r#","id":{id}"#)).unwrap_or_default();
-    let key = if params.is_empty() { "" } else { r#","params":"# };
-    format!(r#"{{"jsonrpc":"2.0"{id},"method":"{method}"{key}{params}}}"#)
 }

@@ -8,7 +8,6 @@ use http_body_util::BodyExt;
 use proto::wire::Reason;
 use ringway_http::body::{BodyError, BodyStream};
 use ringway_http::budget::{BUDGET, BudgetPriority, Permit, REPLAYED_LEN_MAX, yield_if_large};
-use serde_json::json;
 use serde_json::value::RawValue;
 
 /// Length limit for the retained ids of a dropped batch, since they don't count against the budget.
@@ -152,12 +151,9 @@ pub fn budget_exceeded_error(calls: &Calls, may_have_run: bool) -> Bytes {
     } else {
         "The gateway has no memory for the request (max_buffered_bytes); try again"
     };
-    let data = json!({
-        "reason": Reason::Overloaded.word(),
-        "mayHaveRun": may_have_run,
-        "limit": "max_buffered_bytes",
-        "scope": "node",
-    });
+    let mut data = crate::not_served_data(Reason::Overloaded, may_have_run);
+    data["limit"] = "max_buffered_bytes".into();
+    data["scope"] = "node".into();
     error_body(calls, NOT_SERVED, message, Some(&data))
 }
 

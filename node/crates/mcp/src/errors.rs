@@ -4,6 +4,7 @@ use super::object::{may_have_key, value_at};
 use super::{Calls, RpcParseError};
 use bytes::Bytes;
 use memchr::memmem::Finder;
+use proto::wire::Reason;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::sync::LazyLock;
@@ -12,6 +13,7 @@ pub(crate) const PARSE_ERROR: i64 = -32700;
 pub const INVALID_REQUEST: i64 = -32600;
 pub const METHOD_NOT_FOUND: i64 = -32601;
 pub const INVALID_PARAMS: i64 = -32602;
+pub const INTERNAL_ERROR: i64 = -32603;
 /// Defined in 2026-07-28, Streamable HTTP, "Server Validation".
 pub const HEADER_MISMATCH: i64 = -32020;
 /// Defined in 2026-07-28, "Versioning".
@@ -46,16 +48,27 @@ pub fn error_body(calls: &Calls, code: i64, message: &str, data: Option<&serde_j
         error["data"] = data.clone();
     }
 
-    let object = |id: &str| format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{error}}}"#);
-    let text = match calls {
-        Calls::None => object("null"),
-        Calls::One(id) => object(id.get()),
+    respond_to_all(calls, "error", &error)
+}
+
+/// Builds the `data` of Ringway's own error (docs/clients.md#error--31001).
+pub fn not_served_data(reason: Reason, may_have_run: bool) -> serde_json::Value {
+    let mut data = json!({ "reason": reason.word(), "mayHaveRun": may_have_run });
+    if let Reason::UpstreamStatus(status) = reason {
+        data["status"] = status.into();
+    }
+    data
+}
+
+fn respond_to_all(calls: &Calls, key: &str, outcome: &serde_json::Value) -> Bytes {
+    let response = |id: &RawValue| crate::message::format_response(id, key, outcome);
+    Bytes::from(match calls {
+        Calls::None => response(RawValue::NULL),
+        Calls::One(id) => response(id),
         Calls::Many(_) => {
-            let objects: Vec<_> = calls.ids().iter().map(|id| object(id.get())).collect();
-            format!("[{}]", objects.join(","))
+            format!("[{}]", calls.ids().iter().map(|id| response(id)).collect::<Vec<_>>().join(","))
         }
-    };
-    Bytes::from(text)
+    })
 }
 
 /// Builds an `isError` result for each tool call. Models see such results and can correct the call (2025-11-25, tools,
@@ -65,14 +78,7 @@ pub fn tool_errors(calls: &Calls, text: &str, is_modern: bool) -> Bytes {
     if is_modern {
         result["resultType"] = "complete".into();
     }
-    let response = |id: &RawValue| format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#);
-    match calls {
-        Calls::None => Bytes::new(),
-        Calls::One(id) => response(id).into(),
-        Calls::Many(_) => {
-            format!("[{}]", calls.ids().iter().map(|id| response(id)).collect::<Vec<_>>().join(",")).into()
-        }
-    }
+    if calls.ids().is_empty() { Bytes::new() } else { respond_to_all(calls, "result", &result) }
 }
 
 /// Returns the code of a JSON-RPC error response.

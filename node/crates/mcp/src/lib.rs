@@ -5,6 +5,7 @@
 mod buffer;
 mod called;
 pub mod channel;
+pub mod edit;
 mod errors;
 mod event_stage;
 mod id_hash;
@@ -34,15 +35,16 @@ pub mod work_ledger;
 pub use buffer::{MessageBuffer, budget_exceeded_error, collect_response};
 pub use called::{CallKind, ParsedCall, ParsedCalls, RequestIntent, called_tool, is_login_body, read_calls};
 pub use errors::{
-    HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND,
-    UNSUPPORTED_VERSION, copy_error_for_calls, error_body, error_code, is_server_fault, tool_errors,
+    HEADER_MISMATCH, INTERNAL_ERROR, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED,
+    SESSION_NOT_FOUND, UNSUPPORTED_VERSION, copy_error_for_calls, error_body, error_code, is_server_fault,
+    not_served_data, tool_errors,
 };
 pub use event_stage::{EventAdapter, EventOverflow, EventStage};
 pub use id_hash::IdHash;
 pub use json::{Json, is_json, to_text};
 pub use limits::{EVENT_LEN_MAX, is_deeper_than};
 pub use malformed::error_for_malformed;
-pub use message::{Kind, Message};
+pub use message::{Kind, Message, format_message};
 pub use method::Method;
 pub use object::{possible_values_at, value_at};
 pub use peek::{Calls, MessageInfo, RpcParseError, is_streaming_method, peek};
@@ -50,8 +52,8 @@ pub use raw_object::RawObject;
 pub use resources::subscription_covers;
 pub use ringway_http::headers::PROTOCOL_VERSION;
 pub use rpc::{
-    Id, NotificationTarget, Rpc, SESSION_STATE, creates_task, negotiated_revision, result_body, split_batch,
-    supports_session_state, to_single_line, to_utf8_lossy,
+    Id, NotificationTarget, Rpc, SESSION_STATE, creates_task, is_response, negotiated_revision, result_body,
+    split_batch, supports_session_state, to_single_line, to_utf8_lossy,
 };
 pub use sse::{
     EventAssembler, EventBoundary, EventFramer, EventReader, FramedChunk, IdPrefixer, MessageSource,
@@ -94,6 +96,11 @@ impl Revision {
     pub fn name(self) -> &'static str {
         SESSION_REVISIONS[usize::from(self.0)]
     }
+}
+
+/// Returns Ringway's `clientInfo` or `serverInfo`.
+pub fn own_info() -> serde_json::Value {
+    serde_json::json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") })
 }
 
 /// Returns whether the request uses a revision without sessions. Within a session, a version that is not a date does

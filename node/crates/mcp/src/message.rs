@@ -1,9 +1,17 @@
 //! One JSON-RPC message: its bytes, and the fields that route it. The payload stays raw.
 
+mod head;
+mod renumber;
+#[cfg(test)]
+mod tests;
+
+pub use renumber::OriginalIds;
+
 use crate::channel::Checkpoint;
-use crate::modern::{OriginalIds, renumber_request, restore_ids};
-use crate::{Calls, Id, Json, Method, NOT_SERVED, NotificationTarget, RawObject, Rpc, RpcParseError};
+use crate::edit::{self, Document};
+use crate::{Calls, Id, Json, Method, NOT_SERVED, NotificationTarget, RawObject, RpcParseError};
 use bytes::Bytes;
+use head::Head;
 use proto::wire::Reason;
 use ringway_http::budget::BUDGET;
 use serde::de::DeserializeOwned;
@@ -20,13 +28,6 @@ pub struct Message {
     json: Bytes,
     /// Behind a pointer, since each channel of an idle session reserves room for 32 messages.
     head: Arc<Head>,
-}
-
-#[derive(Debug)]
-struct Head {
-    kind: Kind,
-    method: Method,
-    checkpoint: Option<Checkpoint>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,33 +69,29 @@ impl Message {
     }
 
     fn read(json: &Bytes, input: Json<'_>) -> Result<Self, RpcParseError> {
-        let (kind, method) = match Rpc::read(input)? {
-            Rpc::Request { id, method, token } => {
-                (Kind::Request { id: id.to_owned(), token }, Method::from_name(&method))
-            }
-            Rpc::Notification { method, target } => (Kind::Notification(target), Method::from_name(&method)),
-            Rpc::Response { id } => (Kind::Response { id: id.to_owned() }, Method::Other),
-        };
-        Ok(Self::new(json.clone(), kind, method))
+        let head = Arc::new(Head::read(input)?);
+        let line = crate::to_single_line(json.clone());
+        // Parse a changed text again, since an id may have had line breaks too.
+        if line.as_ptr() == json.as_ptr() { Ok(Self { json: line, head }) } else { Self::parse(line) }
     }
 
-    fn new(json: Bytes, kind: Kind, method: Method) -> Self {
-        Self { json: crate::to_single_line(json), head: Arc::new(Head { kind, method, checkpoint: None }) }
+    fn built_response(id: &RawValue, json: Bytes, is_error: bool) -> Self {
+        let head = Head { is_error, ..Head::new(Kind::Response { id: id.to_owned() }, Method::Other) };
+        Self { json: crate::to_single_line(json), head: Arc::new(head) }
     }
 
     /// Builds a request. In all builders, ids and payloads must display as JSON.
     pub fn request(id: impl Display, method: impl Display, params: impl Display) -> Self {
-        let method = json!(method.to_string());
-        Self::built(format!(r#"{{"jsonrpc":"2.0","id":{id},"method":{method},"params":{params}}}"#))
+        Self::built(format_message(Some(id), method, params))
     }
 
     pub fn notification(method: Method, params: impl Display) -> Self {
-        Self::built(format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":{params}}}"#))
+        Self::built(format_message(None::<u64>, method, params))
     }
 
     /// Builds a notification without parameters.
     pub fn signal(method: Method) -> Self {
-        Self::built(format!(r#"{{"jsonrpc":"2.0","method":"{method}"}}"#))
+        Self::notification(method, "")
     }
 
     pub fn cancellation(id: impl Display) -> Self {
@@ -107,30 +104,24 @@ impl Message {
 
     /// Builds a response whose `key` is `result` or `error`.
     pub fn response(id: &RawValue, key: &'static str, outcome: impl Display) -> Self {
-        let json = format!(r#"{{"jsonrpc":"2.0","id":{id},"{key}":{outcome}}}"#);
-        Self::new(BUDGET.count_copy(json.into()), Kind::Response { id: id.to_owned() }, Method::Other)
+        Self::built_response(id, counted(format_response(id, key, outcome)), key == "error")
     }
 
     pub fn error(id: &RawValue, code: i64, text: &str, data: Option<&serde_json::Value>) -> Self {
-        Self::new(
-            crate::error_body(&Calls::One(id.to_owned()), code, text, data),
-            Kind::Response { id: id.to_owned() },
-            Method::Other,
-        )
+        Self::built_response(id, crate::error_body(&Calls::One(id.to_owned()), code, text, data), true)
+    }
+
+    pub fn method_not_found(id: &RawValue) -> Self {
+        Self::error(id, crate::METHOD_NOT_FOUND, "Method not found", None)
     }
 
     /// Builds Ringway's own error (docs/clients.md#error--31001).
     pub fn not_served(id: &RawValue, text: &str, reason: Reason, may_have_run: bool) -> Self {
-        Self::error(
-            id,
-            NOT_SERVED,
-            text,
-            Some(&json!({ "reason": reason.word(), "mayHaveRun": may_have_run })),
-        )
+        Self::error(id, NOT_SERVED, text, Some(&crate::not_served_data(reason, may_have_run)))
     }
 
-    fn built(json: impl Into<Bytes>) -> Self {
-        Self::parse(BUDGET.count_copy(json.into())).expect("a builder writes JSON-RPC")
+    fn built(json: String) -> Self {
+        Self::parse(counted(json)).expect("a builder writes JSON-RPC")
     }
 
     pub fn kind(&self) -> &Kind {
@@ -161,8 +152,16 @@ impl Message {
         self.head.checkpoint.as_ref()
     }
 
+    pub fn is_response(&self) -> bool {
+        matches!(self.kind(), Kind::Response { .. })
+    }
+
+    pub fn responds_to(&self, request: &Self) -> bool {
+        self.is_response() && Id::from_raw(self.id()) == Id::from_raw(request.id())
+    }
+
     pub fn is_error(&self) -> bool {
-        self.raw(&["error"]).is_some_and(|error| error != "null")
+        self.head.is_error
     }
 
     /// Returns the JSON at `path`.
@@ -174,25 +173,16 @@ impl Message {
         serde_json::from_str(self.raw(path)?).ok()
     }
 
-    /// Edits the object `params` or `result`, if the message has it. The edit must leave ids and tokens unchanged.
+    /// Edits the object `params` or `result`, if the message has it.
     pub fn edit<'a>(&'a self, key: &str, edit: impl FnOnce(RawObject<'a>) -> RawObject<'a>) -> Self {
-        match (str::from_utf8(self).ok().and_then(RawObject::parse), RawObject::index(self, key)) {
-            (Some(envelope), Some(object)) => {
-                Self { json: envelope.with(key, edit(object)).into_message(), ..self.clone() }
-            }
-            _ => self.clone(),
-        }
+        let Some(object) = self.raw(&[key]).and_then(RawObject::parse) else { return self.clone() };
+        edit::replace(self.clone(), &[key], |_| edit(object).to_string())
     }
 
-    /// Replaces a request's id and progress token with `number`, and also returns the originals.
-    pub fn renumber(&self, number: u64) -> Option<(Self, OriginalIds)> {
-        let (chunks, original_ids) = renumber_request(self, number)?;
-        Some((Self::built(chunks.concat()), original_ids))
-    }
-
-    /// Puts a request's original id and progress token into a server's message.
-    pub fn restore_ids(&self, original_ids: &OriginalIds) -> Self {
-        Self::built(restore_ids(self, original_ids).concat())
+    /// Returns the same response for another request.
+    pub fn with_id(&self, id: &RawValue) -> Self {
+        let key = if self.is_error() { "error" } else { "result" };
+        Self::response(id, key, self.raw(&[key]).unwrap_or("null"))
     }
 
     pub fn into_bytes(self) -> Bytes {
@@ -205,10 +195,40 @@ impl Message {
     }
 }
 
+/// Formats a request, or a notification if `id` is `None`. `params` displays as JSON, or is empty.
+pub fn format_message(id: Option<impl Display>, method: impl Display, params: impl Display) -> String {
+    let id = id.map(|id| format!(r#","id":{id}"#)).unwrap_or_default();
+    let json = format!(r#"{{"jsonrpc":"2.0"{id},"method":{},"params":{params}}}"#, json!(method.to_string()));
+    match json.strip_suffix(r#","params":}"#) {
+        Some(start) => format!("{start}}}"),
+        None => json,
+    }
+}
+
+pub(crate) fn format_response(id: &RawValue, key: &str, outcome: impl Display) -> String {
+    format!(r#"{{"jsonrpc":"2.0","id":{id},"{key}":{outcome}}}"#)
+}
+
+/// Counts a new message toward the memory budget, unless it may stay in a replay buffer.
+fn counted(json: impl Into<Bytes>) -> Bytes {
+    BUDGET.count_replay_copy(json.into())
+}
+
+impl Document for Message {
+    fn text(&self) -> &[u8] {
+        self
+    }
+
+    /// Discards an edit whose result is not JSON-RPC.
+    fn with_text(&self, text: Bytes) -> Self {
+        Self::parse(text).unwrap_or_else(|_| self.clone())
+    }
+}
+
 impl From<Checkpoint> for Message {
     fn from(checkpoint: Checkpoint) -> Self {
         let kind = Kind::Notification(NotificationTarget::Nothing);
-        let head = Head { kind, method: Method::Other, checkpoint: Some(checkpoint) };
+        let head = Head { checkpoint: Some(checkpoint), ..Head::new(kind, Method::Other) };
         Self { json: Bytes::from_static(b"{}"), head: Arc::new(head) }
     }
 }

@@ -1,5 +1,6 @@
 //! The MCP methods that Ringway tells apart.
 
+use proto::wire::RequestKind;
 use std::fmt;
 
 macro_rules! methods {
@@ -44,6 +45,12 @@ methods! {
     Subscribe = "resources/subscribe",
     Unsubscribe = "resources/unsubscribe",
     Listen = "subscriptions/listen",
+    ListEvents = "events/list",
+    PollEvents = "events/poll",
+    SubscribeEvents = "events/subscribe",
+    UnsubscribeEvents = "events/unsubscribe",
+    ListSkills = "skills/list",
+    GetSkill = "skills/get",
     StreamEvents = "events/stream",
     Complete = "completion/complete",
     SetLevel = "logging/setLevel",
@@ -70,6 +77,18 @@ methods! {
 }
 
 impl Method {
+    /// The capability and the change notification of each kind of list.
+    pub const LIST_CHANGES: [(&str, Self); 3] = [
+        ("tools", Self::ToolsChanged),
+        ("prompts", Self::PromptsChanged),
+        ("resources", Self::ResourcesChanged),
+    ];
+
+    /// Classifies a request or notification (schemas of 2025-11-25 and 2026-07-28).
+    pub fn request_kind(self) -> RequestKind {
+        crate::peek::classify_method(self.name())
+    }
+
     /// Returns whether a request stays open for as long as the client listens.
     pub fn is_streaming(self) -> bool {
         matches!(self, Self::Listen | Self::StreamEvents)

@@ -94,7 +94,7 @@ impl<C, R> Multiplexer<C, R> {
     }
 
     /// Finds the call that a server's message belongs to.
-    pub fn route(&mut self, message: &[u8]) -> Routed<'_, C> {
+    pub fn route(&mut self, message: &Bytes) -> Routed<'_, C> {
         match message_target(message) {
             MessageTarget::Response { to: number, is_error } => {
                 Routed::Response { number, is_error, call: self.remove(number) }
@@ -181,6 +181,3 @@ impl ServerRequest {
 fn cancellation(id: impl Display) -> Bytes {
     format!(r#"{{"jsonrpc":"2.0","method":"notifications/cancelled","params":{{"requestId":{id}}}}}"#).into()
 }
-
-#[cfg(test)]
-mod tests;

@@ -39,7 +39,7 @@ pub struct MessageInfo {
 
 /// Classifies a request or notification by its method (schemas of 2025-11-25 and 2026-07-28). Unknown methods are not
 /// repeatable.
-fn classify_method(method: &str) -> RequestKind {
+pub(super) fn classify_method(method: &str) -> RequestKind {
     match method {
         "tools/list" => RequestKind::ListsTools,
         "logging/setLevel" => RequestKind::SetsLevel,
@@ -100,6 +100,19 @@ pub(super) struct Envelope<'a, P = Raw<'a>> {
     pub(super) params: Option<P>,
     /// Whether the message has a key that some servers would treat as `method` or `params`.
     pub(super) has_lookalike_key: bool,
+    pub(super) has_error: bool,
+}
+
+impl<P> Envelope<'_, P> {
+    pub(super) fn check(&self) -> Result<(), RpcParseError> {
+        if self.jsonrpc.as_deref() != Some("2.0") {
+            return Err(RpcParseError::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
+        }
+        if self.id.is_none() && self.method.is_none() {
+            return Err(RpcParseError::Invalid("neither a request, a notification nor a response"));
+        }
+        Ok(())
+    }
 }
 
 impl<'de, P: Deserialize<'de>> Deserialize<'de> for Envelope<'de, P> {
@@ -110,6 +123,7 @@ impl<'de, P: Deserialize<'de>> Deserialize<'de> for Envelope<'de, P> {
             method: None,
             params: None,
             has_lookalike_key: false,
+            has_error: false,
         })
     }
 }
@@ -135,6 +149,7 @@ impl<'de, P: Deserialize<'de>> Visitor<'de> for Envelope<'de, P> {
                 "id" => self.id = map.next_value()?,
                 "method" => self.method = map.next_value()?,
                 "params" => self.params = map.next_value()?,
+                "error" => self.has_error = map.next_value::<Option<IgnoredAny>>()?.is_some(),
                 other => {
                     let other = other.as_bytes();
                     self.has_lookalike_key |= is_lookalike(other, "method") || is_lookalike(other, "params");
@@ -262,9 +277,7 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(body: Json<'a>) -> Result<T, RpcPars
 }
 
 fn parse_message(envelope: &Envelope<'_, CallParams<'_>>) -> Result<MessageInfo, RpcParseError> {
-    if envelope.jsonrpc.as_deref() != Some("2.0") {
-        return Err(RpcParseError::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
-    }
+    envelope.check()?;
 
     let method = match envelope.method.as_deref() {
         Some("initialize") => Method::Initialize,
@@ -273,9 +286,7 @@ fn parse_message(envelope: &Envelope<'_, CallParams<'_>>) -> Result<MessageInfo,
     };
     let calls = match envelope.id {
         Some(id) if envelope.method.is_some() => Calls::One(id.to_owned()),
-        Some(_) => Calls::None, // a response to a server's request
-        None if envelope.method.is_some() => Calls::None,
-        None => return Err(RpcParseError::Invalid("neither a request, a notification nor a response")),
+        Some(_) | None => Calls::None,
     };
     let kind = envelope.method.as_deref().map_or(RequestKind::NotRepeatable, classify_method);
     Ok(MessageInfo { method, kind, calls })

@@ -124,6 +124,12 @@ fn read_params<'a, T: Deserialize<'a>>(params: Raw<'a>) -> Option<T> {
     parse_object(params).ok()
 }
 
+/// Returns whether `json` is a response with an id.
+pub fn is_response(json: &[u8]) -> bool {
+    parse::<Envelope<'_>>(json.into())
+        .is_ok_and(|envelope| envelope.check().is_ok() && envelope.method.is_none())
+}
+
 /// Splits a body into its messages, without copying.
 pub fn split_batch(body: &Bytes) -> Result<Vec<Bytes>, RpcParseError> {
     let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
@@ -195,54 +201,6 @@ pub fn supports_session_state(response: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn read(json: &str) -> String {
-        match Rpc::read(json.as_bytes()) {
-            Ok(Rpc::Request { id, method, token }) => format!("{method} {id} {token:?}"),
-            Ok(Rpc::Notification { method, target: about }) => format!("{method} {about:?}"),
-            Ok(Rpc::Response { id }) => format!("answers {id}"),
-            Err(RpcParseError::NotJson(_)) => "not json".into(),
-            Err(RpcParseError::Invalid(_) | RpcParseError::Exceeds(_)) => "invalid".into(),
-        }
-    }
-
-    #[test]
-    fn parses_kind_id_and_progress_token() {
-        for (json, expected) in [
-            (r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#, "ping 1 None"),
-            (r#"{"jsonrpc":"2.0","id":1,"method":"a","params":[1]}"#, "a 1 None"),
-            (
-                r#"{"jsonrpc":"2.0","id":"x","method":"tools/call","params":{"name":"a","_meta":{"progressToken":7}}}"#,
-                r#"tools/call "x" Some(Number("7"))"#,
-            ),
-            (
-                r#"{"jsonrpc":"2.0","method":"notifications/progress","params":{"progressToken":"7","progress":1}}"#,
-                r#"notifications/progress Progress(Text("7"))"#,
-            ),
-            (
-                r#"{"jsonrpc":"2.0","method":"notifications/cancelled","params":{"requestId":12345678901234567890123}}"#,
-                r#"notifications/cancelled Cancelled(Number("12345678901234567890123"))"#,
-            ),
-            (
-                r#"{"jsonrpc":"2.0","method":"notifications/cancelled","params":{}}"#,
-                "notifications/cancelled Nothing",
-            ),
-            (
-                r#"{"jsonrpc":"2.0","method":"other","params":{"progressToken":1,"requestId":2}}"#,
-                "other Nothing",
-            ),
-            (r#"{"jsonrpc":"2.0","id":1,"result":{"method":"a"}}"#, "answers 1"),
-            (r#"{"jsonrpc":"2.0","id":1,"error":{"code":1}}"#, "answers 1"),
-            (r#"{"jsonrpc":"2.0","id":null,"error":{"code":1}}"#, "invalid"),
-            (r#"{"id":1,"method":"a"}"#, "invalid"),
-            ("[]", "invalid"),
-            (r#"["2.0",1,"a",null]"#, "invalid"),
-            (r#"{"jsonrpc":"2.0","id":1,"method":"a","params":{"_meta":[7]}}"#, "a 1 None"),
-            ("Server running on stdio", "not json"),
-        ] {
-            assert_eq!(read(json), expected, "{json}");
-        }
-    }
 
     #[test]
     fn ids_compare_by_type_and_unescaped_value() {

@@ -1,6 +1,6 @@
 //! Parses the tool annotations that make a call safe to repeat, and the parameters of some requests.
 
-use super::object::{Object, parse_object};
+use super::object::{Object, parse_object, value_at};
 use super::sse;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -44,25 +44,14 @@ pub fn repeatable_tools(body: &[u8], is_event_stream: bool) -> BTreeMap<String, 
     tools.into_iter().map(|Object(tool)| (tool.name, is_repeatable(tool.annotations.0))).collect()
 }
 
-#[derive(Deserialize)]
-struct SettingRequest {
-    params: Option<Object<SettingParams>>,
-}
-
-#[derive(Default, Deserialize)]
-struct SettingParams {
-    level: Option<String>,
-    uri: Option<String>,
-}
-
 /// Returns the level that a `logging/setLevel` request sets.
 pub fn requested_log_level(body: &[u8]) -> Option<String> {
-    parse_object::<SettingRequest>(body).ok()?.params?.0.level
+    serde_json::from_str(value_at(body, &["params", "level"])?).ok()
 }
 
 /// Returns the resource URI in a request's parameters.
 pub fn resource_uri(body: &[u8]) -> Option<String> {
-    parse_object::<SettingRequest>(body).ok()?.params?.0.uri
+    serde_json::from_str(value_at(body, &["params", "uri"])?).ok()
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use proto::id::WrapKind;
 use proto::wire::Reason;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -156,10 +155,8 @@ pub fn lost_work_error(response: &[u8]) -> Option<Message> {
         return None;
     }
     let id = RawValue::from_string(value_at(response, &["id"])?.to_owned()).ok()?;
-    let server_message: Option<Value> =
-        value_at(response, &["error", "message"]).and_then(|text| serde_json::from_str(text).ok());
-    let data =
-        json!({ "reason": Reason::NoUpstream.word(), "mayHaveRun": true, "serverMessage": server_message });
+    let mut data = crate::not_served_data(Reason::NoUpstream, true);
+    data["serverMessage"] = crate::edit::string_at(response, &["error", "message"]).into();
     let text =
         "The task or request state is lost, because its server process has ended; its work may have run";
     Some(Message::error(&id, NOT_SERVED, text, Some(&data)))

@@ -17,8 +17,7 @@ use std::time::Duration;
 /// revalidation starts a process.
 const STDIO_AGE_MAX: Duration = Duration::from_secs(3_600);
 const HTTP_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long caller-independent information about a member is cached. A stdio route remembers for equally long that its
-/// server needs sessions.
+/// How long caller-independent information about a member is cached.  
 const FACT_AGE_MAX: Duration = Duration::from_secs(600);
 
 impl ListCacheKey {

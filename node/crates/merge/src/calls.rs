@@ -1,17 +1,19 @@
 //! Serves a client's request that goes to a single member, and `logging/setLevel`, which goes to all members.
 
-use crate::context::{Context, Message};
+use crate::context::{Context, Outgoing};
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, Mount, SessionState};
 use crate::member_by_key::ScopedKey;
+use crate::member_ids;
 use crate::reply::{ErrorResponse, Failure};
 use crate::resolve::{self, Unresolved};
 use crate::sessionless::exchange::Exchange;
-use crate::{json, marks, task_ids, tickets};
-use bytes::Bytes;
+use crate::{marks, task_ids, tickets};
 use proto::id::RouteId;
 use proto::wire::{MemberSession, Reason};
-use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, METHOD_NOT_FOUND, NOT_SERVED};
+use ringway_mcp::{
+    self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, METHOD_NOT_FOUND, Message, Method, NOT_SERVED, edit,
+};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -24,13 +26,11 @@ use tokio::time::timeout;
 /// How long `logging/setLevel` waits for the members. Slower members still receive the request.
 const SET_LEVEL_WAIT: Duration = Duration::from_secs(1);
 const SET_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum length of an error that Ringway generates. Longer responses can't be such errors, and are not parsed.
-const OWN_ERROR_LEN_MAX: usize = 2_048;
 
 /// A client's request in flight.
 pub(crate) struct Call {
     pub(crate) id: Box<RawValue>,
-    pub(crate) request: Message,
+    pub(crate) request: Outgoing,
     pub(crate) mounts: Arc<[Mount]>,
     pub(crate) context: Arc<Context>,
     /// The member to which the request was sent, and to which a cancellation must go.
@@ -46,25 +46,26 @@ pub(crate) struct Call {
 
 impl Call {
     /// Serves the request, and returns its result or error.
-    pub(crate) async fn serve(&self, method: &str) -> Bytes {
-        let served = match method {
-            "ping" => Ok(self.result(&json!({}))),
-            "tools/call" => self.call_by_name(ListKind::Tools).await,
-            "prompts/get" => self.call_by_name(ListKind::Prompts).await,
-            "resources/read" => self.read().await,
-            "resources/subscribe" => self.subscribe().await,
-            "resources/unsubscribe" => self.unsubscribe().await,
-            "completion/complete" => self.complete().await,
-            "tasks/get" | "tasks/result" | "tasks/cancel" => self.serve_task(method).await,
-            "tasks/list" => self.list_tasks().await,
-            "logging/setLevel" => self.set_level().await,
-            tickets::RESUME => self.resume().await,
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no member gets other methods")]
+    pub(crate) async fn serve(&self) -> Message {
+        let served = match self.request.json.method() {
+            Method::Ping => Ok(self.result("{}")),
+            Method::CallTool => self.call_by_name(ListKind::Tools).await,
+            Method::GetPrompt => self.call_by_name(ListKind::Prompts).await,
+            Method::ReadResource => self.read().await,
+            Method::Subscribe => self.subscribe().await,
+            Method::Unsubscribe => self.unsubscribe().await,
+            Method::Complete => self.complete().await,
+            Method::GetTask | Method::GetTaskResult | Method::CancelTask => self.serve_task().await,
+            Method::ListTasks => self.list_tasks().await,
+            Method::SetLevel => self.set_level().await,
+            Method::Resume => self.resume().await,
             _ => Err(self.error(METHOD_NOT_FOUND, "Method not found")),
         };
-        served.unwrap_or_else(ErrorResponse::into_json)
+        served.unwrap_or_else(ErrorResponse::into_message)
     }
 
-    async fn call_by_name(&self, kind: ListKind) -> Result<Bytes, ErrorResponse> {
+    async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
         let (mount, json) = self.resolve_name(kind, &["params", "name"]).await?;
         let response = self.forward(mount, kind.capability(), json).await?;
         if kind == ListKind::Tools {
@@ -79,7 +80,7 @@ impl Call {
     }
 
     /// Resumes a call that an earlier merger has started, from the position in the request's [ticket](tickets).
-    async fn resume(&self) -> Result<Bytes, ErrorResponse> {
+    async fn resume(&self) -> Result<Message, ErrorResponse> {
         let fingerprint = Some(self.param(&["params", "session"])?);
         let after = self.param(&["params", "after"])?.parse().ok();
         let mut open = self.mounts.iter().filter_map(|mount| Some((mount, mount.member.session()?)));
@@ -95,9 +96,9 @@ impl Call {
 
     /// Adds the member's path to the task id and links of a result, so that later requests for them reach the same
     /// member.
-    async fn mark_result(&self, mount: &Mount, mut response: Bytes) -> Bytes {
+    async fn mark_result(&self, mount: &Mount, mut response: Message) -> Message {
         if task_ids::may_name_task(&response) {
-            response = json::wrap(response, task_ids::CREATED, &mount.member.path);
+            response = member_ids::wrap(response, task_ids::CREATED, &mount.member.path);
         }
         self.mark_links(mount, response).await
     }
@@ -110,7 +111,7 @@ impl Call {
 
     /// Returns the member that owns the tool or prompt name at `path`, and the request with the member's prefix removed
     /// from that name.
-    async fn resolve_name(&self, kind: ListKind, path: &[&str]) -> Result<(&Mount, Bytes), ErrorResponse> {
+    async fn resolve_name(&self, kind: ListKind, path: &[&str]) -> Result<(&Mount, Message), ErrorResponse> {
         let name = self.param(path)?;
         // Tool rules match only the prefixed name, so an unprefixed name from an MCP App would bypass them.
         let allows_app_names = self.context.client.current_route().tools.is_none();
@@ -135,7 +136,7 @@ impl Call {
         let json = self.request.json.clone();
         match resolved {
             Ok((mount, own)) if own == name => Ok((mount, json)),
-            Ok((mount, own)) => Ok((mount, json::replace(json, path, |_| Value::from(own).to_string()))),
+            Ok((mount, own)) => Ok((mount, edit::replace(json, path, |_| Value::from(own).to_string()))),
             Err(Unresolved::Unknown) => {
                 Err(self.error(INVALID_PARAMS, &format!("Unknown {noun}: {name:.128}")))
             }
@@ -149,7 +150,7 @@ impl Call {
         }
     }
 
-    async fn complete(&self) -> Result<Bytes, ErrorResponse> {
+    async fn complete(&self) -> Result<Message, ErrorResponse> {
         let capability = MemberSession::COMPLETIONS;
         let response = if self.param(&["params", "ref", "type"])? == "ref/prompt" {
             let (mount, json) = self.resolve_name(ListKind::Prompts, &["params", "ref", "name"]).await?;
@@ -157,10 +158,10 @@ impl Call {
         } else {
             self.complete_uri().await?
         };
-        Ok(response.unwrap_or_else(|| self.result(&json!({ "completion": { "values": [] } }))))
+        Ok(response.unwrap_or_else(|| self.result(json!({ "completion": { "values": [] } }))))
     }
 
-    async fn set_level(&self) -> Result<Bytes, ErrorResponse> {
+    async fn set_level(&self) -> Result<Message, ErrorResponse> {
         let name = self.param(&["params", "level"])?;
         let level = LOG_LEVELS.into_iter().find(|level| *level == name);
         let level = level.ok_or_else(|| self.error(INVALID_PARAMS, "Unknown log level"))?;
@@ -173,7 +174,7 @@ impl Call {
         }
         let _ = timeout(SET_LEVEL_WAIT, async { while requests.join_next().await.is_some() {} }).await;
         requests.detach_all();
-        Ok(self.result(&json!({})))
+        Ok(self.result("{}"))
     }
 
     /// Returns the response of a member's server, or `None` if it lacks the capability. Fails if the request does not
@@ -182,8 +183,8 @@ impl Call {
         &self,
         mount: &Mount,
         capability: u32,
-        json: Bytes,
-    ) -> Result<Option<Bytes>, ErrorResponse> {
+        json: Message,
+    ) -> Result<Option<Message>, ErrorResponse> {
         // Apply the member's `call_timeout` here while the member is not open, so that the timeout includes the
         // server's start. The member's route times only the request itself.
         if mount.member.session().is_none()
@@ -202,8 +203,8 @@ impl Call {
         &self,
         mount: &Mount,
         capability: u32,
-        json: Bytes,
-    ) -> Result<Option<Bytes>, ErrorResponse> {
+        json: Message,
+    ) -> Result<Option<Message>, ErrorResponse> {
         let member = &mount.member;
         let _running = member.running_calls.read().await;
         member.retry();
@@ -218,7 +219,7 @@ impl Call {
 
         let _token = self.assign(member);
         let json = member.client_tasks.for_member(marks::remove(json, &member.path), &member.path);
-        let request = Message { json, headers: self.request.headers.clone() };
+        let request = Outgoing { json, headers: self.request.headers.clone() };
         let response = match &self.exchange {
             Some(exchange) => exchange.request(mount, &request).await,
             None => member.request(&request).await,
@@ -236,7 +237,7 @@ impl Call {
     pub(crate) fn abandon(
         &self,
         mount: &Mount,
-        request: &[u8],
+        request: &Message,
         reason: Reason,
         detail: &str,
     ) -> ErrorResponse {
@@ -246,17 +247,16 @@ impl Call {
             return Failure::not_run(reason, detail).to_response(&self.id, &member.path);
         }
 
-        let id = mcp::value_at(request, json::ID).and_then(|id| serde_json::from_str::<Value>(id).ok());
-        let json = json::notification("notifications/cancelled", &json!({ "requestId": id }));
-        member.enqueue(Message { json, headers: self.request.headers.clone() });
+        let json = Message::cancellation(request.id());
+        member.enqueue(Outgoing { json, headers: self.request.headers.clone() });
         Failure::maybe_run(reason, detail).to_response(&self.id, &member.path)
     }
 
     /// Returns the response of a member's server, or else an error that names the member.
-    fn accept(&self, mount: &Mount, response: Result<Bytes, Failure>) -> Result<Bytes, ErrorResponse> {
+    fn accept(&self, mount: &Mount, response: Result<Message, Failure>) -> Result<Message, ErrorResponse> {
         let member = &mount.member;
         let response = response.map_err(|failure| failure.to_response(&self.id, &member.path))?;
-        if response.len() > OWN_ERROR_LEN_MAX || mcp::error_code(&response) != Some(NOT_SERVED) {
+        if !response.is_error() || mcp::error_code(&response) != Some(NOT_SERVED) {
             return Ok(member.client_tasks.for_client(response, &member.path));
         }
         Err(mount.attribute_error(response))
@@ -283,11 +283,11 @@ impl Call {
     /// Returns the string at `path` in the request.
     pub(crate) fn param(&self, path: &[&str]) -> Result<String, ErrorResponse> {
         let missing = || self.error(INVALID_PARAMS, &format!("{} must be a string", path.join(".")));
-        json::string_at(&self.request.json, path).ok_or_else(missing)
+        edit::string_at(&self.request.json, path).ok_or_else(missing)
     }
 
-    pub(crate) fn result(&self, result: &Value) -> Bytes {
-        mcp::result_body(&self.id, result)
+    pub(crate) fn result(&self, result: impl std::fmt::Display) -> Message {
+        Message::result(&self.id, result)
     }
 
     pub(crate) fn error(&self, code: i64, message: &str) -> ErrorResponse {

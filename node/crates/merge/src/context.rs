@@ -2,16 +2,14 @@
 
 use crate::absent::AbsentMembers;
 use crate::gateway::{Client, MemberEvent};
-use crate::json;
 use crate::ledger::Ledger;
 use crate::member_by_key::MemberByKey;
 use crate::sessionless::envelope::Envelope;
-use bytes::Bytes;
 use ringway_http::headers::Headers;
-use ringway_mcp::{Id, LOG_LEVELS};
+use ringway_mcp::{Id, LOG_LEVELS, Message, Method};
 use ringway_os::random;
 use ringway_runtime::MutexExt;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{mpsc, watch};
@@ -20,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 /// A JSON-RPC message, and the headers of the client's request that caused it.
 #[derive(Clone)]
-pub(crate) struct Message {
-    pub(crate) json: Bytes,
+pub(crate) struct Outgoing {
+    pub(crate) json: Message,
     pub(crate) headers: Arc<Headers>,
 }
 
@@ -30,7 +28,7 @@ pub(crate) struct Context {
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) stop: CancellationToken,
     /// The client's `initialize`, which each member gets unchanged.
-    pub(crate) initialize: OnceLock<Bytes>,
+    pub(crate) initialize: OnceLock<Message>,
     /// The capabilities in the response to `initialize`. Members that open later are announced by `list_changed`.
     pub(crate) announced: OnceLock<u32>,
     /// Set in place of `initialize` for a client without a session.
@@ -46,7 +44,7 @@ pub(crate) struct Context {
     /// hashes of the URIs.
     pub(crate) member_by_uri: MemberByKey<blake3::Hash>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
-    output: mpsc::WeakSender<ringway_mcp::Message>,
+    output: mpsc::WeakSender<Message>,
     latest_headers: Mutex<Arc<Headers>>,
     /// The id of the merger's next request. Starts at a random value, since an earlier merger's requests may still be
     /// running at a member.
@@ -54,7 +52,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(client: Client, ledger: Ledger, output: &mpsc::Sender<ringway_mcp::Message>) -> Self {
+    pub(crate) fn new(client: Client, ledger: Ledger, output: &mpsc::Sender<Message>) -> Self {
         Self {
             client,
             ledger: Arc::new(ledger),
@@ -112,20 +110,18 @@ impl Context {
     }
 
     /// Builds a request that the merger itself originates.
-    pub(crate) fn request(&self, method: &str, params: &Value, headers: Arc<Headers>) -> Message {
+    pub(crate) fn request(
+        &self,
+        method: Method,
+        params: impl std::fmt::Display,
+        headers: Arc<Headers>,
+    ) -> Outgoing {
         let id = format!("ringway-{:x}", self.next_id.fetch_add(1, Ordering::Relaxed));
-        let request = json!({ "jsonrpc": "2.0", "id": id, "method": method, "params": params });
-        Message { json: request.to_string().into(), headers }
+        Outgoing { json: Message::request(json!(id), method, params), headers }
     }
 
     /// Sends a message to the client.
-    pub(crate) async fn send(&self, json: Bytes) {
-        if let Ok(message) = ringway_mcp::Message::parse(json) {
-            self.emit(message).await;
-        }
-    }
-
-    pub(crate) async fn emit(&self, json: ringway_mcp::Message) {
+    pub(crate) async fn send(&self, json: Message) {
         if let Some(output) = self.output.upgrade() {
             let _ = output.send(json).await;
         }
@@ -143,7 +139,7 @@ impl Context {
         if level.is_none_or(|level| LOG_LEVELS[..4].contains(&level)) {
             let data = format!("Member {member}: {detail}");
             let params = json!({ "level": "warning", "logger": "ringway", "data": data });
-            self.send(json::notification("notifications/message", &params)).await;
+            self.send(Message::notification(Method::Log, &params)).await;
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Answers `initialize` from the members' responses.
 
+use crate::capabilities;
 use crate::context::Context;
 use crate::member::{Member, Mount, SessionState};
 use crate::reply::ErrorResponse;
 use crate::stalls::MEMBERS_WAIT;
-use crate::{capabilities, json};
 use bytes::Bytes;
 use proto::wire::Reason;
-use ringway_mcp::{self as mcp, NOT_SERVED};
+use ringway_mcp::{self as mcp, Message, Method, edit};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -32,13 +32,13 @@ const APPS: &str = "io.modelcontextprotocol/ui";
 
 /// Returns the revision of the merged session. It does not depend on the members, which may change.
 pub(crate) fn revision(initialize: &[u8]) -> &'static str {
-    let requested = json::string_at(initialize, &["params", "protocolVersion"]);
+    let requested = edit::string_at(initialize, &["params", "protocolVersion"]);
     requested.and_then(|name| mcp::Revision::from_name(&name)).map_or(LATEST_REVISION, mcp::Revision::name)
 }
 
 /// Waits for the members, and returns the merged response to `initialize`. `is_resumed` means that the session has been
 /// taken over, so its client is already waiting for another response.
-pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, is_resumed: bool) -> Bytes {
+pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, is_resumed: bool) -> Message {
     if !is_resumed {
         // Compute all timeouts first, since waiting for a member marks that member as stalled.
         let waits: Vec<_> = mounts.iter().map(|mount| longest_wait(context, &mount.member.path)).collect();
@@ -50,7 +50,7 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
 
         while mounts.iter().all(|mount| mount.member.capabilities().is_none()) {
             if let Some(error) = error_if_all_members_failed(mounts, id) {
-                return error.into_json();
+                return error.into_message();
             }
             sleep(POLL_EVERY).await;
         }
@@ -61,13 +61,13 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
     let mut result = json!({
         "protocolVersion": revision(context.initialize.get().map_or(&[], |json| &json[..])),
         "capabilities": capabilities::announce(offered),
-        "serverInfo": { "name": "ringway", "version": env!("CARGO_PKG_VERSION") },
+        "serverInfo": mcp::own_info(),
     });
     join_handshake_responses(
         &mut result,
         mounts.iter().map(|mount| (mount, mount.member.initialize_response.locked().take())),
     );
-    mcp::result_body(id, &result)
+    Message::result(id, &result)
 }
 
 /// Returns the capabilities that any member has or may have.
@@ -92,7 +92,7 @@ pub(crate) fn join_handshake_responses<'a>(
         {
             result["capabilities"]["extensions"][APPS] = apps;
         }
-        if let Some(text) = json::string_at(&response, &["result", "instructions"]) {
+        if let Some(text) = edit::string_at(&response, &["result", "instructions"]) {
             let note = format!(" (the names of its tools and prompts begin with {prefix})");
             instructions.push(format!(
                 "# {}{}\n\n{text}",
@@ -126,7 +126,7 @@ async fn await_member(member: &Member, wait: Duration) {
 
 fn longest_wait(context: &Context, member: &str) -> Duration {
     let client_name =
-        context.initialize.get().and_then(|json| json::string_at(json, &["params", "clientInfo", "name"]));
+        context.initialize.get().and_then(|json| edit::string_at(json, &["params", "clientInfo", "name"]));
     let usual = if client_name.as_deref() == Some("claude-code") {
         CLAUDE_CODE_WAIT
     } else if context.client.is_stdio(member) {
@@ -134,7 +134,7 @@ fn longest_wait(context: &Context, member: &str) -> Duration {
     } else {
         MEMBERS_WAIT
     };
-    context.client.gateway.stalls().wait(member, "initialize", usual)
+    context.client.gateway.stalls().wait(member, Method::Initialize, usual)
 }
 
 /// Returns the error for `initialize` if all members have failed to open.
@@ -150,6 +150,5 @@ fn error_if_all_members_failed(mounts: &[Mount], id: &RawValue) -> Option<ErrorR
     }
 
     let message = format!("No member is available. {}", details.join("; "));
-    let data = json!({ "reason": reason.word(), "mayHaveRun": false });
-    Some(ErrorResponse::new(id, NOT_SERVED, &message, Some(&data)))
+    Some(ErrorResponse(Message::not_served(id, &message, reason, false)))
 }

@@ -5,10 +5,10 @@ use crate::gateway::MemberEvent;
 use crate::list_cache::{ListKind, template_start};
 use crate::lists::{Freshness, MountList, gather};
 use crate::member::{Member, Mount};
-use crate::{json, marks, resolve};
+use crate::{marks, resolve};
 use bytes::Bytes;
-use ringway_http::budget::BUDGET;
 use ringway_http::headers::Headers;
+use ringway_mcp::{self as mcp, Message, edit};
 use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) async fn respond(
     kind: ListKind,
     id: &RawValue,
     headers: &Arc<Headers>,
-) -> Bytes {
+) -> Message {
     let mut lists = gather(mounts.iter().collect(), kind, Freshness::Fetched, headers).await;
     for (mount, items) in &mut lists {
         if items.is_none() {
@@ -36,8 +36,9 @@ pub(crate) async fn respond(
 
     let items =
         if kind.has_prefixes() { join_tools_or_prompts(&lists, kind) } else { join_uris(&lists, kind) };
-    let start = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{{"{}":["#, kind.field());
-    BUDGET.count_copy([start.as_bytes(), &items.join(&b','), b"]}}"].concat().into())
+    let items = items.join(&b',');
+    let items = mcp::to_text(&items).unwrap_or_default();
+    Message::result(id, format_args!(r#"{{"{}":[{items}]}}"#, kind.field()))
 }
 
 /// Returns the member, key and JSON of each well-formed item.
@@ -92,7 +93,7 @@ fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> 
             let Some(tool) = adjust_task_support(member, key, json) else { continue };
             json = mark_shared_app(tool, owner, &mut app_owners);
         }
-        joined.push(if prefix.is_empty() { json } else { json::prepend(json, &["name"], prefix) });
+        joined.push(if prefix.is_empty() { json } else { edit::prepend(json, &["name"], prefix) });
     }
     joined
 }
@@ -146,17 +147,17 @@ fn adjust_task_support(member: &Member, name: &str, tool: Bytes) -> Option<Bytes
     } else {
         return Some(tool);
     };
-    if json::string_at(&tool, TASK_SUPPORT).is_some_and(|support| support == "required") {
+    if edit::string_at(&tool, TASK_SUPPORT).is_some_and(|support| support == "required") {
         member.report_omitted(ListKind::Tools, name, cause);
         return None;
     }
-    Some(json::replace(tool, TASK_SUPPORT, |_| "\"forbidden\"".into()))
+    Some(edit::replace(tool, TASK_SUPPORT, |_| "\"forbidden\"".into()))
 }
 
 /// Adds the member's path to the URI of a tool's MCP App, if an earlier member uses the same URI.
 fn mark_shared_app<'a>(mut tool: Bytes, member: &'a str, owners: &mut HashMap<String, &'a str>) -> Bytes {
     for path in APP_URIS {
-        if json::string_at(&tool, path).is_some_and(|uri| *owners.entry(uri).or_insert(member) != member) {
+        if edit::string_at(&tool, path).is_some_and(|uri| *owners.entry(uri).or_insert(member) != member) {
             tool = marks::add_at(tool, path, member);
         }
     }

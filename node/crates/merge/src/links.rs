@@ -4,10 +4,11 @@ use crate::calls::Call;
 use crate::list_cache::ListKind;
 use crate::lists::{Freshness, gather};
 use crate::member::Mount;
-use crate::{json, marks, uris};
+use crate::{marks, uris};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
-use ringway_mcp::value_at;
+use ringway_mcp::edit::Document;
+use ringway_mcp::{Message, edit, value_at};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -18,15 +19,15 @@ const LISTS_WAIT: Duration = Duration::from_millis(250);
 impl Call {
     /// Adds the member's path to the links and embedded resources in a tool's or prompt's result, unless they already
     /// resolve to `mount`.
-    pub(crate) async fn mark_links(&self, mount: &Mount, response: Bytes) -> Bytes {
-        let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
+    pub(crate) async fn mark_links<D: Document>(&self, mount: &Mount, response: D) -> D {
+        let Some(text) = edit::as_text_if_contains(response.text(), "\"uri\"") else { return response };
         let mounts = uris::members_with_resources(&self.mounts);
         if mounts.len() < 2 || !mounts.iter().any(|other| std::ptr::eq(*other, mount)) {
             return response;
         }
 
-        let messages = json::elements(&response, &["result", "messages"]);
-        let mut blocks = json::elements(&response, &["result", "content"]);
+        let messages = edit::elements(response.text(), &["result", "messages"]);
+        let mut blocks = edit::elements(response.text(), &["result", "content"]);
         blocks.extend(messages.into_iter().filter_map(|message| value_at(message.as_bytes(), &["content"])));
         let uri_of = |block| value_at(block, &["uri"]).or_else(|| value_at(block, &["resource", "uri"]));
         let uris: Vec<_> = blocks.into_iter().map(str::as_bytes).filter_map(uri_of).collect();
@@ -41,22 +42,22 @@ impl Call {
 
         let fetching = async { tokio::join!(fetch(ListKind::Resources), fetch(ListKind::Templates)) };
         let _ = timeout(LISTS_WAIT, fetching).await;
-        mark_uris(text, uris, mount, |uri| {
+        response.with_text(mark_uris(text, uris, mount, |uri| {
             let needs_mark = !uris::uri_resolves_to(&mounts, uri, mount);
             if !needs_mark {
                 self.context.pin_uri(uri, &mount.member.path);
             }
             needs_mark
-        })
+        }))
     }
 }
 
 /// Adds the member's path to the URIs in a read result, if the client used a marked URI.
-pub(crate) fn mark_contents(mount: &Mount, response: Bytes) -> Bytes {
-    let Some(text) = json::as_text_if_contains(&response, "\"uri\"") else { return response };
-    let contents = json::elements(&response, &["result", "contents"]).into_iter();
+pub(crate) fn mark_contents(mount: &Mount, response: Message) -> Message {
+    let Some(text) = edit::as_text_if_contains(response.text(), "\"uri\"") else { return response };
+    let contents = edit::elements(response.text(), &["result", "contents"]).into_iter();
     let uris = contents.filter_map(|content| value_at(content.as_bytes(), &["uri"]));
-    mark_uris(text, uris.collect(), mount, |_| true)
+    response.with_text(mark_uris(text, uris.collect(), mount, |_| true))
 }
 
 fn mark_uris(response: &str, uris: Vec<&str>, mount: &Mount, needs_mark: impl Fn(&str) -> bool) -> Bytes {
@@ -64,5 +65,5 @@ fn mark_uris(response: &str, uris: Vec<&str>, mount: &Mount, needs_mark: impl Fn
         let uri = serde_json::from_str::<String>(quoted).ok().filter(|uri| needs_mark(uri))?;
         Some((quoted, Value::from(marks::add(&uri, &mount.member.path)).to_string()))
     });
-    BUDGET.count_copy(json::splice(response, edits.collect()).into())
+    BUDGET.count_copy(edit::splice(response, edits.collect()).into())
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::wire::MemberSession;
+use ringway_mcp::Method;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -16,12 +17,12 @@ pub(crate) enum ListKind {
 impl ListKind {
     pub(crate) const ALL: [Self; 4] = [Self::Tools, Self::Prompts, Self::Resources, Self::Templates];
 
-    pub(crate) fn method(self) -> &'static str {
+    pub(crate) fn method(self) -> Method {
         match self {
-            Self::Tools => "tools/list",
-            Self::Prompts => "prompts/list",
-            Self::Resources => "resources/list",
-            Self::Templates => "resources/templates/list",
+            Self::Tools => Method::ListTools,
+            Self::Prompts => Method::ListPrompts,
+            Self::Resources => Method::ListResources,
+            Self::Templates => Method::ListTemplates,
         }
     }
 
@@ -57,11 +58,11 @@ impl ListKind {
     }
 
     /// Returns the notification that announces a change.
-    pub(crate) fn change_notification(self) -> &'static str {
+    pub(crate) fn change_notification(self) -> Method {
         match self {
-            Self::Tools => "notifications/tools/list_changed",
-            Self::Prompts => "notifications/prompts/list_changed",
-            Self::Resources | Self::Templates => "notifications/resources/list_changed",
+            Self::Tools => Method::ToolsChanged,
+            Self::Prompts => Method::PromptsChanged,
+            Self::Resources | Self::Templates => Method::ResourcesChanged,
         }
     }
 }

@@ -1,13 +1,12 @@
 //! Fetches the members' lists in parallel.
 
 use crate::gateway::MemberEvent;
-use crate::json;
 use crate::list_cache::{ListCache, ListItems, ListKind, list_len};
 use crate::member::{Member, Mount};
 use crate::pages::{self, ListError};
 use ringway_http::headers::Headers;
+use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
-use serde_json::json;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,7 +186,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     });
 
     if has_changed && (was_from_cache || earlier_failures > 0 || Instant::now() >= deadline) {
-        context.send(json::notification(kind.change_notification(), &json!({}))).await;
+        context.send(Message::notification(kind.change_notification(), "{}")).await;
     }
     context.ledger.save().await;
     if (1..=RETRIES_MAX).contains(&failures) {

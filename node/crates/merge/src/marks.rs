@@ -3,10 +3,9 @@
 //! The mark is a fragment, so a URI keeps its scheme, a template stays a template, and a web link still opens. Clients
 //! store marked URIs, so the format must never change.
 
-use crate::json;
-use bytes::Bytes;
 use ringway_http::budget::BUDGET;
-use serde_json::Value;
+use ringway_mcp::edit::Document;
+use ringway_mcp::{Message, edit};
 
 const MARK: &str = "ringway-member=";
 
@@ -15,9 +14,8 @@ pub(crate) fn add(uri: &str, member: &str) -> String {
 }
 
 /// Marks the URI at `path`, if there is one.
-pub(crate) fn add_at(json: Bytes, path: &[&str], member: &str) -> Bytes {
-    let Some(uri) = json::string_at(&json, path) else { return json };
-    json::replace(json, path, |_| Value::from(add(&uri, member)).to_string())
+pub(crate) fn add_at<D: Document>(json: D, path: &[&str], member: &str) -> D {
+    edit::replace_string(json, path, |uri| add(uri, member))
 }
 
 /// Returns the member's own URI and the member's path, if `uri` is marked.
@@ -31,8 +29,8 @@ pub(crate) fn own_uri(uri: &str) -> &str {
 }
 
 /// Removes a member's mark from the end of all strings in a request, since URIs also appear in the arguments of tools.
-pub(crate) fn remove(request: Bytes, member: &str) -> Bytes {
-    let Some(text) = json::as_text_if_contains(&request, MARK) else { return request };
+pub(crate) fn remove(request: Message, member: &str) -> Message {
+    let Some(text) = edit::as_text_if_contains(&request, MARK) else { return request };
     let params = ringway_mcp::value_at(&request, &["params"]).unwrap_or_default();
     let edits = params.match_indices(MARK).filter_map(|(index, _)| {
         let end = index + params[index..].find(['"', '#', ';'])?;
@@ -40,5 +38,5 @@ pub(crate) fn remove(request: Bytes, member: &str) -> Bytes {
         let unescaped: String = serde_json::from_str(&format!("\"{mark}\"")).ok()?;
         (split(&unescaped) == Some(("", member))).then_some((mark, String::new()))
     });
-    BUDGET.count_copy(json::splice(text, edits.collect()).into())
+    request.with_text(BUDGET.count_copy(edit::splice(text, edits.collect()).into()))
 }

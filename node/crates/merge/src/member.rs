@@ -3,9 +3,8 @@
 use crate::absent::AbsentMember;
 use crate::catalog::Entry;
 use crate::challenge::LastChallenge;
-use crate::context::{Context, Message};
+use crate::context::{Context, Outgoing};
 use crate::gateway::{MemberEvent, MemberRequest};
-use crate::json;
 use crate::list_cache::{ListCache, ListItem, ListItems, ListKind};
 use crate::names::NameFilter;
 use crate::reply::{ErrorResponse, Failure};
@@ -16,7 +15,7 @@ use hyper::{Method, StatusCode};
 use proto::wire::MemberSession;
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
-use ringway_mcp::Id;
+use ringway_mcp::{Id, Message, edit};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::Display;
@@ -89,7 +88,7 @@ pub(crate) struct Member {
     /// The cancelled requests whose streams are still being read.
     pub(crate) cancelled: Mutex<HashSet<Id>>,
     lists: [watch::Sender<ListCache>; 4],
-    outbox: mpsc::Sender<Message>,
+    outbox: mpsc::Sender<Outgoing>,
     reported: Mutex<BTreeSet<MemberEvent>>,
     omissions: Mutex<BTreeSet<String>>,
 }
@@ -115,8 +114,8 @@ impl Mount {
     }
 
     /// Puts the member's path before the message of its error.
-    pub(crate) fn attribute_error(&self, error: Bytes) -> ErrorResponse {
-        ErrorResponse(json::prepend(error, &["error", "message"], &format!("Member {}: ", self.member.path)))
+    pub(crate) fn attribute_error(&self, error: Message) -> ErrorResponse {
+        ErrorResponse(edit::prepend(error, &["error", "message"], &format!("Member {}: ", self.member.path)))
     }
 }
 
@@ -126,7 +125,7 @@ impl Member {
         context: &Arc<Context>,
         path: &str,
         state: SessionState,
-    ) -> (Arc<Self>, mpsc::Receiver<Message>) {
+    ) -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
         let (outbox, queued) = mpsc::channel(OUTBOX_LEN);
         let names = match &state {
             SessionState::Open(session) => NameFilter(session.names.clone()),
@@ -244,16 +243,16 @@ impl Member {
     }
 
     /// Queues a message whose response does not matter. Queued messages are sent in order.
-    pub(crate) fn enqueue(&self, message: Message) {
+    pub(crate) fn enqueue(&self, message: Outgoing) {
         if self.outbox.try_send(message).is_err() {
             tracing::debug!(member = self.path, "dropped a message: the member's queue is full or closed");
         }
     }
 
-    pub(crate) async fn post(&self, session: Option<&MemberSession>, message: &Message) -> Response {
+    pub(crate) async fn post(&self, session: Option<&MemberSession>, message: &Outgoing) -> Response {
         let client = &self.context.client;
         let request = client.request(Method::POST, &self.path, session, &message.headers);
-        let mut request = MemberRequest { body: message.json.clone(), ..request };
+        let mut request = MemberRequest { body: Bytes::clone(&message.json), ..request };
         if let Some(envelope) = self.context.envelope.get() {
             envelope.complete(&mut request);
         }

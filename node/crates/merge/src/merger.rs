@@ -1,23 +1,21 @@
 //! The server of one merged session: dispatches the client's messages, and follows the route's configuration.
 
 use crate::calls::Call;
-use crate::context::{Context, Message};
+use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
 use crate::member::{Mount, record_absent};
-use crate::{handshake, joining, json, task_ids, tickets, upkeep};
-use bytes::Bytes;
+use crate::member_ids;
+use crate::{handshake, joining, task_ids, upkeep};
 use hyper::header::AUTHORIZATION;
 use proto::wire::MemberSession;
 use ringway_config::{MergedMember, Route};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::channel::ClientRequestInfo;
-use ringway_mcp::{Id, Json, NotificationTarget, Rpc, result_body};
+use ringway_mcp::{Id, Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;
-use serde_json::json;
-use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -43,14 +41,14 @@ pub struct Merger {
     /// Whether a member may refuse the client's token.
     may_challenge: bool,
     /// Delivers a cancellation to the task of each request in flight.
-    cancellations: HashMap<Id, oneshot::Sender<Message>>,
+    cancellations: HashMap<Id, oneshot::Sender<Outgoing>>,
     /// Keeps the channel to the client open. The context has only a weak sender.
-    _output: mpsc::Sender<ringway_mcp::Message>,
+    _output: mpsc::Sender<Message>,
 }
 
 impl Merger {
     /// Creates a merger that continues the `resumed` member sessions, and returns it with its messages to the client.
-    pub fn new(client: Client, resumed: &[MemberSession]) -> (Self, mpsc::Receiver<ringway_mcp::Message>) {
+    pub fn new(client: Client, resumed: &[MemberSession]) -> (Self, mpsc::Receiver<Message>) {
         let (output, messages) = mpsc::channel(OUTPUT_LEN);
         let merger = Self {
             context: Arc::new(Context::new(client, Ledger::new(resumed), &output)),
@@ -77,38 +75,38 @@ impl Merger {
 
     /// Handles a client's message without blocking. The first message must be `initialize`. `origin` is the HTTP
     /// request that carried the message, if any.
-    pub fn handle(&mut self, json: &Bytes, origin: Option<ClientRequestInfo>) {
+    pub fn handle(&mut self, json: &Message, origin: Option<ClientRequestInfo>) {
         let (headers, refusal) = origin.map(|origin| (origin.headers, origin.auth_failure)).unzip();
-        let Ok(rpc) = Rpc::read(Json::valid(json)) else { return };
         if let Some(headers) = &headers {
             self.share_new_token(headers);
             self.context.set_latest_headers(headers);
         }
 
-        let message =
-            Message { json: json.clone(), headers: headers.unwrap_or_else(|| self.context.latest_headers()) };
+        let message = Outgoing {
+            json: json.clone(),
+            headers: headers.unwrap_or_else(|| self.context.latest_headers()),
+        };
         // Copied, so that the connection's read buffer is not kept.
-        self.context.initialize.get_or_init(|| Bytes::copy_from_slice(json));
+        self.context.initialize.get_or_init(|| json.detached());
         self.apply_configuration();
-        match rpc {
-            Rpc::Request { id, method, token } => {
-                self.start_request(id, method.into_owned(), token, message, refusal.flatten())
+        let method = json.method();
+        match json.kind() {
+            Kind::Request { token, .. } => self.start_request(token.clone(), message, refusal.flatten()),
+            Kind::Response { .. } => self.return_to_member(message, edit::ID),
+            Kind::Notification(NotificationTarget::Progress(_)) => {
+                self.return_to_member(message, edit::PROGRESS_TOKEN);
             }
-            Rpc::Response { .. } => self.return_to_member(message, json::ID),
-            Rpc::Notification { target: NotificationTarget::Progress(_), .. } => {
-                self.return_to_member(message, json::PROGRESS_TOKEN);
-            }
-            Rpc::Notification { target: NotificationTarget::Cancelled(id), .. } => {
-                if let Some(cancellation) = self.cancellations.remove(&id) {
+            Kind::Notification(NotificationTarget::Cancelled(id)) => {
+                if let Some(cancellation) = self.cancellations.remove(id) {
                     let _ = cancellation.send(message);
                 }
             }
-            Rpc::Notification { method, .. } if method == "notifications/roots/list_changed" => {
+            Kind::Notification(_) if method == Method::RootsChanged => {
                 for mount in self.mounts.iter().filter(|mount| mount.member.session().is_some()) {
                     mount.member.enqueue(message.clone());
                 }
             }
-            Rpc::Notification { method, .. } if method == task_ids::STATUS => {
+            Kind::Notification(_) if method == Method::TaskStatus => {
                 let is_waiting =
                     |mount: &&Mount| mount.member.client_tasks.has_id_at(json, task_ids::IN_PARAMS);
                 if let Some(mount) = self.mounts.iter().find(is_waiting) {
@@ -116,7 +114,7 @@ impl Merger {
                 }
             }
             // Includes `notifications/initialized`, which each member got when it was opened.
-            Rpc::Notification { .. } => {}
+            Kind::Notification(_) => {}
         }
     }
 
@@ -130,7 +128,7 @@ impl Merger {
                 && mount.member.session().is_some()
                 && !self.context.client.is_stdio(&settings.route)
             {
-                mount.member.enqueue(self.context.request("ping", &json!({}), headers.clone()));
+                mount.member.enqueue(self.context.request(Method::Ping, "{}", headers.clone()));
             }
         }
     }
@@ -188,12 +186,11 @@ impl Merger {
 
     fn start_request(
         &mut self,
-        id: &RawValue,
-        method: String,
         progress_token: Option<Id>,
-        request: Message,
+        request: Outgoing,
         refusal: Option<oneshot::Sender<Response>>,
     ) {
+        let (id, method) = (request.json.id(), request.json.method());
         let (cancellation, cancelled) = oneshot::channel();
         self.cancellations.retain(|_, cancellation| !cancellation.is_closed());
         self.cancellations.insert(Id::from_raw(id), cancellation);
@@ -211,19 +208,18 @@ impl Merger {
         // Keep the sender only if a refusal is possible, because the head of the client's response waits until it is
         // dropped.
         let may_be_challenged = self.may_challenge && call.request.headers.contains_key(AUTHORIZATION);
-        let refusal = refusal.filter(|_| may_be_challenged || method == tickets::RESUME);
+        let refusal = refusal.filter(|_| may_be_challenged || method == Method::Resume);
         let is_resumed = self.is_resumed;
         // The node replays the log level and subscriptions before the session continues. Answer at once, so that no
         // member delays the takeover.
-        let is_replayed = is_resumed && !self.context.ledger.is_bound() && method != "initialize";
+        let is_replayed = is_resumed && !self.context.ledger.is_bound() && method != Method::Initialize;
         self.context.spawn(async move {
             if is_replayed {
-                call.context.send(result_body(&call.id, &json!({}))).await;
-                call.serve(&method).await;
-            } else if let Some(response) = serve_until_cancelled(&call, &method, is_resumed, cancelled).await
-            {
+                call.context.send(Message::result(&call.id, "{}")).await;
+                call.serve().await;
+            } else if let Some(response) = serve_until_cancelled(&call, is_resumed, cancelled).await {
                 if let Some(sender) = refusal
-                    && let Some(refusal) = call.refusal(&method, &response)
+                    && let Some(refusal) = call.refusal(&response)
                 {
                     let _ = sender.send(refusal);
                 }
@@ -233,11 +229,11 @@ impl Merger {
     }
 
     /// Sends a response or progress to the member whose request it concerns.
-    fn return_to_member(&self, Message { json, headers }: Message, wrapped: &[&str]) {
-        let Some((path, json)) = json::unwrap(json, wrapped) else { return };
+    fn return_to_member(&self, Outgoing { json, headers }: Outgoing, wrapped: &[&str]) {
+        let Some((path, json)) = member_ids::unwrap(json, wrapped) else { return };
         if let Some(mount) = self.mounts.iter().find(|mount| mount.member.path == path) {
             let json = mount.member.client_tasks.for_member(json, &path);
-            mount.member.enqueue(Message { json, headers });
+            mount.member.enqueue(Outgoing { json, headers });
         }
     }
 }
@@ -251,10 +247,10 @@ impl Drop for Merger {
 /// Returns the response, or `None` if the request is cancelled before it has one.
 async fn serve_until_cancelled(
     call: &Call,
-    method: &str,
     is_resumed: bool,
-    cancelled: oneshot::Receiver<Message>,
-) -> Option<Bytes> {
+    cancelled: oneshot::Receiver<Outgoing>,
+) -> Option<Message> {
+    let method = call.request.json.method();
     let mut serving = pin!(async {
         match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => {
@@ -262,10 +258,10 @@ async fn serve_until_cancelled(
                 call.context.ledger.save().await; // saves the name filters of lists taken from the catalog
                 response
             }
-            None if method == "initialize" => {
+            None if method == Method::Initialize => {
                 handshake::respond(&call.context, &call.mounts, &call.id, is_resumed).await
             }
-            None => call.serve(method).await,
+            None => call.serve().await,
         }
     });
 

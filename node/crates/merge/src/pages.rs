@@ -4,9 +4,9 @@ use crate::gateway::MemberEvent;
 use crate::list_cache::{ListItem, ListItems, ListKind};
 use crate::member::Member;
 use crate::reply::{Failure, error_message};
-use crate::{json, shapes};
+use crate::shapes;
 use ringway_http::headers::Headers;
-use ringway_mcp::{self as mcp, EVENT_LEN_MAX, METHOD_NOT_FOUND};
+use ringway_mcp::{self as mcp, EVENT_LEN_MAX, METHOD_NOT_FOUND, Method, edit};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::HashSet;
@@ -38,7 +38,7 @@ impl fmt::Display for ListError {
 /// Returns the items in `field` of each page.
 pub(crate) async fn fetch(
     member: &Member,
-    method: &str,
+    method: Method,
     field: &str,
     headers: &Arc<Headers>,
 ) -> Result<Vec<String>, ListError> {
@@ -60,7 +60,7 @@ pub(crate) async fn fetch(
         let page = mcp::value_at(result, &[field]).unwrap_or_default();
         let page: Option<Vec<&RawValue>> = serde_json::from_str(page).map_err(|_| ListError::NoList)?;
         items.extend(page.into_iter().flatten().map(|json| json.get().to_owned()));
-        let Some(cursor) = json::string_at(result, &["nextCursor"]) else { return Ok(items) };
+        let Some(cursor) = edit::string_at(result, &["nextCursor"]) else { return Ok(items) };
         len += response.len();
         params["cursor"] = cursor.as_str().into();
         if !cursors.insert(cursor) || cursors.len() >= PAGES_MAX || len > EVENT_LEN_MAX {
@@ -82,7 +82,7 @@ pub(crate) async fn fetch_items(
     let mut keys = HashSet::new();
     let mut items = Vec::new();
     for item in stalls.observe(&member.path, kind.method(), fetching).await? {
-        let key: Box<str> = json::string_at(item.as_bytes(), &[kind.key()]).unwrap_or_default().into();
+        let key: Box<str> = edit::string_at(item.as_bytes(), &[kind.key()]).unwrap_or_default().into();
         let json = shapes::normalize_item(kind, &item, member.context.envelope.get().is_none())
             .inspect_err(|invalid| member.report_omitted(kind, &key, invalid));
         let has_schema = |json: &str| mcp::value_at(json.as_bytes(), &["outputSchema", "type"]).is_some();

@@ -4,8 +4,7 @@
 
 use crate::catalog::CachedMemberLists;
 use crate::list_cache::ListItems;
-use bytes::Bytes;
-use ringway_mcp::value_at;
+use ringway_mcp::{Message, Method, value_at};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
@@ -20,13 +19,13 @@ pub(crate) enum Probe {
 impl Probe {
     pub(crate) const ALL: [Self; 2] = [Self::Minimal, Self::Full];
 
-    pub(crate) fn initialize(self) -> Bytes {
+    pub(crate) fn initialize(self) -> Message {
         let client = match self {
             Self::Minimal => json!({ "name": "ringway-lists", "version": "1" }),
             Self::Full => json!({ "name": "ringway-lists-full", "version": "2" }),
         };
         let params = json!({ "protocolVersion": "2025-11-25", "capabilities": self.capabilities(), "clientInfo": client });
-        json!({ "jsonrpc": "2.0", "id": 0, "method": "initialize", "params": params }).to_string().into()
+        Message::request(0, Method::Initialize, params)
     }
 
     fn capabilities(self) -> Value {

@@ -2,21 +2,20 @@
 
 use crate::calls::Call;
 use crate::member::Mount;
-use crate::{json, tickets};
-use bytes::Bytes;
 use hyper::StatusCode;
 use ringway_http::body::full;
 use ringway_http::response::Response;
-use ringway_mcp::{NOT_SERVED, error_code, value_at};
+use ringway_mcp::{Message, Method, NOT_SERVED, edit, error_code};
 use ringway_runtime::MutexExt;
 
 impl Call {
     /// Returns the HTTP response that replaces the JSON-RPC `response`, if any does.
-    pub(crate) fn refusal(&self, method: &str, response: &Bytes) -> Option<Response> {
+    pub(crate) fn refusal(&self, response: &Message) -> Option<Response> {
         if error_code(response) != Some(NOT_SERVED) {
             return None;
         }
-        if method == tickets::RESUME {
+        let method = self.request.json.method();
+        if method == Method::Resume {
             // This response tells the entry node that the stream is lost, so that the entry node retries the call if
             // that is safe.
             let mut refusal = Response::new(full(""));
@@ -24,8 +23,8 @@ impl Call {
             return Some(refusal);
         }
 
-        let blamed = json::string_at(response, &["error", "data", "member"]);
-        let status = value_at(response, &["error", "data", "status"]).and_then(|status| status.parse().ok());
+        let blamed = edit::string_at(response, &["error", "data", "member"]);
+        let status = response.get(&["error", "data", "status"]);
         // If the request reached no member, the cause may be an authentication challenge that kept a member from
         // opening or listing. Otherwise only an explicit status counts.
         if status.is_none() && self.member.locked().is_some() {
@@ -33,7 +32,7 @@ impl Call {
         }
 
         for Mount { member, .. } in self.mounts.iter() {
-            if method != "initialize" && blamed.as_ref() != Some(&member.path) {
+            if method != Method::Initialize && blamed.as_ref() != Some(&member.path) {
                 continue;
             }
             // For an open member, pass on only a 401, since its last 403 may concern another tool.

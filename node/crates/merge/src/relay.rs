@@ -1,14 +1,13 @@
 //! Passes a member's requests and notifications on to the client, and answers the member's pings.
 
-use crate::context::Message;
+use crate::context::Outgoing;
 use crate::list_cache::ListKind;
 use crate::member::Member;
-use crate::{json, marks, task_ids};
-use bytes::Bytes;
+use crate::member_ids;
+use crate::{marks, task_ids};
 use proto::wire::MemberSession;
-use ringway_mcp::{Json, NotificationTarget, Rpc, result_body};
+use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;
-use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -20,47 +19,43 @@ impl Member {
     ///
     /// The merger is the member's client, and answers its pings: the real client may have no stream open. The response
     /// bypasses the outbox, which is not served during the handshake and marks the member as used.
-    pub(crate) async fn receive(&self, session: Option<&MemberSession>, json: Bytes) {
-        let pong = match Rpc::read(Json::valid(&json)) {
-            Ok(Rpc::Request { id, method, .. }) if method == "ping" => result_body(id, &json!({})),
-            Ok(_) | Err(_) => return self.relay(json.clone()).await,
-        };
-        let pong = Message { json: pong, headers: self.context.latest_headers() };
+    pub(crate) async fn receive(&self, session: Option<&MemberSession>, json: Message) {
+        if json.method() != Method::Ping || !matches!(json.kind(), Kind::Request { .. }) {
+            return self.relay(json).await;
+        }
+        let pong =
+            Outgoing { json: Message::result(json.id(), "{}"), headers: self.context.latest_headers() };
         let _ = timeout(PONG_TIMEOUT, Box::pin(self.post(session, &pong))).await;
     }
 
     /// Sends a member's message to the client, with ids that are unique across members.
-    async fn relay(&self, json: Bytes) {
+    async fn relay(&self, json: Message) {
         let mut json = self.client_tasks.for_client(json, &self.path);
-        let wrapped: &[&[&str]] = match Rpc::read(Json::valid(&json)) {
-            Ok(Rpc::Request { method, .. }) => {
-                self.startup.send_modify(|startup| startup.wants_roots |= method == "roots/list");
-                &[json::ID, json::REQUEST_TOKEN]
+        let method = json.method();
+        let wrapped: &[&[&str]] = match json.kind() {
+            Kind::Request { .. } => {
+                self.startup.send_modify(|startup| startup.wants_roots |= method == Method::ListRoots);
+                &[edit::ID, edit::REQUEST_TOKEN]
             }
-            Ok(Rpc::Notification { target: NotificationTarget::Cancelled(_), .. }) => &[json::CANCELLED_ID],
-            Ok(Rpc::Notification { target: NotificationTarget::Progress(token), .. })
-                if self.context.member_by_token.belongs_to_other(&token, &self.path) =>
+            Kind::Notification(NotificationTarget::Cancelled(_)) => &[edit::CANCELLED_ID],
+            Kind::Notification(NotificationTarget::Progress(token))
+                if self.context.member_by_token.belongs_to_other(token, &self.path) =>
             {
                 return;
             }
-            Ok(Rpc::Notification { method, .. }) if method == "notifications/message" => {
+            Kind::Notification(_) if method == Method::Log => {
                 // Add the member's name to Ringway's own warnings from the member's route, which only say "this
                 // session".
-                let is_own =
-                    json::string_at(&json, &["params", "logger"]).is_some_and(|name| name == "ringway");
-                let text = format!("Member {}: ", self.path);
-                let json = if is_own {
-                    json::prepend(json.clone(), &["params", "data"], &text)
-                } else {
-                    json.clone()
-                };
-                return self.context.send(json).await;
+                if json.raw(&["params", "logger"]) == Some(r#""ringway""#) {
+                    json = edit::prepend(json, &["params", "data"], &format!("Member {}: ", self.path));
+                }
+                &[]
             }
-            Ok(Rpc::Notification { method, .. }) if method == task_ids::STATUS => &[task_ids::IN_PARAMS],
-            Ok(Rpc::Notification { method, .. }) if method == "notifications/resources/updated" => {
-                return self.relay_update(json.clone()).await;
+            Kind::Notification(_) if method == Method::TaskStatus => &[task_ids::IN_PARAMS],
+            Kind::Notification(_) if method == Method::ResourceUpdated => {
+                return self.relay_update(json).await;
             }
-            Ok(Rpc::Notification { method, .. }) => {
+            Kind::Notification(_) => {
                 for kind in ListKind::ALL {
                     if kind.change_notification() == method {
                         self.invalidate(kind);
@@ -69,17 +64,17 @@ impl Member {
                 &[]
             }
             // Drop unexpected responses, which the client could mistake for the response to another member's call.
-            Ok(Rpc::Response { .. }) | Err(_) => return,
+            Kind::Response { .. } => return,
         };
 
         for path in wrapped {
-            json = json::wrap(json, path, &self.path);
+            json = member_ids::wrap(json, path, &self.path);
         }
         self.context.send(json).await;
     }
 
-    async fn relay_update(&self, json: Bytes) {
-        let uri = json::string_at(&json, json::URI).unwrap_or_default();
+    async fn relay_update(&self, json: Message) {
+        let uri = edit::string_at(&json, edit::URI).unwrap_or_default();
         let is_foreign = self.context.pinned_member(&uri).is_some_and(|owner| owner != self.path);
         let updates = updates_for_client(&json, self.subscriptions.locked().iter(), &self.path, is_foreign);
         for json in updates {
@@ -101,7 +96,7 @@ impl Member {
     pub(crate) async fn announce_lists(&self, capabilities: u32) {
         for kind in [ListKind::Tools, ListKind::Prompts, ListKind::Resources] {
             if capabilities & kind.capability() != 0 {
-                self.relay(json::notification(kind.change_notification(), &json!({}))).await;
+                self.relay(Message::notification(kind.change_notification(), "{}")).await;
             }
         }
     }
@@ -110,15 +105,15 @@ impl Member {
 /// Rewrites the URI of a resource update to the form, marked or unmarked, in which the client subscribed to the
 /// resource or its closest parent. `is_foreign` means that the client knows the unmarked URI as another member's.
 pub(crate) fn updates_for_client<'a>(
-    json: &Bytes,
+    json: &Message,
     subscriptions: impl Iterator<Item = &'a String>,
     member: &str,
     is_foreign: bool,
-) -> Vec<Bytes> {
+) -> Vec<Message> {
     if is_foreign {
-        return vec![marks::add_at(json.clone(), json::URI, member)];
+        return vec![marks::add_at(json.clone(), edit::URI, member)];
     }
-    let uri = json::string_at(json, json::URI).unwrap_or_default();
+    let uri = edit::string_at(json, edit::URI).unwrap_or_default();
 
     // The length of the longest matching subscription, without and with a mark.
     let mut plain_fit = None;
@@ -133,7 +128,7 @@ pub(crate) fn updates_for_client<'a>(
 
     let mut updates = Vec::new();
     if marked_fit.is_some() && marked_fit >= plain_fit {
-        updates.push(marks::add_at(json.clone(), json::URI, member));
+        updates.push(marks::add_at(json.clone(), edit::URI, member));
     }
 
     if plain_fit >= marked_fit {

@@ -1,7 +1,6 @@
 //! Reads a member's HTTP response: its messages, or why it has none.
 
 use crate::context::Context;
-use crate::json;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -11,11 +10,11 @@ use ringway_http::body::BodyStream;
 use ringway_http::budget::yield_if_large;
 use ringway_http::response::Response;
 use ringway_mcp::{
-    self as mcp, BodyFormat, Calls, EVENT_LEN_MAX, EventReader, MessageBuffer, MessageSource, NOT_SERVED,
-    OwnedEvent, ReadEventError, SourceMessage,
+    self as mcp, BodyFormat, EVENT_LEN_MAX, EventReader, Message, MessageBuffer, MessageSource, NOT_SERVED,
+    OwnedEvent, ReadEventError, SourceMessage, edit,
 };
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -26,14 +25,14 @@ const DETAIL_LEN_MAX: usize = 200;
 const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A JSON-RPC error response for the client.
-pub(crate) struct ErrorResponse(pub(crate) Bytes);
+pub(crate) struct ErrorResponse(pub(crate) Message);
 
 impl ErrorResponse {
     pub(crate) fn new(id: &RawValue, code: i64, message: &str, data: Option<&Value>) -> Self {
-        Self(mcp::error_body(&Calls::One(id.to_owned()), code, message, data))
+        Self(Message::error(id, code, message, data))
     }
 
-    pub(crate) fn into_json(self) -> Bytes {
+    pub(crate) fn into_message(self) -> Message {
         self.0
     }
 }
@@ -78,11 +77,8 @@ impl Failure {
 
     /// Builds the client's error, in the form of Ringway's other errors (docs/clients.md).
     pub(crate) fn to_response(&self, id: &RawValue, member: &str) -> ErrorResponse {
-        let mut data =
-            json!({ "reason": self.reason.word(), "mayHaveRun": self.may_have_run, "member": member });
-        if let Reason::UpstreamStatus(status) = self.reason {
-            data["status"] = status.into();
-        }
+        let mut data = mcp::not_served_data(self.reason, self.may_have_run);
+        data["member"] = member.into();
         let message = format!("Member {member}: {}", self.detail);
         ErrorResponse::new(id, NOT_SERVED, &message, Some(&data))
     }
@@ -90,7 +86,7 @@ impl Failure {
 
 /// Returns the beginning of a JSON-RPC error's message.
 pub(crate) fn error_message(response: &[u8]) -> Option<String> {
-    json::string_at(response, &["error", "message"]).map(|message| format!("{message:.DETAIL_LEN_MAX$}"))
+    edit::string_at(response, &["error", "message"]).map(|message| format!("{message:.DETAIL_LEN_MAX$}"))
 }
 
 /// The messages of a response, which is JSON or an event stream.

@@ -1,16 +1,15 @@
 //! Sends a request to a member, and reads the response from a stream that may have to be resumed.
 
 use crate::challenge::is_denial;
-use crate::context::Message;
+use crate::context::Outgoing;
 use crate::member::{Member, is_lost};
 use crate::reply::{Failure, Messages};
 use crate::tickets::{self, CallIds};
-use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
 use ringway_mcp::channel::Checkpoint;
-use ringway_mcp::{Id, Json, NOT_SERVED, ReadEventError, ResumableStream, Rpc, StreamStep, error_code};
+use ringway_mcp::{Id, Message, Method, NOT_SERVED, ReadEventError, ResumableStream, StreamStep, error_code};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::pin::pin;
@@ -30,7 +29,7 @@ const SILENT_AFTER: Duration = Duration::from_millis(50);
 impl Member {
     /// Sends a request, and returns its response. If the member has lost its session, the request is resent in the
     /// member's next session.
-    pub(crate) async fn request(&self, request: &Message) -> Result<Bytes, Failure> {
+    pub(crate) async fn request(&self, request: &Outgoing) -> Result<Message, Failure> {
         for _ in 0..2 {
             let session = self.wait_until_open().await?;
             let response = self.post(Some(&session), request).await;
@@ -49,7 +48,7 @@ impl Member {
         }
         let Some(level) = *self.context.log_level.locked() else { return };
         let headers = self.context.latest_headers();
-        let request = self.context.request("logging/setLevel", &json!({ "level": level }), headers);
+        let request = self.context.request(Method::SetLevel, json!({ "level": level }), headers);
         if let Ok(response) = timeout(wait, self.request(&request)).await
             && !response.is_ok_and(|response| error_code(&response) != Some(NOT_SERVED))
         {
@@ -61,9 +60,9 @@ impl Member {
     pub(crate) async fn read_response(
         &self,
         session: Option<&MemberSession>,
-        request: &Message,
+        request: &Outgoing,
         response: Response,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Message, Failure> {
         let status = response.status();
         if status.is_success() {
             let mut stream = ResumableStream::new(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
@@ -72,21 +71,19 @@ impl Member {
         }
 
         let body = Messages::new(response).next().await.unwrap_or_default();
-        match Rpc::read(Json::valid(&request.json)) {
-            Ok(Rpc::Request { id, .. }) if !is_denial(status) && is_response(&body, &Id::from_raw(id)) => {
-                Ok(body)
-            }
-            Ok(_) | Err(_) => Err(Failure::from_status(status, &body)),
-        }
+        let response = Message::parse(body.clone())
+            .ok()
+            .filter(|response| !is_denial(status) && response.responds_to(&request.json));
+        response.ok_or_else(|| Failure::from_status(status, &body))
     }
 
     /// Returns the response to a request that an earlier merger has sent.
     pub(crate) async fn resume(
         &self,
         session: &MemberSession,
-        request: &Message,
+        request: &Outgoing,
         after: HeaderValue,
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Message, Failure> {
         let mut stream = ResumableStream::new(RESUME_PAUSE_MIN, RESUME_PAUSE_MAX);
         stream.last_event_id = Some(after);
         self.follow(Some(session), request, stream).await
@@ -96,19 +93,15 @@ impl Member {
     async fn follow(
         &self,
         session: Option<&MemberSession>,
-        request: &Message,
+        request: &Outgoing,
         mut stream: ResumableStream<Messages>,
-    ) -> Result<Bytes, Failure> {
-        let Ok(Rpc::Request { id, method, .. }) = Rpc::read(Json::valid(&request.json)) else {
-            return Err(Failure::unanswered());
-        };
-
-        let id = Id::from_raw(id);
-        let ticket_session = session.filter(|_| tickets::METHODS.contains(&&*method));
+    ) -> Result<Message, Failure> {
+        let id = Id::from_raw(request.json.id());
+        let ticket_session = session.filter(|_| tickets::METHODS.contains(&request.json.method()));
         // Parsed at most once, since a request may be large and have many notifications.
         let call_ids = LazyLock::new(|| CallIds::read(&request.json));
         let checkpoint = |position: &Option<HeaderValue>, is_silent| {
-            call_ids.as_ref()?.checkpoint(ticket_session?, position.as_ref()?, is_silent)
+            call_ids.checkpoint(ticket_session?, position.as_ref()?, is_silent)
         };
 
         let mut resumed_after = stream.last_event_id.clone();
@@ -122,14 +115,14 @@ impl Member {
             };
 
             match event {
-                StreamStep::Message(json) if json.is_empty() => {}
-                StreamStep::Message(json) if is_response(&json, &id) => {
-                    if let Some(rest) = stream.into_source() {
-                        rest.discard(&self.context);
-                    }
-                    return Ok(json);
-                }
                 StreamStep::Message(json) => {
+                    let Ok(json) = Message::parse(json) else { continue };
+                    if json.responds_to(&request.json) {
+                        if let Some(rest) = stream.into_source() {
+                            rest.discard(&self.context);
+                        }
+                        return Ok(json);
+                    }
                     self.send_checkpoint(checkpoint(&stream.last_event_id, false)).await;
                     self.receive(session, json).await;
                 }
@@ -175,11 +168,7 @@ impl Member {
         if let Some(checkpoint) =
             checkpoint.filter(|_| self.context.client.gateway.all_nodes_support_tickets())
         {
-            self.context.emit(checkpoint.into()).await;
+            self.context.send(checkpoint.into()).await;
         }
     }
-}
-
-fn is_response(json: &[u8], request: &Id) -> bool {
-    matches!(Rpc::read(Json::valid(json)), Ok(Rpc::Response { id }) if Id::from_raw(id) == *request)
 }

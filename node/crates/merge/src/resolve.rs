@@ -1,11 +1,11 @@
 //! Finds the member that has a tool or a prompt.
 
-use crate::json;
 use crate::list_cache::{ListItem, ListKind, has_item};
 use crate::lists::{Freshness, MountList, START_WAIT, await_start, gather, start_fetch};
 use crate::member::Mount;
 use hyper::Method;
 use ringway_http::headers::Headers;
+use ringway_mcp::edit;
 use ringway_runtime::MutexExt;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -236,7 +236,7 @@ pub(crate) fn lists_name(mount: &Mount, kind: ListKind, name: &str) -> Option<bo
 /// Returns whether a tool has an MCP App, which is a `ui://` resource.
 pub(crate) fn has_mcp_app(tool: &ListItem) -> bool {
     let tool = tool.json.as_deref().unwrap_or_default();
-    ["\"ui://", r#""ui:\/\/"#].iter().any(|start| json::as_text_if_contains(tool, start).is_some())
+    ["\"ui://", r#""ui:\/\/"#].iter().any(|start| edit::as_text_if_contains(tool, start).is_some())
 }
 
 /// Returns the members that list `key`. Malformed items count only if there is no other.

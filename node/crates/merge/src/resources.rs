@@ -4,10 +4,9 @@ use crate::calls::Call;
 use crate::member::Mount;
 use crate::reply::ErrorResponse;
 use crate::uris::{self, Candidate, UriMatch};
-use crate::{json, links, marks};
-use bytes::Bytes;
+use crate::{links, marks};
 use proto::wire::{MemberSession, ON_RECORD_LEN_MAX, Reason};
-use ringway_mcp::{self as mcp, INVALID_PARAMS, METHOD_NOT_FOUND};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, edit};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::time::Duration;
@@ -18,19 +17,19 @@ const RESOURCE_NOT_FOUND: i64 = -32002;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member and its result, or else the first error that a member returned, if any.
-type Found<'a> = Result<(&'a Mount, Bytes), Option<ErrorResponse>>;
+type Found<'a> = Result<(&'a Mount, Message), Option<ErrorResponse>>;
 
 impl Call {
-    pub(crate) async fn read(&self) -> Result<Bytes, ErrorResponse> {
-        let uri = self.param(json::URI)?;
+    pub(crate) async fn read(&self) -> Result<Message, ErrorResponse> {
+        let uri = self.param(edit::URI)?;
         let candidates = uris::candidates(self.eligible_members(), &uri, &self.request.headers).await;
         let found = self.search(&candidates, MemberSession::RESOURCES, &self.request.json).await?;
         let (mount, response) = found.map_err(|error| self.not_found(error))?;
         Ok(if marks::split(&uri).is_some() { links::mark_contents(mount, response) } else { response })
     }
 
-    pub(crate) async fn subscribe(&self) -> Result<Bytes, ErrorResponse> {
-        let uri = self.param(json::URI)?;
+    pub(crate) async fn subscribe(&self) -> Result<Message, ErrorResponse> {
+        let uri = self.param(edit::URI)?;
         let mount = self.find_owner(&uri).await?;
         // Record the subscription before sending the request, since an update may arrive before the response.
         let is_new = {
@@ -50,22 +49,22 @@ impl Call {
         })
     }
 
-    pub(crate) async fn unsubscribe(&self) -> Result<Bytes, ErrorResponse> {
-        let uri = self.param(json::URI)?;
+    pub(crate) async fn unsubscribe(&self) -> Result<Message, ErrorResponse> {
+        let uri = self.param(edit::URI)?;
         let mount = self.find_owner(&uri).await?;
         mount.member.subscriptions.locked().remove(&uri);
 
         // The client may also have subscribed to the resource's other form, with or without a mark.
         let is_same_resource = |other: &String| marks::own_uri(other) == marks::own_uri(&uri);
         if mount.member.subscriptions.locked().iter().any(is_same_resource) {
-            return Ok(self.result(&json!({})));
+            return Ok(self.result("{}"));
         }
         let response = self.forward(mount, MemberSession::SUBSCRIPTIONS, self.request.json.clone()).await?;
-        Ok(response.unwrap_or_else(|| self.result(&json!({}))))
+        Ok(response.unwrap_or_else(|| self.result("{}")))
     }
 
     /// Returns `None` if no member that may have the URI offers completions.
-    pub(crate) async fn complete_uri(&self) -> Result<Option<Bytes>, ErrorResponse> {
+    pub(crate) async fn complete_uri(&self) -> Result<Option<Message>, ErrorResponse> {
         let uri = self.param(&["params", "ref", "uri"])?;
         let candidates = uris::candidates(self.eligible_members(), &uri, &self.request.headers).await;
         // Servers answer a completion request for any URI, so a result would not prove that the member has this URI.
@@ -95,10 +94,8 @@ impl Call {
         }
 
         let headers = self.request.headers.clone();
-        let read = self.context.request("resources/read", &json!({ "uri": uri }), headers);
-        let with_own_id = |ErrorResponse(error)| {
-            ErrorResponse(json::replace(error, json::ID, |_| self.id.get().to_owned()))
-        };
+        let read = self.context.request(Method::ReadResource, json!({ "uri": uri }), headers);
+        let with_own_id = |ErrorResponse(error)| ErrorResponse(error.with_id(&self.id));
 
         let found =
             self.search(&candidates, MemberSession::RESOURCES, &read.json).await.map_err(with_own_id)?;
@@ -116,7 +113,7 @@ impl Call {
         &self,
         candidates: &[Candidate<'a>],
         capability: u32,
-        request: &Bytes,
+        request: &Message,
     ) -> Result<Found<'a>, ErrorResponse> {
         let mut first_error = None;
         for (index, &Candidate { mount, uri_match }) in candidates.iter().enumerate() {

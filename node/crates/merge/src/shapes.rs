@@ -5,8 +5,9 @@
 //! equivalents, which all SDKs accept. An optional field whose value only some SDKs accept is removed.
 
 use crate::list_cache::ListKind;
-use crate::{json, schemas};
+use crate::schemas;
 use Shape::{Boolean, List, Map, Number, Object, OnlyIf, Required, Schema, Text, Word};
+use ringway_mcp::edit;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -138,7 +139,7 @@ impl Shape {
 
     fn normalize_all(&self, json: &str, values: Vec<&RawValue>) -> Result<String, InvalidField> {
         let edits = values.iter().map(|value| Ok((value.get(), self.normalize(value.get())?)));
-        Ok(json::splice(json, edits.collect::<Result<_, InvalidField>>()?))
+        Ok(edit::splice(json, edits.collect::<Result<_, InvalidField>>()?))
     }
 }
 
@@ -169,7 +170,7 @@ fn normalize_object(shapes: &[(&'static str, Shape)], json: &str) -> Result<Stri
             return Err(InvalidField(vec![name]));
         }
     }
-    Ok(json::splice(json, edits))
+    Ok(edit::splice(json, edits))
 }
 
 /// Returns whether a value is a time of RFC 3339, which includes a zone.

@@ -1,5 +1,6 @@
 //! Remembers which members have been slow to respond, so that the node's other sessions don't wait for them too.
 
+use ringway_mcp::Method;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -16,11 +17,11 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
 /// When each member was last seen to stall, by its path and the method.
 #[derive(Debug, Default)]
-pub struct Stalls(Mutex<HashMap<(String, &'static str), Instant>>);
+pub struct Stalls(Mutex<HashMap<(String, Method), Instant>>);
 
 impl Stalls {
     /// Returns how long to wait for a member's response to `method`.
-    pub(crate) fn wait(&self, member: &str, method: &'static str, usual: Duration) -> Duration {
+    pub(crate) fn wait(&self, member: &str, method: Method, usual: Duration) -> Duration {
         let seen = self.0.locked().get(&(member.to_owned(), method)).copied();
         if seen.is_some_and(|seen| seen.elapsed() < REMEMBERED_FOR) { STALLED_WAIT } else { usual }
     }
@@ -29,7 +30,7 @@ impl Stalls {
     pub(crate) async fn observe<T, E>(
         &self,
         member: &str,
-        method: &'static str,
+        method: Method,
         mut request: impl Future<Output = Result<T, E>> + Unpin,
     ) -> Result<T, E> {
         let key = (member.to_owned(), method);

@@ -7,10 +7,10 @@
 use crate::catalog::{Entry, ListCacheKey};
 use crate::list_cache::ListKind;
 use crate::member::Member;
-use crate::{capabilities, json, pages};
+use crate::{capabilities, pages};
 use ringway_http::headers::Headers;
+use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -68,7 +68,7 @@ impl Member {
         self.startup.send_modify(|startup| startup.prefetches -= 1);
         if has_changed {
             self.mark_prepared_list_stale(kind);
-            self.context.send(json::notification(kind.change_notification(), &json!({}))).await;
+            self.context.send(Message::notification(kind.change_notification(), "{}")).await;
         }
     }
 

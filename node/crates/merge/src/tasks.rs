@@ -4,11 +4,12 @@ use crate::calls::Call;
 use crate::capabilities::{ANY, TASK_LIST};
 use crate::gateway::MemberEvent;
 use crate::member::Mount;
+use crate::member_ids;
 use crate::reply::ErrorResponse;
-use crate::{json, pages, task_ids};
+use crate::{pages, task_ids};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND};
+use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -18,25 +19,25 @@ const LIST_WAIT: Duration = Duration::from_secs(8);
 
 impl Call {
     /// Serves a session's request about one task.
-    pub(crate) async fn serve_task(&self, method: &str) -> Result<Bytes, ErrorResponse> {
+    pub(crate) async fn serve_task(&self) -> Result<Message, ErrorResponse> {
         let (mount, response) = self.forward_to_task().await?;
-        if method == "tasks/result" {
+        if self.request.json.method() == Method::GetTaskResult {
             return Ok(self.mark_links(mount, response).await);
         }
-        Ok(json::wrap(response, task_ids::IN_RESULT, &mount.member.path))
+        Ok(member_ids::wrap(response, task_ids::IN_RESULT, &mount.member.path))
     }
 
     /// Forwards a request to the member that the task's id names. Returns the member and its response.
-    pub(crate) async fn forward_to_task(&self) -> Result<(&Mount, Bytes), ErrorResponse> {
+    pub(crate) async fn forward_to_task(&self) -> Result<(&Mount, Message), ErrorResponse> {
         let unknown = || self.error(INVALID_PARAMS, "Unknown task");
         let (path, json) =
-            json::unwrap(self.request.json.clone(), task_ids::IN_PARAMS).ok_or_else(unknown)?;
+            member_ids::unwrap(self.request.json.clone(), task_ids::IN_PARAMS).ok_or_else(unknown)?;
         let mount = self.mounts.iter().find(|mount| mount.member.path == path).ok_or_else(unknown)?;
         let response = self.forward(mount, ANY, json).await?.ok_or_else(unknown)?;
         Ok((mount, response))
     }
 
-    pub(crate) async fn list_tasks(&self) -> Result<Bytes, ErrorResponse> {
+    pub(crate) async fn list_tasks(&self) -> Result<Message, ErrorResponse> {
         if !self.mounts.iter().any(|mount| mount.member.may_offer(TASK_LIST)) {
             return Err(self.error(METHOD_NOT_FOUND, "Method not found"));
         }
@@ -44,7 +45,7 @@ impl Call {
         let listing = self.mounts.iter().filter(|mount| mount.member.offers(TASK_LIST));
         let fetches = listing.map(|Mount { member, .. }| async move {
             member.retry();
-            let fetching = pages::fetch(member, "tasks/list", "tasks", &self.request.headers);
+            let fetching = pages::fetch(member, Method::ListTasks, "tasks", &self.request.headers);
             (&member.path, timeout(LIST_WAIT, fetching).await)
         });
 
@@ -54,10 +55,10 @@ impl Call {
                 self.context.warn(path, MemberEvent::ListFailed, "its tasks can't be listed").await;
                 continue;
             };
-            let wrapped = list.into_iter().map(|task| json::wrap(task.into(), &["taskId"], path));
+            let wrapped = list.into_iter().map(|task| member_ids::wrap(Bytes::from(task), &["taskId"], path));
             tasks.extend(wrapped.filter_map(|task| serde_json::from_slice::<Value>(&task).ok()));
         }
         tasks.retain(|task| task["taskId"].is_string() && task["status"].is_string());
-        Ok(self.result(&json!({ "tasks": tasks })))
+        Ok(self.result(json!({ "tasks": tasks })))
     }
 }

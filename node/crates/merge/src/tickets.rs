@@ -6,34 +6,30 @@
 //!
 //! A ticket needs no encryption or signature, because it can resume only streams of the client's own member sessions.
 
-use crate::json;
 use data_encoding::BASE64URL_NOPAD;
 use hyper::header::HeaderValue;
 use proto::wire::MemberSession;
 use ringway_mcp::channel::Checkpoint;
-use ringway_mcp::{Id, Json, Message, Method, value_at};
+use ringway_mcp::{Id, Message, Method, edit};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-pub(crate) const RESUME: &str = "ringway/resume";
 /// The methods whose calls can be resumed, because their responses can be processed without the request. Other requests
 /// can be repeated.
-pub(crate) const METHODS: [&str; 4] = ["tools/call", "prompts/get", "tasks/result", RESUME];
+pub(crate) const METHODS: [Method; 4] =
+    [Method::CallTool, Method::GetPrompt, Method::GetTaskResult, Method::Resume];
 /// Length limit of a ticket, which clients send back in a header.
 const TICKET_LEN_MAX: usize = 1_024;
 
 /// The id and progress token of a call, as JSON.
 pub(crate) struct CallIds<'a> {
-    id: &'a str,
+    id: &'a RawValue,
     token: &'a str,
 }
 
 impl<'a> CallIds<'a> {
-    pub(crate) fn read(request: &'a [u8]) -> Option<Self> {
-        Some(Self {
-            id: value_at(Json::valid(request), json::ID)?,
-            token: value_at(Json::valid(request), json::REQUEST_TOKEN).unwrap_or("null"),
-        })
+    pub(crate) fn read(request: &'a Message) -> Self {
+        Self { id: request.id(), token: request.raw(edit::REQUEST_TOKEN).unwrap_or("null") }
     }
 
     pub(crate) fn checkpoint(
@@ -45,7 +41,7 @@ impl<'a> CallIds<'a> {
         let Self { id, token } = self;
         let position = json!([fingerprint(session)?, after.to_str().ok()?]);
         let ticket = BASE64URL_NOPAD.encode(format!("[{id},{token},{position}]").as_bytes());
-        let call = Id::from_raw(serde_json::from_str(id).ok()?);
+        let call = Id::from_raw(id);
         (ticket.len() <= TICKET_LEN_MAX).then_some(Checkpoint { call, ticket, is_silent })
     }
 }

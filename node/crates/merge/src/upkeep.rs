@@ -1,19 +1,19 @@
 //! The background work for one member: opens its session, reads its notifications, keeps the session alive, and
 //! replaces it when it is lost.
 
-use crate::context::{Context, Message};
+use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, SessionState, is_lost};
 use crate::reply::{Failure, Messages, error_message};
 use crate::startup::PREFETCH_TIMEOUT;
-use crate::{capabilities, handshake, json, marks};
+use crate::{capabilities, handshake, marks};
 use bytes::Bytes;
 use hyper::StatusCode;
 use proto::protocol::OnLoss;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::headers::{Headers, SESSION_ID};
-use ringway_mcp::{self as mcp, ResumableStream, StreamStep};
+use ringway_mcp::{self as mcp, Message, Method, ResumableStream, StreamStep, edit};
 use ringway_runtime::{Backoff, MutexExt};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSe
 async fn run(
     member: Arc<Member>,
     mut resumed: Option<Arc<MemberSession>>,
-    mut outbox: mpsc::Receiver<Message>,
+    mut outbox: mpsc::Receiver<Outgoing>,
 ) {
     let context = &member.context;
     tokio::select! {
@@ -157,7 +157,7 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
     while !context.stop.is_cancelled() && !member.removed.is_cancelled() {
         let headers = context.latest_headers();
         let opening = Box::pin(open(member, &headers));
-        match context.client.gateway.stalls().observe(&member.path, "initialize", opening).await {
+        match context.client.gateway.stalls().observe(&member.path, Method::Initialize, opening).await {
             Ok((session, initialize_response)) => {
                 return Some(adopt(member, session, initialize_response, &headers).await);
             }
@@ -237,7 +237,7 @@ async fn send_first_log_level(
     headers: &Arc<Headers>,
 ) -> Option<&'static str> {
     let level = member.context.log_level.locked().filter(|_| session.offers(MemberSession::LOGGING))?;
-    let request = member.context.request("logging/setLevel", &json!({ "level": level }), headers.clone());
+    let request = member.context.request(Method::SetLevel, json!({ "level": level }), headers.clone());
     let sending = async {
         member.read_response(Some(session), &request, member.post(Some(session), &request).await).await
     };
@@ -249,8 +249,8 @@ async fn send_first_log_level(
 /// `initialize`.
 pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(MemberSession, Bytes), Failure> {
     let context = &member.context;
-    let json = context.initialize.get().cloned().unwrap_or_default();
-    let initialize = Message { json, headers: headers.clone() };
+    let json = context.initialize.get().cloned().ok_or_else(Failure::unanswered)?;
+    let initialize = Outgoing { json, headers: headers.clone() };
     let response = member.post(None, &initialize).await;
     let id = response.headers().get(SESSION_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
     let revision = handshake::revision(&initialize.json).to_owned();
@@ -263,15 +263,19 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
         session.revision = revision.ok_or_else(|| {
             let cause = error_message(&initialize_response)
                 .unwrap_or_else(|| "its protocol revision is not supported".into());
-            let is_full = json::string_at(&initialize_response, &["error", "data", "reason"])
+            let is_full = edit::string_at(&initialize_response, &["error", "data", "reason"])
                 .is_some_and(|word| word == Reason::Overloaded.word());
             let reason = if is_full { Reason::Overloaded } else { Reason::UpstreamUnreachable };
             Failure::not_run(reason, format!("no session could be opened: {cause}"))
         })?;
         session.capabilities = capabilities::read(&initialize_response);
-        let json = json::notification("notifications/initialized", &json!({}));
-        let status = member.post(Some(&session), &Message { json, headers: headers.clone() }).await.status();
-        if status.is_success() { Ok(initialize_response) } else { Err(Failure::from_status(status, &[])) }
+        let json = Message::notification(Method::Initialized, "{}");
+        let status = member.post(Some(&session), &Outgoing { json, headers: headers.clone() }).await.status();
+        if status.is_success() {
+            Ok(initialize_response.into_bytes())
+        } else {
+            Err(Failure::from_status(status, &[]))
+        }
     };
 
     let timed_out = Failure::not_run(Reason::UpstreamUnreachable, "it did not complete the handshake");
@@ -290,8 +294,8 @@ async fn restore(member: &Member, uris: BTreeSet<String>) {
     member.send_log_level(MESSAGE_TIMEOUT).await;
     for uri in uris.iter().filter(|uri| member.subscriptions.locked().contains(*uri)) {
         let request = context.request(
-            "resources/subscribe",
-            &json!({ "uri": marks::own_uri(uri) }),
+            Method::Subscribe,
+            json!({ "uri": marks::own_uri(uri) }),
             context.latest_headers(),
         );
         let _ = timeout(MESSAGE_TIMEOUT, member.request(&request)).await;
@@ -299,7 +303,7 @@ async fn restore(member: &Member, uris: BTreeSet<String>) {
 }
 
 /// Sends the client's notifications and responses.
-async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mpsc::Receiver<Message>) {
+async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mpsc::Receiver<Outgoing>) {
     while let Some(message) = outbox.recv().await {
         member.prepare_for_use().await;
         let response = timeout(MESSAGE_TIMEOUT, member.post(Some(session), &message)).await;
@@ -326,7 +330,9 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
         match stream.next().await {
             StreamStep::Connect => attempted_at = Instant::now(),
             StreamStep::Message(json) => {
-                member.receive(Some(session), json).await;
+                if let Ok(message) = Message::parse(json) {
+                    member.receive(Some(session), message).await;
+                }
                 continue;
             }
             StreamStep::Ended(_) => continue,
@@ -368,7 +374,7 @@ async fn keep_alive(member: &Member, session: &MemberSession) {
     }
     loop {
         sleep(PING_PAUSE_MAX.min(context.client.current_route().idle_timeout / 3)).await;
-        let ping = context.request("ping", &json!({}), context.latest_headers());
+        let ping = context.request(Method::Ping, "{}", context.latest_headers());
         let _ = timeout(MESSAGE_TIMEOUT, member.request(&ping)).await;
     }
 }

@@ -12,7 +12,7 @@ use ringway_mcp::{
     self as mcp, Calls, FIRST_MODERN_REVISION, INVALID_REQUEST, METHOD_NOT_FOUND, UNSUPPORTED_VERSION,
 };
 use ringway_upstream::Replica;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 const NO_SESSIONS: &str = "the server has no sessions (MCP 2026-07-28)";
@@ -67,14 +67,12 @@ pub(super) fn explain_refusal(route: &Route, response: &mut Response) -> bool {
         return false;
     }
 
-    if route.routing_key().is_none()
-        && let Ok(mut refusal) = serde_json::from_slice::<Value>(message)
-        && let Some(Value::String(text)) = refusal.pointer_mut("/error/message")
-    {
+    if route.routing_key().is_none() {
         let remedy = if route.keeps_state() { SET_AFFINITY } else { SET_AUTH_OR_AFFINITY };
-        *text = format!("{text}; {NO_SESSIONS}; {remedy}");
-        let json = refusal.to_string();
-        let body = if event.is_some() { mcp::format_event(json.as_bytes()) } else { json.into() };
+        let explain = |text: &str| format!("{text}; {NO_SESSIONS}; {remedy}");
+        let json =
+            mcp::edit::replace_string(bytes::Bytes::copy_from_slice(message), &["error", "message"], explain);
+        let body = if event.is_some() { mcp::format_event(&json) } else { json };
         *response.body_mut() = full(body);
     }
     true

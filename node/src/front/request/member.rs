@@ -34,7 +34,7 @@ impl Front {
         // Identify the caller again for a subscription, which may be renewed long after the merged route checked the
         // caller.
         let may_be_renewal = merged.auth.is_some()
-            && headers.get(modern::METHOD).is_some_and(|method| method == "subscriptions/listen");
+            && headers.get(modern::METHOD).is_some_and(|method| method == ringway_mcp::Method::Listen.name());
         let identity = if route.tools.is_some() || self.audit.is_some() || may_be_renewal {
             self.auth.identify(&merged, &client_headers, principal).await
         } else {

@@ -144,9 +144,9 @@ impl Drop for CallDeadline {
             }
             for id in calls.ids() {
                 let params = format!(r#"{{"requestId":{id},"reason":"call_timeout"}}"#);
-                let message =
-                    format!(r#"{{"jsonrpc":"2.0","method":"notifications/cancelled","params":{params}}}"#);
-                request.body = RequestBody::Buffered(message.into());
+                request.body = RequestBody::Buffered(
+                    mcp::Message::notification(mcp::Method::Cancelled, params).into_bytes(),
+                );
                 let sent = timeout(CANCEL_TIMEOUT, router.run(&request, Hop::Entry)).await;
                 if !matches!(sent, Ok(Ok(response)) if response.status().is_success()) {
                     return tracing::info!(route = request.route.path, "a call could not be cancelled");

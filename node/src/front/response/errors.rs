@@ -13,7 +13,7 @@ use ringway_http::headers::JSON;
 use ringway_http::response::Response;
 use ringway_mcp::{
     Calls, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND, budget_exceeded_error,
-    error_body,
+    error_body, not_served_data,
 };
 use ringway_metrics::{Metrics, WhyLabels};
 use serde_json::json;
@@ -204,10 +204,7 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
         None => message.to_owned(),
     };
 
-    let mut data = json!({ "reason": reason.word(), "mayHaveRun": may_have_run });
-    if let Reason::UpstreamStatus(status) = reason {
-        data["status"] = json!(status);
-    }
+    let mut data = not_served_data(reason, may_have_run);
     if let Reason::Limited(limit) = reason {
         data["limit"] = json!(limit.setting());
         data["scope"] = json!(limit.scope());

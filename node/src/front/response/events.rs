@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::Reason;
 use ringway_http::body::{BodyError, NextChunk};
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, is_response};
 use ringway_mcp::{Calls, EventFramer, FramedChunk, Rpc};
 use ringway_text::strip_bom;
 use std::ops::Range;
@@ -318,10 +318,6 @@ pub(in crate::front) fn error_reason(error: BodyError) -> Reason {
         BodyError::Upstream | BodyError::Client | BodyError::Response => Reason::UpstreamBroke,
         BodyError::Hop | BodyError::Moved | BodyError::Displaced => Reason::OwnerBroke,
     }
-}
-
-fn is_response(json: &[u8]) -> bool {
-    matches!(Rpc::read(json), Ok(Rpc::Response { id }) if id.get() != "null")
 }
 
 /// Removes `ranges`, which must be in ascending order.

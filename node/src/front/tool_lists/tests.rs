@@ -45,7 +45,7 @@ async fn open_stream_follows_new_rules() {
     stream.routes.send_replace(routes("audit_arguments = true"));
     assert_eq!(next(&mut stream).await, LIST);
     stream.routes.send_replace(routes(RULES));
-    assert!(next(&mut stream).await.contains(LIST_CHANGED));
+    assert!(next(&mut stream).await.contains(mcp::Method::ToolsChanged.name()));
     assert_eq!(next(&mut stream).await, ONLY_A);
 }
 
@@ -56,7 +56,7 @@ async fn rule_change_does_not_interrupt_large_result() {
     assert!(next(&mut stream).await == beginning);
     stream.routes.send_replace(routes(RULES));
     assert_eq!(next(&mut stream).await, format!("\"}}}}\n\n{ONLY_A}"));
-    assert!(next(&mut stream).await.contains(LIST_CHANGED));
+    assert!(next(&mut stream).await.contains(mcp::Method::ToolsChanged.name()));
 }
 
 #[tokio::test]
@@ -86,7 +86,11 @@ async fn only_subscribers_to_tools_are_notified() {
         stream.routes.send_replace(routes(RULES));
         assert_eq!(next(&mut stream).await, acknowledged);
         let event = next(&mut stream).await;
-        assert_eq!(event.contains(LIST_CHANGED) && event.contains(meta), is_notified, "{event}");
+        assert_eq!(
+            event.contains(mcp::Method::ToolsChanged.name()) && event.contains(meta),
+            is_notified,
+            "{event}"
+        );
     }
 }
 

@@ -16,7 +16,7 @@ use ringway_config::{Route, Upstream};
 use ringway_decisions::link::Observation;
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION, SESSION_ID};
-use ringway_mcp as mcp;
+use ringway_mcp::{self as mcp, Message};
 use ringway_upstream::Replica;
 use ringway_upstream::request::MergerStart;
 use serde_json::{Value, json};
@@ -163,16 +163,16 @@ impl SpareSession {
         Prober { backends, route, target, .. }: &Prober,
         record: &Record,
     ) -> Result<(), Refusal> {
-        let level = record.log_level.iter().map(|level| ("logging/setLevel", json!({"level": level})));
+        let level = record.log_level.iter().map(|level| (mcp::Method::SetLevel, json!({"level": level})));
         let subscriptions =
-            record.subscriptions.iter().map(|uri| ("resources/subscribe", json!({"uri": uri})));
-        let mut messages = vec![json!({"jsonrpc": "2.0", "method": "notifications/initialized"})];
+            record.subscriptions.iter().map(|uri| (mcp::Method::Subscribe, json!({"uri": uri})));
+        let mut messages = vec![Message::signal(mcp::Method::Initialized)];
         messages.extend(level.chain(subscriptions).enumerate().map(|(number, (method, params))| {
-            json!({"jsonrpc": "2.0", "id": format!("ringway-{number}"), "method": method, "params": params})
+            Message::request(json!(format!("ringway-{number}")), method, params)
         }));
 
         for message in messages {
-            let body = Bytes::from(message.to_string());
+            let body = Bytes::clone(&message);
             let sent =
                 backends.post_in_session(route, target, &self.upstream, &self.headers, body.clone()).await;
             let (observation, sent) = observe(&self.upstream, &body, sent).await;
@@ -180,7 +180,7 @@ impl SpareSession {
             if observation == Observation::GatewayError {
                 return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())));
             }
-            if message.get("id").is_some() {
+            if message.method() != mcp::Method::Initialized {
                 // The server must have processed this before the client's own request arrives.
                 let _ = read_result(response).await;
             }
@@ -204,9 +204,8 @@ pub(super) fn inconclusive_failure(refusal: Refusal) -> OpenFailure {
 /// Builds a substitute for an `initialize` that was not recorded. Its session only proves that sessions can be opened.
 fn substitute_initialize(version: Option<&HeaderValue>) -> Bytes {
     let version = version.and_then(|version| version.to_str().ok()).unwrap_or("2025-03-26");
-    let client = json!({"name": "ringway", "version": env!("CARGO_PKG_VERSION")});
-    let params = json!({"protocolVersion": version, "capabilities": {}, "clientInfo": client});
-    json!({"jsonrpc": "2.0", "id": 0, "method": "initialize", "params": params}).to_string().into()
+    let params = json!({"protocolVersion": version, "capabilities": {}, "clientInfo": mcp::own_info()});
+    Message::request(0, mcp::Method::Initialize, params).into_bytes()
 }
 
 /// Returns the timeout of a replay: the server's start timeout plus the rest of the handshake.
@@ -235,11 +234,8 @@ pub(super) fn with_resource_updates(events: Option<Bytes>, record: &Record) -> O
 
 /// Builds a `list_changed` notification for each kind of list that the server says can change.
 fn list_changes(capabilities: &Value) -> Option<Bytes> {
-    let kinds = ["tools", "prompts", "resources"];
-    let announced = kinds.into_iter().filter(|kind| capabilities[kind]["listChanged"] == true);
-    let events: Vec<_> = announced
-        .map(|kind| json!({"jsonrpc": "2.0", "method": format!("notifications/{kind}/list_changed")}))
-        .map(|notification| mcp::format_event(notification.to_string().as_bytes()))
-        .collect();
+    let announced =
+        mcp::Method::LIST_CHANGES.into_iter().filter(|(kind, _)| capabilities[kind]["listChanged"] == true);
+    let events: Vec<_> = announced.map(|(_, change)| mcp::format_event(&Message::signal(change))).collect();
     (!events.is_empty()).then(|| events.concat().into())
 }

@@ -4,7 +4,6 @@ use super::observe::{SendResult, observe};
 use crate::backends::Backends;
 use crate::backends::upstream_session::{UpstreamSession, recorded_place};
 use crate::routed_request::RoutedRequest;
-use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{StatusCode, header};
 use proto::wire::{Reason, Record, Refusal};
@@ -12,6 +11,7 @@ use ringway_config::Route;
 use ringway_decisions::link::Observation;
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::{Headers, JSON, JSON_OR_EVENTS, LAST_EVENT_ID};
+use ringway_mcp as mcp;
 use ringway_upstream::Replica;
 use serde_json::json;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ impl Prober {
         // Ids must be unique, since concurrent pings at several addresses may reach one server.
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let id = format!("ringway-ping-{:x}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let ping = Bytes::from(json!({"jsonrpc": "2.0", "id": id, "method": "ping"}).to_string());
+        let ping = mcp::Message::request(json!(id), mcp::Method::Ping, "").into_bytes();
         let pinging = async {
             let sent = self
                 .backends

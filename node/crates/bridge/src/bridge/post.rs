@@ -4,21 +4,32 @@ use super::respond::RejectReason;
 use super::stream::ResponseFormat;
 use bytes::Bytes;
 use hyper::header;
-use proto::wire::RequestKind;
 use ringway_http::headers::Headers;
-use ringway_mcp::{self as mcp, Calls, Message};
+use ringway_mcp::{self as mcp, Calls, Kind, Message, RpcParseError};
 
 pub(super) struct ParsedPost {
     pub(super) messages: Vec<Message>,
     pub(super) is_batch: bool,
-    pub(super) method: mcp::Method,
-    pub(super) kind: RequestKind,
     pub(super) calls: Calls,
 }
 
 impl ParsedPost {
+    fn read(body: &Bytes) -> Result<Self, RpcParseError> {
+        // Batches in revisions without them were rejected at the entry node.
+        if body.trim_ascii_start().starts_with(b"[") {
+            let calls = mcp::peek(body, true)?.calls;
+            let messages = mcp::split_batch(body)?.into_iter().flat_map(Message::parse).collect();
+            return Ok(Self { messages, is_batch: true, calls });
+        }
+
+        let message = Message::validate(body)?;
+        let calls =
+            if let Kind::Request { id, .. } = message.kind() { Calls::One(id.clone()) } else { Calls::None };
+        Ok(Self { messages: vec![message], is_batch: false, calls })
+    }
+
     pub(super) fn is_initialize(&self) -> bool {
-        self.method == mcp::Method::Initialize && matches!(self.calls, Calls::One(_))
+        matches!(self.calls, Calls::One(_)) && self.messages[0].method() == mcp::Method::Initialize
     }
 }
 
@@ -31,21 +42,17 @@ pub(super) fn parse_post(
         return Err(RejectReason::MediaType);
     }
 
-    let format = match (
-        match_accept_header(headers, "text/event-stream"),
-        match_accept_header(headers, "application/json"),
-    ) {
-        (AcceptMatch::Listed, _) | (AcceptMatch::Implied, AcceptMatch::Refused) => ResponseFormat::Events,
-        (_, AcceptMatch::Listed | AcceptMatch::Implied) => ResponseFormat::Json,
-        (AcceptMatch::Refused, AcceptMatch::Refused) => return Err(RejectReason::NotAcceptable),
+    let events = match_accept_header(headers, "text/event-stream");
+    let format = if events != AcceptMatch::Listed
+        && match_accept_header(headers, "application/json") != AcceptMatch::Refused
+    {
+        ResponseFormat::Json
+    } else if events != AcceptMatch::Refused {
+        ResponseFormat::Events
+    } else {
+        return Err(RejectReason::NotAcceptable);
     };
-
-    // Batches in revisions without them were rejected at the entry node.
-    let mcp::MessageInfo { method, kind, calls } = mcp::peek(body, true).map_err(RejectReason::NotRpc)?;
-    let messages = mcp::split_batch(body).map_err(RejectReason::NotRpc)?;
-    let messages = messages.into_iter().flat_map(Message::parse).collect();
-    let is_batch = body.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'[');
-    Ok((ParsedPost { messages, is_batch, method, kind, calls }, format))
+    Ok((ParsedPost::read(body).map_err(RejectReason::NotRpc)?, format))
 }
 
 fn is_json(headers: &Headers) -> bool {
@@ -72,11 +79,11 @@ pub(super) fn match_accept_header(headers: &Headers, media_type: &str) -> Accept
     let lines = headers.get_all(header::ACCEPT).filter_map(|line| line.to_str().ok());
     let ranges = lines.flat_map(|line| line.split(',')).filter_map(|range| range.split(';').next());
     let mut accepted = AcceptMatch::Refused;
-    for range in ranges.map(|range| range.trim().to_ascii_lowercase()) {
-        if range == media_type {
+    for range in ranges.map(str::trim) {
+        if range.eq_ignore_ascii_case(media_type) {
             return AcceptMatch::Listed;
         }
-        if range == "*/*" || range.strip_suffix('*') == Some(family) {
+        if range == "*/*" || range.strip_suffix('*').is_some_and(|start| start.eq_ignore_ascii_case(family)) {
             accepted = AcceptMatch::Implied;
         }
     }

@@ -10,8 +10,8 @@ use ringway_http::budget::BUDGET;
 use ringway_http::headers::{EVENT_STREAM, JSON, SESSION_ID};
 use ringway_http::response::Response;
 use ringway_mcp::{
-    Calls, HEADER_MISMATCH, INVALID_REQUEST, METHOD_NOT_FOUND, RpcParseError, SESSION_NOT_FOUND, error_body,
-    format_event,
+    Calls, HEADER_MISMATCH, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, RpcParseError,
+    SESSION_NOT_FOUND, error_body, format_event, modern,
 };
 
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
@@ -29,11 +29,13 @@ pub(super) enum RejectReason {
     NoSession,
     UnknownSession,
     InitializedAlready,
-    /// The response to `server/discover` for a server that needs sessions.
+    /// The response to `server/discover` for a server that needs sessions, and to `initialize` in 2026-07-28.
     UnknownMethod,
     /// The response to other sessionless requests. Clients would take "method not found" for a modern server's
     /// response, and not fall back to a session.
     NeedsSession,
+    /// A sessionless request lacks the required `_meta` fields.
+    MissingMeta,
     /// The headers contradict the body.
     HeaderMismatch(String),
     /// A call with the same id is in flight.
@@ -75,6 +77,7 @@ pub(super) fn reject(reason: RejectReason, calls: &Calls) -> Response {
             INVALID_REQUEST,
             "Bad Request: unsupported protocol version: this server needs a session (send initialize)".into(),
         ),
+        RejectReason::MissingMeta => (StatusCode::BAD_REQUEST, INVALID_PARAMS, modern::MISSING_META.into()),
         RejectReason::HeaderMismatch(mismatch) => {
             (StatusCode::BAD_REQUEST, HEADER_MISMATCH, format!("Header mismatch: {mismatch}"))
         }

@@ -11,7 +11,7 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger};
-use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
+use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
@@ -29,8 +29,6 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the response head waits for the server to accept a call. Servers do so either within milliseconds or when
 /// the tool finishes.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// JSON-RPC's "internal error", sent to a server whose request can't reach the client.
-const INTERNAL_ERROR: i64 = -32603;
 
 #[derive(Debug)]
 pub(super) struct BridgedSession {
@@ -265,6 +263,7 @@ impl BridgedSession {
     async fn reserve(&self) -> Option<mpsc::OwnedPermit<ServerBoundMessage>> {
         let to = self.state.locked().to_server.clone()?;
         tokio::select! {
+            biased;
             permit = to.reserve_owned() => permit.ok(),
             () = self.ended.cancelled() => None,
         }
@@ -303,7 +302,7 @@ impl BridgedSession {
                 message = from.recv(), if !is_full => match message {
                     Some(message) => {
                         if !matches!(pipe_state, PipeState::None) && mcp::negotiated_revision(&message).is_some() {
-                            from = self.attach_state(std::mem::replace(&mut pipe_state, PipeState::None), &message, from);
+                            self.attach_state(std::mem::replace(&mut pipe_state, PipeState::None), &message);
                         }
                         self.handle_message(&message);
                     }
@@ -317,28 +316,16 @@ impl BridgedSession {
         self.end();
     }
 
-    /// Sets up durable state once the server has responded to `initialize`. Returns the channel to read its messages
-    /// from.
-    fn attach_state(
-        &self,
-        pipe_state: PipeState,
-        response: &[u8],
-        from: mpsc::Receiver<Message>,
-    ) -> mpsc::Receiver<Message> {
+    /// Sets up durable state once the server has responded to `initialize`.
+    fn attach_state(&self, pipe_state: PipeState, response: &[u8]) {
         match pipe_state {
-            PipeState::IfOffered(add_gate) if mcp::supports_session_state(response) => {
-                let mut state = self.state.locked();
-                let Some(to) = state.to_server.take() else { return from };
-                let gated = add_gate(mcp::channel::Channel { to, from });
-                state.to_server = Some(gated.to);
-                drop(state);
-                return self.attach_state(gated.state, response, gated.from);
+            PipeState::IfOffered(save) if mcp::supports_session_state(response) => {
+                let _ = self.durable_state.set((save(), StateContent::Text));
             }
             PipeState::Durable(id, content) => _ = self.durable_state.set((id, content)),
             PipeState::Merged(ledger) => _ = self.ledger.set(ledger),
             PipeState::IfOffered(_) | PipeState::None => {}
         }
-        from
     }
 
     fn handle_message(&self, message: &Message) {

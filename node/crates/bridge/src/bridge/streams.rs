@@ -10,7 +10,7 @@ use super::stream::{
 };
 use bytes::Bytes;
 use retention::{EvictedStream, RETENTION_TIME};
-use ringway_mcp::{self as mcp, Id, Kind, Message, NotificationTarget};
+use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -281,7 +281,7 @@ impl Streams {
         let message = Bytes::clone(parsed);
         match parsed.kind() {
             Kind::Response { id, .. } => self.handle_response(&Id::from_raw(id), message, now),
-            Kind::Request { id, .. } => self.handle_server_request(id, &parsed.method_name(), message, now),
+            Kind::Request { .. } => self.handle_server_request(parsed, now),
             Kind::Notification(about) => {
                 let stream_no = match about {
                     NotificationTarget::Progress(token) => match self.tokens.get(token) {
@@ -296,9 +296,7 @@ impl Streams {
                     NotificationTarget::Cancelled(id) => {
                         self.server_requests.remove(id).map_or(STANDALONE, |(stream_no, _)| stream_no)
                     }
-                    NotificationTarget::Nothing if is_standalone_notification(&parsed.method_name()) => {
-                        STANDALONE
-                    }
+                    NotificationTarget::Nothing if is_standalone_notification(parsed) => STANDALONE,
                     NotificationTarget::Nothing => self.guess_stream(),
                 };
                 self.enqueue(stream_no, message, None, now);
@@ -451,14 +449,9 @@ impl Streams {
 }
 
 /// Returns whether a notification concerns the server as a whole rather than a call.
-fn is_standalone_notification(method: &str) -> bool {
-    method.ends_with("/list_changed")
-        || matches!(
-            method,
-            "notifications/resources/updated"
-                | "notifications/tasks/status"
-                | "notifications/elicitation/complete"
-        )
+fn is_standalone_notification(message: &Message) -> bool {
+    matches!(message.method(), Method::ResourceUpdated | Method::TaskStatus | Method::ElicitationComplete)
+        || message.method_name().ends_with("/list_changed")
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Runs a client's request to its final result: through rounds of questions (SEP-2322), and a task (SEP-2663).
 
-use super::link::{CallContext, CallError, INTERNAL_ERROR, INVALID, result_of};
+use super::link::{CallContext, CallError, INVALID, result_of};
 use super::results;
 use super::session::Session;
 use crate::pipe::ClientRequestInfo;
 use bytes::Bytes;
 use proto::wire::Refusal;
-use ringway_mcp::{HEADER_MISMATCH, Message, Method, RawObject};
+use ringway_mcp::{HEADER_MISMATCH, INTERNAL_ERROR, Message, Method, RawObject};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -28,25 +28,27 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Call<'a> {
     session: &'a Session,
-    method: &'a str,
+    method_name: &'a str,
+    method: Method,
     context: CallContext,
     /// The parameters that name the call's task, until the task has ended.
     task: Option<RawObject<'static>>,
 }
 
 impl<'a> Call<'a> {
-    pub(super) fn new(session: &'a Session, method: &'a str, origin: Option<ClientRequestInfo>) -> Self {
-        Self { session, method, context: CallContext { origin, ..CallContext::default() }, task: None }
+    pub(super) fn new(session: &'a Session, method_name: &'a str, origin: Option<ClientRequestInfo>) -> Self {
+        let context = CallContext { origin, ..CallContext::default() };
+        Self { session, method_name, method: Method::from_name(method_name), context, task: None }
     }
 
     /// Returns the JSON of the final result.
     pub(super) async fn run(&mut self, params: &RawObject<'_>) -> Result<String, CallError> {
-        let mut response = self.session.request(self.method, params, &mut self.context).await?;
+        let mut response = self.session.request(self.method_name, params, &mut self.context).await?;
         // A header mismatch means that the call has not run. The tool's headers may be unknown here, because the client
         // listed the tools at the previous owner. List the tools and retry.
-        if self.method == "tools/call" && ringway_mcp::error_code(&response) == Some(HEADER_MISMATCH) {
+        if self.method == Method::CallTool && ringway_mcp::error_code(&response) == Some(HEADER_MISMATCH) {
             self.list_tools().await?;
-            response = self.session.request(self.method, params, &mut self.context).await?;
+            response = self.session.request(self.method_name, params, &mut self.context).await?;
         }
         self.complete(params, response).await.map_err(CallError::mark_may_have_run)
     }
@@ -55,7 +57,8 @@ impl<'a> Call<'a> {
     pub(super) async fn close(mut self) {
         if let Some(task) = &self.task {
             let _ =
-                timeout(CANCEL_TIMEOUT, self.session.request("tasks/cancel", task, &mut self.context)).await;
+                timeout(CANCEL_TIMEOUT, self.session.request(Method::CancelTask, task, &mut self.context))
+                    .await;
         }
     }
 
@@ -63,7 +66,7 @@ impl<'a> Call<'a> {
     async fn list_tools(&mut self) -> Result<(), CallError> {
         let mut params = RawObject::default();
         for _ in 0..PAGES_MAX {
-            let page = self.session.request("tools/list", &params, &mut self.context).await?;
+            let page = self.session.request(Method::ListTools, &params, &mut self.context).await?;
             match result_of(&page)?.raw("nextCursor") {
                 Some(cursor) => params = params.with("cursor", cursor),
                 None => break,
@@ -93,7 +96,7 @@ impl<'a> Call<'a> {
             if let Some(state) = result.raw("requestState") {
                 retry = retry.with("requestState", state);
             }
-            response = self.session.request(self.method, &retry, &mut self.context).await?;
+            response = self.session.request(self.method_name, &retry, &mut self.context).await?;
         }
         Err(CallError::new(
             INTERNAL_ERROR,
@@ -112,7 +115,7 @@ impl<'a> Call<'a> {
         let mut answered = HashSet::new();
         let mut polls = 0_u64;
         loop {
-            let response = self.request_with_retries("tasks/get", &name).await?;
+            let response = self.request_with_retries(Method::GetTask, &name).await?;
             let task = result_of(&response)?;
             if let Some(outcome) = task_outcome(self.method, &task) {
                 self.task = None;
@@ -123,7 +126,7 @@ impl<'a> Call<'a> {
             if !questions.is_empty() {
                 let update =
                     name.clone().with("inputResponses", self.session.questions.ask_all(&questions).await?);
-                result_of(&self.request_with_retries("tasks/update", &update).await?)?;
+                result_of(&self.request_with_retries(Method::UpdateTask, &update).await?)?;
                 answered.extend(questions.keys().map(str::to_owned));
             }
 
@@ -138,7 +141,11 @@ impl<'a> Call<'a> {
     }
 
     /// Sends a request that is safe to repeat, until the server responds.
-    async fn request_with_retries(&mut self, method: &str, params: &RawObject<'_>) -> Result<Bytes, Refusal> {
+    async fn request_with_retries(
+        &mut self,
+        method: Method,
+        params: &RawObject<'_>,
+    ) -> Result<Bytes, Refusal> {
         let began = Instant::now();
         loop {
             match self.session.request(method, params, &mut self.context).await {
@@ -150,7 +157,7 @@ impl<'a> Call<'a> {
 }
 
 /// Returns the call's outcome, if its task has ended.
-fn task_outcome(method: &str, task: &RawObject<'_>) -> Option<Result<String, CallError>> {
+fn task_outcome(method: Method, task: &RawObject<'_>) -> Option<Result<String, CallError>> {
     let object = |key| task.raw(key).and_then(RawObject::parse).ok_or(CallError::from(INVALID));
     Some(match task.get::<String>("status").as_deref() {
         Some("working" | "input_required") => return None,

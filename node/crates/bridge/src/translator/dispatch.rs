@@ -6,8 +6,7 @@ use super::session::Session;
 use super::subscriptions::Subscriptions;
 use crate::pipe::ServerBoundMessage;
 use ringway_mcp::{
-    self as mcp, INVALID_PARAMS, Id, Json, Kind, LOG_LEVELS, METHOD_NOT_FOUND, Message, NotificationTarget,
-    RawObject,
+    INVALID_PARAMS, Id, Kind, LOG_LEVELS, METHOD_NOT_FOUND, Message, Method, NotificationTarget, RawObject,
 };
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -78,7 +77,7 @@ impl Dispatcher {
         let outcome = tokio::select! {
             biased;
             _ = cancelled => None,
-            outcome = self.answer(&method, &request, &mut call) => Some(outcome),
+            outcome = self.answer( &request, &mut call) => Some(outcome),
         };
         let response = outcome.map(|outcome| match outcome {
             Ok(result) => Message::result(request.id(), result),
@@ -90,29 +89,30 @@ impl Dispatcher {
         call.close().await;
     }
 
-    async fn answer(&self, method: &str, request: &[u8], call: &mut Call<'_>) -> Result<String, CallError> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the server gets all other methods")]
+    async fn answer(&self, request: &Message, call: &mut Call<'_>) -> Result<String, CallError> {
         let invalid = || CallError::new(INVALID_PARAMS, "Invalid params");
-        let params = mcp::value_at(Json::valid(request), &["params"]).filter(|json| *json != "null");
+        let params = request.raw(&["params"]).filter(|json| *json != "null");
         let params = RawObject::parse(params.unwrap_or("{}")).ok_or_else(invalid)?;
         let text = |key| params.get::<String>(key).ok_or_else(invalid);
-        match method {
-            "initialize" => {
+        match request.method() {
+            Method::Initialize => {
                 self.subscriptions.lock().await.renew().await;
                 return Ok(self.greeting.clone());
             }
-            "ping" => {}
-            "logging/setLevel" => {
+            Method::Ping => {}
+            Method::SetLevel => {
                 let wanted = text("level")?;
                 let level = LOG_LEVELS.into_iter().find(|level| *level == wanted).ok_or_else(invalid)?;
                 *self.session.log_level.locked() = Some(level);
             }
-            "resources/subscribe" => self.subscriptions.lock().await.subscribe(text("uri")?).await?,
-            "resources/unsubscribe" => self.subscriptions.lock().await.unsubscribe(&text("uri")?).await,
-            _ if method.starts_with("tasks/") || mcp::is_streaming_method(method) => {
+            Method::Subscribe => self.subscriptions.lock().await.subscribe(text("uri")?).await?,
+            Method::Unsubscribe => self.subscriptions.lock().await.unsubscribe(&text("uri")?).await,
+            method if method.is_streaming() || request.method_name().starts_with("tasks/") => {
                 return Err(CallError::new(METHOD_NOT_FOUND, "Method not found"));
             }
             // Drop the `task` parameter, as a server without task support ignores it (2025-11-25, tasks).
-            "tools/call" => return call.run(&params.without(|key| key == "task")).await,
+            Method::CallTool => return call.run(&params.without(|key| key == "task")).await,
             _ => return call.run(&params).await,
         }
         Ok("{}".to_owned())

@@ -1,14 +1,14 @@
 //! Builds the result of `initialize` from that of `server/discover`.
 
-use super::link::{CallContext, CallError, INTERNAL_ERROR, INVALID, result_of};
+use super::link::{CallContext, CallError, INVALID, result_of};
 use super::session::{Session, TASKS};
 use crate::bridge::json_with_status;
 use crate::pipe::{ClientRequestInfo, OpenPipeError};
 use hyper::StatusCode;
 use proto::wire::{Reason, Refusal};
-use ringway_mcp::{FIRST_MODERN_REVISION, RawObject, Revision};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, INTERNAL_ERROR, Method, RawObject, Revision};
 use ringway_runtime::MutexExt;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::oneshot;
 
 const LAST_SESSION_REVISION: &str = "2025-11-25";
@@ -24,7 +24,7 @@ pub(super) async fn discover(
     let origin =
         ClientRequestInfo { headers: session.headers.locked().clone(), auth_failure: Some(auth_failure) };
     let mut context = CallContext { origin: Some(origin), ..CallContext::default() };
-    let response = session.request("server/discover", &RawObject::default(), &mut context).await;
+    let response = session.request(Method::Discover, &RawObject::default(), &mut context).await;
     if let Ok(challenge) = challenge.try_recv() {
         return Err(OpenPipeError::Response(challenge));
     }
@@ -63,7 +63,7 @@ fn initialize_result(found: &RawObject<'_>, initialize: &[u8]) -> RawObject<'sta
     }
 
     let meta = found.object("_meta");
-    let unnamed = json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") }).to_string();
+    let unnamed = mcp::own_info().to_string();
     let greeting = RawObject::of("protocolVersion", Value::from(revision))
         .with("capabilities", capabilities)
         .with("serverInfo", meta.raw("io.modelcontextprotocol/serverInfo").unwrap_or(&unnamed));

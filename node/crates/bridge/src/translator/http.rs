@@ -68,7 +68,7 @@ impl HttpLink {
     /// which cancels it.
     pub(super) async fn request(
         &self,
-        method: &str,
+        method: mcp::Method,
         mut headers: Headers,
         body: Bytes,
         context: &mut CallContext,
@@ -79,7 +79,7 @@ impl HttpLink {
         self.cookies.locked().add_to_request(&mut headers);
 
         // Send `server/discover` to one replica only: for a new session, the node itself tries the others.
-        let replicas = self.replicas(context, method != "server/discover");
+        let replicas = self.replicas(context, method != mcp::Method::Discover);
         let (replica, response) = self.send_to_first(replicas, &headers, body).await?;
         let is_stand_in = !Arc::ptr_eq(context.replica.get_or_insert_with(|| replica.clone()), &replica);
         let status = response.status();
@@ -106,12 +106,12 @@ impl HttpLink {
         // reinitialized.
         if status == StatusCode::BAD_REQUEST
             && self.route.on_loss == OnLoss::Reinitialize
-            && method != "subscriptions/listen"
+            && method != mcp::Method::Listen
             && has_code(&REVISION_ERRORS)
         {
             self.is_outdated.store(true, Ordering::Relaxed);
         }
-        if method == "tools/list" {
+        if method == mcp::Method::ListTools {
             self.mirrored.locked().update(&message);
         }
         Ok(message)

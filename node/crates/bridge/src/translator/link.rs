@@ -7,16 +7,13 @@ use ringway_upstream::Replica;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-pub(super) const INTERNAL_ERROR: i64 = -32603;
 pub(super) const BROKEN: Refusal = Refusal::Undelivered { reason: Reason::UpstreamBroke, may_have_run: true };
 pub(super) const INVALID: Refusal =
     Refusal::Undelivered { reason: Reason::UpstreamInvalid, may_have_run: true };
 pub(super) const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
-const DETACHED_SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The context of consecutive requests that belong together, such as a call and the polls of its task.
 #[derive(Default)]
@@ -97,16 +94,5 @@ impl Output {
             | Kind::Response { .. } => {}
             Kind::Notification(_) => self.send(message).await,
         }
-    }
-}
-
-/// Sends a message from a destructor, which can't wait for capacity.
-pub(super) fn send_detached<T: Send + 'static>(to: &mpsc::Sender<T>, message: T) {
-    if let Err(mpsc::error::TrySendError::Full(message)) = to.try_send(message)
-        && let Ok(runtime) = tokio::runtime::Handle::try_current()
-    {
-        let to = to.clone();
-        // The timeout releases the channel, whose end stops a server that no longer reads.
-        runtime.spawn(async move { to.send_timeout(message, DETACHED_SEND_TIMEOUT).await.is_ok() });
     }
 }

@@ -1,8 +1,9 @@
 //! Turns a server's `inputRequests` into requests to the client, and the client's responses into `inputResponses`.
 
-use super::link::{CallError, INTERNAL_ERROR, INVALID, Output, send_detached};
+use super::link::{CallError, INVALID, Output};
+use crate::connection::send_detached;
 use ring::rand::{SecureRandom, SystemRandom};
-use ringway_mcp::{Id, Message, RawObject};
+use ringway_mcp::{INTERNAL_ERROR, Id, Message, RawObject};
 use ringway_runtime::MutexExt;
 use serde_json::Value;
 use std::collections::HashMap;

@@ -1,19 +1,19 @@
 //! Converts results into the form that clients with sessions accept.
 
-use ringway_mcp::RawObject;
+use ringway_mcp::{Method, RawObject};
 use serde_json::value::RawValue;
 
-pub(super) fn downgrade_result(method: &str, result: RawObject<'_>) -> String {
+pub(super) fn downgrade_result(method: Method, result: RawObject<'_>) -> String {
     let mut result = result.without(|key| matches!(key, "resultType" | "ttlMs" | "cacheScope"));
     // Before 2026-07-28 structured output is always an object, and the SDKs reject a whole list or result otherwise.
-    if method == "tools/list"
+    if method == Method::ListTools
         && let Some(tools) =
             result.raw("tools").and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok())
     {
         let tools: Vec<_> = tools.into_iter().map(|tool| without_unusable_schema(tool.get())).collect();
         result = result.with("tools", format_args!("[{}]", tools.join(",")));
     }
-    if method == "tools/call" {
+    if method == Method::CallTool {
         result = match result.raw("structuredContent") {
             Some(content) if content.starts_with('{') => result,
             Some(content) => {

@@ -54,7 +54,7 @@ impl Session {
     /// Sends one request, and returns the server's response. Dropping the future cancels the request.
     pub(super) async fn request(
         &self,
-        method: &str,
+        method: impl std::fmt::Display,
         params: &RawObject<'_>,
         context: &mut CallContext,
     ) -> Result<Bytes, Refusal> {
@@ -66,7 +66,7 @@ impl Session {
                     Some(origin) => origin.headers.clone_to_extend(),
                     None => self.headers.locked().clone_to_extend(),
                 };
-                Box::pin(link.request(method, headers, body.into_bytes(), context)).await
+                Box::pin(link.request(body.method(), headers, body.into_bytes(), context)).await
             }
             Link::Stdio(link) => link.request(id, body, context).await,
         }

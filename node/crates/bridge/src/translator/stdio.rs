@@ -1,23 +1,21 @@
 //! Exchanges requests with the session's own child process.
 
-use super::link::{BROKEN, CallContext, CallError, Output, UNREACHABLE, send_detached};
+use super::link::{BROKEN, CallContext, Output, UNREACHABLE};
+use crate::connection::{Connection, Routed};
 use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
 use proto::wire::Refusal;
-use ringway_mcp::modern::{MessageTarget, message_target};
-use ringway_mcp::{self as mcp, Kind, Message, Method};
+use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-type PendingRequests = Mutex<HashMap<u64, PendingRequest>>;
+type SharedConnection = Arc<Mutex<Connection<PendingRequest>>>;
 
 pub(super) struct StdioLink {
-    to: mpsc::Sender<ServerBoundMessage>,
-    pending: Arc<PendingRequests>,
+    connection: SharedConnection,
     pub(super) exited: CancellationToken,
     _reader: AbortOnDropHandle<()>,
 }
@@ -36,16 +34,16 @@ impl StdioLink {
         mut from: mpsc::Receiver<Message>,
         output: Output,
     ) -> Self {
-        let (pending, exited) = (Arc::<PendingRequests>::default(), CancellationToken::new());
-        let (requests, exit) = (pending.clone(), exited.clone());
-        let to_server = to.clone();
+        let connection = Arc::new(Mutex::new(Connection::new(Some(to))));
+        let exited = CancellationToken::new();
+        let (shared, exit) = (connection.clone(), exited.clone());
         let reader = ringway_runtime::spawn(async move {
             while let Some(message) = from.recv().await {
-                handle_message(message, &requests, &output, &to_server).await;
+                handle_message(message, &shared, &output).await;
             }
             exit.cancel();
         });
-        Self { to, pending, exited, _reader: AbortOnDropHandle::new(reader) }
+        Self { connection, exited, _reader: AbortOnDropHandle::new(reader) }
     }
 
     pub(super) async fn request(
@@ -54,11 +52,11 @@ impl StdioLink {
         body: Message,
         context: &mut CallContext,
     ) -> Result<Bytes, Refusal> {
-        let room = self.to.reserve().await.map_err(|_| UNREACHABLE)?;
+        let to = self.connection.locked().to.clone().ok_or(UNREACHABLE)?;
+        let room = to.reserve().await.map_err(|_| UNREACHABLE)?;
         let (response, responded) = oneshot::channel();
-        self.pending
-            .locked()
-            .insert(id, PendingRequest { response, acknowledged: context.acknowledged.clone() });
+        let request = PendingRequest { response, acknowledged: context.acknowledged.clone() };
+        self.connection.locked().calls.insert(id, request);
         let _guard = CancelGuard(self, id);
         room.send(body.into());
         tokio::select! {
@@ -71,45 +69,24 @@ impl StdioLink {
 
 impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
-        let Self(link, id) = self;
-        if link.pending.locked().remove(id).is_some() {
-            send_detached(&link.to, Message::cancellation(id).into());
-        }
+        self.0.connection.locked().cancel(self.1);
     }
 }
 
-async fn handle_message(
-    message: Message,
-    pending: &PendingRequests,
-    output: &Output,
-    to_server: &mpsc::Sender<ServerBoundMessage>,
-) {
-    // This revision has no requests from servers, but a server that sends one would wait for the response.
-    if let Kind::Request { id, .. } = message.kind() {
-        let response = if message.method() == Method::Ping {
-            Message::result(id, "{}")
-        } else {
-            CallError::new(mcp::METHOD_NOT_FOUND, "Method not found").into_response(id)
-        };
-        return drop(to_server.try_send(response.into()));
+async fn handle_message(message: Message, connection: &SharedConnection, output: &Output) {
+    let routed = connection.locked().route(&message);
+    match routed {
+        Routed::Ended(_, request) if message.is_response() => _ = request.response.send(message.into_bytes()),
+        Routed::Notification(id) => {
+            let acknowledge = || {
+                if let Some(id) = id
+                    && let Some(request) = connection.locked().calls.get(&id)
+                {
+                    request.acknowledged.cancel();
+                }
+            };
+            output.forward(message, acknowledge).await;
+        }
+        Routed::Ended(..) | Routed::Handled => {}
     }
-
-    let subscription = match message_target(&message) {
-        MessageTarget::Response { to, .. } => {
-            if let Some(request) = pending.locked().remove(&to) {
-                let _ = request.response.send(message.into_bytes());
-            }
-            return;
-        }
-        MessageTarget::Cancel(id) => return drop(pending.locked().remove(&id)),
-        MessageTarget::Request(id) => Some(id),
-        MessageTarget::Log | MessageTarget::ServerRequest(_) | MessageTarget::Nothing => None,
-    };
-    let acknowledge = || {
-        let pending = pending.locked();
-        if let Some(request) = subscription.and_then(|id| pending.get(&id)) {
-            request.acknowledged.cancel();
-        }
-    };
-    output.forward(message, acknowledge).await;
 }

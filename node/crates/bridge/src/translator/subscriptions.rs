@@ -27,14 +27,14 @@ pub(super) struct Subscriptions {
 
 #[derive(Clone, Default, PartialEq)]
 struct Filter {
-    lists: Vec<&'static str>,
+    lists: Vec<(&'static str, Method)>,
     uris: BTreeSet<String>,
 }
 
 impl Subscriptions {
     pub(super) fn new(session: Arc<Session>, capabilities: &RawObject<'_>) -> Self {
         let offers = |kind, feature| capabilities.object(kind).get(feature) == Some(true);
-        let lists = ["tools", "prompts", "resources"].into_iter().filter(|kind| offers(*kind, "listChanged"));
+        let lists = Method::LIST_CHANGES.into_iter().filter(|(kind, _)| offers(*kind, "listChanged"));
         let filter = Filter { lists: lists.collect(), uris: BTreeSet::new() };
         Self { session, offers_resources: offers("resources", "subscribe"), filter, listener: None }
     }
@@ -95,7 +95,7 @@ async fn keep_listening(session: Arc<Session>, filter: Filter, first: oneshot::S
         let began = Instant::now();
         let mut context = CallContext::default();
         let acknowledged = context.acknowledged.clone();
-        let mut listening = std::pin::pin!(session.request("subscriptions/listen", &params, &mut context));
+        let mut listening = std::pin::pin!(session.request(Method::Listen, &params, &mut context));
         let ended = tokio::select! {
             ended = &mut listening => ended,
             () = acknowledged.cancelled() => {
@@ -129,7 +129,7 @@ async fn keep_listening(session: Arc<Session>, filter: Filter, first: oneshot::S
 impl Filter {
     fn to_params(&self) -> RawObject<'static> {
         let mut wanted = RawObject::default();
-        for kind in &self.lists {
+        for (kind, _) in &self.lists {
             wanted = wanted.with(&format!("{kind}ListChanged"), true);
         }
         if !self.uris.is_empty() {
@@ -140,14 +140,8 @@ impl Filter {
 
     /// Sends change notifications for all lists and subscribed resources, since the client may have missed one.
     async fn notify_all_changed(&self, session: &Session) {
-        for kind in &self.lists {
-            session
-                .output
-                .send(Message::notification(
-                    Method::from_name(&format!("notifications/{kind}/list_changed")),
-                    "{}",
-                ))
-                .await;
+        for (_, change) in &self.lists {
+            session.output.send(Message::notification(*change, "{}")).await;
         }
         for uri in &self.uris {
             session.output.send(Message::notification(Method::ResourceUpdated, json!({ "uri": uri }))).await;

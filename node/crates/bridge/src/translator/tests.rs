@@ -309,7 +309,13 @@ fn structured_output_becomes_an_object() {
             r#"{"tools":[{},{"outputSchema":{"type":"object"}}]}"#,
         ),
     ] {
-        assert_eq!(results::downgrade_result(method, RawObject::parse(result).expect("an object")), expected);
+        assert_eq!(
+            results::downgrade_result(
+                ringway_mcp::Method::from_name(method),
+                RawObject::parse(result).expect("an object")
+            ),
+            expected
+        );
     }
 }
 

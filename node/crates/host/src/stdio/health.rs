@@ -7,7 +7,7 @@ use super::secrets::Secrets;
 use crate::Permit;
 use proto::wire::{StartFailure, StderrLine};
 use ringway_config::{ChildCommand, Launch};
-use ringway_mcp::Rpc;
+use ringway_mcp::{Kind, Message, Method};
 use ringway_runtime::MutexExt;
 use ringway_upstream::LastError;
 use std::io;
@@ -178,10 +178,10 @@ impl ChildMonitor {
         }
     }
 
-    pub(super) fn record_input(&self, message: &[u8]) {
+    pub(super) fn record_input(&self, message: &Message) {
         if self.is_starting.load(Relaxed)
-            && let Ok(Rpc::Request { method, .. }) = Rpc::read(message)
-            && (method == "initialize" || method == "server/discover" || method.ends_with("/list"))
+            && (matches!(message.method(), Method::Initialize | Method::Discover)
+                || message.method().name().ends_with("/list"))
         {
             self.got_request.cancel();
         }
@@ -197,12 +197,12 @@ impl ChildMonitor {
     }
 
     /// Records a message from the child. The first response completes the start.
-    pub(super) fn record_output(&self, message: &[u8]) {
+    pub(super) fn record_output(&self, message: &Message) {
         if !self.is_starting.load(Relaxed) {
             return;
         }
-        match Rpc::read(message) {
-            Ok(Rpc::Response { .. }) => {
+        match message.kind() {
+            Kind::Response { .. } => {
                 self.has_responded.store(true, Relaxed);
                 self.health.0.send_modify(|status| {
                     status.failure = None;
@@ -210,8 +210,7 @@ impl ChildMonitor {
                 });
                 self.mark_start_finished();
             }
-            Ok(Rpc::Request { .. } | Rpc::Notification { .. }) => self.has_written.store(true, Relaxed),
-            Err(_) => {}
+            Kind::Request { .. } | Kind::Notification(_) => self.has_written.store(true, Relaxed),
         }
     }
 

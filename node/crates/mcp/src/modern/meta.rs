@@ -5,6 +5,9 @@ use crate::object::{Object, parse_object};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+/// The message of the error "invalid params" for a request without these fields.
+pub const MISSING_META: &str = "params._meta lacks the protocol version or the client's capabilities";
+
 #[derive(Deserialize)]
 struct MetaRequest {
     params: Option<Object<MetaParams>>,

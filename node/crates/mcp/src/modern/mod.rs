@@ -10,12 +10,13 @@ mod mirror;
 mod renumber;
 mod subscription;
 
+pub use crate::message::OriginalIds;
 pub use events::EventRewriter;
 pub use header::{decode_header, encode_value};
 pub use id_spans::{ExpectedIds, IdSpan, RequestIds, splice, with_rewritten_ids};
-pub use meta::has_required_meta;
+pub use meta::{MISSING_META, has_required_meta};
 pub use mirror::{MirroredParams, header_mismatch};
-pub use renumber::{MessageTarget, OriginalIds, message_target, renumber_request, restore_ids};
+pub use renumber::{MessageTarget, message_target, renumber_request, restore_ids};
 pub use subscription::{AcknowledgedFilter, SubscriptionMessage};
 
 use hyper::header::HeaderName;

@@ -97,7 +97,7 @@ impl AcknowledgedFilter {
             let meta = self.id.as_ref().map(|id| format!(r#""_meta":{{"{SUBSCRIPTION_ID}":{id}}}"#));
             let uri = uri.map(|uri| format!(r#""uri":{}"#, json!(uri)));
             let params: Vec<_> = meta.into_iter().chain(uri).collect();
-            format!(r#"{{"jsonrpc":"2.0","method":"{method}","params":{{{}}}}}"#, params.join(","))
+            crate::format_message(None::<u64>, method, format_args!("{{{}}}", params.join(",")))
         })
     }
 }

@@ -5,10 +5,9 @@ use super::request::with_no_cache_hints;
 use super::session_mode::SessionMode;
 use super::view::CallerView;
 use crate::{capabilities, handshake};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use ringway_mcp::{FIRST_MODERN_REVISION, result_body};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Message};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -53,7 +52,7 @@ impl CallerView {
     }
 
     /// Builds the response to `server/discover`.
-    pub(super) fn describe(&self, id: &RawValue) -> Bytes {
+    pub(super) fn describe(&self, id: &RawValue) -> Message {
         let offered = handshake::joined_capabilities(&self.mounts);
         let mut announced = capabilities::announce(offered);
         if let Some(announced) = announced.as_object_mut() {
@@ -73,13 +72,13 @@ impl CallerView {
             }
         }
 
-        let about = json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") });
+        let about = mcp::own_info();
         let mut result = json!({
             "supportedVersions": [FIRST_MODERN_REVISION],
             "capabilities": announced,
             "_meta": { "io.modelcontextprotocol/serverInfo": about },
         });
         handshake::join_handshake_responses(&mut result, self.mounts.iter().zip(responses));
-        with_no_cache_hints(result_body(id, &result))
+        with_no_cache_hints(Message::result(id, &result))
     }
 }

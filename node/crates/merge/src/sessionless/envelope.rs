@@ -1,11 +1,10 @@
 //! The `_meta` and the headers that each request without a session carries.
 
 use crate::gateway::MemberRequest;
-use crate::{json, marks};
-use bytes::Bytes;
+use crate::marks;
 use hyper::header::HeaderName;
 use ringway_mcp::modern::{MirroredParams, decode_header, encode_value};
-use ringway_mcp::{Json, value_at};
+use ringway_mcp::{Json, edit, value_at};
 use serde_json::{Map, Value};
 
 pub(super) const VERSION: &str = "io.modelcontextprotocol/protocolVersion";
@@ -27,7 +26,8 @@ impl Envelope {
     pub(crate) fn complete(&self, request: &mut MemberRequest) {
         let is_own = value_at(Json::valid(&request.body), &["params", "_meta"]).is_none();
         if is_own {
-            request.body = add_fields(request.body.clone(), "params", &format!(r#""_meta":{}"#, self.0));
+            request.body =
+                edit::add_fields(request.body.clone(), &["params"], &format!(r#""_meta":{}"#, self.0));
         }
         MirroredParams::default().write_headers(Json::valid(&request.body), &mut request.headers);
         // These headers contain the call's arguments, so send them only to the member that serves the call.
@@ -44,12 +44,4 @@ impl Envelope {
             }
         }
     }
-}
-
-/// Adds `fields` to the object at `key`, in a message that Ringway has built.
-pub(super) fn add_fields(message: Bytes, key: &str, fields: &str) -> Bytes {
-    json::replace(message, &[key], |object| match object {
-        "{}" => format!("{{{fields}}}"),
-        _ => object.replacen('{', &format!("{{{fields},"), 1),
-    })
 }

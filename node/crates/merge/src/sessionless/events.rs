@@ -4,24 +4,23 @@ use super::member_discovery::EVENTS;
 use super::request::{Request, with_no_cache_hints};
 use crate::gateway::MemberEvent;
 use crate::member::Mount;
+use crate::pages;
 use crate::reply::{ErrorResponse, Failure};
-use crate::{json, pages};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::wire::Reason;
-use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND};
+use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, edit};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
-const LIST: &str = "events/list";
 const NAME: &[&str] = &["params", "name"];
 const LIST_WAIT: Duration = Duration::from_secs(8);
 
 impl Request {
-    pub(super) async fn list_events(&self) -> Result<Bytes, ErrorResponse> {
+    pub(super) async fn list_events(&self) -> Result<Message, ErrorResponse> {
         let sources = self.event_sources();
         if sources.is_empty() {
             return Err(self.call.error(METHOD_NOT_FOUND, "Method not found"));
@@ -50,22 +49,22 @@ impl Request {
             let failure = Failure::not_run(Reason::UpstreamUnreachable, "no events can be listed");
             return Err(failure.to_response(&self.call.id, &mount.member.path));
         }
-        Ok(with_no_cache_hints(self.call.result(&json!({ "events": events }))))
+        Ok(with_no_cache_hints(self.call.result(json!({ "events": events }))))
     }
 
-    pub(super) async fn forward_to_event(&self) -> Result<Bytes, ErrorResponse> {
+    pub(super) async fn forward_to_event(&self) -> Result<Message, ErrorResponse> {
         let name = self.call.param(NAME)?;
         let unknown = || self.call.error(INVALID_PARAMS, &format!("Unknown event: {name:.128}"));
         let mount = self.find_source(&name).await?.ok_or_else(unknown)?;
         let own = |_: &str| Value::from(&name[mount.prefix.len()..]).to_string();
-        let request = json::replace(self.call.request.json.clone(), NAME, own);
+        let request = edit::replace(self.call.request.json.clone(), NAME, own);
         let response = self.call.forward(mount, EVENTS, request).await?.ok_or_else(unknown)?;
-        Ok(json::replace(response, &["result", "events"], |events| {
-            let edits = json::elements(events.as_bytes(), &[]).into_iter().map(|event| {
-                let named = json::prepend(event.to_owned().into(), &["name"], &mount.prefix);
+        Ok(edit::replace(response, &["result", "events"], |events| {
+            let edits = edit::elements(events.as_bytes(), &[]).into_iter().map(|event| {
+                let named = edit::prepend(Bytes::from(event.to_owned()), &["name"], &mount.prefix);
                 (event, String::from_utf8_lossy(&named).into_owned())
             });
-            json::splice(events, edits.collect())
+            edit::splice(events, edits.collect())
         }))
     }
 
@@ -109,14 +108,17 @@ impl Request {
 
         member.retry();
         let stalls = member.context.client.gateway.stalls();
-        let fetching = Box::pin(pages::fetch(member, LIST, "events", &self.call.request.headers));
-        let wait = stalls.wait(&member.path, LIST, LIST_WAIT);
-        let Ok(Ok(events)) = timeout(wait, stalls.observe(&member.path, LIST, fetching)).await else {
+        let fetching =
+            Box::pin(pages::fetch(member, Method::ListEvents, "events", &self.call.request.headers));
+        let wait = stalls.wait(&member.path, Method::ListEvents, LIST_WAIT);
+        let Ok(Ok(events)) = timeout(wait, stalls.observe(&member.path, Method::ListEvents, fetching)).await
+        else {
             member.report_once(MemberEvent::ListFailed, || "its events can't be listed".to_owned());
             return None;
         };
 
-        let named = events.into_iter().map(|event| json::prepend(event.into(), &["name"], &mount.prefix));
+        let named =
+            events.into_iter().map(|event| edit::prepend(Bytes::from(event), &["name"], &mount.prefix));
         let parsed = named.filter_map(|event| serde_json::from_slice::<Value>(&event).ok());
         Some(parsed.filter(|event| event["name"].is_string() && event["delivery"].is_array()).collect())
     }

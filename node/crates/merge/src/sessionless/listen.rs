@@ -4,17 +4,18 @@
 use super::exchange::for_client;
 use super::request::Request;
 use crate::challenge::{checks_client_token, is_denial};
-use crate::context::Message;
+use crate::context::Outgoing;
 use crate::gateway::{CallerRejected, MemberEvent};
 use crate::list_cache::ListKind;
+use crate::marks;
 use crate::member::Mount;
+use crate::member_ids;
 use crate::reply::{ErrorResponse, Messages};
-use crate::{json, marks};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use proto::wire::MemberSession;
 use ringway_mcp::modern::SubscriptionMessage;
-use ringway_mcp::{self as mcp, INVALID_PARAMS, NOT_SERVED, Rpc};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, Kind, Message, Method, NOT_SERVED, edit};
 use ringway_runtime::Backoff;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -23,7 +24,6 @@ use tokio::time::{Instant, sleep, timeout};
 const FILTER: &[&str] = &["params", "notifications"];
 const URIS: &str = "resourceSubscriptions";
 const TASKS: &str = "taskIds";
-const UPDATED: &str = "notifications/resources/updated";
 const LISTS: [(&str, ListKind); 3] = [
     ("toolsListChanged", ListKind::Tools),
     ("promptsListChanged", ListKind::Prompts),
@@ -88,8 +88,7 @@ impl Request {
         let tasks: Vec<_> = parts.iter().flat_map(|part| &part.tasks).map(|(id, _)| json!(id)).collect();
         if !is_renewal {
             let filter = filter(&lists, uris.iter().chain(&unplaced).map(|uri| json!(uri)).collect(), tasks);
-            self.announce("notifications/subscriptions/acknowledged", json!({ "notifications": filter }))
-                .await;
+            self.announce(Method::Acknowledged, json!({ "notifications": filter })).await;
         } else if tasks.is_empty() && !attempts.iter().any(|attempt| matches!(attempt, Attempt::Denied)) {
             self.catch_up(&lists, &uris).await;
         } else {
@@ -135,8 +134,8 @@ impl Request {
         lists: &[(&'static str, ListKind)],
     ) -> Result<(Vec<MemberFilter<'_>>, Vec<String>), ErrorResponse> {
         let filter = mcp::value_at(&self.call.request.json, FILTER).unwrap_or_default().as_bytes();
-        let uris = json::elements(filter, &[URIS]);
-        if !filter.starts_with(b"{") || uris.len() + json::elements(filter, &[TASKS]).len() > FILTER_ITEMS_MAX
+        let uris = edit::elements(filter, &[URIS]);
+        if !filter.starts_with(b"{") || uris.len() + edit::elements(filter, &[TASKS]).len() > FILTER_ITEMS_MAX
         {
             let message = format!(
                 "params.notifications must be an object with at most {FILTER_ITEMS_MAX} URIs and tasks"
@@ -165,8 +164,8 @@ impl Request {
             }
         }
 
-        for id in json::elements(filter, &[TASKS]) {
-            if let Some((path, own)) = json::unwrap(id.to_owned().into(), &[])
+        for id in edit::elements(filter, &[TASKS]) {
+            if let Some((path, own)) = member_ids::unwrap(Bytes::from(id.to_owned()), &[])
                 && let Some(part) = parts.iter_mut().find(|part| part.mount.member.path == path)
             {
                 part.tasks.extend(serde_json::from_str(id).ok().zip(serde_json::from_slice(&own).ok()));
@@ -188,9 +187,9 @@ impl Request {
 
         let uris = part.uris.iter().map(|uri| json!(marks::own_uri(uri))).collect();
         let filter = filter(&part.lists, uris, part.tasks.iter().map(|(_, own)| own.clone()).collect());
-        let Message { json, headers } = self.call.request.clone();
-        let json = json::replace(json, FILTER, |_| filter.to_string());
-        let response = member.post(None, &Message { json, headers }).await;
+        let Outgoing { json, headers } = self.call.request.clone();
+        let json = edit::replace(json, FILTER, |_| filter.to_string());
+        let response = member.post(None, &Outgoing { json, headers }).await;
         if is_denial(response.status()) {
             let concerns_client = response.extensions().get::<CallerRejected>().is_some()
                 || checks_client_token(&member.context.client, &member.path, response.status());
@@ -259,20 +258,22 @@ impl Request {
     }
 
     async fn relay(&self, part: &MemberFilter<'_>, all_uris: &[String], json: Bytes) {
-        let Ok(Rpc::Notification { method, .. }) = Rpc::read(&json) else { return };
-        if method == UPDATED {
-            let uri = json::string_at(&json, json::URI).unwrap_or_default();
+        let Ok(json) = Message::parse(json) else { return };
+        let Kind::Notification(_) = json.kind() else { return };
+        let method = json.method();
+        if method == Method::ResourceUpdated {
+            let uri = edit::string_at(&json, edit::URI).unwrap_or_default();
             let is_foreign = all_uris.contains(&uri) && !part.uris.contains(&uri);
             for json in
                 crate::relay::updates_for_client(&json, part.uris.iter(), &part.mount.member.path, is_foreign)
             {
                 self.exchange.notify(json).await;
             }
-        } else if method.starts_with("notifications/tasks") {
-            let json = for_client(part.mount, &method, json.clone());
+        } else if json.method_name().starts_with("notifications/tasks") {
+            let json = for_client(part.mount, json);
             self.exchange.notify(self.mark_task(part.mount, json, "params").await).await;
         } else if part.lists.iter().any(|(_, kind)| kind.change_notification() == method) {
-            self.exchange.notify(json.clone()).await;
+            self.exchange.notify(json).await;
         }
     }
 
@@ -282,14 +283,14 @@ impl Request {
             self.announce(kind.change_notification(), json!({})).await;
         }
         for uri in uris {
-            self.announce(UPDATED, json!({ "uri": uri })).await;
+            self.announce(Method::ResourceUpdated, json!({ "uri": uri })).await;
         }
     }
 
-    async fn announce(&self, method: &str, mut params: Value) {
+    async fn announce(&self, method: Method, mut params: Value) {
         let id = serde_json::from_str::<Value>(self.call.id.get()).unwrap_or_default();
         params["_meta"] = json!({ "io.modelcontextprotocol/subscriptionId": id });
-        self.exchange.notify(json::notification(method, &params)).await;
+        self.exchange.notify(Message::notification(method, &params)).await;
     }
 }
 

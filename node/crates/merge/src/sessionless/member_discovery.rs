@@ -1,24 +1,22 @@
 //! Opens a member with `server/discover` when a request needs it.
 
 use super::session_mode::{CachedSessionMode, SessionMode};
-use crate::context::{Context, Message};
+use crate::capabilities;
+use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::member::{Member, SessionState};
 use crate::reply::{Failure, error_message};
 use crate::stalls::MEMBERS_WAIT;
-use crate::{capabilities, json};
 use bytes::Bytes;
 use hyper::StatusCode;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, NOT_SERVED};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Method, NOT_SERVED, edit};
 use ringway_runtime::MutexExt;
-use serde_json::json;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub(super) const DISCOVER: &str = "server/discover";
 pub(super) const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
 pub(super) const EVENTS_EXTENSION: &str = "io.modelcontextprotocol/events";
 /// The capability bit of the Events extension. Sessions lack the extension, so the bit is never stored.
@@ -96,7 +94,7 @@ impl Discovery {
         }
         *self.last_attempt.locked() = last_attempt;
         member.retry();
-        let wait = member.context.client.gateway.stalls().wait(&member.path, DISCOVER, MEMBERS_WAIT);
+        let wait = member.context.client.gateway.stalls().wait(&member.path, Method::Discover, MEMBERS_WAIT);
         let _ = timeout_at(last_attempt + wait, member.wait_until_open()).await;
     }
 
@@ -124,7 +122,7 @@ impl Discovery {
         let mut state = member.state.subscribe();
         while state.wait_for(|state| matches!(state, SessionState::Opening)).await.is_ok() {
             *self.last_attempt.locked() = Instant::now();
-            let opening = stalls.observe(&member.path, DISCOVER, Box::pin(self.open()));
+            let opening = stalls.observe(&member.path, Method::Discover, Box::pin(self.open()));
             let timed_out = |_| Err(Failure::not_run(Reason::UpstreamUnreachable, "it does not answer"));
             member.state.send_replace(
                 match timeout(DISCOVER_TIMEOUT, opening).await.unwrap_or_else(timed_out) {
@@ -169,7 +167,7 @@ impl Discovery {
 
     /// Sends the request until the member's server has started. A stdio route also answers 404 when the start takes too
     /// long, so a late 404 is retried.
-    async fn post_until_started(&self, request: &Message) -> Result<Response, Failure> {
+    async fn post_until_started(&self, request: &Outgoing) -> Result<Response, Failure> {
         let member = &self.member;
         for _ in 0..LATE_REFUSALS_MAX {
             let began = Instant::now();
@@ -186,7 +184,7 @@ impl Discovery {
     /// Returns the member's response, or `None` if the member needs a session.
     async fn discover(&self) -> Result<Option<Bytes>, Failure> {
         let member = &self.member;
-        let request = member.context.request(DISCOVER, &json!({}), member.context.latest_headers());
+        let request = member.context.request(Method::Discover, "{}", member.context.latest_headers());
         let response = self.post_until_started(&request).await?;
         if matches!(response.status().as_u16(), 400 | 404 | 405) {
             return Ok(None);
@@ -202,7 +200,7 @@ impl Discovery {
             ));
         }
 
-        let versions = json::elements(&discover_response, &["result", "supportedVersions"]);
+        let versions = edit::elements(&discover_response, &["result", "supportedVersions"]);
         let is_offered = versions.iter().any(|version| version.trim_matches('"') == FIRST_MODERN_REVISION);
         Ok(is_offered.then(|| Bytes::copy_from_slice(&discover_response)))
     }

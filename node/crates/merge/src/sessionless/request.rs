@@ -3,27 +3,25 @@
 //! The client may have learned its names and URIs from another node, so a request first opens the members that may own
 //! them.
 
-use super::envelope::add_fields;
 use super::exchange::Exchange;
 use super::request_state;
 use super::session_mode::SessionMode;
 use super::view::CallerView;
 use crate::calls::Call;
-use crate::context::Message;
+use crate::context::Outgoing;
 use crate::gateway::MemberEvent;
 use crate::list_cache::{ListKind, has_item};
 use crate::lists::{Freshness, START_WAIT, await_start, gather, start_fetch};
 use crate::member::{Mount, SessionState};
+use crate::member_ids;
 use crate::reply::{ErrorResponse, Failure};
 use crate::uris::{self, UriMatch};
-use crate::{capabilities, joining, json, marks, task_ids};
-use bytes::Bytes;
+use crate::{capabilities, joining, marks, task_ids};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::wire::Reason;
-use ringway_mcp::{self as mcp, INVALID_PARAMS};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, Message, edit};
 use ringway_runtime::MutexExt;
-use serde_json::value::RawValue;
 use std::sync::{Arc, Mutex};
 use tokio::time::{Instant, timeout_at};
 
@@ -37,12 +35,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn new(
-        view: Arc<CallerView>,
-        id: &RawValue,
-        mut request: Message,
-        exchange: Arc<Exchange>,
-    ) -> Self {
+    pub(super) fn new(view: Arc<CallerView>, mut request: Outgoing, exchange: Arc<Exchange>) -> Self {
         let mut asked_by = None;
         if let Some((path, json)) = request_state::unwrap(&request.json) {
             asked_by = Some(path);
@@ -51,7 +44,7 @@ impl Request {
 
         let call = Call {
             asked_by,
-            id: id.to_owned(),
+            id: request.json.id().to_owned(),
             request,
             mounts: view.mounts.clone(),
             context: view.context.clone(),
@@ -62,7 +55,7 @@ impl Request {
         Self { call, view, exchange }
     }
 
-    pub(super) async fn list(&self, kind: ListKind) -> Result<Bytes, ErrorResponse> {
+    pub(super) async fn list(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
         let Call { mounts, id, request, .. } = &self.call;
         join_all(self.view.discoveries.iter().map(|discovery| async move {
             discovery.ask().await;
@@ -91,55 +84,55 @@ impl Request {
         Ok(with_no_cache_hints(joining::respond(mounts, kind, id, &request.headers).await))
     }
 
-    pub(super) async fn call_by_name(&self, method: &str, kind: ListKind) -> Result<Bytes, ErrorResponse> {
+    pub(super) async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
         self.fetch_lists_for_name(kind, &self.call.param(&["params", "name"])?).await;
         self.view.record_left_out();
-        let response = self.call.serve(method).await;
+        let response = self.call.serve().await;
         Ok(if task_ids::may_name_task(&response) { self.adapt_task(response).await } else { response })
     }
 
-    pub(super) async fn read(&self) -> Result<Bytes, ErrorResponse> {
-        self.prepare_uri(&self.call.param(json::URI)?).await;
+    pub(super) async fn read(&self) -> Result<Message, ErrorResponse> {
+        self.prepare_uri(&self.call.param(edit::URI)?).await;
         self.call.read().await.map_err(|ErrorResponse(error)| {
             // 2026-07-28 has no error code for a missing resource, so use "invalid params".
-            ErrorResponse(json::replace(error, &["error", "code"], |code| {
+            ErrorResponse(edit::replace(error, &["error", "code"], |code| {
                 if code == "-32002" { INVALID_PARAMS.to_string() } else { code.to_owned() }
             }))
         })
     }
 
-    pub(super) async fn complete(&self, method: &str) -> Result<Bytes, ErrorResponse> {
+    pub(super) async fn complete(&self) -> Result<Message, ErrorResponse> {
         let param = |key| self.call.param(&["params", "ref", key]);
         match param("type")?.as_str() {
             "ref/prompt" => self.fetch_lists_for_name(ListKind::Prompts, &param("name")?).await,
             _ => self.prepare_uri(&param("uri")?).await,
         }
         self.view.record_left_out();
-        let response = self.call.serve(method).await;
+        let response = self.call.serve().await;
         let is_own = self.call.member.locked().is_none();
-        Ok(if is_own { add_fields(response, "result", COMPLETE) } else { response })
+        Ok(if is_own { edit::add_fields(response, &["result"], COMPLETE) } else { response })
     }
 
-    pub(super) async fn serve_task(&self) -> Result<Bytes, ErrorResponse> {
+    pub(super) async fn serve_task(&self) -> Result<Message, ErrorResponse> {
         let (_, response) = self.call.forward_to_task().await?;
         Ok(self.adapt_task(response).await)
     }
 
     /// Adds the responding member's path to a task's id and links, so that later requests for them reach the same
     /// member.
-    async fn adapt_task(&self, response: Bytes) -> Bytes {
+    async fn adapt_task(&self, response: Message) -> Message {
         let Some(member) = self.call.member.locked().clone() else { return response };
         let Some(mount) = self.call.mounts.iter().find(|mount| mount.member.path == member.path) else {
             return response;
         };
-        self.mark_task(mount, json::wrap(response, task_ids::IN_RESULT, &member.path), "result").await
+        self.mark_task(mount, member_ids::wrap(response, task_ids::IN_RESULT, &member.path), "result").await
     }
 
     /// Marks the links in the result of the task at `key`.
-    pub(super) async fn mark_task(&self, mount: &Mount, message: Bytes, key: &str) -> Bytes {
+    pub(super) async fn mark_task(&self, mount: &Mount, message: Message, key: &str) -> Message {
         let Some(task) = mcp::value_at(&message, &[key]) else { return message };
         let task = self.call.mark_links(mount, message.slice_ref(task.as_bytes())).await;
-        json::replace(message, &[key], |_| String::from_utf8_lossy(&task).into_owned())
+        edit::replace(message, &[key], |_| String::from_utf8_lossy(&task).into_owned())
     }
 
     /// Opens those of `mounts` whose capabilities are unknown, and starts to fetch their lists.
@@ -250,6 +243,6 @@ fn failure_from_state(state: &SessionState) -> Failure {
 
 /// Marks a joined result as complete and not cacheable, since it depends on the caller and on which members answered in
 /// time.
-pub(super) fn with_no_cache_hints(response: Bytes) -> Bytes {
-    add_fields(response, "result", &format!(r#"{COMPLETE},"ttlMs":0,"cacheScope":"private""#))
+pub(super) fn with_no_cache_hints(response: Message) -> Message {
+    edit::add_fields(response, &["result"], &format!(r#"{COMPLETE},"ttlMs":0,"cacheScope":"private""#))
 }

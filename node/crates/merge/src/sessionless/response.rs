@@ -8,7 +8,7 @@ use ringway_http::body::{full, poll_body, with_prefix};
 use ringway_http::budget::BUDGET;
 use ringway_http::headers::{EVENT_STREAM, JSON};
 use ringway_http::response::Response;
-use ringway_mcp::{self as mcp, METHOD_NOT_FOUND};
+use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, Message};
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -21,22 +21,22 @@ const JSON_WAIT: Duration = Duration::from_secs(15);
 
 /// The messages of a request in progress. Dropping them cancels the request.
 pub(super) struct Output {
-    serving: Option<BoxFuture<Option<Bytes>>>,
-    notifications: mpsc::Receiver<Bytes>,
-    response: Option<Bytes>,
+    serving: Option<BoxFuture<Option<Message>>>,
+    notifications: mpsc::Receiver<Message>,
+    response: Option<Message>,
 }
 
 /// How the response to a request begins.
 pub(super) enum Start {
     /// The request's only message.
-    Response(Bytes),
+    Response(Message),
     Stream(Response),
 }
 
 impl Output {
     /// Creates the output of a request. The future `serving` yields the response, or `None` if the stream ends without
     /// one.
-    pub(super) fn new(serving: BoxFuture<Option<Bytes>>, notifications: mpsc::Receiver<Bytes>) -> Self {
+    pub(super) fn new(serving: BoxFuture<Option<Message>>, notifications: mpsc::Receiver<Message>) -> Self {
         Self { serving: Some(serving), notifications, response: None }
     }
 
@@ -58,7 +58,7 @@ impl Output {
     }
 
     /// Drives the request. Yields `None` once only its response is left.
-    fn poll_notification(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    fn poll_notification(&mut self, cx: &mut Context<'_>) -> Poll<Option<Message>> {
         if let Some(Poll::Ready(response)) = self.serving.as_mut().map(|serving| serving.as_mut().poll(cx)) {
             self.serving = None;
             self.response = response;
@@ -68,19 +68,19 @@ impl Output {
     }
 }
 
-fn event(json: Bytes) -> Bytes {
-    BUDGET.count_copy(mcp::format_event(&mcp::to_single_line(json)))
+fn event(json: Message) -> Bytes {
+    BUDGET.count_copy(mcp::format_event(&json))
 }
 
 /// Builds a JSON response. A member's error status is passed on only if a client can act on it.
-pub(super) fn json(message: Bytes, member_status: StatusCode) -> Response {
+pub(super) fn json(message: Message, member_status: StatusCode) -> Response {
     let status = match mcp::error_code(&message) {
         None => StatusCode::OK,
         Some(METHOD_NOT_FOUND) => StatusCode::NOT_FOUND,
         Some(code) if code != mcp::NOT_SERVED && member_status == StatusCode::BAD_REQUEST => member_status,
         Some(_) => StatusCode::OK,
     };
-    let mut response = Response::new(full(message));
+    let mut response = Response::new(full(message.into_bytes()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     response

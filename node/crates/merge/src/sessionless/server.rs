@@ -3,14 +3,12 @@
 use super::envelope::VERSION;
 use super::exchange::Exchange;
 use super::listen::ListenOutcome;
-use super::member_discovery::DISCOVER;
 use super::request::Request;
 use super::response::{self, Output, Start};
 use super::session_mode::SessionMode;
 use super::view::CallerViews;
-use crate::context::Message;
+use crate::context::Outgoing;
 use crate::gateway::Client;
-use crate::json;
 use crate::list_cache::ListKind;
 use crate::reply::ErrorResponse;
 use bytes::Bytes;
@@ -20,7 +18,7 @@ use ringway_http::body::full;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::modern::{MirroredParams, has_required_meta, header_mismatch};
-use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Json, Rpc};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Json, Kind, Message, Method, edit};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -63,7 +61,8 @@ impl SessionlessServer {
         if client.route.sessionless == Some(false) {
             return None;
         }
-        let Rpc::Request { id, method, .. } = Rpc::read(Json::valid(json)).ok()? else {
+        let json = &Message::parse(json.clone()).ok()?;
+        let Kind::Request { id, .. } = json.kind() else {
             // Accept and drop notifications: 2026-07-28 has none that a member needs.
             let mut accepted = Response::new(full(""));
             *accepted.status_mut() = StatusCode::ACCEPTED;
@@ -71,11 +70,11 @@ impl SessionlessServer {
         };
 
         if let Err(error) = validate(id, &headers, json) {
-            return Some(response::json(error.into_json(), StatusCode::BAD_REQUEST));
+            return Some(response::json(error.into_message(), StatusCode::BAD_REQUEST));
         }
-        let message = Message { json: json.clone(), headers };
+        let message = Outgoing { json: json.clone(), headers };
         let view = self.0.get(client, &message);
-        if method == DISCOVER {
+        if json.method() == Method::Discover {
             return view
                 .offers_sessionless()
                 .await
@@ -84,13 +83,13 @@ impl SessionlessServer {
 
         let (notifications, queued) = mpsc::channel(OUTPUT_LEN);
         let exchange = Arc::new(Exchange::new(notifications));
-        let request = Arc::new(Request::new(view.clone(), id, message, exchange.clone()));
-        let serving = Box::pin(dispatch(self.0.clone(), request.clone(), method.to_string()));
+        let request = Arc::new(Request::new(view.clone(), message, exchange.clone()));
+        let serving = Box::pin(dispatch(self.0.clone(), request.clone()));
         match Output::new(serving, queued).start().await {
             Start::Stream(response) => Some(response),
             Start::Response(_) if view.all_members_have_mode(SessionMode::NeedsSession) => None,
             Start::Response(json) => {
-                let refusal = request.call.refusal(&method, &json);
+                let refusal = request.call.refusal(&json);
                 Some(refusal.unwrap_or_else(|| response::json(json, *exchange.status.locked())))
             }
         }
@@ -101,17 +100,13 @@ impl SessionlessServer {
 fn validate(id: &RawValue, headers: &Headers, request: &[u8]) -> Result<(), ErrorResponse> {
     let error = |code, message: &str, data: Option<&Value>| Err(ErrorResponse::new(id, code, message, data));
     if !has_required_meta(Json::valid(request)) {
-        return error(
-            mcp::INVALID_PARAMS,
-            "params._meta lacks the protocol version or the client's capabilities",
-            None,
-        );
+        return error(mcp::INVALID_PARAMS, mcp::modern::MISSING_META, None);
     }
 
     if let Some(cause) = header_mismatch(headers, Json::valid(request), &MirroredParams::default()) {
         return error(mcp::HEADER_MISMATCH, &format!("Header mismatch: {cause}"), None);
     }
-    let requested = json::string_at(request, &["params", "_meta", VERSION]).unwrap_or_default();
+    let requested = edit::string_at(request, &["params", "_meta", VERSION]).unwrap_or_default();
     if requested != FIRST_MODERN_REVISION {
         let data = json!({ "supported": [FIRST_MODERN_REVISION], "requested": requested });
         return error(mcp::UNSUPPORTED_VERSION, "Unsupported protocol version", Some(&data));
@@ -120,33 +115,36 @@ fn validate(id: &RawValue, headers: &Headers, request: &[u8]) -> Result<(), Erro
 }
 
 /// Returns the response, or `None` if a stream ends without one.
-async fn dispatch(views: Arc<CallerViews>, request: Arc<Request>, method: String) -> Option<Bytes> {
-    let served = match method.as_str() {
-        "tools/call" => request.call_by_name(&method, ListKind::Tools).await,
-        "prompts/get" => request.call_by_name(&method, ListKind::Prompts).await,
-        "resources/read" => request.read().await,
-        "completion/complete" => request.complete(&method).await,
-        "tasks/get" | "tasks/update" | "tasks/cancel" => request.serve_task().await,
-        "subscriptions/listen" => {
-            return Box::pin(listen(&views, request)).await.err().map(ErrorResponse::into_json);
+#[expect(clippy::wildcard_enum_match_arm, reason = "no member gets other methods")]
+async fn dispatch(views: Arc<CallerViews>, request: Arc<Request>) -> Option<Message> {
+    let served = match request.call.request.json.method() {
+        Method::CallTool => request.call_by_name(ListKind::Tools).await,
+        Method::GetPrompt => request.call_by_name(ListKind::Prompts).await,
+        Method::ReadResource => request.read().await,
+        Method::Complete => request.complete().await,
+        Method::GetTask | Method::UpdateTask | Method::CancelTask => request.serve_task().await,
+        Method::Listen => {
+            return Box::pin(listen(&views, request)).await.err().map(ErrorResponse::into_message);
         }
-        "events/list" => request.list_events().await,
-        "events/poll" | "events/subscribe" | "events/unsubscribe" => request.forward_to_event().await,
-        "events/stream" => match request.forward_to_event().await {
+        Method::ListEvents => request.list_events().await,
+        Method::PollEvents | Method::SubscribeEvents | Method::UnsubscribeEvents => {
+            request.forward_to_event().await
+        }
+        Method::StreamEvents => match request.forward_to_event().await {
             // The client reopens a stream that ends without a response.
             Err(error) if is_broken_upstream_error(&error) => return None,
             served => served,
         },
-        _ => match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
+        method => match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => request.list(kind).await,
             None => Err(request.call.error(mcp::METHOD_NOT_FOUND, "Method not found")),
         },
     };
-    Some(served.unwrap_or_else(ErrorResponse::into_json))
+    Some(served.unwrap_or_else(ErrorResponse::into_message))
 }
 
 fn is_broken_upstream_error(ErrorResponse(error): &ErrorResponse) -> bool {
-    json::string_at(error, &["error", "data", "reason"])
+    edit::string_at(error, &["error", "data", "reason"])
         .is_some_and(|word| word == Reason::UpstreamBroke.word())
 }
 
@@ -177,7 +175,7 @@ async fn listen(views: &Arc<CallerViews>, mut request: Arc<Request>) -> Result<(
         }
         let Request { call, exchange, .. } = &*request;
         let view = views.get(Client { route, ..client }, &call.request);
-        request = Arc::new(Request::new(view, &call.id, call.request.clone(), exchange.clone()));
+        request = Arc::new(Request::new(view, call.request.clone(), exchange.clone()));
         is_renewal = true;
     }
 }

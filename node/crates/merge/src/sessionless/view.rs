@@ -3,12 +3,12 @@
 use super::envelope::Envelope;
 use super::member_discovery::{AGE_MAX, Discovery};
 use super::session_mode::{self, SessionMode};
-use crate::context::{Context, Message};
+use crate::cache_key;
+use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
 use crate::member::{Mount, record_absent};
-use crate::{cache_key, json};
 use lru::LruCache;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
@@ -50,7 +50,7 @@ impl CallerView {
         context.spawn(async move {
             let _output = output;
             while let Some(message) = messages.recv().await {
-                let method = json::string_at(&message, &["method"]).unwrap_or_default();
+                let method = message.method();
                 if let Some(kind) =
                     ListKind::ALL.into_iter().find(|kind| kind.change_notification() == method)
                 {
@@ -125,7 +125,7 @@ impl CallerViews {
     /// Returns the view of a request's caller.
     ///
     /// Requests share a view only if no member can tell their clients apart. A reload replaces all views.
-    pub(super) fn get(self: &Arc<Self>, client: Client, request: &Message) -> Arc<CallerView> {
+    pub(super) fn get(self: &Arc<Self>, client: Client, request: &Outgoing) -> Arc<CallerView> {
         let envelope = Envelope::read(&request.json);
         let mut hasher = blake3::Hasher::new();
         let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);

@@ -42,7 +42,7 @@ impl Session {
         let (sender, refusal) = oneshot::channel();
         self.refusal = refusal;
         let origin = ClientRequestInfo { headers: self.headers.clone(), auth_failure: Some(sender) };
-        self.merger.handle(&message.to_string().into(), Some(origin));
+        self.merger.handle(&Message::parse(message.to_string().into()).unwrap(), Some(origin));
     }
 
     pub(crate) async fn request(&mut self, method: &str, params: Value) -> Value {

@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use ringway_http::body::BodyError;
 use ringway_http::response::Response;
 use ringway_mcp::modern::SubscriptionMessage;
-use ringway_mcp::{self as mcp, NOT_SERVED};
+use ringway_mcp::{self as mcp, INTERNAL_ERROR, NOT_SERVED};
 use ringway_os::random;
 use ringway_runtime::Backoff;
 use std::sync::Arc;
@@ -26,9 +26,6 @@ pub(super) const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// A server that shuts down ends a subscription once. After this many early ends in a row, it is taken to want no
 /// subscription.
 pub(super) const EARLY_ENDS_MAX: u32 = 5;
-
-/// The SDKs' servers also report their limit of subscriptions with this code.
-const INTERNAL_ERROR: i64 = -32603;
 
 /// The replica that a source subscribes to; `None` lets the router choose.
 pub(super) type SourceTarget = Option<ReplicaLocation>;

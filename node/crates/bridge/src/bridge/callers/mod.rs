@@ -15,7 +15,7 @@ use ringway_config::{EVICTABLE_AFTER, Route};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{ForeignWork, OpenWork};
-use ringway_mcp::{self as mcp, Calls, Json, modern};
+use ringway_mcp::{self as mcp, Calls, modern};
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
 use server::{CallHandle, CallerServer};
@@ -27,9 +27,11 @@ use tokio::sync::OnceCell;
 /// How long the response head is delayed for the server's first message. An error within this time gets its own HTTP
 /// status.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to cache that a route's server needs sessions, instead of starting one to probe again. It expires since the
+/// How long to cache that a caller's server needs sessions, instead of starting one to probe again. It expires since the
 /// server may be replaced.
 const NEEDS_SESSION_TTL: Duration = Duration::from_secs(600);
+/// Limit on the entries of that cache, at 48 bytes each.
+const NEEDS_SESSION_MAX: usize = 10_000;
 /// From this many callers on, idle relays are closed. They hold no process, so no permit limits them.
 const RELAYS_MAX: usize = 1_000;
 
@@ -40,7 +42,8 @@ type ServersByCaller = HashMap<(RouteId, Principal), Arc<OnceCell<Arc<CallerServ
 #[derive(Debug, Default)]
 pub struct CallerServers {
     servers: Mutex<ServersByCaller>,
-    needs_sessions: Mutex<HashMap<RouteId, Instant>>,
+    /// By caller, since a caller's request and environment can influence the server's response.
+    needs_sessions: Mutex<HashMap<(RouteId, Principal), Instant>>,
 }
 
 impl CallerServers {
@@ -66,10 +69,19 @@ impl CallerServers {
             return Err(Refusal::not_run(Reason::UpstreamInvalid)); // this revision has no batches
         }
 
-        // A shared server can answer `server/discover` without an extra process, and must keep running for the session
-        // that may follow.
-        let is_probe = post.method == mcp::Method::Discover && !route.has_shared_state();
-        if is_probe && self.needs_sessions(route.id) {
+        // A stdio server sees no headers. It would take these requests for an older revision's, and may then refuse
+        // 2026-07-28 to all clients of its process.
+        let message = &post.messages[0];
+        if matches!(post.calls, Calls::One(_)) && !modern::has_required_meta(message) {
+            return Ok(reject(RejectReason::MissingMeta, &post.calls));
+        }
+        if post.is_initialize() {
+            return Ok(reject(RejectReason::UnknownMethod, &post.calls));
+        }
+
+        // A server with state must keep running for the session that may follow.
+        let is_probe = message.method() == mcp::Method::Discover && !route.keeps_state();
+        if is_probe && self.needs_sessions(route.id, caller) {
             return Ok(reject(RejectReason::UnknownMethod, &post.calls));
         }
 
@@ -79,18 +91,18 @@ impl CallerServers {
         }
 
         let Calls::One(_) = &post.calls else {
-            server.notify(body).await?;
+            server.notify(message).await?;
             return Ok(respond::accepted_response());
         };
-        let call = server.call(body, post.kind).await?;
+        let call = server.call(message).await?;
         let names_foreign_work = call.names_foreign_work;
-        let mut response = build_response(call, format, modern::has_required_meta(Json::valid(body))).await?;
+        let mut response = build_response(call, format).await?;
         if names_foreign_work {
             response.extensions_mut().insert(ForeignWork);
         }
 
         if is_probe && response.status() == StatusCode::NOT_FOUND {
-            self.needs_sessions.locked().insert(route.id, Instant::now());
+            self.record_needs_sessions(route.id, caller);
             self.end(route.id, caller);
         }
         Ok(response)
@@ -124,9 +136,17 @@ impl CallerServers {
         }
     }
 
-    fn needs_sessions(&self, route: RouteId) -> bool {
+    fn record_needs_sessions(&self, route: RouteId, caller: Principal) {
+        let mut known = self.needs_sessions.locked();
+        if known.len() >= NEEDS_SESSION_MAX {
+            known.clear();
+        }
+        known.insert((route, caller), Instant::now());
+    }
+
+    fn needs_sessions(&self, route: RouteId, caller: Principal) -> bool {
         let known = self.needs_sessions.locked();
-        known.get(&route).is_some_and(|since| since.elapsed() < NEEDS_SESSION_TTL)
+        known.get(&(route, caller)).is_some_and(|since| since.elapsed() < NEEDS_SESSION_TTL)
     }
 
     /// Returns the caller's server, starting it if needed.
@@ -168,45 +188,35 @@ impl CallerServers {
 }
 
 /// Builds the HTTP response to a request, in a format that depends on the server's first message.
-async fn build_response(
-    mut call: CallHandle,
-    format: ResponseFormat,
-    has_required_meta: bool,
-) -> Result<Response, Refusal> {
+async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<Response, Refusal> {
     let first = match tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, call.next()).await {
         Ok(Some(first)) => Some(first),
         Ok(None) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
         Err(_) => None,
     };
-    let error = first.as_ref().filter(|message| message.is_error);
-    let status =
-        error.map_or(StatusCode::OK, |message| error_status(&message.chunks.concat(), has_required_meta));
-    if let Some(error) = error.filter(|_| format == ResponseFormat::Json || status != StatusCode::OK) {
-        return Ok(respond::json_with_status(status, error.chunks.concat()));
+    if let Some(error) = first.as_ref().map(|first| &first.message).filter(|message| message.is_error())
+        && let Some(status) = error_status(error)
+    {
+        return Ok(respond::json_with_status(status, error.clone().into_bytes()));
+    }
+    if format == ResponseFormat::Events {
+        return Ok(respond::event_stream(reader::event_stream(call, first)));
     }
 
-    match format {
-        ResponseFormat::Events => Ok(respond::event_stream(reader::event_stream(call, first))),
-        ResponseFormat::Json => {
-            let mut last = first;
-            while last.as_ref().is_none_or(|message| !message.is_response) {
-                last = Some(call.next().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
-            }
-            Ok(respond::json_with_status(
-                StatusCode::OK,
-                last.map(|message| message.chunks.concat()).unwrap_or_default(),
-            ))
+    let mut next = first;
+    loop {
+        if let Some(last) = next.filter(|next| next.message.is_response()) {
+            return Ok(respond::json_with_status(StatusCode::OK, last.message.clone().into_bytes()));
         }
+        next = Some(call.next().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
     }
 }
 
-/// Maps a JSON-RPC error to an HTTP status (2026-07-28, Streamable HTTP, and the SDKs' servers). "Invalid params" is a
-/// method-level error (200) unless the request lacks required `_meta` fields.
-fn error_status(error: &[u8], has_required_meta: bool) -> StatusCode {
-    match mcp::error_code(error) {
-        Some(-32602) if has_required_meta => StatusCode::OK,
-        Some(-32700 | -32600 | -32602 | -32022..=-32020) => StatusCode::BAD_REQUEST,
-        Some(-32601) => StatusCode::NOT_FOUND,
-        Some(_) | None => StatusCode::OK,
+/// Maps a JSON-RPC error to an HTTP status (2026-07-28, Streamable HTTP, and the SDKs' servers).
+fn error_status(error: &[u8]) -> Option<StatusCode> {
+    match mcp::error_code(error)? {
+        -32700 | -32600 | -32022..=-32020 => Some(StatusCode::BAD_REQUEST),
+        -32601 => Some(StatusCode::NOT_FOUND),
+        _ => None,
     }
 }

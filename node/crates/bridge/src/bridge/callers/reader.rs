@@ -34,14 +34,12 @@ pub(super) fn event_stream(call: CallHandle, first: Option<CallMessage>) -> Body
 }
 
 impl CallEventBody {
-    fn push(&mut self, mut message: CallMessage) {
-        self.ready.push_back(EVENT_PREFIX);
-        self.ready.extend(std::mem::take(&mut message.chunks));
-        self.ready.push_back(EVENT_SUFFIX);
-        if message.is_response {
+    fn push(&mut self, next: CallMessage) {
+        self.ready.extend([EVENT_PREFIX, Bytes::clone(&next.message), EVENT_SUFFIX]);
+        if next.message.is_response() {
             self.call = None;
         }
-        self.message = Some(message);
+        self.message = Some(next);
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {

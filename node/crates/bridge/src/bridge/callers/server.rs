@@ -1,14 +1,13 @@
 //! The connection to one caller's server. Requests are renumbered, since the caller's clients may use the same ids.
 
+use crate::connection::{Connection, Routed};
 use crate::pipe::{Pipe, PipeState, ServerBoundMessage};
-use bytes::Bytes;
 use proto::wire::{Reason, Refusal, RequestKind, StateContent};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
-use ringway_mcp::modern::{self, MirroredParams};
-use ringway_mcp::multiplexer::{Multiplexer, NumberedCall, Routed};
+use ringway_mcp::modern::{self, MirroredParams, OriginalIds};
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numeric_id};
-use ringway_mcp::{Json, METHOD_NOT_FOUND, Message, NotificationTarget, Rpc};
+use ringway_mcp::{Json, Message, Method};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,9 +26,6 @@ const UNREAD_LEN_MAX: usize = 1024 * 1024;
 /// How long a notification may wait for the server to read its input.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A message as a list of chunks, which avoids a copy.
-pub(super) type Chunks = Vec<Bytes>;
-
 #[derive(Debug)]
 pub(super) struct CallerServer {
     state: Mutex<CallerServerState>,
@@ -42,9 +38,8 @@ pub(super) struct CallerServer {
 
 #[derive(Debug)]
 struct CallerServerState {
-    /// `None` after shutdown. Dropping the sender stops the server.
-    to_server: Option<mpsc::Sender<ServerBoundMessage>>,
-    calls: Multiplexer<InFlightCall>,
+    connection: Connection<InFlightCall>,
+    last_number: u64,
     mirrored: MirroredParams,
     last_used: Instant,
     /// Whether a call may have changed the server's memory.
@@ -56,32 +51,24 @@ struct CallerServerState {
 #[derive(Debug)]
 struct InFlightCall {
     kind: RequestKind,
+    original_ids: OriginalIds,
+    wants_logs: bool,
     to: mpsc::Sender<CallMessage>,
     /// The number of bytes that the client has not read yet.
     unread: Arc<AtomicUsize>,
 }
 
-/// Counts a message's bytes as unread until dropped.
-#[derive(Debug)]
-struct UnreadGuard {
-    total: Arc<AtomicUsize>,
-    len: usize,
-}
-
-impl Drop for UnreadGuard {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.len, Ordering::Relaxed);
-    }
-}
-
-/// A server's message for one request, with the client's original ids.
+/// A server's message for one request, with the client's original ids. Counts as unread until dropped.
 #[derive(Debug)]
 pub(super) struct CallMessage {
-    pub(super) chunks: Chunks,
-    /// Whether this is the response, which is the last message.
-    pub(super) is_response: bool,
-    pub(super) is_error: bool,
-    _unread: UnreadGuard,
+    pub(super) message: Message,
+    unread: Arc<AtomicUsize>,
+}
+
+impl Drop for CallMessage {
+    fn drop(&mut self) {
+        self.unread.fetch_sub(self.message.len(), Ordering::Relaxed);
+    }
 }
 
 /// Receives the messages for an in-flight request. Dropping it early cancels the request, since clients cancel by
@@ -99,8 +86,8 @@ impl CallerServer {
     /// Starts the task that reads from the server, until the server exits or is idle for `idle_timeout`.
     pub(super) fn spawn(pipe: Pipe, route: &Route) -> Arc<Self> {
         let state = CallerServerState {
-            to_server: Some(pipe.to),
-            calls: Multiplexer::default(),
+            connection: Connection::new(Some(pipe.to)),
+            last_number: 0,
             mirrored: MirroredParams::default(),
             last_used: Instant::now(),
             is_changed: false,
@@ -128,21 +115,20 @@ impl CallerServer {
     /// Returns the idle time, or `None` while a request is in flight or work is open.
     pub(super) fn idle_for(&self) -> Option<Duration> {
         let state = self.state.locked();
-        (state.calls.is_idle() && state.work.open(Instant::now()).is_empty())
+        (state.connection.calls.is_empty() && state.work.open(Instant::now()).is_empty())
             .then(|| state.last_used.elapsed())
     }
 
     pub(super) fn open_work(&self) -> OpenWork {
         let state = self.state.locked();
-        let calls = state.calls.running().filter(|call| call.context.kind != RequestKind::Listens).count();
+        let calls = state.connection.calls.values().filter(|call| call.kind != RequestKind::Listens).count();
         OpenWork { calls, ..state.work.open(Instant::now()) }
     }
 
     /// Stops the server and fails its pending requests.
     pub(super) fn end(&self) {
         let mut state = self.state.locked();
-        state.to_server = None;
-        state.calls = Multiplexer::default();
+        state.connection = Connection::new(None);
         state.work = WorkLedger::default();
         self.ended.cancel();
     }
@@ -151,58 +137,55 @@ impl CallerServer {
         modern::header_mismatch(headers, Json::valid(body), &self.state.locked().mirrored)
     }
 
-    pub(super) async fn call(
-        self: &Arc<Self>,
-        body: &Bytes,
-        kind: RequestKind,
-    ) -> Result<CallHandle, Refusal> {
+    pub(super) async fn call(self: &Arc<Self>, body: &Message) -> Result<CallHandle, Refusal> {
+        let kind = body.method().request_kind();
+        let wants_logs = body
+            .raw(&["params", "_meta", "io.modelcontextprotocol/logLevel"])
+            .is_some_and(|level| level != "null");
         let permit = self.reserve().await?;
         let mut state = self.state.locked();
-        if state.to_server.is_none() {
+        if state.connection.to.is_none() {
             // The server ended while this call waited for capacity.
             return Err(Refusal::not_run(Reason::UpstreamUnreachable));
         }
 
-        if state.calls.running().len() >= CALLS_MAX {
+        if state.connection.calls.len() >= CALLS_MAX {
             return Err(Refusal::not_run(Reason::Overloaded));
         }
 
         let (to, from) = mpsc::channel(UNREAD_MAX);
-        let context = InFlightCall { kind, to, unread: Arc::default() };
-        let (call, request) =
-            state.calls.renumber(body, context).ok_or(Refusal::not_run(Reason::UpstreamInvalid))?;
-        let number = call.number;
-        state.calls.start(call);
+        state.last_number += 1;
+        let number = state.last_number;
+        let (request, original_ids) =
+            body.renumber(number).ok_or(Refusal::not_run(Reason::UpstreamInvalid))?;
+        let call = InFlightCall { kind, original_ids, wants_logs, to, unread: Arc::default() };
+        state.connection.calls.insert(number, call);
 
         let names_foreign_work = state.work.on_request(|| numeric_id(number), body, Instant::now());
         state.is_changed |= kind == RequestKind::NotRepeatable;
         state.last_used = Instant::now();
         drop(state);
 
-        permit.send(Message::parse(request).map_err(|_| Refusal::not_run(Reason::UpstreamInvalid))?.into());
+        permit.send(request.into());
         Ok(CallHandle { server: self.clone(), number, names_foreign_work, from })
     }
 
     /// Sends a client's notification. Cancellations are dropped: their ids were renumbered, and clients cancel by
     /// disconnecting.
-    pub(super) async fn notify(&self, body: &Bytes) -> Result<(), Refusal> {
-        if let Ok(Rpc::Notification { target: NotificationTarget::Cancelled(_), .. }) =
-            Rpc::read(Json::valid(body))
-        {
+    pub(super) async fn notify(&self, body: &Message) -> Result<(), Refusal> {
+        if body.method() == Method::Cancelled {
             return Ok(());
         }
         let permit = tokio::time::timeout(NOTIFY_TIMEOUT, self.reserve()).await;
         let permit = permit.map_err(|_| Refusal::not_run(Reason::Overloaded))??;
-        permit.send(
-            Message::parse(body.clone()).map_err(|_| Refusal::not_run(Reason::UpstreamInvalid))?.into(),
-        );
+        permit.send(body.clone().into());
         Ok(())
     }
 
     /// Waits for capacity to send one message to the server.
     async fn reserve(&self) -> Result<mpsc::OwnedPermit<ServerBoundMessage>, Refusal> {
         let unreachable = Refusal::not_run(Reason::UpstreamUnreachable);
-        let to = self.state.locked().to_server.clone().ok_or(unreachable)?;
+        let to = self.state.locked().connection.to.clone().ok_or(unreachable)?;
         tokio::select! {
             permit = to.reserve_owned() => permit.map_err(|_| unreachable),
             () = self.ended.cancelled() => Err(unreachable),
@@ -230,62 +213,48 @@ impl CallerServer {
 }
 
 impl CallerServerState {
-    fn handle_message(&mut self, message: &Bytes) {
-        let recipient = match self.calls.route(message) {
-            Routed::Response { call: Some(call), is_error, .. } => {
-                return self.finish(&call, message, is_error);
+    fn handle_message(&mut self, message: &Message) {
+        let number = match self.connection.route(message) {
+            Routed::Ended(number, call) if message.is_response() => {
+                return self.finish(number, &call, message);
             }
-            Routed::Notification(call) => Some(call),
-            Routed::Log => log_recipient(&self.calls),
-            Routed::Cancellation(number) => {
-                // The client's stream aborts without a response, so it resubscribes.
-                if self.calls.remove(number).is_some() {
-                    self.record_cancelled(number);
-                }
-                return;
-            }
-            Routed::Request(request) => {
-                // This revision has no requests from servers.
-                return self.send_if_ready(request.reject(METHOD_NOT_FOUND, "Method not found"));
-            }
-            Routed::Response { call: None, .. } | Routed::Unaddressed | Routed::Stale => None,
+            // The client's stream aborts without a response, so it resubscribes.
+            Routed::Ended(number, _) => return self.record_cancelled(number),
+            Routed::Notification(None) if message.method() == Method::Log => self.log_recipient(),
+            Routed::Notification(number) => number,
+            Routed::Handled => return,
         };
-
-        let Some(call) = recipient else {
+        let Some((&number, call)) = number.and_then(|number| self.connection.calls.get_key_value(&number))
+        else {
             return tracing::debug!("dropped a server's message that matches no in-flight request");
         };
 
         self.work.on_report(message, Instant::now());
-        let notification = CallMessage::new(call, message);
-        let is_over_limit = call.context.unread.load(Ordering::Relaxed) > UNREAD_LEN_MAX;
-        if is_over_limit || call.context.to.try_send(notification).is_err() {
-            let number = call.number;
+        let is_over_limit = call.unread.load(Ordering::Relaxed) + message.len() > UNREAD_LEN_MAX;
+        if is_over_limit || !call.deliver(message) {
             self.cancel(number);
         }
     }
 
-    fn finish(&mut self, call: &NumberedCall<InFlightCall>, response: &Bytes, is_error: bool) {
-        self.work.on_response(|| numeric_id(call.number), response, Instant::now());
+    fn finish(&mut self, number: u64, call: &InFlightCall, response: &Message) {
         self.last_used = Instant::now();
-
-        let message = CallMessage { is_response: true, is_error, ..CallMessage::new(call, response) };
-        let _ = call.context.to.try_send(message); // fails if the client has stopped reading
-        if call.context.kind == RequestKind::ListsTools {
+        self.work.on_response(|| numeric_id(number), response, self.last_used);
+        call.deliver(response);
+        if call.kind == RequestKind::ListsTools {
             self.mirrored.update(response);
         }
     }
 
     fn idle_at(&self, idle_timeout: Duration) -> Instant {
-        let since = if self.calls.is_idle() { self.last_used } else { Instant::now() };
+        let since = if self.connection.calls.is_empty() { self.last_used } else { Instant::now() };
         // tokio's timers are limited to about two years.
         since + idle_timeout.min(Duration::from_secs(24 * 3_600))
     }
 
     /// Cancels a call, if it is still running.
     fn cancel(&mut self, number: u64) {
-        if let Some(cancellation) = self.calls.cancel(number) {
+        if self.connection.cancel(number).is_some() {
             self.record_cancelled(number);
-            self.send_if_ready(cancellation);
         }
     }
 
@@ -294,28 +263,20 @@ impl CallerServerState {
         self.work.on_cancel(&numeric_id(number), Instant::now());
     }
 
-    fn send_if_ready(&self, message: Bytes) {
-        if let Some(to_server) = &self.to_server
-            && let Ok(message) = Message::parse(message)
-            && to_server.try_send(message.into()).is_err()
-        {
-            tracing::debug!("dropped a cancellation or error: the server is not reading its input");
-        }
+    /// Returns the call that wants log messages, if there is exactly one. Otherwise a message can't be attributed, and
+    /// might leak to the wrong client.
+    fn log_recipient(&self) -> Option<u64> {
+        let mut candidates = self.connection.calls.iter().filter(|(_, call)| call.wants_logs);
+        candidates.next().filter(|_| candidates.next().is_none()).map(|(number, _)| *number)
     }
 }
 
-/// Returns the call that wants log messages, if there is exactly one. Otherwise a message can't be attributed, and
-/// might leak to the wrong client.
-fn log_recipient(calls: &Multiplexer<InFlightCall>) -> Option<&NumberedCall<InFlightCall>> {
-    let mut candidates = calls.running().filter(|call| call.original_ids.wants_logs);
-    candidates.next().filter(|_| candidates.next().is_none())
-}
-
-impl CallMessage {
-    fn new(call: &NumberedCall<InFlightCall>, message: &Bytes) -> Self {
-        call.context.unread.fetch_add(message.len(), Ordering::Relaxed);
-        let _unread = UnreadGuard { total: call.context.unread.clone(), len: message.len() };
-        Self { chunks: call.restore_ids(message), is_response: false, is_error: false, _unread }
+impl InFlightCall {
+    /// Returns `false` if the client has stopped reading.
+    fn deliver(&self, message: &Message) -> bool {
+        let message = message.restore_ids(&self.original_ids);
+        self.unread.fetch_add(message.len(), Ordering::Relaxed);
+        self.to.try_send(CallMessage { message, unread: self.unread.clone() }).is_ok()
     }
 }
 

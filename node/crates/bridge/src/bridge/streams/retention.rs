@@ -4,8 +4,7 @@ use super::super::stream::{BridgedStream, EventId, STANDALONE, StreamNo};
 use super::Streams;
 use bytes::Bytes;
 use proto::wire::Reason;
-use ringway_mcp::{self as mcp, Calls, NOT_SERVED};
-use serde_json::json;
+use ringway_mcp::Message;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -55,8 +54,7 @@ impl Streams {
     pub(in crate::bridge) fn handle_timeouts(&mut self, now: Instant) {
         while let Some((id, stream_no)) = pop_due(&mut self.cancelled, now) {
             if let Some(call) = self.in_flight.get(&id).filter(|call| call.stream == stream_no) {
-                let calls = Calls::One(call.id.clone());
-                let error = mcp::error_body(&calls, CANCELLED, "Request cancelled", None);
+                let error = Message::error(&call.id, CANCELLED, "Request cancelled", None).into_bytes();
                 self.handle_response(&id, error, now);
             }
         }
@@ -187,9 +185,8 @@ impl EvictedStream {
 
 /// Builds an error event for each call, in place of its response.
 fn error_events(calls: &[Box<RawValue>], id: EventId, reason: Reason, message: &str) -> Bytes {
-    let data = json!({ "reason": reason.word(), "mayHaveRun": true });
     let event = |call: &RawValue| {
-        let error = mcp::error_body(&Calls::One(call.to_owned()), NOT_SERVED, message, Some(&data));
+        let error = Message::not_served(call, message, reason, true);
         format!("event: message\nid: {id}\ndata: {}\n\n", String::from_utf8_lossy(&error))
     };
     calls.iter().map(|call| event(call)).collect::<String>().into()

@@ -5,7 +5,7 @@
 use super::super::stream::{BridgedStream, STANDALONE, StreamNo};
 use super::{IN_FLIGHT_MAX, Streams};
 use bytes::Bytes;
-use ringway_mcp::Id;
+use ringway_mcp::{Id, Message, Method};
 use serde_json::value::RawValue;
 use std::time::{Duration, Instant};
 
@@ -14,15 +14,12 @@ use std::time::{Duration, Instant};
 pub(super) const LISTENER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Streams {
-    pub(super) fn handle_server_request(
-        &mut self,
-        id: &RawValue,
-        method: &str,
-        message: Bytes,
-        now: Instant,
-    ) {
+    pub(super) fn handle_server_request(&mut self, request: &Message, now: Instant) {
+        let (id, message) = (request.id(), Bytes::clone(request));
         let stream_no = self.guess_stream();
-        if method == "ping" && self.streams.get(&stream_no).and_then(BridgedStream::reader).is_none() {
+        if request.method() == Method::Ping
+            && self.streams.get(&stream_no).and_then(BridgedStream::reader).is_none()
+        {
             return self.effects.pings.push(id.to_owned());
         }
         if self.server_requests.len() >= IN_FLIGHT_MAX {

@@ -28,6 +28,15 @@ fn call(id: Value, name: &str, meta: Value) -> Value {
 
 /// Posts a message; `server` is used if the caller needs a new one.
 async fn post(callers: &CallerServers, server: Option<Pipe>, message: &Value) -> Result<Response, Refusal> {
+    post_as(Principal::ANYONE, callers, server, message).await
+}
+
+async fn post_as(
+    caller: Principal,
+    callers: &CallerServers,
+    server: Option<Pipe>,
+    message: &Value,
+) -> Result<Response, Refusal> {
     let mut headers = Headers::new();
     headers.insert(ACCEPT, HeaderValue::from_static("application/json, text/event-stream"));
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -44,7 +53,7 @@ async fn post(callers: &CallerServers, server: Option<Pipe>, message: &Value) ->
         target: "/mcp",
         headers,
         body: &RequestBody::Buffered(Bytes::from(message.to_string())),
-        caller: Some(Principal::ANYONE),
+        caller: Some(caller),
         state: None,
         merger: None,
         is_for_listener: false,
@@ -151,7 +160,7 @@ async fn maps_error_codes_to_http_statuses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_discover_is_cached() {
+async fn failed_discover_is_cached_for_its_caller() {
     let (callers, (pipe, mut server)) = (CallerServers::default(), pipe(4));
     let mut discover = call(json!(1), "a", json!({}));
     discover["method"] = json!("server/discover");
@@ -168,6 +177,24 @@ async fn failed_discover_is_cached() {
     let again = post(&callers, None, &discover).await.expect("without a server");
     assert_eq!(again.status(), StatusCode::NOT_FOUND);
     assert!(text(again).await.contains("-32601"));
+    post_as(Principal([1; 16]), &callers, None, &discover)
+        .await
+        .expect_err("another caller needs its own server");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_of_older_revisions_reach_no_server() {
+    let meta = &call(json!(1), "a", json!({}))["params"]["_meta"];
+    for (method, meta, status, code) in [
+        ("server/discover", &Value::Null, 400, "-32602"),
+        ("tools/list", &json!({"io.modelcontextprotocol/protocolVersion": "2026-07-28"}), 400, "-32602"),
+        ("initialize", meta, 404, "-32601"),
+    ] {
+        let request = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": {"_meta": meta}});
+        let response = post(&CallerServers::default(), None, &request).await.expect("without a server");
+        assert_eq!(response.status(), status);
+        assert!(text(response).await.contains(code), "{method}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
