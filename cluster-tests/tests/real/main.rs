@@ -79,6 +79,7 @@ mod slow_clients;
 mod stdio;
 mod stdio_limits;
 mod stdio_loss;
+mod stdio_permits;
 mod stdio_state;
 mod stdio_streams;
 mod stream_failover;
