@@ -15,7 +15,6 @@ mod malformed;
 mod message;
 mod method;
 pub mod modern;
-pub mod multiplexer;
 mod nesting;
 mod object;
 mod params;
@@ -47,13 +46,13 @@ pub use malformed::error_for_malformed;
 pub use message::{Kind, Message, format_message};
 pub use method::Method;
 pub use object::{possible_values_at, value_at};
-pub use peek::{Calls, MessageInfo, RpcParseError, is_streaming_method, peek};
+pub use peek::{Calls, MessageInfo, RpcParseError, peek};
 pub use raw_object::RawObject;
 pub use resources::subscription_covers;
 pub use ringway_http::headers::PROTOCOL_VERSION;
 pub use rpc::{
-    Id, NotificationTarget, Rpc, SESSION_STATE, creates_task, is_response, negotiated_revision, result_body,
-    split_batch, supports_session_state, to_single_line, to_utf8_lossy,
+    Id, NotificationTarget, SESSION_STATE, creates_task, is_response, negotiated_revision, split_batch,
+    supports_session_state, to_single_line, to_utf8_lossy,
 };
 pub use sse::{
     EventAssembler, EventBoundary, EventFramer, EventReader, FramedChunk, IdPrefixer, MessageSource,

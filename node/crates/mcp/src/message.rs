@@ -179,12 +179,6 @@ impl Message {
         edit::replace(self.clone(), &[key], |_| edit(object).to_string())
     }
 
-    /// Returns the same response for another request.
-    pub fn with_id(&self, id: &RawValue) -> Self {
-        let key = if self.is_error() { "error" } else { "result" };
-        Self::response(id, key, self.raw(&[key]).unwrap_or("null"))
-    }
-
     pub fn into_bytes(self) -> Bytes {
         self.json
     }

@@ -45,7 +45,7 @@ pub(super) fn classify_method(method: &str) -> RequestKind {
         "logging/setLevel" => RequestKind::SetsLevel,
         "resources/subscribe" => RequestKind::Subscribes,
         "resources/unsubscribe" => RequestKind::Unsubscribes,
-        _ if is_streaming_method(method) => RequestKind::Listens,
+        "subscriptions/listen" | "events/stream" => RequestKind::Listens,
         "ping"
         | "server/discover"
         | "prompts/list"
@@ -67,11 +67,6 @@ pub(super) fn classify_method(method: &str) -> RequestKind {
         | "notifications/cancelled" => RequestKind::Repeatable,
         _ => RequestKind::NotRepeatable,
     }
-}
-
-/// Returns whether requests with this method stay open for as long as the client listens.
-pub fn is_streaming_method(method: &str) -> bool {
-    matches!(method, "subscriptions/listen" | "events/stream")
 }
 
 /// Why a POST body is invalid.

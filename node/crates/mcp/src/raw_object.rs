@@ -1,8 +1,6 @@
 //! Edits one level of a JSON object. Values stay text, so numbers keep their precision and no tree is built.
 
 use crate::json::{Json, Raw};
-use bytes::Bytes;
-use ringway_http::budget::BUDGET;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -60,11 +58,6 @@ impl<'a> RawObject<'a> {
     pub fn without(mut self, is_removed: impl Fn(&str) -> bool) -> Self {
         self.0.retain(|key, _| !is_removed(key));
         self
-    }
-
-    pub fn into_message(self) -> Bytes {
-        let json = self.with("jsonrpc", r#""2.0""#).to_string();
-        BUDGET.count_copy(crate::to_single_line(json.into()))
     }
 }
 

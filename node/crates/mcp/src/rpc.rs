@@ -1,15 +1,12 @@
-//! Parses a single JSON-RPC message: its kind, and the request that it belongs to.
+//! Ids, batches, and the facts that Ringway reads from single JSON-RPC messages.
 
-use super::json::{Json, Raw, to_text};
+use super::json::to_text;
 use super::limits::LIST_LEN_MAX;
-use super::object::{BorrowedText, BoundedVec, Object, may_have_key, parse_object, value_at};
+use super::object::{BoundedVec, may_have_key, value_at};
 use super::peek::{Envelope, RpcParseError, parse};
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
-use std::borrow::Cow;
 
 /// A request id or progress token. Strings are compared unescaped, and never equal a number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -27,23 +24,6 @@ impl Id {
     }
 }
 
-#[derive(Debug)]
-pub enum Rpc<'a> {
-    Request {
-        id: &'a RawValue,
-        method: Cow<'a, str>,
-        /// The request's progress token.
-        token: Option<Id>,
-    },
-    Notification {
-        method: Cow<'a, str>,
-        target: NotificationTarget,
-    },
-    Response {
-        id: &'a RawValue,
-    },
-}
-
 /// The request that a notification refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotificationTarget {
@@ -53,75 +33,6 @@ pub enum NotificationTarget {
     Progress(Id),
     /// The cancellation of this request.
     Cancelled(Id),
-}
-
-#[derive(Default, Deserialize)]
-struct RequestMetaParams<'a> {
-    #[serde(borrow, rename = "_meta")]
-    meta: Option<Object<ProgressTokenField<'a>>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct ProgressTokenField<'a> {
-    #[serde(borrow)]
-    progress_token: Option<&'a RawValue>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct CancelledParams<'a> {
-    #[serde(borrow)]
-    request_id: Option<&'a RawValue>,
-}
-
-impl<'a> Rpc<'a> {
-    /// Parses one message.
-    pub fn read(json: impl Into<Json<'a>>) -> Result<Self, RpcParseError> {
-        Self::parse(json.into())
-    }
-
-    fn parse(json: Json<'a>) -> Result<Self, RpcParseError> {
-        let Envelope { jsonrpc, id, method, params, .. } = parse::<Envelope<'_>>(json)?;
-        if jsonrpc.as_deref() != Some("2.0") {
-            return Err(RpcParseError::Invalid("not a JSON-RPC 2.0 message: \"jsonrpc\" is not \"2.0\""));
-        }
-
-        match (id, method.map(|BorrowedText(method)| method)) {
-            (Some(id), Some(method)) => {
-                let meta = params.and_then(read_params::<RequestMetaParams<'_>>).unwrap_or_default().meta;
-                let token = meta.and_then(|Object(meta)| meta.progress_token).map(Id::from_raw);
-                Ok(Self::Request { id, method, token })
-            }
-            (None, Some(method)) => {
-                let about =
-                    params.map_or(NotificationTarget::Nothing, |params| notification_target(&method, params));
-                Ok(Self::Notification { method, target: about })
-            }
-            (Some(id), None) => Ok(Self::Response { id }),
-            (None, None) => Err(RpcParseError::Invalid("neither a request, a notification nor a response")),
-        }
-    }
-}
-
-fn notification_target(method: &str, params: Raw<'_>) -> NotificationTarget {
-    let found = match method {
-        "notifications/progress" => read_params::<ProgressTokenField<'_>>(params)
-            .and_then(|params| params.progress_token)
-            .map(Id::from_raw)
-            .map(NotificationTarget::Progress),
-        "notifications/cancelled" => read_params::<CancelledParams<'_>>(params)
-            .and_then(|params| params.request_id)
-            .map(Id::from_raw)
-            .map(NotificationTarget::Cancelled),
-        _ => None,
-    };
-    found.unwrap_or(NotificationTarget::Nothing)
-}
-
-/// Parses parameters, or returns `None` and leaves it to the receiver to reject them.
-fn read_params<'a, T: Deserialize<'a>>(params: Raw<'a>) -> Option<T> {
-    parse_object(params).ok()
 }
 
 /// Returns whether `json` is a response with an id.
@@ -158,21 +69,7 @@ pub fn to_utf8_lossy(text: Bytes) -> Bytes {
 
 /// Returns whether the response says that the call continues as a task (2025-11-25, tasks).
 pub fn creates_task(response: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct Response {
-        #[serde(rename = "result")]
-        _result: Object<CreatedTask>,
-    }
-    #[derive(Deserialize)]
-    struct CreatedTask {
-        #[serde(rename = "task")]
-        _task: IgnoredAny,
-    }
-    may_have_key(response, &[Finder::new("\"task\"")]) && parse_object::<Response>(response).is_ok()
-}
-
-pub fn result_body(id: &RawValue, result: &serde_json::Value) -> Bytes {
-    format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#).into()
+    may_have_key(response, &[Finder::new("\"task\"")]) && value_at(response, &["result", "task"]).is_some()
 }
 
 /// The capability by which a server offers to save its state.
@@ -180,16 +77,7 @@ pub const SESSION_STATE: &str = "ringway/session-state";
 
 /// Returns the revision in an `initialize` response, or `None` for an error.
 pub fn negotiated_revision(response: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Response {
-        result: Initialized,
-    }
-    #[derive(Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Initialized {
-        protocol_version: String,
-    }
-    parse_object::<Response>(response).ok().map(|response| response.result.protocol_version)
+    serde_json::from_str(value_at(response, &["result", "protocolVersion"])?).ok()
 }
 
 /// Returns whether an `initialize` response advertises saving and restoring state (docs/session-state.md).

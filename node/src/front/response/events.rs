@@ -7,8 +7,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::Reason;
 use ringway_http::body::{BodyError, NextChunk};
-use ringway_mcp::{self as mcp, is_response};
-use ringway_mcp::{Calls, EventFramer, FramedChunk, Rpc};
+use ringway_mcp::{self as mcp, Calls, EventFramer, FramedChunk, is_response};
 use ringway_text::strip_bom;
 use std::ops::Range;
 

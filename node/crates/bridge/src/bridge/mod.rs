@@ -223,7 +223,7 @@ impl Bridges {
         format: ResponseFormat,
     ) -> Result<Response, Refusal> {
         let StartOptions { open, timeout, outlives_client, spawned } = start;
-        let initialize = post.messages.first().cloned().map(mcp::Message::into_bytes).unwrap_or_default();
+        let initialize = post.messages[0].clone();
         let started = self.sessions.clone().open(id_prefix, open, post.messages, headers.clone());
         let timed_out = async move {
             if let Some(spawned) = spawned {

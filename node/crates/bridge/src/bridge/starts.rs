@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal};
-use ringway_mcp::modern;
+use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -74,14 +74,14 @@ impl DetachedStarts {
     /// finish within `timeout`.
     pub(super) async fn resume_or_start(
         &self,
-        initialize: &Bytes,
+        initialize: &Message,
         key: impl FnOnce(Bytes) -> StartKey,
         timeout: Duration,
         start: impl Future<Output = StartResult> + Send + 'static,
     ) -> StartResult {
         let invalid = Refusal::not_run(Reason::UpstreamInvalid);
-        let (without_id, original_ids) = modern::renumber_request(initialize, 0).ok_or(invalid)?;
-        let key = key(without_id.concat().into());
+        let (without_id, _) = initialize.renumber(0).ok_or(invalid)?;
+        let key = key(without_id.to_vec().into());
         let earlier = match self.take(&key) {
             Some(earlier) => self.wait(key.clone(), earlier, timeout).await.ok(),
             None => None,
@@ -91,7 +91,7 @@ impl DetachedStarts {
             Some(result) => result,
             None => self.wait(key, RunningStart::spawn(start), timeout).await?,
         };
-        Ok((started, modern::restore_ids(&response, &original_ids).concat().into()))
+        Ok((started, Message::parse(response).map_err(|_| invalid)?.with_id(initialize.id()).into_bytes()))
     }
 
     async fn wait(&self, key: StartKey, start: RunningStart, timeout: Duration) -> StartResult {

@@ -78,7 +78,7 @@ impl Era {
         // A save tool must not respond with a task.
         let is_tool = request.method() == Method::CallTool;
         let capabilities = if is_tool { json!({}) } else { json!({ "extensions": { TASKS: {} } }) };
-        let meta = json!({ REVISION: revision, CAPABILITIES: capabilities, "io.modelcontextprotocol/clientInfo": client_info() });
+        let meta = json!({ REVISION: revision, CAPABILITIES: capabilities, "io.modelcontextprotocol/clientInfo": mcp::own_info() });
         request.edit("params", |params| params.with("_meta", meta))
     }
 }
@@ -126,7 +126,7 @@ impl Machine {
             return;
         }
         let capabilities = json!({ "sampling": {}, "elicitation": { "form": {}, "url": {} } });
-        let params = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities, "clientInfo": client_info() });
+        let params = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities, "clientInfo": mcp::own_info() });
         self.era.handshake = Handshake::Sent;
         self.send_own_request(Purpose::Handshake, Method::Initialize, params);
     }
@@ -258,8 +258,4 @@ fn discover_response(id: &RawValue, greeting: &Message) -> Message {
             .with("capabilities", result.object("capabilities").without(|key| key == "tasks"))
             .with("_meta", result.object("_meta").with("io.modelcontextprotocol/serverInfo", server))
     })
-}
-
-fn client_info() -> Value {
-    json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") })
 }

@@ -3,7 +3,6 @@
 use super::calls::{Call, Class, Interest, Origin, Purpose};
 use super::owners::IdKind;
 use super::{Machine, Saving, Scope, SessionNumber, eras};
-use ringway_mcp::modern::{MessageTarget, message_target};
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use std::collections::BTreeSet;
 
@@ -107,7 +106,8 @@ impl Machine {
             self.record_task_status(message, &["params"]);
         }
         self.forget_changed_list(message.method());
-        if let MessageTarget::Request(number) = message_target(message) {
+        // In a session, a cancellation names the server's own request.
+        if let Some(number) = message.call_number().filter(|_| message.method() != Method::Cancelled) {
             if let Some((session, ids)) = self.calls.recipient(number) {
                 self.send_to_session(session, message.restore_ids(ids));
                 self.life.first_response.get_or_insert(self.timers.now); // a subscription has no other response

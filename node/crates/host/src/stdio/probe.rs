@@ -118,10 +118,15 @@ impl Probes {
         let mut findings = self.with_entry(&launch.route, &launch.command, |entry| {
             if !entry.findings.borrow().is_probing {
                 entry.findings.send_modify(|findings| findings.is_probing = true);
-                let probing = run(self.children.clone(), self.launcher.clone(), launch.clone());
+                let (children, launcher, launch) =
+                    (self.children.clone(), self.launcher.clone(), launch.clone());
+                let repeats = !self.startup.is_cancelled() && uses_npm(&launch.command);
                 let findings = entry.findings.clone();
                 entry.task = Some(AbortOnDropHandle::new(ringway_runtime::spawn(async move {
-                    let found = probing.await;
+                    let mut found = run(&children, &launcher, &launch).await;
+                    if repeats && found.is_some() {
+                        found = run(&children, &launcher, &launch).await;
+                    }
                     findings.send_modify(|findings| {
                         let support = found.unwrap_or(findings.support);
                         *findings = Findings { support, is_probing: false, is_checked: true };
@@ -156,14 +161,21 @@ pub fn lacks_sessions(response: &[u8]) -> bool {
         && supported.iter().all(|version| Revision::from_name(version).is_none())
 }
 
+/// While its registry answers with 5xx, npm starts a cached package once, and caches the error. Only a second probe
+/// shows what a client would get.
+fn uses_npm(command: &ChildCommand) -> bool {
+    let texts = command.arguments.iter().chain([&command.program]);
+    texts.flat_map(|text| text.split([' ', '/'])).any(|word| matches!(word, "npx" | "npm"))
+}
+
 /// Runs one probe until its processes have exited, since they may hold a lock that the next child needs.
-async fn run(children: Arc<Children>, launcher: Arc<Launcher>, launch: LaunchSpec) -> Option<SessionSupport> {
+async fn run(children: &Children, launcher: &Launcher, launch: &LaunchSpec) -> Option<SessionSupport> {
     let permit = launcher.permits.acquire(RouteId::from_path(&launch.route), Priority::Probe).await.ok()?;
     let health = children.health(&launch.route, &launch.command);
     let folder = create_folder(launcher.states.store().clone(), &launch.command).await;
     let folder = folder.inspect_err(|error| health.record_spawn_error(error)).ok()?;
     let path = folder.as_ref().and_then(|folder| folder.path().to_str());
-    let (channel, control) = children.spawn_named(&launch, "probe", path, permit).await.ok()?;
+    let (channel, control) = children.spawn_named(launch, "probe", path, permit).await.ok()?;
     let response = timeout(launch.command.start_timeout, initialize(channel)).await;
     control.ended.cancelled().await;
 
@@ -181,12 +193,15 @@ async fn create_folder(store: Arc<Store>, command: &ChildCommand) -> io::Result<
     if command.state.scope.is_none() {
         return Ok(None);
     }
-    tokio::task::spawn_blocking(move || WorkingFolder::create(&store).map(Some)).await?
+    let created = tokio::task::spawn_blocking(move || WorkingFolder::create(&store)).await?;
+    created
+        .map(Some)
+        .map_err(|error| io::Error::other(format!("can't create a folder in state_dir: {error}")))
 }
 
 async fn initialize(Channel { to, mut from }: Channel) -> Option<Message> {
-    let client = json!({ "name": "ringway", "version": env!("CARGO_PKG_VERSION") });
-    let params = json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": client });
+    let params =
+        json!({ "protocolVersion": "2025-11-25", "capabilities": {}, "clientInfo": mcp::own_info() });
     to.send(Message::request(1, Method::Initialize, params).into()).await.ok()?;
     loop {
         let message = from.recv().await?;

@@ -3,6 +3,7 @@
 //! Roots are paths on the client's machine, but servers apply them to the node in place of their own arguments. The
 //! server is not offered the capability. A server that asks anyway gets an empty list.
 
+use ringway_http::budget::BUDGET;
 use ringway_mcp::{Message, Method, RawObject};
 
 /// The objects of a client's message that can have `roots`, and its replacement. `*` stands for every key.
@@ -28,7 +29,10 @@ pub(super) fn withhold(message: Message) -> Option<Message> {
     for (path, replacement) in PLACES {
         edited = replace_roots(edited.as_ref().unwrap_or(&original), path, replacement).or(edited);
     }
-    edited.map_or_else(|| Some(message.clone()), |edited| Message::parse(edited.into_message()).ok())
+    edited.map_or_else(
+        || Some(message.clone()),
+        |edited| Message::parse(BUDGET.count_copy(edited.to_string().into())).ok(),
+    )
 }
 
 /// Returns `None` if there are no roots at `path`.

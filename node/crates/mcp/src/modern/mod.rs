@@ -7,7 +7,6 @@ mod header;
 mod id_spans;
 mod meta;
 mod mirror;
-mod renumber;
 mod subscription;
 
 pub use crate::message::OriginalIds;
@@ -16,7 +15,6 @@ pub use header::{decode_header, encode_value};
 pub use id_spans::{ExpectedIds, IdSpan, RequestIds, splice, with_rewritten_ids};
 pub use meta::{MISSING_META, has_required_meta};
 pub use mirror::{MirroredParams, header_mismatch};
-pub use renumber::{MessageTarget, message_target, renumber_request, restore_ids};
 pub use subscription::{AcknowledgedFilter, SubscriptionMessage};
 
 use hyper::header::HeaderName;
