@@ -81,6 +81,16 @@ async fn node_gets_no_sessions_until_its_command_starts() {
 }
 
 #[tokio::test]
+async fn npm_command_must_start_more_than_once() {
+    let markers = Markers::new();
+    let fail = "echo npm error code E503 >&2; echo see the log >&2; exit 1";
+    let route = markers.route(&format!("if [ $AGE ] && ! mkdir used; then {fail}; fi")).await;
+    let mut cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let reason = add_new(&mut cluster, "AGE=new").await;
+    assert!(reason.contains("E503"), "{reason}");
+}
+
+#[tokio::test]
 async fn unready_node_takes_the_state_of_its_last_peer() {
     let markers = Markers::new();
     let routes = [markers.breakable().await.toml("state", "true")];

@@ -85,6 +85,8 @@ async fn drain_fails_unless_a_remaining_node_has_the_state() {
     // The new node can't store anything, because its directory is gone by the time that `a` responds.
     cluster.freeze("a").unwrap();
     cluster.add("b", &[]).await.unwrap();
+    let exits = || cluster.node("b").process.log().matches("child process exited").count();
+    wait_until("b has probed both commands", TIMEOUT, async || exits() == 2).await;
     std::fs::rename(cluster.state_home("b"), cluster.state_home("gone")).unwrap();
     cluster.thaw("a").unwrap();
     cluster.wait_for_phase("a", "active", &["a", "b"]).await;

@@ -300,7 +300,7 @@ impl Drop for ChildMonitor {
 }
 
 fn mentions_error(line: &str) -> bool {
-    ["Error:", "error:", "Error [", "ERROR"].iter().any(|marker| line.contains(marker))
+    ["Error:", "error:", "Error [", "ERROR", "npm error code"].iter().any(|marker| line.contains(marker))
 }
 
 pub(super) fn classify_spawn_error(error: &io::Error) -> StartFailure {
