@@ -6,6 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// Returns the seeds in `RINGWAY_WORLDS`, such as `0..100000` or `17`, or else `default`.
+pub fn seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("RINGWAY_WORLDS") else { return default };
+    let number = |text: &str| text.parse::<u64>().expect("RINGWAY_WORLDS is a seed or a range");
+    text.split_once("..")
+        .map_or_else(|| number(&text)..number(&text) + 1, |(from, to)| number(from)..number(to))
+}
+
 /// A hashed counter. Clones share the counter.
 #[derive(Clone, Debug)]
 pub struct Rng {

@@ -1,7 +1,7 @@
 //! An in-process cluster with real disks and a network of channels.
 
 use crate::{Checkout, FrameLink, Network, OpenMode, Result, StatePeer, States, Store, caller_state_id};
-use proto::id::{Incarnation, NodeName, NodeRef, Principal, Tag};
+use proto::id::{Incarnation, NodeName, NodeRef, Principal, RouteId, Tag};
 use proto::wire::{StateId, StateLabel, StateStream};
 use ringway_metrics::Metrics;
 use ringway_runtime::MutexExt;
@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 #[derive(Debug)]
 struct RunningNode {
@@ -17,22 +18,32 @@ struct RunningNode {
     states: Weak<States>,
 }
 
+/// A link that the first node has opened to a server at the second.
+pub struct ServerLink {
+    pub nodes: [char; 2],
+    pub route: RouteId,
+    pub link: FrameLink,
+}
+
 /// The nodes and faults of a [`Cluster`]. Each string is a set of nodes, with one letter per node.
 #[derive(Debug, Default)]
 pub struct NetworkState {
     running: BTreeMap<char, RunningNode>,
     starts: u64,
+    server_links: Option<mpsc::UnboundedSender<ServerLink>>,
+    /// Nodes whose tasks still run, but reach no other node.
+    cut_off: String,
     /// Nodes that don't respond.
     pub silent: String,
     /// Nodes that respond, but store no version.
     pub(crate) refusing: String,
     /// Nodes that get new requests a second late.
-    pub(crate) slow: String,
+    pub slow: String,
     /// Nodes that were reborn and consider all others dead.
     pub(crate) thawed: String,
     /// Nodes whose lease has lapsed once.
     pub(crate) lapsed: String,
-    pub(crate) draining: String,
+    pub draining: String,
     /// Draining nodes that the others still consider active.
     pub(crate) unannounced: String,
     pub(crate) forgotten: String,
@@ -115,7 +126,7 @@ impl Network for FakeNetwork {
 
     fn report_ended(&self, _: NodeRef) {}
 
-    fn connect(&self, to: NodeRef, _: StateStream) -> FrameLink {
+    fn connect(&self, to: NodeRef, stream: StateStream) -> FrameLink {
         let (ours, FrameLink { to: back, mut from }) = FrameLink::pair();
         let mut state = self.state.locked();
         state.requests += 1;
@@ -123,6 +134,15 @@ impl Network for FakeNetwork {
             .running
             .iter()
             .find(|(name, running)| running.peer.node == to && !state.silent.contains(**name));
+        let me = self.me.name.as_str().chars().next().expect("a letter");
+        if let (StateStream::Server(route), Some((name, _)), Some(links)) =
+            (stream, target, &state.server_links)
+        {
+            let _ = links.send(ServerLink { nodes: [me, *name], route, link: FrameLink { to: back, from } });
+            return ours;
+        }
+
+        let ends = [me, target.map_or(me, |(name, _)| *name)];
         let is_refusing = target.is_some_and(|(name, _)| state.refusing.contains(*name));
         let is_slow = target.is_some_and(|(name, _)| state.slow.contains(*name));
 
@@ -134,7 +154,9 @@ impl Network for FakeNetwork {
                 if is_slow {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
-                while let Some(frame) = from.recv().await {
+                while let Some(frame) = from.recv().await
+                    && !state.locked().cut_off.contains(ends)
+                {
                     if is_refusing && (frame.starts_with(br#"{"Put"#) || frame.starts_with(br#"{"Batch"#)) {
                         return;
                     }
@@ -202,6 +224,19 @@ impl Cluster {
         tokio::time::sleep(Duration::from_secs(100)).await;
         // Terms and history numbers follow the wall clock, which must advance during an outage too.
         std::thread::sleep(Duration::from_millis(20));
+    }
+
+    /// Makes a node dead to the others at once, even if a test's tasks still use it.
+    pub fn cut_off(&self, name: char) {
+        self.network_state().running.remove(&name);
+        self.network_state().cut_off.push(name);
+    }
+
+    /// Returns the links to servers that nodes open from now on.
+    pub fn server_links(&self) -> mpsc::UnboundedReceiver<ServerLink> {
+        let (sender, links) = mpsc::unbounded_channel();
+        self.network_state().server_links = Some(sender);
+        links
     }
 
     pub fn node(&self, name: char) -> &Arc<States> {

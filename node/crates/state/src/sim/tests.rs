@@ -2,7 +2,7 @@ use super::clients::{reset, visit};
 use super::history::FIRST_SEED;
 use super::world::World;
 use crate::decide::rules::{DISABLED, Rule};
-use crate::rng::Rng;
+use crate::rng::{Rng, seeds};
 use ringway_runtime::MutexExt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,14 +12,6 @@ use tokio::time::sleep;
 /// A faster allocator, since the simulation spends much of its time allocating.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Returns the seeds in `RINGWAY_WORLDS`, such as `0..100000` or `17`, or else `default`.
-fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("RINGWAY_WORLDS") else { return default };
-    let number = |text: &str| text.parse::<u64>().expect("RINGWAY_WORLDS is a seed or a range");
-    text.split_once("..")
-        .map_or_else(|| number(&text)..number(&text) + 1, |(from, to)| number(from)..number(to))
-}
 
 #[test]
 fn worlds_keep_the_invariant() {

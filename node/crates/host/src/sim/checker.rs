@@ -1,0 +1,85 @@
+//! The invariants, and the records that they are checked against. Each message has `caller` and `call` fields, which
+//! the host does not read.
+
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use tokio_util::sync::CancellationToken;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Invariant {
+    /// A node has no more processes than permits.
+    Permits,
+    /// A state has one process in the cluster, and with `serial_calls` one call or task at a time.
+    OneWriter,
+    /// Each request of a client or a server gets exactly one answer, unless it is cancelled.
+    OneAnswer,
+    /// A tool call runs at most once, and not at all if its error says so.
+    OneRun,
+    /// No caller sees, answers or cancels another's work.
+    Isolation,
+    /// Each process starts with all acknowledged writes of its state.
+    Durability,
+    /// After the faults every client can write, and after the clients every process ends.
+    Liveness,
+}
+
+pub(super) struct LiveProcess {
+    pub(super) node: char,
+    pub(super) state: String,
+    pub(super) killed: CancellationToken,
+}
+
+/// Calls, questions, tasks and processes have numbers that are unique in their world.
+#[derive(Default)]
+pub(super) struct Checker {
+    /// The first violation, which ends the run.
+    pub(super) violation: Option<(Invariant, String)>,
+    pub(super) violated: CancellationToken,
+    pub(super) events: Vec<String>,
+    /// The kinds of message that have passed the host.
+    pub(super) delivered: BTreeSet<String>,
+    pub(super) processes: BTreeMap<u64, LiveProcess>,
+    /// The calls and the servers' questions whose senders wait for an answer.
+    pub(super) awaited: BTreeSet<u64>,
+    /// The tool calls that have run, or must never run.
+    spent: BTreeSet<u64>,
+    /// The acknowledged writes of each state.
+    pub(super) acknowledged: BTreeMap<String, Vec<u64>>,
+}
+
+impl Checker {
+    pub(super) fn check(&mut self, invariant: Invariant, holds: bool, context: impl Display) {
+        if !holds {
+            self.violation.get_or_insert_with(|| (invariant, context.to_string()));
+            self.violated.cancel();
+        }
+    }
+
+    /// `notes` has a line for each write that the process finds in its folder.
+    pub(super) fn check_start(&mut self, number: u64, process: LiveProcess, permits: usize, notes: &str) {
+        let context = format!("process {number} started");
+        let is_alone = self.processes.values().all(|other| other.state != process.state);
+        self.check(Invariant::OneWriter, is_alone, &context);
+
+        let running = self.processes.values().filter(|other| other.node == process.node).count();
+        self.check(Invariant::Permits, running < permits, &context);
+
+        let mut lost = self.acknowledged.get(&process.state).cloned().unwrap_or_default();
+        lost.retain(|call| !notes.lines().any(|line| line.parse() == Ok(*call)));
+        self.check(Invariant::Durability, lost.is_empty(), format_args!("{context} without {lost:?}"));
+        self.processes.insert(number, process);
+    }
+
+    pub(super) fn check_first_run(&mut self, call: u64) {
+        let is_first = self.spent.insert(call);
+        self.check(Invariant::OneRun, is_first, format_args!("call {call}"));
+    }
+
+    pub(super) fn check_receiver(&mut self, caller: u8, message: &Value) {
+        let tasks = message["result"]["tasks"].as_array().into_iter().flatten();
+        let mut parts = tasks.chain([&message["params"], &message["result"]]);
+        let is_own = parts.all(|part| part["caller"].is_null() || part["caller"] == caller);
+        self.check(Invariant::Isolation, is_own, format_args!("caller {caller} got {message}"));
+    }
+}

@@ -1,0 +1,108 @@
+//! Runs each [`Server`] as a task, which may be slow to start and to exit.
+
+use super::PlantedFault;
+use super::checker::LiveProcess;
+use super::server::{Memory, Server};
+use super::world::World;
+use crate::{ChildControl, LaunchSpec, Permit, Spawner};
+use proto::wire::StartFailure;
+use ringway_mcp::channel::Channel;
+use ringway_runtime::BoxFuture;
+use ringway_state::Processes;
+use std::fs::File;
+use std::io;
+use std::sync::{Arc, Weak};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+#[derive(Debug)]
+pub(super) struct FakeSpawner {
+    pub(super) world: Weak<World>,
+    pub(super) node: char,
+    pub(super) dead: CancellationToken,
+}
+
+impl FakeSpawner {
+    fn start(
+        &self,
+        launch: &LaunchSpec,
+        folder: &str,
+        permit: Permit,
+    ) -> io::Result<(Channel, ChildControl)> {
+        let world = self.world.upgrade().filter(|_| !self.dead.is_cancelled()).ok_or(io::ErrorKind::Other)?;
+        let notes = File::options().read(true).append(true).create(true).open(format!("{folder}/notes"))?;
+        let state = folder.rsplit('/').next().unwrap_or_default().to_owned();
+        let (number, killed, ended) =
+            (world.next_number(), self.dead.child_token(), CancellationToken::new());
+        world.record(format_args!(
+            "process {number} of {} starts at {} with {state}",
+            launch.route, self.node
+        ));
+        let process = LiveProcess { node: self.node, state, killed: killed.clone() };
+        world.checker().check_start(number, process, world.permits, &io::read_to_string(&notes)?);
+
+        let (to, stdin) = mpsc::channel(8);
+        let (stdout, from) = mpsc::channel(2);
+        let control = ChildControl { processes: Arc::new(KillSwitch(killed.clone())), ended: ended.clone() };
+        let is_shared = launch.command.state.is_shared();
+        let permit = (!world.has(PlantedFault::SpawnerDropsPermit)).then_some(permit);
+        tokio::spawn(async move {
+            let rng = &world.new_rng();
+            let life = async {
+                sleep(world.delay(rng, 20)).await;
+                permit.iter().for_each(Permit::mark_started);
+                let (name, memory) = (format!("process {number}"), Memory::default());
+                Server { world: &world, rng, name, is_shared, notes, memory }.run(stdin, stdout).await;
+                permit.iter().for_each(Permit::mark_stopping);
+                if world.has(PlantedFault::SpawnerReportsExitEarly) {
+                    ended.cancel();
+                }
+                sleep(world.delay(rng, 20)).await;
+            };
+            tokio::select! { biased; () = killed.cancelled() => {} () = life => {} }
+            world.record(format_args!("process {number} has exited"));
+            world.checker().processes.remove(&number);
+            drop(permit);
+            ended.cancel();
+        });
+        Ok((Channel { to, from }, control))
+    }
+}
+
+impl Spawner for FakeSpawner {
+    fn spawn<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        folder: Option<&'a str>,
+        permit: Permit,
+    ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>> {
+        Box::pin(async move { self.start(launch, folder.expect("each route has state"), permit) })
+    }
+
+    fn start_failure_since<'a>(
+        &'a self,
+        _: &'a LaunchSpec,
+        _: Instant,
+    ) -> BoxFuture<'a, Option<StartFailure>> {
+        Box::pin(async { None })
+    }
+
+    fn record_shared_start_failure(&self, _: &LaunchSpec, _: StartFailure) {}
+}
+
+struct KillSwitch(CancellationToken);
+
+impl Processes for KillSwitch {
+    fn pause(&self) -> Box<dyn Send> {
+        Box::new(()) // the server appends each line with one write, so a scan never sees half of it
+    }
+
+    fn kill(&self) {
+        self.0.cancel();
+    }
+
+    fn mapped_inodes(&self) -> Vec<u64> {
+        Vec::new()
+    }
+}
