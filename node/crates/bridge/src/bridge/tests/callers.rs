@@ -8,6 +8,7 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal};
+use ringway_config::{ChildCommand, Route, StateScope, Upstream};
 use ringway_http::body::BodyError;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION};
 use ringway_http::payload::RequestBody;
@@ -28,10 +29,11 @@ fn call(id: Value, name: &str, meta: Value) -> Value {
 
 /// Posts a message; `server` is used if the caller needs a new one.
 async fn post(callers: &CallerServers, server: Option<Pipe>, message: &Value) -> Result<Response, Refusal> {
-    post_as(Principal::ANYONE, callers, server, message).await
+    post_as(route(), Principal::ANYONE, callers, server, message).await
 }
 
 async fn post_as(
+    route: Route,
     caller: Principal,
     callers: &CallerServers,
     server: Option<Pipe>,
@@ -46,7 +48,6 @@ async fn post_as(
         headers.insert(NAME, HeaderValue::from_str(name).expect("text"));
     }
 
-    let route = route();
     let request = UpstreamRequest {
         route: &route,
         method: Method::POST,
@@ -177,9 +178,28 @@ async fn failed_discover_is_cached_for_its_caller() {
     let again = post(&callers, None, &discover).await.expect("without a server");
     assert_eq!(again.status(), StatusCode::NOT_FOUND);
     assert!(text(again).await.contains("-32601"));
-    post_as(Principal([1; 16]), &callers, None, &discover)
+    post_as(route(), Principal([1; 16]), &callers, None, &discover)
         .await
         .expect_err("another caller needs its own server");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_discover_keeps_server_with_state() {
+    let (callers, (pipe, mut server)) = (CallerServers::default(), pipe(4));
+    let mut command = ChildCommand::default();
+    command.state.scope = Some(StateScope::Caller);
+    let mut discover = call(json!(1), "a", json!({}));
+    discover["method"] = json!("server/discover");
+    for pipe in [Some(pipe), None] {
+        let route = Route { upstreams: vec![Upstream::Stdio(command.clone().into())], ..route() };
+        let serving = async {
+            let id = &read(&mut server).await["id"];
+            server.send(json!({"jsonrpc": "2.0", "id": id, "error": {"code": -32601}}).to_string()).await;
+        };
+        let (response, ()) =
+            tokio::join!(post_as(route, Principal::ANYONE, &callers, pipe, &discover), serving);
+        assert_eq!(response.expect("a response").status(), StatusCode::NOT_FOUND);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ on_each_system!(pause_stops_all_processes);
 async fn pause_stops_all_processes(children: Children) {
     use tokio::io::{AsyncBufReadExt, BufReader};
     let detach = if adopts_orphans(&children) { "setsid" } else { "" };
-    let script = format!("({detach} sh -c 'printf $RESULT $$; exec sleep 600' &); exec cat");
+    let script = format!("({detach} sh -c 'echo $$; exec sleep 600' &); exec cat");
     let mut child = start_guarded(&children, &script, None).await;
     let mut orphan = String::new();
     BufReader::new(&mut child.stdout).read_line(&mut orphan).await.expect("a line");

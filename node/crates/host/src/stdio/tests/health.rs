@@ -4,7 +4,6 @@ use super::*;
 use proto::wire::StartFailure;
 
 const REQUEST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"initialize"}"#;
-const NOTIFY: &str = r#"read line; echo '{"jsonrpc":"2.0","method":"a"}'; read line"#;
 const RESPOND: &str = r#"read line; echo '{"jsonrpc":"2.0","id":1,"result":{}}'"#;
 
 /// Starts a child, sends it a request, and waits until the child has ended by itself.
@@ -75,11 +74,11 @@ async fn crash_marks_command_as_failing_temporarily() {
 #[tokio::test]
 async fn stop_is_a_failure_only_after_start_timeout() {
     for (start_timeout, is_failing) in [(TIMEOUT, false), (Duration::ZERO, true)] {
-        let command = ChildCommand { start_timeout, ..sh(&format!("{NOTIFY}; exit 1")) };
+        let command = ChildCommand { start_timeout, ..sh("read line; read line; exit 1") };
         let children = Children::new();
-        let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
+        let pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
         send(&pipe, REQUEST).await;
-        next(&mut pipe).await;
+        wait_until("the request is taken", || pipe.to.capacity() == pipe.to.max_capacity()).await;
         drop(pipe);
         wait_all_exited(&children).await;
         assert_eq!(children.health(ROUTE, &command).is_failing(), is_failing);
@@ -89,11 +88,11 @@ async fn stop_is_a_failure_only_after_start_timeout() {
 #[tokio::test]
 async fn unresponsive_child_counts_as_failing_unless_running_a_tool() {
     for (method, is_failing) in [("server/discover", true), ("tools/call", false)] {
-        let command = sh(NOTIFY);
+        let command = sh("read line; read line");
         let children = Children::new();
-        let mut pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
+        let pipe = children.start(ROUTE, &command, SESSION, None).await.expect("a shell");
         send(&pipe, REQUEST.replace("initialize", method).leak()).await;
-        next(&mut pipe).await;
+        wait_until("the request is taken", || pipe.to.capacity() == pipe.to.max_capacity()).await;
         tokio::time::pause();
         tokio::time::sleep(command.start_timeout * 2).await;
         tokio::time::resume();
