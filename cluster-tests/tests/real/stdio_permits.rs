@@ -151,3 +151,15 @@ async fn waiting_for_an_exit_does_not_use_up_start_timeout() {
     Session::open(&url).await.unwrap();
     assert_eq!(cluster.metric_total("ringway_children", &[]).await.unwrap(), 1.0);
 }
+
+#[tokio::test]
+async fn session_deleted_during_a_call_leaves_its_room_to_the_next() {
+    // The server never gets the call, so Ringway waits for its response before it stops the process.
+    let route = single_process_route("grep --line-buffered -v tools/call | $0").await.toml("state", "true");
+    let cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    let url = cluster.url("a");
+    let session = Session::open(&url).await.unwrap();
+    let _call = session.post_stream(&url, &call(1, "count", json!({}))).await.unwrap();
+    session.delete(&url).await.unwrap();
+    Session::open(&url).await.unwrap();
+}

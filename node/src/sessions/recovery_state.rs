@@ -73,7 +73,8 @@ pub(super) struct RecoveryState {
     pub(super) repairs: tokio::sync::Mutex<RepairState>,
     /// Whether the upstream has responded to this node.
     pub(super) confirmed: AtomicBool,
-    asleep: OnceLock<(SleepCause, AsleepGuard)>,
+    asleep: OnceLock<SleepCause>,
+    asleep_count: Mutex<Option<AsleepGuard>>,
     /// When the last call ended, or 0 if this node has had none. Streams don't count.
     pub(super) called_at: AtomicU64,
     /// Whether the server has had a call that may have changed its state.
@@ -129,11 +130,16 @@ impl RecoveryState {
     /// Marks the session as asleep, and counts it in `gauge` until it is replaced.
     pub(super) fn put_to_sleep(&self, cause: SleepCause, gauge: &Gauge) {
         *self.link.locked() = LinkState::Asleep;
-        self.asleep.get_or_init(|| (cause, AsleepGuard::new(gauge)));
+        self.asleep.get_or_init(|| cause);
+        *self.asleep_count.locked() = Some(AsleepGuard::new(gauge));
+    }
+
+    pub(super) fn release_asleep_count(&self) {
+        *self.asleep_count.locked() = None;
     }
 
     pub(super) fn sleep_cause(&self) -> Option<SleepCause> {
-        self.asleep.get().map(|(cause, _)| *cause)
+        self.asleep.get().copied()
     }
 
     pub(super) fn time_since_call(&self) -> Duration {
@@ -146,6 +152,7 @@ impl RecoveryState {
             repairs: tokio::sync::Mutex::default(),
             confirmed: AtomicBool::new(false),
             asleep: OnceLock::new(),
+            asleep_count: Mutex::default(),
             called_at: AtomicU64::new(clock::coarse_now()),
             is_changed: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),

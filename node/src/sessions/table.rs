@@ -281,7 +281,7 @@ impl SessionTable {
             return None;
         }
         entries.live.insert(renewed.clone());
-        live.release_replica();
+        live.release_counts();
         if live.is_asleep() {
             live.readers().end(); // they were waiting for a server, which now exists
         }

@@ -35,6 +35,7 @@ struct Shared {
     machine: Machine,
     ports: BTreeMap<SessionNumber, SessionPort>,
     task: Waker,
+    on_ending: Option<Box<dyn FnOnce() + Send>>,
 }
 
 /// The actor's end of an [`Attachment`].
@@ -49,7 +50,12 @@ struct SessionPort {
 impl Actor {
     pub(crate) fn new(policy: Policy, saving: Saving) -> Arc<Self> {
         let machine = Machine::new(policy, saving, Instant::now());
-        Arc::new(Self(Mutex::new(Shared { machine, ports: BTreeMap::new(), task: Waker::noop().clone() })))
+        Arc::new(Self(Mutex::new(Shared {
+            machine,
+            ports: BTreeMap::new(),
+            task: Waker::noop().clone(),
+            on_ending: None,
+        })))
     }
 
     /// Returns `None` if the process is stopping.
@@ -70,6 +76,11 @@ impl Actor {
         shared.task.wake_by_ref();
         let ending = boxed(async { ended.await.unwrap_or(Ending::Broken) });
         Some(Attachment { channel: Channel { to, from }, ending })
+    }
+
+    /// Calls `notify` once the process begins to stop, which may be long before its last save is done.
+    pub(crate) fn on_ending(&self, notify: impl FnOnce() + Send + 'static) {
+        self.0.locked().on_ending = Some(Box::new(notify));
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
@@ -131,8 +142,11 @@ impl Driver {
             let has_detached = self.write_sessions(cx, shared);
             let has_read = self.read_server(cx, &mut shared.machine) | read_sessions(cx, shared);
             if !has_detached && !has_read && !self.poll_timer(cx, &mut shared.machine) {
-                return;
+                break;
             }
+        }
+        if let Some(notify) = shared.on_ending.take_if(|_| shared.machine.life.is_ending()) {
+            notify();
         }
     }
 

@@ -163,6 +163,9 @@ impl Launcher {
     }
 
     pub(super) async fn resume_locally(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Started> {
+        if self.states.store().is_down() {
+            return Err(StateError::DiskDown.into()); // room at this node would not help
+        }
         let permit = self.permit(launch).await?;
         let label = launch.label(state.content);
         let volume = self.states.open(state.id, OpenMode::StoredAt(&label, &state.holder)).await?;
@@ -188,9 +191,11 @@ impl Launcher {
         }
         let folder = checkout.as_ref().and_then(Checkout::path);
         let content = if folder.is_some() { StateContent::Folder } else { StateContent::Text };
+        let mark_stopping = permit.stop_marker();
         let (channel, control) = self.spawner.spawn(launch, folder, permit).await?;
 
         let actor = Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off });
+        actor.on_ending(mark_stopping);
         let attachment = actor.attach(caller).expect("the process is new");
         if launch.command.state.is_shared() {
             self.track_shared_server(&launch.route, &control, actor.clone());

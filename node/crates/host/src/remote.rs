@@ -8,6 +8,7 @@ use crate::launcher::{Launcher, Server, ServerState, Started};
 use crate::link;
 use crate::machine::Ending;
 use crate::process::LaunchSpec;
+use crate::{Priority, QUEUE_TIME_MAX};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef, StateStream};
 use ringway_runtime::boxed;
@@ -34,6 +35,8 @@ pub(super) struct ResumeRequest {
     session_owner: NodeRef,
     env: BTreeMap<String, String>,
     caller: Option<Principal>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_for_listener: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -93,9 +96,12 @@ async fn resume_at(
         session_owner: network.me().node,
         env: launch.env.clone(),
         caller: launch.caller,
+        is_for_listener: launch.priority == Priority::Listener,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
-    let reply = timeout(launch.command.start_timeout, link.from.recv()).await.ok()??;
+    let reply = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), link.from.recv())
+        .await
+        .ok()??;
     let content = match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => content,
         ResumeReply::Failed(error) => {
@@ -129,7 +135,7 @@ async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, 
         command,
         env: request.env,
         caller: request.caller,
-        priority: crate::Priority::Call,
+        priority: if request.is_for_listener { Priority::Listener } else { Priority::Call },
     };
     let (actor, channel, content) = match launcher.resume_locally(&launch, &request.state).await {
         Ok(Started { actor, attachment, state: ServerState::Durable(_, content) }) => {

@@ -238,16 +238,19 @@ impl LiveSession {
         self.readers.get().is_some_and(|readers| readers.is_closed())
     }
 
-    /// Stops counting the session at its replica, even while requests still hold it.
-    pub(in crate::sessions) fn release_replica(&self) {
+    /// Stops counting the session at its replica or as asleep, even while requests still hold it.
+    pub(in crate::sessions) fn release_counts(&self) {
         if let Some(upstream) = &self.upstream {
             upstream.count_guard.release();
+        }
+        if let Some(recovery) = self.recovery.get() {
+            recovery.release_asleep_count();
         }
     }
 
     /// Releases the session's permits and ends its streams, because this node no longer owns it.
     pub(in crate::sessions) fn close(&self) {
-        self.release_replica();
+        self.release_counts();
         if let Some(permit) = self.client_permit.get() {
             permit.release();
         }

@@ -120,11 +120,12 @@ impl SessionTable {
     ) -> Arc<LiveSession> {
         let recovery = Box::<RecoveryState>::default();
         recovery.called_at.store(0, Ordering::Relaxed);
-        let needs_process =
-            route.command().is_some() && upstream.as_ref().is_none_or(UpstreamSession::is_bridged);
-        if record.current_upstream.is_none() && route.sleep_after().is_some() {
+        let needs_process = !record.initialize.is_empty()
+            && route.command().is_some()
+            && upstream.as_ref().is_none_or(UpstreamSession::is_bridged);
+        if needs_process && record.current_upstream.is_none() && route.sleep_after().is_some() {
             recovery.put_to_sleep(SleepCause::Unneeded, &self.metrics.asleep);
-        } else if needs_process && route.on_loss == OnLoss::Reinitialize && !record.initialize.is_empty() {
+        } else if needs_process && route.on_loss == OnLoss::Reinitialize {
             recovery.put_to_sleep(SleepCause::Inherited, &self.metrics.asleep);
             upstream = None;
         }

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a start waits while nothing is about to make room for it. A server whose session was deleted may first
-/// finish its calls for 2 s, and save its state.
-pub(super) const ROOM_WAIT: Duration = Duration::from_secs(4);
+/// How long a start waits while nothing is about to make room for it.
+pub(super) const ROOM_WAIT: Duration = Duration::from_secs(2);
 /// How long a listener or a spare waits. Short, because a call for the same server waits for the result.
 const BACKGROUND_WAIT: Duration = Duration::from_secs(1);
 /// How long a server that was told to stop may take to begin stopping. Another server is stopped after that.

@@ -209,7 +209,13 @@ impl Permit {
 
     /// Records that the server is stopping, so that other starts wait for its room.
     pub fn mark_stopping(&self) {
-        self.permits.update(|ledger, now| ledger.advance(self.ticket, Phase::Stopping, now));
+        self.stop_marker()();
+    }
+
+    /// Returns a function that acts like [`Self::mark_stopping`], without holding the permit.
+    pub(crate) fn stop_marker(&self) -> impl FnOnce() + Send + use<> {
+        let (permits, ticket) = (self.permits.clone(), self.ticket);
+        move || permits.update(|ledger, now| ledger.advance(ticket, Phase::Stopping, now))
     }
 }
 
