@@ -1,5 +1,6 @@
 //! Tests that saved state follows its session across nodes and versions. `chaos` covers faults under load.
 
+mod callers;
 mod history;
 mod outages;
 mod rollouts;
@@ -18,7 +19,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response};
 use serde_json::{Value, json};
 
-use super::prepare::open_owned_by;
+use super::prepare::{api_keys, open_owned_by};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,29 +32,38 @@ async fn start_cluster(route: Route) -> (Cluster, String) {
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn state_survives_upgrade_from_0_2_0_and_rollback() {
-    upgrade_and_roll_back("0.2.0").await;
+    upgrade_and_roll_back("0.2.0", &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn state_survives_upgrade_from_0_3_0_and_rollback() {
-    upgrade_and_roll_back("0.3.0").await;
+    upgrade_and_roll_back("0.3.0", &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs other versions of Ringway"]
 async fn state_survives_upgrade_from_0_4_0_and_rollback() {
-    upgrade_and_roll_back("0.4.0").await;
+    upgrade_and_roll_back("0.4.0", &["caller", "shared"]).await;
 }
 
 /// Replaces each node of a released version with the current one, and back, while some states are being written.
-async fn upgrade_and_roll_back(version: &str) {
+/// Besides the states of sessions, there is one for each of `scopes`, with clients of both eras.
+async fn upgrade_and_roll_back(version: &str, scopes: &[&str]) {
     let _cpu = Cost::HalfCore.reserve().await;
     let servers = [Server::File, Server::Capability];
     let mut routes = Vec::new();
     for server in servers {
         routes.push(server.route(Scope::Session, &[]).await.unwrap());
     }
+    let ([ann, bob], key_file) = api_keys(["ann", "bob"]).await;
+    let fixture = binaries::fixture_mcp().await.unwrap().display().to_string();
+    for scope in scopes {
+        let route = Route::command(&[&fixture, "--notes", "folder", "{state}"].map(String::from));
+        let route = route.at(&format!("/{scope}")).text("state", scope).toml("sandbox", "false");
+        routes.push(route.table("auth", &[("api_keys", &key_file)]));
+    }
+
     let release = prepared::ringway(version).unwrap();
     let mut plan = Plan::nodes(3).routes(&routes).program(release.clone());
     for name in ["a", "b", "c"] {
@@ -62,6 +72,13 @@ async fn upgrade_and_roll_back(version: &str) {
     }
     let mut cluster = plan.start().await.unwrap();
     let mut busy = Workload::new(cluster.listen_addrs(), 1);
+    for &scope in scopes {
+        let client = |key| Client::new(Server::File, Some(key)).at(&format!("/{scope}"));
+        let first = client(&ann).open(cluster.listen("a")).await.unwrap();
+        let second = client(if scope == "shared" { &bob } else { &ann });
+        busy.add_writers([first, second.open(cluster.listen("b")).await.unwrap(), client(&ann)], None);
+    }
+
     // The first group is read after the upgrade. The second stays idle until after the rollback.
     let mut idle = Vec::new();
     for server in servers.repeat(2) {

@@ -9,7 +9,7 @@ use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
 use crate::remote;
 use proto::id::{NodeName, Principal, RouteId};
-use proto::wire::{StateId, StateLabel, StateStream};
+use proto::wire::{Limit, StateId, StateLabel, StateStream};
 use ringway_config::{ChildCommand, EVICTABLE_AFTER};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use ringway_state::{FrameLink, OpenMode, SHARED_CALLER, StateError, Volume, caller_state_id};
@@ -24,8 +24,16 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_POLL: Duration = Duration::from_millis(250);
 const BUSY: &str = "another client of this caller keeps the server busy";
 
-/// A state's latest process, and the time of its start. Locked while a session joins.
-type Slot = tokio::sync::Mutex<Option<(Arc<Actor>, Instant)>>;
+/// The place of one state's process. Locked while a session joins.
+type Slot = tokio::sync::Mutex<SlotState>;
+
+#[derive(Default)]
+struct SlotState {
+    /// The latest process, and the time of its start.
+    latest: Option<(Arc<Actor>, Instant)>,
+    /// The latest start that found no room. The sessions that have waited behind it don't wait again.
+    refusal: Option<(Instant, Priority, Limit)>,
+}
 
 /// The hubs that run on this node, by state.
 #[derive(Debug)]
@@ -120,7 +128,8 @@ impl Hubs {
 
         let id = caller_state_id(&launch.route, owner);
         let slot = self.slot((RouteId::from_path(&launch.route), id));
-        let mut latest = slot.lock().await;
+        let arrived = Instant::now();
+        let SlotState { latest, refusal } = &mut *slot.lock().await;
         if let Some((actor, began)) = &*latest {
             let is_compatible = actor.update(|machine| machine.admit(&mut policy, join.can_translate));
             if is_compatible && let Some(attachment) = actor.attach(join.caller) {
@@ -131,6 +140,13 @@ impl Hubs {
             }
         }
 
+        if let Some((at, refused, limit)) = *refusal
+            && at > arrived
+            && [priority, Priority::Call].contains(&refused)
+        {
+            return Err(StartError::NoRoom(limit).into());
+        }
+
         // The claim precedes the permit, because a full node must still refer a session to the state's owner.
         let volume = self.open_state(&launch, id, owner).await?;
         let making_room = async {
@@ -139,7 +155,11 @@ impl Hubs {
             }
             let exit = timeout(launch.command.start_timeout, volume.lock_exclusive()).await;
             drop(exit.map_err(|_| JoinError::Failed(BUSY.into()))?);
-            Ok::<_, JoinError>(self.launcher.permit(&launch).await?)
+            let permit = self.launcher.permit(&launch).await;
+            if let Err(StartError::NoRoom(limit)) = permit {
+                *refusal = Some((Instant::now(), priority, limit));
+            }
+            permit.map_err(JoinError::from)
         };
         let permit = tokio::select! {
             biased;
@@ -230,8 +250,8 @@ impl Hubs {
     /// finished or no active node remains.
     pub async fn wait_drained(&self) {
         let is_serving = |slot: Arc<Slot>| {
-            let Ok(latest) = slot.try_lock() else { return true };
-            latest.as_ref().is_some_and(|(actor, _)| !actor.read(|machine| machine.life.is_ending()))
+            let Ok(slot) = slot.try_lock() else { return true };
+            slot.latest.as_ref().is_some_and(|(actor, _)| !actor.read(|machine| machine.life.is_ending()))
         };
         while self.launcher.has_remote_calls()
             || self
@@ -263,7 +283,7 @@ impl Hubs {
     fn find_idlest(&self, route: RouteId) -> Option<(Duration, Arc<Actor>)> {
         let slots = self.slots.locked();
         let idle = slots.iter().filter(|((id, _), _)| *id == route).filter_map(|(_, slot)| {
-            let (actor, _) = slot.upgrade()?.try_lock().ok()?.clone()?;
+            let (actor, _) = slot.upgrade()?.try_lock().ok()?.latest.clone()?;
             Some((actor.read(evictable_for)?, actor))
         });
         idle.max_by_key(|(idle_time, _)| *idle_time)

@@ -228,11 +228,19 @@ impl Relay {
 
     /// Forwards messages in both directions until the attachment ends. Returns `None` if the session ends first.
     async fn forward(&mut self, Attachment { mut channel, ending }: Attachment) -> Option<Ending> {
+        // A request that was cancelled during the wait for the process must not run.
+        let early = Vec::from_iter(
+            std::iter::from_fn(|| Some(self.input.try_recv().ok()?.message)).take(INPUT_CAPACITY),
+        );
+        for cancellation in early.iter().filter(|message| message.method() == Method::Cancelled) {
+            self.record_for_replay(cancellation);
+        }
         let renumber = |(setting, id): (&Message, u64)| {
             setting.renumber(id).map_or(setting.clone(), |(request, _)| request)
         };
         let mut outbox: VecDeque<_> = self.settings.values().zip(REPLAY_ID..).map(renumber).collect();
         outbox.extend(self.pending.iter().map(|(_, request)| request.clone()));
+        outbox.extend(early.into_iter().inspect(|message| self.record_for_replay(message)));
         if self.successor_work.is_some() {
             self.announce_possible_updates().await?;
         }

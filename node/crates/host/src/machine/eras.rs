@@ -8,6 +8,7 @@
 
 use super::calls::{Call, Class, Purpose, Stage};
 use super::{CLIENT_CAPABILITIES, Leave, Machine, Policy, Scope, SessionNumber};
+use proto::wire::{Reason, StateFailure};
 use ringway_mcp::{
     self as mcp, FIRST_MODERN_REVISION, METHOD_NOT_FOUND, Message, Method, RawObject, UNSUPPORTED_VERSION,
 };
@@ -43,8 +44,8 @@ pub(super) struct Era {
     is_initialized: bool,
     /// The revision of the first sessionless client.
     revision: Option<Value>,
-    /// Whether the server has got unconverted calls. If it accepts a session too, it needs no conversion.
-    has_sessionless_calls: bool,
+    /// Whether the server has served unconverted calls. If it accepts a session too, it needs no conversion.
+    pub(super) has_sessionless_calls: bool,
     /// Whether a client needs the next process to run without a session.
     pub(super) is_outgrown: bool,
 }
@@ -184,11 +185,12 @@ impl Machine {
 
     /// Records whether a caller's server speaks MCP 2026-07-28.
     pub(super) fn record_discovery(&mut self, response: &Message) {
-        let is_refused = response.is_error() && mcp::error_code(response) != Some(UNSUPPORTED_VERSION);
-        self.policy.lacks_discover.store(is_refused, Relaxed);
-        let versions: Vec<String> = response.get(&["result", "supportedVersions"]).unwrap_or_default();
+        let versions = response.get(&["result", "supportedVersions"]);
+        let versions: Vec<String> =
+            versions.or_else(|| response.get(&["error", "data", "supported"])).unwrap_or_default();
+        let can_translate = versions.contains(&FIRST_MODERN_REVISION.into());
+        self.policy.lacks_discover.store(!can_translate, Relaxed);
         if matches!(self.era.handshake, Handshake::NotSent | Handshake::Discovering) {
-            let can_translate = versions.contains(&FIRST_MODERN_REVISION.into());
             self.era.handshake =
                 if can_translate { Handshake::Skipped(RUNS_SESSIONLESS) } else { Handshake::NotSent };
         }
@@ -201,10 +203,31 @@ impl Machine {
             && !self.policy.lacks_discover.load(Relaxed)
     }
 
+    /// Fails the calls that have waited too long for another client's work to end.
+    pub(super) fn fail_overdue_for_other_process(&mut self) {
+        let timeout = self.policy.command.start_timeout;
+        while let Some(position) = self
+            .calls
+            .iter()
+            .position(|call| self.needs_other_process(call) && self.timers.has_passed(call.since, timeout))
+        {
+            let call = self.calls.remove(position);
+            let text = "The request was not run, because another client of this caller keeps the server busy";
+            self.respond(
+                &call,
+                Message::not_served(
+                    &call.client_id,
+                    text,
+                    Reason::StateUnavailable(StateFailure::Other),
+                    false,
+                ),
+            );
+        }
+    }
+
     /// Returns a sessionless client's request as the server gets it, or else the response.
     pub(super) fn convert_request(&mut self, call: &Call, request: Message) -> Result<Message, Message> {
         let (Handshake::Accepted(greeting), true) = (&self.era.handshake, self.era.converts()) else {
-            self.era.has_sessionless_calls |= call.class != Class::Handshake;
             return Ok(request);
         };
         if matches!(call.method, Method::Discover | Method::Listen) {

@@ -31,6 +31,7 @@ impl Machine {
 
     fn handle_response(&mut self, id: Option<Id>, response: Message) {
         self.life.first_response.get_or_insert(self.timers.now);
+        self.life.may_be_hung = false;
         match self.calls.take(|call| call.is_running() && call.server_id == id) {
             Some(call) => self.hold_or_finish(call, response),
             // The call was cancelled long ago. Its result may pass only if it acknowledges no unsaved change.
@@ -65,6 +66,9 @@ impl Machine {
             self.record_work(call, owner, &response);
         } else if call.method == Method::Discover {
             self.record_discovery(&response);
+        } else if !self.era.has_session() && !self.era.has_sessionless_calls && call.class != Class::Handshake
+        {
+            self.era.has_sessionless_calls = !response.is_error();
         }
     }
 
@@ -94,7 +98,8 @@ impl Machine {
             (None, Some(position)) => {
                 let call = self.calls.remove(position);
                 self.work.on_cancel(id, self.timers.now);
-                self.respond(&call, Message::cancellation(&call.client_id));
+                let restored = call.original_ids.as_ref().map(|_| Message::cancellation(&call.client_id));
+                self.respond(&call, restored.unwrap_or_else(|| message.clone()));
             }
             (None, None) if self.policy.scope == Scope::Session => self.broadcast(message),
             (Some(_), _) | (None, None) => {}
@@ -106,8 +111,7 @@ impl Machine {
             self.record_task_status(message, &["params"]);
         }
         self.forget_changed_list(message.method());
-        // In a session, a cancellation names the server's own request.
-        if let Some(number) = message.call_number().filter(|_| message.method() != Method::Cancelled) {
+        if let Some(number) = message.call_number() {
             if let Some((session, ids)) = self.calls.recipient(number) {
                 self.send_to_session(session, message.restore_ids(ids));
                 self.life.first_response.get_or_insert(self.timers.now); // a subscription has no other response

@@ -36,6 +36,8 @@ pub(crate) struct Lifecycle {
     pub(super) first_response: Option<Instant>,
     pub(super) last_used: Instant,
     pub(super) last_task_end: Option<Instant>,
+    /// Whether a client has given up on a call, and the server has not responded to anything since.
+    pub(super) may_be_hung: bool,
     leaving: Option<(Leave, Instant)>,
     /// Whether new calls wait for the next process. A running call that creates open work ends this.
     pub(super) is_closing: bool,
@@ -55,6 +57,7 @@ impl Lifecycle {
             first_response: None,
             last_used: now,
             last_task_end: None,
+            may_be_hung: false,
             leaving: None,
             is_closing: false,
             stopping_since: None,
@@ -148,11 +151,6 @@ impl Machine {
 
     pub(crate) fn handle_exit(&mut self) {
         self.life.has_ended = true;
-        if self.life.has_crashed()
-            && self.calls.iter().any(|call| call.method == Method::Discover && call.is_running())
-        {
-            self.policy.lacks_discover.store(true, Relaxed); // some servers exit unless `initialize` comes first
-        }
         if !self.calls.has_held() {
             self.end_sessions(); // without waiting for the last save
         }
@@ -161,11 +159,17 @@ impl Machine {
     pub(crate) fn end_sessions(&mut self) {
         let is_planned = self.life.stopping_since.is_some();
         let has_failed_start = self.is_starting() && (!is_planned || self.is_start_overdue());
+        if has_failed_start
+            && self.calls.iter().any(|call| call.method == Method::Discover && call.is_running())
+        {
+            self.policy.lacks_discover.store(true, Relaxed); // some servers exit or hang unless `initialize` comes first
+        }
+        let is_repeatable = |call: &Call| is_planned && call.class != Class::Work;
         for session in std::mem::take(&mut self.sessions).into_keys() {
             // After a crash, a released session starts the next process at once. That must not become a loop.
             let is_waiting =
                 self.gate.is_used && self.calls.iter().any(|call| call.is_queued() && call.is_from(session));
-            let may_have_run = self.calls.awaited().any(|call| call.is_from(session));
+            let may_have_run = self.calls.awaited().any(|call| call.is_from(session) && !is_repeatable(call));
             let ending = match has_failed_start {
                 true if self.is_shared() => Ending::NotStarted(None),
                 false if (is_planned || is_waiting) && !may_have_run => Ending::Released,
@@ -181,6 +185,7 @@ impl Machine {
             self.start_calls();
         }
         self.fail_blocking_questions();
+        self.fail_overdue_for_other_process();
 
         let has_failed_start = self.is_starting() && self.is_start_overdue();
         let has_closed = should_close && self.calls.awaited().next().is_none();
@@ -207,13 +212,15 @@ impl Machine {
         }
     }
 
-    /// Returns whether a process without sessions waits for the next one. A process that has never worked does not.
+    /// Returns whether a process without sessions waits for the next one. A new session replaces a broken process.
     fn is_lingering(&self) -> bool {
         let command = &self.policy.command;
         // A state does not expire while its process runs.
         let linger =
             command.sleep_after.unwrap_or(LINGER).min(command.state.retention.unwrap_or(Duration::MAX));
-        (self.gate.is_used || self.era.has_session()) && !self.timers.has_passed(self.life.last_used, linger)
+        (self.gate.is_used || self.era.has_session())
+            && !self.life.may_be_hung
+            && !self.timers.has_passed(self.life.last_used, linger)
     }
 
     /// Returns whether stopping the process would lose work that a client still wants.

@@ -31,10 +31,15 @@ impl Machine {
 
         // The request names no call, so choose the session that has most likely caused it.
         let is_serial_call = |call: &Call| self.gate.is_serial && call.method == Method::CallTool;
-        let cause = self.calls.awaited().max_by_key(|call| (is_serial_call(call), call.number));
-        let newest = self.sessions.keys().copied().rfind(|session| !self.is_sessionless(*session));
+        let can_answer = |session: &SessionNumber| !self.is_sessionless(*session);
+        let cause = self.calls.awaited().max_by_key(|call| {
+            let can_answer = call.owner().is_some_and(|owner| can_answer(&owner.session));
+            (call.is_running(), is_serial_call(call), can_answer, call.number)
+        });
+        // Roots belong to the process, so any session can name them.
         let caller = cause.and_then(Call::owner).map(|owner| owner.session);
-        match caller.or(newest) {
+        let caller = caller.filter(|session| can_answer(session) || request.method() != Method::ListRoots);
+        match caller.or(self.sessions.keys().copied().rfind(can_answer)) {
             Some(session) => self.ask(session, request),
             None => self.reject(&request, NOT_SERVED, "The client has disconnected"),
         }

@@ -67,6 +67,7 @@ impl Machine {
             if !is_selected(call) || call.interest != Interest::Awaited || call.task().is_some() {
                 continue;
             }
+            self.life.may_be_hung |= call.is_running() && call.class != Class::Stream;
             if self.is_shared() && call.class != Class::Stream {
                 self.abandon(position);
             } else {

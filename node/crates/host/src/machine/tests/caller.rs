@@ -238,3 +238,27 @@ async fn server_that_refuses_discovery_is_never_restarted_for_it() {
     assert_eq!(request(&client, &mut server, "server/discover", params).await, Value::Null);
     assert_eq!(next(&mut client).await["error"]["code"], mcp::METHOD_NOT_FOUND);
 }
+
+#[tokio::test(start_paused = true)]
+async fn process_that_may_be_hung_ends_with_its_last_session() {
+    let ([mut server, one, two], _hub) = start_hub().await;
+    call(&one, &mut server).await;
+    drop((one, two));
+    assert_eq!(next(&mut server).await["method"], "notifications/cancelled");
+    assert_eq!(timeout(Duration::from_secs(1), server.from.recv()).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_question_reaches_the_session_and_bounds_the_wait_for_a_restart() {
+    let ([mut server, mut one, _two], hub) = start_hub().await;
+    let mut client = join(&hub, 1);
+    for session in [&one, &client] {
+        request(session, &mut server, "prompts/get", json!({})).await;
+    }
+    send(&server, question(7)).await;
+    assert_eq!(next(&mut one).await["id"], 7);
+
+    send(&client, json!({ "id": 2, "method": "subscriptions/listen" })).await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(next(&mut client).await["error"]["data"]["mayHaveRun"], false);
+}

@@ -47,6 +47,7 @@ async fn cancelled_call_that_never_ends_restarts_the_server() {
     call(&ann, &mut server).await;
     drop(ann);
     queue_call(&bob).await;
+    request(&bob, &mut server, "ping", json!({})).await; // unanswered, but harmless to repeat
     assert_eq!(server.from.recv().await, None);
     assert_eq!(bob.from.recv().await, Some(Bytes::new()), "the call goes to the next process");
 }
