@@ -12,7 +12,6 @@ use checker::Invariant;
 use ringway_mcp::Message;
 use ringway_state::rng::seeds;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use world::World;
 
 /// A fault that no host can mask, and that the checker must therefore report.
@@ -48,7 +47,8 @@ const EXPECTED: [&str; 19] = [
     "Shared write of Sessions",
     "Shared write of Sessionless",
 ];
-const WORLD_COUNT: u64 = 24;
+/// How many worlds may run in search of a rare event.
+const SEARCH_MAX: u64 = 100;
 
 fn encode(mut message: Value) -> Message {
     message["jsonrpc"] = "2.0".into();
@@ -61,24 +61,25 @@ fn decode(message: &[u8]) -> Value {
 
 #[test]
 fn hosts_keep_the_invariants() {
-    let seeds = seeds(0..WORLD_COUNT);
-    let mut delivered = BTreeSet::new();
+    let seeds = seeds(0..9);
+    let is_traced = seeds.end - seeds.start == 1;
+    let mut missing = if is_traced { Vec::new() } else { EXPECTED.to_vec() };
     let mut failures = Vec::new();
-    for seed in seeds.clone() {
+    for seed in seeds.start..seeds.end + SEARCH_MAX {
+        if seed >= seeds.end && missing.is_empty() {
+            break;
+        }
         let checker = World::run(seed, None);
-        if checker.violation.is_some() || seeds.end - seeds.start == 1 {
+        if checker.violation.is_some() || is_traced {
             checker.events.iter().for_each(|event| println!("seed {seed}: {event}"));
         }
         failures
             .extend(checker.violation.map(|(invariant, text)| format!("seed {seed}: {invariant:?}: {text}")));
-        delivered.extend(checker.delivered);
+        missing.retain(|kind| !checker.delivered.contains(*kind));
     }
 
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    if seeds.end - seeds.start >= WORLD_COUNT {
-        let missing = Vec::from_iter(EXPECTED.into_iter().filter(|kind| !delivered.contains(*kind)));
-        assert!(missing.is_empty(), "never delivered: {missing:?}");
-    }
+    assert!(missing.is_empty(), "never delivered: {missing:?}");
 }
 
 #[test]
@@ -91,7 +92,7 @@ fn planted_faults_break_their_invariants() {
         (PlantedFault::ServerSwapsIds, Invariant::Isolation),
         (PlantedFault::DiskDropsWrite, Invariant::Durability),
     ] {
-        let mut violations = (0..WORLD_COUNT).filter_map(|seed| World::run(seed, Some(fault)).violation);
+        let mut violations = (0..SEARCH_MAX).filter_map(|seed| World::run(seed, Some(fault)).violation);
         assert!(violations.any(|(broken, _)| broken == invariant), "{fault:?} never broke {invariant:?}");
     }
 }

@@ -139,6 +139,11 @@ impl World {
         }
         tokio::spawn(self.clone().accept_links(self.cluster.server_links()));
 
+        // The nodes must have compared their lists of states, or no state could be created after a node's death.
+        let states = self.nodes.iter().map(|node| node.launcher.states.clone());
+        let _ = timeout(Duration::from_secs(5), JoinSet::from_iter(states.map(Maintenance::run)).join_all())
+            .await;
+
         // Some worlds have one scope, for denser traffic, or one caller, who then gets a shared server's log messages.
         let scopes = [&SCOPES[..1], &SCOPES[1..2], &SCOPES][self.seed as usize % 3];
         let callers = if self.seed.is_multiple_of(4) { 1 } else { CALLERS };
