@@ -10,7 +10,6 @@ use super::pipe::{OpenPipeError, Pipe};
 use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use receiver::listen;
-use replies::PendingPosts;
 use ringway_http::headers::{Headers, JSON, NameSet};
 use ringway_upstream::Replica;
 use sender::SseSender;
@@ -34,17 +33,16 @@ pub async fn open(replica: Arc<Replica>, headers: Headers) -> Result<Pipe, OpenP
         return Err(Refusal::not_run(Reason::UpstreamUnreachable).into());
     };
 
-    let (receiver, endpoint, cookies) = opened?;
+    let (events, endpoint, cookies) = opened?;
     headers.shrink_to_fit(); // retained for the whole session, which may last hours
-    let pending_posts = Arc::new(PendingPosts::default());
-    let sender = SseSender::new(replica, endpoint, headers, cookies, pending_posts.clone());
+    let sender = Arc::new(SseSender::new(replica, endpoint, headers, cookies));
     let (to, messages) = mpsc::channel(CHANNEL_CAPACITY);
     let (output, from) = mpsc::channel(CHANNEL_CAPACITY);
     ringway_runtime::spawn(async move {
         // The session ends with either direction. Dropping the stream notifies the server.
         tokio::select! {
-            () = receiver.forward_messages(&output, &pending_posts) => {}
-            () = Arc::new(sender).post_all(messages, &output) => {}
+            () = receiver::forward_messages(events, &output, &sender.pending_posts) => {}
+            () = sender.clone().post_all(messages, &output) => {}
             () = output.closed() => {}
         }
     });

@@ -47,12 +47,8 @@ impl fmt::Display for Error {
             Self::Transport(error) => write!(f, "{error:#}"),
             Self::Status { status, message } => write!(f, "HTTP {status}: {}", abridge(message)),
             Self::Rpc(error) => {
-                write!(
-                    f,
-                    "{} (error {})",
-                    abridge(error["message"].as_str().unwrap_or_default()),
-                    error["code"]
-                )
+                let message = error["message"].as_str().unwrap_or_default();
+                write!(f, "{} (error {})", abridge(message), error["code"])
             }
             Self::Tool(text) => write!(f, "the tool reported an error: {}", abridge(text)),
             Self::Invalid(problem) => f.write_str(&abridge(problem)),

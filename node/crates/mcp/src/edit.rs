@@ -1,12 +1,13 @@
 //! Reads and edits single values of [valid JSON](Json::valid). All other bytes pass unchanged.
 
-use crate::object::range_of;
+use crate::object::{parse_at, range_of};
 use crate::{Json, to_text, value_at};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+pub const SUBSCRIPTION_ID: &str = "io.modelcontextprotocol/subscriptionId";
 pub const ID: &[&str] = &["id"];
 pub const URI: &[&str] = &["params", "uri"];
 pub const CANCELLED_ID: &[&str] = &["params", "requestId"];
@@ -30,13 +31,12 @@ impl Document for Bytes {
 }
 
 pub fn string_at(json: &[u8], path: &[&str]) -> Option<String> {
-    serde_json::from_str(value_at(Json::valid(json), path)?).ok()
+    parse_at(Json::valid(json), path)
 }
 
 /// Returns the elements of the array at `path`, if there is one.
 pub fn elements<'a>(json: &'a [u8], path: &[&str]) -> Vec<&'a str> {
-    let array = value_at(Json::valid(json), path)
-        .and_then(|array| serde_json::from_str::<Vec<&RawValue>>(array).ok());
+    let array: Option<Vec<&RawValue>> = parse_at(Json::valid(json), path);
     array.into_iter().flatten().map(RawValue::get).collect()
 }
 

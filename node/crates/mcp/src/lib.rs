@@ -21,6 +21,7 @@ mod params;
 mod peek;
 mod raw_object;
 mod resources;
+mod respond;
 mod rpc;
 mod scan;
 pub mod sole_message;
@@ -49,6 +50,7 @@ pub use object::{possible_values_at, value_at};
 pub use peek::{Calls, MessageInfo, RpcParseError, peek};
 pub use raw_object::RawObject;
 pub use resources::subscription_covers;
+pub use respond::{empty_response, event_stream_response, json_with_status};
 pub use ringway_http::headers::PROTOCOL_VERSION;
 pub use rpc::{
     Id, NotificationTarget, SESSION_STATE, creates_task, is_response, negotiated_revision, split_batch,
@@ -66,8 +68,7 @@ pub use summary::{
 pub use tool_list::{ListFilter, UnparsableList};
 pub use tools::{repeatable_tools, requested_log_level, resource_uri};
 
-use ringway_http::headers::FieldValue;
-use ringway_http::headers::{Headers, SESSION_ID};
+use ringway_http::headers::{FieldValue, Headers, SESSION_ID};
 
 /// The first revision without sessions. Revisions are dates, so they compare as strings.
 pub const FIRST_MODERN_REVISION: &str = "2026-07-28";
@@ -95,6 +96,13 @@ impl Revision {
     pub fn name(self) -> &'static str {
         SESSION_REVISIONS[usize::from(self.0)]
     }
+}
+
+/// Returns the revision with which Ringway itself answers `initialize`: the requested one, or else the latest.
+pub fn accepted_revision(initialize: &[u8]) -> &'static str {
+    let [.., latest] = SESSION_REVISIONS;
+    let requested: Option<String> = object::parse_at(initialize, &["params", "protocolVersion"]);
+    requested.as_deref().and_then(Revision::from_name).map_or(latest, Revision::name)
 }
 
 /// Returns Ringway's `clientInfo` or `serverInfo`.

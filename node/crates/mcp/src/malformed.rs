@@ -20,12 +20,8 @@ pub fn error_for_malformed(malformed: &[u8]) -> Option<Message> {
     let is_rpc = text.contains("\"jsonrpc\"") || !envelope.has_other_keys;
     let is_response = envelope.has_outcome && !envelope.has_method && is_rpc;
     let id = envelope.id.or_else(|| trailing_id(&text)).filter(|id| is_response && id.get() != "null")?;
-    Some(Message::not_served(
-        &id,
-        "The server's response is not valid JSON-RPC",
-        Reason::UpstreamInvalid,
-        true,
-    ))
+    let problem = "The server's response is not valid JSON-RPC";
+    Some(Message::not_served(&id, problem, Reason::UpstreamInvalid, true))
 }
 
 /// Finds an id after the malformed part, since some servers write it last.

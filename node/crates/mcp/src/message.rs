@@ -72,7 +72,11 @@ impl Message {
         let head = Arc::new(Head::read(input)?);
         let line = crate::to_single_line(json.clone());
         // Parse a changed text again, since an id may have had line breaks too.
-        if line.as_ptr() == json.as_ptr() { Ok(Self { json: line, head }) } else { Self::parse(line) }
+        if line.as_ptr() == json.as_ptr() {
+            Ok(Self { json: line, head })
+        } else {
+            Self::parse(counted(line))
+        }
     }
 
     fn built_response(id: &RawValue, json: Bytes, is_error: bool) -> Self {
@@ -170,7 +174,7 @@ impl Message {
     }
 
     pub fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Option<T> {
-        serde_json::from_str(self.raw(path)?).ok()
+        crate::object::parse_at(self, path)
     }
 
     /// Edits the object `params` or `result`, if the message has it.

@@ -142,6 +142,11 @@ pub fn value_at<'a>(json: impl Into<Json<'a>>, path: &[impl AsRef<str>]) -> Opti
     to_text(found.bytes()).ok()
 }
 
+/// Parses the value at a path of keys.
+pub(super) fn parse_at<'a, T: Deserialize<'a>>(json: impl Into<Json<'a>>, path: &[&str]) -> Option<T> {
+    serde_json::from_str(value_at(json, path)?).ok()
+}
+
 fn value_of<'a>(object: Json<'a>, wanted: &str) -> Option<Json<'a>> {
     fold_entries(object, |found, key, value| {
         if key == wanted.as_bytes() {

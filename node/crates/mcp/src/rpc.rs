@@ -2,7 +2,7 @@
 
 use super::json::to_text;
 use super::limits::LIST_LEN_MAX;
-use super::object::{BoundedVec, may_have_key, value_at};
+use super::object::{BoundedVec, may_have_key, parse_at, value_at};
 use super::peek::{Envelope, RpcParseError, parse};
 use bytes::Bytes;
 use memchr::memmem::Finder;
@@ -43,8 +43,7 @@ pub fn is_response(json: &[u8]) -> bool {
 
 /// Splits a body into its messages, without copying.
 pub fn split_batch(body: &Bytes) -> Result<Vec<Bytes>, RpcParseError> {
-    let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
-    if first != Some(&b'[') {
+    if !body.trim_ascii_start().starts_with(b"[") {
         return Ok(vec![body.clone()]);
     }
     let BoundedVec::<&RawValue, LIST_LEN_MAX>(batch) = parse(body.into())?;
@@ -77,7 +76,7 @@ pub const SESSION_STATE: &str = "ringway/session-state";
 
 /// Returns the revision in an `initialize` response, or `None` for an error.
 pub fn negotiated_revision(response: &[u8]) -> Option<String> {
-    serde_json::from_str(value_at(response, &["result", "protocolVersion"])?).ok()
+    parse_at(response, &["result", "protocolVersion"])
 }
 
 /// Returns whether an `initialize` response advertises saving and restoring state (docs/session-state.md).

@@ -105,8 +105,9 @@ impl MessageSummary {
 
     /// Builds a minimal response with the same id and outcomes, for the node that writes the audit line.
     pub fn to_minimal_response(&self) -> Option<String> {
+        let response = |key, value| format!(r#"{{"id":{},"{key}":{value}}}"#, self.id().unwrap_or_default());
         let result = match self.outcome()? {
-            ResponseOutcome::Error(code) => return Some(self.response("error", &json!({ "code": code }))),
+            ResponseOutcome::Error(code) => return Some(response("error", json!({ "code": code }))),
             ResponseOutcome::ToolError => json!({ "isError": true }),
             ResponseOutcome::Task => json!({ "task": { "taskId": self.task_id } }),
             ResponseOutcome::InputRequired => json!({ "resultType": "input_required" }),
@@ -116,11 +117,7 @@ impl MessageSummary {
                 Some(outcome) => json!({ "result": { "isError": outcome == ResponseOutcome::ToolError } }),
             },
         };
-        Some(self.response("result", &result))
-    }
-
-    fn response(&self, key: &str, value: &serde_json::Value) -> String {
-        format!(r#"{{"id":{},"{key}":{value}}}"#, self.id().unwrap_or_default())
+        Some(response("result", result))
     }
 }
 
@@ -159,7 +156,7 @@ pub fn is_tool_list_prefix(format: BodyFormat, prefix: &[u8]) -> bool {
 }
 
 /// Summarizes a body chunk by chunk, without buffering it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Summarizer {
     /// `None` for a JSON body.
     lines: Option<DataLines>,
@@ -172,24 +169,15 @@ pub struct Summarizer {
 
 impl Summarizer {
     pub fn new(format: BodyFormat) -> Self {
-        let lines = (format == BodyFormat::Events).then(DataLines::default);
-        Self {
-            lines,
-            scanner: Scanner::default(),
-            summary: MessageSummary::default(),
-            pending: Vec::new(),
-            had_invalid_event: false,
-        }
+        Self { lines: (format == BodyFormat::Events).then(DataLines::default), ..Self::default() }
     }
 
     /// Calls `on_message` for every message that ends in this chunk. In an event stream, a message ends with its event.
     pub fn feed(&mut self, chunk: &[u8], mut on_message: impl FnMut(&MessageSummary)) {
         let Self { lines, scanner, summary, pending, had_invalid_event } = self;
         let Some(lines) = lines else {
-            return scanner.feed(
-                chunk,
-                &mut SummaryBuilder { summary, on_message: |summary: &mut _| on_message(summary) },
-            );
+            let on_message = |summary: &mut _| on_message(summary);
+            return scanner.feed(chunk, &mut SummaryBuilder { summary, on_message });
         };
 
         lines.feed(chunk, |piece| match piece {

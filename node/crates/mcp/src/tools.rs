@@ -1,20 +1,9 @@
 //! Parses the tool annotations that make a call safe to repeat, and the parameters of some requests.
 
-use super::object::{Object, parse_object, value_at};
+use super::object::{Object, parse_at};
 use super::sse;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-
-#[derive(Deserialize)]
-struct ToolListResponse {
-    result: Option<Object<ToolListResult>>,
-}
-
-#[derive(Deserialize)]
-struct ToolListResult {
-    #[serde(default)]
-    tools: Vec<Object<AnnotatedTool>>,
-}
 
 #[derive(Deserialize)]
 struct AnnotatedTool {
@@ -33,25 +22,24 @@ struct Annotations {
 
 /// Maps each tool in a `tools/list` response to whether its calls are safe to repeat.
 pub fn repeatable_tools(body: &[u8], is_event_stream: bool) -> BTreeMap<String, bool> {
-    let listed = |json: &[u8]| parse_object::<ToolListResponse>(json).ok()?.result;
-    let response = if is_event_stream {
+    let listed = |json: &[u8]| parse_at::<Vec<Object<AnnotatedTool>>>(json, &["result", "tools"]);
+    let tools = if is_event_stream {
         sse::split_events(body).find_map(|event| listed(&event.data))
     } else {
         listed(body)
     };
-    let tools = response.map(|Object(listed)| listed.tools).unwrap_or_default();
     let is_repeatable = |Annotations { read_only_hint, idempotent_hint }| read_only_hint || idempotent_hint;
-    tools.into_iter().map(|Object(tool)| (tool.name, is_repeatable(tool.annotations.0))).collect()
+    tools.into_iter().flatten().map(|Object(tool)| (tool.name, is_repeatable(tool.annotations.0))).collect()
 }
 
 /// Returns the level that a `logging/setLevel` request sets.
 pub fn requested_log_level(body: &[u8]) -> Option<String> {
-    serde_json::from_str(value_at(body, &["params", "level"])?).ok()
+    parse_at(body, &["params", "level"])
 }
 
 /// Returns the resource URI in a request's parameters.
 pub fn resource_uri(body: &[u8]) -> Option<String> {
-    serde_json::from_str(value_at(body, &["params", "uri"])?).ok()
+    parse_at(body, &["params", "uri"])
 }
 
 #[cfg(test)]

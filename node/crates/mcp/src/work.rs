@@ -2,34 +2,20 @@
 //! (SEP-2322).
 
 use crate::errors::{INVALID_PARAMS, NOT_SERVED, error_code};
-use crate::message::Message;
 use crate::modern::RequestIds;
-use crate::object::{Object, may_have_key, parse_object, value_at};
+use crate::object::{Object, may_have_key, parse_at, parse_object};
+use crate::{Message, Method};
 use memchr::memmem;
 use proto::id::WrapKind;
 use proto::wire::Reason;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use std::sync::LazyLock;
 use std::time::Duration;
-
-/// What a client's request does with the work that it names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkAction {
-    /// `tasks/get`.
-    Poll,
-    /// `tasks/result`.
-    Fetch,
-    /// `tasks/cancel`.
-    Cancel,
-    /// Any other request: an update, a subscription, or a retry with a request state.
-    Other,
-}
 
 /// A client's request that names tasks or a request state.
 #[derive(Debug, PartialEq, Eq)]
 pub struct WorkRequest {
-    pub action: WorkAction,
+    pub method: Method,
     pub ids: Vec<(WrapKind, String)>,
 }
 
@@ -51,23 +37,14 @@ impl WorkRequest {
             return None;
         }
 
-        let action = match serde_json::from_str::<String>(value_at(message, &["method"])?).ok()?.as_str() {
-            "tasks/get" => WorkAction::Poll,
-            "tasks/result" => WorkAction::Fetch,
-            "tasks/cancel" => WorkAction::Cancel,
-            _ => WorkAction::Other,
-        };
-
-        let ids: Vec<_> = match action {
+        let method = Method::from_name(&parse_at::<String>(message, &["method"])?);
+        let ids = if method == Method::GetTaskResult {
             // Only 2025-11-25 has this method.
-            WorkAction::Fetch => {
-                vec![(WrapKind::Task, serde_json::from_str(value_at(message, &["params", "taskId"])?).ok()?)]
-            }
-            WorkAction::Poll | WorkAction::Cancel | WorkAction::Other => {
-                RequestIds::read(message).spans.into_iter().map(|span| (span.kind, span.text)).collect()
-            }
+            vec![(WrapKind::Task, parse_at(message, &["params", "taskId"])?)]
+        } else {
+            RequestIds::read(message).spans.into_iter().map(|span| (span.kind, span.text)).collect()
         };
-        (!ids.is_empty()).then_some(Self { action, ids })
+        (!ids.is_empty()).then_some(Self { method, ids })
     }
 }
 
@@ -154,10 +131,10 @@ pub fn lost_work_error(response: &[u8]) -> Option<Message> {
     if error_code(response)? != INVALID_PARAMS {
         return None;
     }
-    let id = RawValue::from_string(value_at(response, &["id"])?.to_owned()).ok()?;
+    let id = parse_at(response, &["id"])?;
     let mut data = crate::not_served_data(Reason::NoUpstream, true);
     data["serverMessage"] = crate::edit::string_at(response, &["error", "message"]).into();
     let text =
         "The task or request state is lost, because its server process has ended; its work may have run";
-    Some(Message::error(&id, NOT_SERVED, text, Some(&data)))
+    Some(Message::error(id, NOT_SERVED, text, Some(&data)))
 }

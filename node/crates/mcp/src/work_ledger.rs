@@ -1,7 +1,7 @@
 //! Tracks the work that would be lost with a server process although no call is running: tasks, request states, and
 //! the server's questions to its client. A drain keeps the process while any of it is open.
 
-use crate::work::{WorkAction, WorkReport, WorkRequest};
+use crate::work::{WorkReport, WorkRequest};
 use crate::{Id, Kind, Message, Method, NotificationTarget};
 use proto::id::WrapKind;
 use std::collections::HashMap;
@@ -91,7 +91,7 @@ impl WorkItem {
 /// A request in flight that names work.
 #[derive(Debug)]
 struct PendingRequest {
-    action: WorkAction,
+    method: Method,
     keys: Vec<WorkKey>,
     is_foreign: bool,
 }
@@ -107,10 +107,10 @@ impl WorkLedger {
     /// Records a client's request. Returns whether a rejection would mean that the work it names belonged to another
     /// process.
     pub fn on_request(&mut self, id: impl FnOnce() -> Id, message: &[u8], now: Instant) -> bool {
-        let Some(WorkRequest { action, ids }) = WorkRequest::read(message) else { return false };
+        let Some(WorkRequest { method, ids }) = WorkRequest::read(message) else { return false };
         let keys: Vec<_> = ids.iter().map(|(kind, id)| WorkKey::new(*kind, id)).collect();
         // A process does not reject a read of its own pending task, but a relay may have reconnected to a new one.
-        let is_read = matches!(action, WorkAction::Poll | WorkAction::Fetch);
+        let is_read = matches!(method, Method::GetTask | Method::GetTaskResult);
         let is_foreign =
             keys.iter().any(|key| self.items.get(key).is_none_or(|item| is_read && item.is_pending(now)));
 
@@ -119,22 +119,21 @@ impl WorkLedger {
                 item.open = item.open.saturating_sub(1); // the retry is a running call from now on
             }
         }
-        self.pending.insert(id(), PendingRequest { action, keys, is_foreign });
+        self.pending.insert(id(), PendingRequest { method, keys, is_foreign });
         is_foreign
     }
 
     /// Records a server's response. Returns what [`Self::on_request`] returned for its request.
     pub fn on_response(&mut self, id: impl FnOnce() -> Id, message: &[u8], now: Instant) -> bool {
         let pending = if self.pending.is_empty() { None } else { self.end_request(&id(), now) };
-        if let Some(PendingRequest { action, keys, .. }) = &pending {
+        if let Some(PendingRequest { method, keys, .. }) = &pending {
             let is_unknown = crate::error_code(message) == Some(crate::INVALID_PARAMS);
             for key in keys {
                 let Some(item) = self.items.get_mut(key) else { continue };
-                match action {
-                    WorkAction::Fetch => item.open = 0,
-                    WorkAction::Poll if is_unknown => item.open = 0,
-                    WorkAction::Cancel if !is_unknown => item.idle_timeout = CANCELLED_LINGER,
-                    WorkAction::Poll | WorkAction::Cancel | WorkAction::Other => {}
+                match (method, is_unknown) {
+                    (Method::GetTaskResult, _) | (Method::GetTask, true) => item.open = 0,
+                    (Method::CancelTask, false) => item.idle_timeout = CANCELLED_LINGER,
+                    _ => {}
                 }
             }
         }

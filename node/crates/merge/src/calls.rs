@@ -4,16 +4,13 @@ use crate::context::{Context, Outgoing};
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, Mount, SessionState};
 use crate::member_by_key::ScopedKey;
-use crate::member_ids;
 use crate::reply::{ErrorResponse, Failure};
 use crate::resolve::{self, Unresolved};
 use crate::sessionless::exchange::Exchange;
-use crate::{marks, task_ids, tickets};
+use crate::{marks, member_ids, task_ids, tickets};
 use proto::id::RouteId;
 use proto::wire::{MemberSession, Reason};
-use ringway_mcp::{
-    self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, METHOD_NOT_FOUND, Message, Method, NOT_SERVED, edit,
-};
+use ringway_mcp::{self as mcp, INVALID_PARAMS, Id, LOG_LEVELS, Message, Method, NOT_SERVED, edit};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -29,7 +26,6 @@ const SET_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client's request in flight.
 pub(crate) struct Call {
-    pub(crate) id: Box<RawValue>,
     pub(crate) request: Outgoing,
     pub(crate) mounts: Arc<[Mount]>,
     pub(crate) context: Arc<Context>,
@@ -60,9 +56,9 @@ impl Call {
             Method::ListTasks => self.list_tasks().await,
             Method::SetLevel => self.set_level().await,
             Method::Resume => self.resume().await,
-            _ => Err(self.error(METHOD_NOT_FOUND, "Method not found")),
+            _ => Err(Message::method_not_found(self.id())),
         };
-        served.unwrap_or_else(ErrorResponse::into_message)
+        served.unwrap_or_else(|error| error)
     }
 
     async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
@@ -115,21 +111,13 @@ impl Call {
         let name = self.param(path)?;
         // Tool rules match only the prefixed name, so an unprefixed name from an MCP App would bypass them.
         let allows_app_names = self.context.client.current_route().tools.is_none();
+        let headers = &self.request.headers;
         let resolved = match resolve::member_reserving_name(self.mounts.iter(), kind, &name) {
             Some(mount) if self.asked_by.as_ref().is_some_and(|path| *path != mount.member.path) => {
                 Err(Unresolved::Unknown)
             }
             Some(mount) => Ok((mount, &name[mount.prefix.len()..])),
-            None => {
-                resolve::by_name(
-                    self.eligible_members(),
-                    kind,
-                    &name,
-                    allows_app_names,
-                    &self.request.headers,
-                )
-                .await
-            }
+            None => resolve::by_name(self.eligible_members(), kind, &name, allows_app_names, headers).await,
         };
 
         let noun = if kind == ListKind::Tools { "tool" } else { "prompt" };
@@ -143,7 +131,8 @@ impl Call {
             Err(Unresolved::ListUnknown(mount, others)) => {
                 Err(self.unknown_list_error(mount, &others, noun, &name))
             }
-            Err(Unresolved::Ambiguous(members)) => {
+            Err(Unresolved::Ambiguous(owners)) => {
+                let members: Vec<_> = owners.iter().map(|mount| mount.member.path.as_str()).collect();
                 let message = format!("Ambiguous {noun}: {name:.128} exists at {}", members.join(" and "));
                 Err(self.error(INVALID_PARAMS, &message))
             }
@@ -209,7 +198,7 @@ impl Call {
         let _running = member.running_calls.read().await;
         member.retry();
         let session =
-            member.wait_until_open().await.map_err(|failure| failure.to_response(&self.id, &member.path))?;
+            member.wait_until_open().await.map_err(|failure| failure.to_response(self.id(), &member.path))?;
         if !session.offers(capability) {
             return Ok(None);
         }
@@ -244,18 +233,18 @@ impl Call {
         let member = &mount.member;
         let was_sent = self.member.locked().as_ref().is_some_and(|assigned| Arc::ptr_eq(assigned, member));
         if !was_sent {
-            return Failure::not_run(reason, detail).to_response(&self.id, &member.path);
+            return Failure::not_run(reason, detail).to_response(self.id(), &member.path);
         }
 
         let json = Message::cancellation(request.id());
         member.enqueue(Outgoing { json, headers: self.request.headers.clone() });
-        Failure::maybe_run(reason, detail).to_response(&self.id, &member.path)
+        Failure::maybe_run(reason, detail).to_response(self.id(), &member.path)
     }
 
     /// Returns the response of a member's server, or else an error that names the member.
     fn accept(&self, mount: &Mount, response: Result<Message, Failure>) -> Result<Message, ErrorResponse> {
         let member = &mount.member;
-        let response = response.map_err(|failure| failure.to_response(&self.id, &member.path))?;
+        let response = response.map_err(|failure| failure.to_response(self.id(), &member.path))?;
         if !response.is_error() || mcp::error_code(&response) != Some(NOT_SERVED) {
             return Ok(member.client_tasks.for_client(response, &member.path));
         }
@@ -277,7 +266,7 @@ impl Call {
         if let SessionState::Failed(failure) = &*mount.member.state.borrow() {
             detail = format!("{detail} ({}: {})", mount.member.path, failure.detail);
         }
-        Failure::not_run(Reason::UpstreamUnreachable, detail).to_response(&self.id, &mount.member.path)
+        Failure::not_run(Reason::UpstreamUnreachable, detail).to_response(self.id(), &mount.member.path)
     }
 
     /// Returns the string at `path` in the request.
@@ -286,11 +275,15 @@ impl Call {
         edit::string_at(&self.request.json, path).ok_or_else(missing)
     }
 
+    pub(crate) fn id(&self) -> &RawValue {
+        self.request.json.id()
+    }
+
     pub(crate) fn result(&self, result: impl std::fmt::Display) -> Message {
-        Message::result(&self.id, result)
+        Message::result(self.id(), result)
     }
 
     pub(crate) fn error(&self, code: i64, message: &str) -> ErrorResponse {
-        ErrorResponse::new(&self.id, code, message, None)
+        Message::error(self.id(), code, message, None)
     }
 }

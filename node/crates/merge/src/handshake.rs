@@ -26,15 +26,8 @@ const STDIO_WAIT: Duration = Duration::from_secs(8);
 const STDIO_LIST_WAIT: Duration = Duration::from_secs(10);
 /// Claude Code begins its turn after 2 s, even without a server's tools. It adds late tools on `list_changed`.
 const CLAUDE_CODE_WAIT: Duration = Duration::from_millis(1_500);
-const LATEST_REVISION: &str = "2025-11-25";
 /// The MCP Apps extension, which needs only tools and resources.
 const APPS: &str = "io.modelcontextprotocol/ui";
-
-/// Returns the revision of the merged session. It does not depend on the members, which may change.
-pub(crate) fn revision(initialize: &[u8]) -> &'static str {
-    let requested = edit::string_at(initialize, &["params", "protocolVersion"]);
-    requested.and_then(|name| mcp::Revision::from_name(&name)).map_or(LATEST_REVISION, mcp::Revision::name)
-}
 
 /// Waits for the members, and returns the merged response to `initialize`. `is_resumed` means that the session has been
 /// taken over, so its client is already waiting for another response.
@@ -50,7 +43,7 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
 
         while mounts.iter().all(|mount| mount.member.capabilities().is_none()) {
             if let Some(error) = error_if_all_members_failed(mounts, id) {
-                return error.into_message();
+                return error;
             }
             sleep(POLL_EVERY).await;
         }
@@ -59,24 +52,18 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
     let offered = joined_capabilities(mounts);
     context.announced.get_or_init(|| offered);
     let mut result = json!({
-        "protocolVersion": revision(context.initialize.get().map_or(&[], |json| &json[..])),
+        "protocolVersion": mcp::accepted_revision(context.initialize.get().map_or(&[], |json| &json[..])),
         "capabilities": capabilities::announce(offered),
         "serverInfo": mcp::own_info(),
     });
-    join_handshake_responses(
-        &mut result,
-        mounts.iter().map(|mount| (mount, mount.member.initialize_response.locked().take())),
-    );
+    let responses = mounts.iter().map(|mount| (mount, mount.member.initialize_response.locked().take()));
+    join_handshake_responses(&mut result, responses);
     Message::result(id, &result)
 }
 
 /// Returns the capabilities that any member has or may have.
 pub(crate) fn joined_capabilities(mounts: &[Mount]) -> u32 {
-    let mut bits = 0;
-    for mount in mounts {
-        bits |= mount.member.capabilities().unwrap_or(capabilities::ANY);
-    }
-    bits
+    mounts.iter().fold(0, |bits, mount| bits | mount.member.capabilities().unwrap_or(capabilities::ANY))
 }
 
 /// Adds the members' instructions, and their support for MCP Apps.
@@ -94,11 +81,8 @@ pub(crate) fn join_handshake_responses<'a>(
         }
         if let Some(text) = edit::string_at(&response, &["result", "instructions"]) {
             let note = format!(" (the names of its tools and prompts begin with {prefix})");
-            instructions.push(format!(
-                "# {}{}\n\n{text}",
-                member.path,
-                if prefix.is_empty() { "" } else { &note }
-            ));
+            let note = if prefix.is_empty() { "" } else { &note };
+            instructions.push(format!("# {}{note}\n\n{text}", member.path));
         }
     }
 
@@ -150,5 +134,5 @@ fn error_if_all_members_failed(mounts: &[Mount], id: &RawValue) -> Option<ErrorR
     }
 
     let message = format!("No member is available. {}", details.join("; "));
-    Some(ErrorResponse(Message::not_served(id, &message, reason, false)))
+    Some(Message::not_served(id, &message, reason, false))
 }

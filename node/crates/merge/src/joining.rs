@@ -78,7 +78,13 @@ fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> 
             continue;
         }
 
-        if let Some(rival) = find_possible_name_conflict(lists, mount, kind, &name) {
+        // A member whose list is unknown would own the name if it listed it under a longer prefix.
+        let rival = lists.iter().find(|(other, items)| {
+            items.is_none()
+                && other.outranks(mount, &name)
+                && resolve::lists_name(other, kind, &name) != Some(false)
+        });
+        if let Some((Mount { member: rival, .. }, _)) = rival {
             rival.list(kind).send_modify(|cache| cache.hides_names = true);
             let reason = format!("it has the prefix of {}, whose list is unknown", rival.path);
             member.report_omitted(kind, key, reason);
@@ -117,25 +123,6 @@ fn report_app_conflicts(lists: &[MountList<'_>], owners: &HashMap<String, &Mount
             member.report_once(MemberEvent::NameConflict, detail);
         }
     }
-}
-
-/// Returns a member whose list is unknown, and that would outrank `mount` as the owner of `name` if it listed that
-/// name.
-fn find_possible_name_conflict<'a>(
-    lists: &[MountList<'a>],
-    mount: &Mount,
-    kind: ListKind,
-    name: &str,
-) -> Option<&'a Member> {
-    for (other, items) in lists {
-        if items.is_none()
-            && other.outranks(mount, name)
-            && resolve::lists_name(other, kind, name) != Some(false)
-        {
-            return Some(&other.member);
-        }
-    }
-    None
 }
 
 /// Removes a tool's task support if tasks are unavailable. Returns `None` if the tool can run only as a task.

@@ -3,7 +3,9 @@
 use crate::gateway::MemberEvent;
 use crate::list_cache::{ListCache, ListItems, ListKind, list_len};
 use crate::member::{Member, Mount};
-use crate::pages::{self, ListError};
+use crate::pages;
+use crate::reply::Failure;
+use proto::wire::Reason;
 use ringway_http::headers::Headers;
 use ringway_mcp::Message;
 use ringway_runtime::MutexExt;
@@ -73,11 +75,8 @@ pub(crate) async fn await_start(member: &Arc<Member>, kind: ListKind, headers: &
 
         // After a takeover, the session of a stdio member counts as open while its next process is starting.
         let has_listed = member.names.locked().may_contain(kind, "").is_some();
-        let wait = if has_listed && member.context.client.is_stdio(&member.path) {
-            FETCH_TIMEOUT
-        } else {
-            FIRST_WAIT
-        };
+        let may_be_starting = has_listed && member.context.client.is_stdio(&member.path);
+        let wait = if may_be_starting { FETCH_TIMEOUT } else { FIRST_WAIT };
         let _ = timeout(wait, member.list(kind).subscribe().wait_for(|cache| cache.deadline.is_none())).await;
     }
 }
@@ -154,14 +153,14 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
         }
     };
 
-    let fetched = fetched.unwrap_or(Err(ListError::TimedOut));
+    let fetched = fetched.unwrap_or_else(|_| Err(Failure::maybe_run(Reason::UpstreamBroke, "no response")));
     match &fetched {
         Ok((items, _)) => {
             member.remember_names(kind, items);
             member.mark_shared_list_stale(kind, Some(items));
         }
-        Err(error) => {
-            member.report_once(MemberEvent::ListFailed, || format!("{} failed: {error}", kind.method()))
+        Err(Failure { detail, .. }) => {
+            member.report_once(MemberEvent::ListFailed, || format!("{} failed: {detail}", kind.method()))
         }
     }
 
@@ -203,7 +202,7 @@ async fn fetch_stable(
     member: &Member,
     kind: ListKind,
     headers: &Arc<Headers>,
-) -> Result<(ListItems, u64), ListError> {
+) -> Result<(ListItems, u64), Failure> {
     let cache = member.list(kind);
     let mut round = 1;
     loop {

@@ -101,11 +101,8 @@ pub(crate) struct Mount {
 
 impl Mount {
     pub(crate) fn to_absent(&self) -> AbsentMember {
-        AbsentMember {
-            path: self.member.path.clone(),
-            prefix: self.prefix.clone(),
-            names: self.member.names.locked().clone(),
-        }
+        let names = self.member.names.locked().clone();
+        AbsentMember { path: self.member.path.clone(), prefix: self.prefix.clone(), names }
     }
 
     /// Returns whether `name` starts with this member's prefix, and that prefix is longer than the prefix of `other`.
@@ -115,7 +112,7 @@ impl Mount {
 
     /// Puts the member's path before the message of its error.
     pub(crate) fn attribute_error(&self, error: Message) -> ErrorResponse {
-        ErrorResponse(edit::prepend(error, &["error", "message"], &format!("Member {}: ", self.member.path)))
+        edit::prepend(error, &["error", "message"], &format!("Member {}: ", self.member.path))
     }
 }
 
@@ -132,13 +129,11 @@ impl Member {
             SessionState::Idle | SessionState::Opening | SessionState::Failed(_) => NameFilter::default(),
         };
 
+        let is_used = matches!(state, SessionState::Open(_));
         let member = Self {
             path: path.to_owned(),
             context: context.clone(),
-            startup: watch::Sender::new(Startup {
-                is_used: matches!(state, SessionState::Open(_)),
-                ..Startup::default()
-            }),
+            startup: watch::Sender::new(Startup { is_used, ..Startup::default() }),
             entry: Mutex::default(),
             expected_capabilities: Mutex::default(),
             state: watch::Sender::new(state),

@@ -6,8 +6,7 @@ use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
 use crate::member::{Mount, record_absent};
-use crate::member_ids;
-use crate::{handshake, joining, task_ids, upkeep};
+use crate::{handshake, joining, member_ids, task_ids, upkeep};
 use hyper::header::AUTHORIZATION;
 use proto::wire::MemberSession;
 use ringway_config::{MergedMember, Route};
@@ -82,10 +81,8 @@ impl Merger {
             self.context.set_latest_headers(headers);
         }
 
-        let message = Outgoing {
-            json: json.clone(),
-            headers: headers.unwrap_or_else(|| self.context.latest_headers()),
-        };
+        let headers = headers.unwrap_or_else(|| self.context.latest_headers());
+        let message = Outgoing { json: json.clone(), headers };
         // Copied, so that the connection's read buffer is not kept.
         self.context.initialize.get_or_init(|| json.detached());
         self.apply_configuration();
@@ -195,7 +192,6 @@ impl Merger {
         self.cancellations.retain(|_, cancellation| !cancellation.is_closed());
         self.cancellations.insert(Id::from_raw(id), cancellation);
         let call = Call {
-            id: id.to_owned(),
             request,
             mounts: self.mounts.clone(),
             context: self.context.clone(),
@@ -215,7 +211,7 @@ impl Merger {
         let is_replayed = is_resumed && !self.context.ledger.is_bound() && method != Method::Initialize;
         self.context.spawn(async move {
             if is_replayed {
-                call.context.send(Message::result(&call.id, "{}")).await;
+                call.context.send(call.result("{}")).await;
                 call.serve().await;
             } else if let Some(response) = serve_until_cancelled(&call, is_resumed, cancelled).await {
                 if let Some(sender) = refusal
@@ -250,16 +246,16 @@ async fn serve_until_cancelled(
     is_resumed: bool,
     cancelled: oneshot::Receiver<Outgoing>,
 ) -> Option<Message> {
-    let method = call.request.json.method();
+    let (id, method) = (call.request.json.id(), call.request.json.method());
     let mut serving = pin!(async {
         match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => {
-                let response = joining::respond(&call.mounts, kind, &call.id, &call.request.headers).await;
+                let response = joining::respond(&call.mounts, kind, id, &call.request.headers).await;
                 call.context.ledger.save().await; // saves the name filters of lists taken from the catalog
                 response
             }
             None if method == Method::Initialize => {
-                handshake::respond(&call.context, &call.mounts, &call.id, is_resumed).await
+                handshake::respond(&call.context, &call.mounts, id, is_resumed).await
             }
             None => call.serve().await,
         }
@@ -273,7 +269,7 @@ async fn serve_until_cancelled(
 
     // If no member has received the request yet, just drop it.
     let member = call.member.locked().take()?;
-    let id = Id::from_raw(&call.id);
+    let id = Id::from_raw(id);
     member.cancelled.locked().insert(id.clone());
     member.enqueue(cancellation);
     let response = timeout(CANCEL_GRACE, serving).await.ok();

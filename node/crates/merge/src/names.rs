@@ -34,10 +34,8 @@ impl NameFilter {
     /// Returns whether the member may have listed `name`, or `None` if it has never sent such a list.
     pub(crate) fn may_contain(&self, kind: ListKind, name: &str) -> Option<bool> {
         let is_set = |bit: usize| self.0.get(bit / 8).is_some_and(|byte| byte & (1 << (bit % 8)) != 0);
-        bloom_filter_bits(kind, "")
-            .into_iter()
-            .all(is_set)
-            .then(|| bloom_filter_bits(kind, name).into_iter().all(is_set))
+        let has = |name| bloom_filter_bits(kind, name).into_iter().all(is_set);
+        has("").then(|| has(name))
     }
 
     /// Returns whether the member has sent this kind of list, and no item in it matched `uri`.

@@ -5,35 +5,15 @@ use crate::list_cache::{ListItem, ListItems, ListKind};
 use crate::member::Member;
 use crate::reply::{Failure, error_message};
 use crate::shapes;
+use proto::wire::Reason;
 use ringway_http::headers::Headers;
 use ringway_mcp::{self as mcp, EVENT_LEN_MAX, METHOD_NOT_FOUND, Method, edit};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::Arc;
 
 const PAGES_MAX: usize = 2_000;
-
-/// Why a list could not be fetched.
-pub(crate) enum ListError {
-    Request(Failure),
-    /// The server has returned an error with this message.
-    Server(String),
-    NoList,
-    TimedOut,
-}
-
-impl fmt::Display for ListError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Request(failure) => &failure.detail,
-            Self::Server(message) => message,
-            Self::NoList => "the result has no list",
-            Self::TimedOut => "no response",
-        })
-    }
-}
 
 /// Returns the items in `field` of each page.
 pub(crate) async fn fetch(
@@ -41,24 +21,26 @@ pub(crate) async fn fetch(
     method: Method,
     field: &str,
     headers: &Arc<Headers>,
-) -> Result<Vec<String>, ListError> {
+) -> Result<Vec<String>, Failure> {
+    let invalid = |detail: &str| Failure::maybe_run(Reason::UpstreamInvalid, detail);
     let mut items = Vec::new();
     let mut cursors = HashSet::new();
     let mut params = json!({});
     let mut len = 0;
     loop {
         let request = member.context.request(method, &params, headers.clone());
-        let response = member.request(&request).await.map_err(ListError::Request)?;
+        let response = member.request(&request).await?;
         let Some(result) = mcp::value_at(&response, &["result"]).map(str::as_bytes) else {
             // Many servers with resources have no method for templates.
             if mcp::error_code(&response) == Some(METHOD_NOT_FOUND) {
                 return Ok(items);
             }
-            return Err(ListError::Server(error_message(&response).unwrap_or_default()));
+            return Err(invalid(&error_message(&response).unwrap_or_default()));
         };
 
         let page = mcp::value_at(result, &[field]).unwrap_or_default();
-        let page: Option<Vec<&RawValue>> = serde_json::from_str(page).map_err(|_| ListError::NoList)?;
+        let page: Option<Vec<&RawValue>> =
+            serde_json::from_str(page).map_err(|_| invalid("the result has no list"))?;
         items.extend(page.into_iter().flatten().map(|json| json.get().to_owned()));
         let Some(cursor) = edit::string_at(result, &["nextCursor"]) else { return Ok(items) };
         len += response.len();
@@ -76,7 +58,7 @@ pub(crate) async fn fetch_items(
     member: &Member,
     kind: ListKind,
     headers: &Arc<Headers>,
-) -> Result<ListItems, ListError> {
+) -> Result<ListItems, Failure> {
     let fetching = Box::pin(fetch(member, kind.method(), kind.field(), headers));
     let stalls = member.context.client.gateway.stalls();
     let mut keys = HashSet::new();
@@ -87,11 +69,8 @@ pub(crate) async fn fetch_items(
             .inspect_err(|invalid| member.report_omitted(kind, &key, invalid));
         let has_schema = |json: &str| mcp::value_at(json.as_bytes(), &["outputSchema", "type"]).is_some();
         if json.as_ref().is_ok_and(|json| *json != item && has_schema(&item) && !has_schema(json)) {
-            member.report_omitted(
-                kind,
-                &format!("{key}.outputSchema"),
-                "some clients may fail to compile it",
-            );
+            let field = format!("{key}.outputSchema");
+            member.report_omitted(kind, &field, "some clients may fail to compile it");
         }
 
         if keys.insert((key.clone(), json.is_ok())) {

@@ -54,11 +54,8 @@ impl ListPrefetches {
                 }
             }
             if !due.is_empty() {
-                ringway_runtime::spawn(self.tasks.track_future(prepare(
-                    client.clone(),
-                    member.route.clone(),
-                    due,
-                )));
+                let preparing = prepare(client.clone(), member.route.clone(), due);
+                ringway_runtime::spawn(self.tasks.track_future(preparing));
             }
         }
     }

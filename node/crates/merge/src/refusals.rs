@@ -3,9 +3,8 @@
 use crate::calls::Call;
 use crate::member::Mount;
 use hyper::StatusCode;
-use ringway_http::body::full;
 use ringway_http::response::Response;
-use ringway_mcp::{Message, Method, NOT_SERVED, edit, error_code};
+use ringway_mcp::{Message, Method, NOT_SERVED, edit, empty_response, error_code};
 use ringway_runtime::MutexExt;
 
 impl Call {
@@ -18,9 +17,7 @@ impl Call {
         if method == Method::Resume {
             // This response tells the entry node that the stream is lost, so that the entry node retries the call if
             // that is safe.
-            let mut refusal = Response::new(full(""));
-            *refusal.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-            return Some(refusal);
+            return Some(empty_response(StatusCode::METHOD_NOT_ALLOWED));
         }
 
         let blamed = edit::string_at(response, &["error", "data", "member"]);

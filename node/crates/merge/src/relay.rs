@@ -3,8 +3,7 @@
 use crate::context::Outgoing;
 use crate::list_cache::ListKind;
 use crate::member::Member;
-use crate::member_ids;
-use crate::{marks, task_ids};
+use crate::{marks, member_ids, task_ids};
 use proto::wire::MemberSession;
 use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;

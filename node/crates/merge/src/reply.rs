@@ -13,7 +13,6 @@ use ringway_mcp::{
     self as mcp, BodyFormat, EVENT_LEN_MAX, EventReader, Message, MessageBuffer, MessageSource, NOT_SERVED,
     OwnedEvent, ReadEventError, SourceMessage, edit,
 };
-use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,17 +24,7 @@ const DETAIL_LEN_MAX: usize = 200;
 const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A JSON-RPC error response for the client.
-pub(crate) struct ErrorResponse(pub(crate) Message);
-
-impl ErrorResponse {
-    pub(crate) fn new(id: &RawValue, code: i64, message: &str, data: Option<&Value>) -> Self {
-        Self(Message::error(id, code, message, data))
-    }
-
-    pub(crate) fn into_message(self) -> Message {
-        self.0
-    }
-}
+pub(crate) type ErrorResponse = Message;
 
 /// Why a member gave no response.
 #[derive(Clone, Debug)]
@@ -68,11 +57,8 @@ impl Failure {
             Some(message) => format!("refused with {status}: {message}"),
             None => format!("refused with {status}"),
         };
-        Self {
-            reason: Reason::UpstreamStatus(status.as_u16()),
-            may_have_run: status.is_server_error(),
-            detail,
-        }
+        let reason = Reason::UpstreamStatus(status.as_u16());
+        Self { reason, may_have_run: status.is_server_error(), detail }
     }
 
     /// Builds the client's error, in the form of Ringway's other errors (docs/clients.md).
@@ -80,13 +66,18 @@ impl Failure {
         let mut data = mcp::not_served_data(self.reason, self.may_have_run);
         data["member"] = member.into();
         let message = format!("Member {member}: {}", self.detail);
-        ErrorResponse::new(id, NOT_SERVED, &message, Some(&data))
+        Message::error(id, NOT_SERVED, &message, Some(&data))
     }
 }
 
 /// Returns the beginning of a JSON-RPC error's message.
 pub(crate) fn error_message(response: &[u8]) -> Option<String> {
     edit::string_at(response, &["error", "message"]).map(|message| format!("{message:.DETAIL_LEN_MAX$}"))
+}
+
+/// Returns whether a response is Ringway's error with this reason.
+pub(crate) fn has_reason(response: &Message, reason: Reason) -> bool {
+    response.get::<String>(&["error", "data", "reason"]).is_some_and(|word| word == reason.word())
 }
 
 /// The messages of a response, which is JSON or an event stream.

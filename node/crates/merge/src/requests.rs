@@ -4,11 +4,12 @@ use crate::challenge::is_denial;
 use crate::context::Outgoing;
 use crate::member::{Member, is_lost};
 use crate::reply::{Failure, Messages};
-use crate::tickets::{self, CallIds};
+use crate::tickets;
 use hyper::header::HeaderValue;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
 use ringway_mcp::channel::Checkpoint;
+use ringway_mcp::edit::REQUEST_TOKEN;
 use ringway_mcp::{Id, Message, Method, NOT_SERVED, ReadEventError, ResumableStream, StreamStep, error_code};
 use ringway_runtime::MutexExt;
 use serde_json::json;
@@ -99,9 +100,9 @@ impl Member {
         let id = Id::from_raw(request.json.id());
         let ticket_session = session.filter(|_| tickets::METHODS.contains(&request.json.method()));
         // Parsed at most once, since a request may be large and have many notifications.
-        let call_ids = LazyLock::new(|| CallIds::read(&request.json));
+        let token = LazyLock::new(|| request.json.raw(REQUEST_TOKEN).unwrap_or("null"));
         let checkpoint = |position: &Option<HeaderValue>, is_silent| {
-            call_ids.checkpoint(ticket_session?, position.as_ref()?, is_silent)
+            tickets::checkpoint(request.json.id(), &token, ticket_session?, position.as_ref()?, is_silent)
         };
 
         let mut resumed_after = stream.last_event_id.clone();

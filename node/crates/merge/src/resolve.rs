@@ -16,8 +16,8 @@ pub(crate) enum Unresolved<'a> {
     Unknown,
     /// The name may belong to these members, whose lists are unknown. The likeliest is first.
     ListUnknown(&'a Mount, Vec<&'a Mount>),
-    /// The paths of the members that have the name.
-    Ambiguous(Vec<String>),
+    /// The members that have the name.
+    Ambiguous(Vec<&'a Mount>),
 }
 
 /// Returns the member that owns a tool or prompt, and the name without the member's prefix. The name must not be
@@ -124,11 +124,7 @@ async fn by_own_name<'a>(
         match owners[..] {
             [] => {}
             [owner] => return Ok(owner),
-            _ => {
-                return Err(Unresolved::Ambiguous(
-                    owners.iter().map(|mount| mount.member.path.clone()).collect(),
-                ));
-            }
+            _ => return Err(Unresolved::Ambiguous(owners)),
         }
     }
     match bare[..] {

@@ -95,7 +95,7 @@ impl Call {
 
         let headers = self.request.headers.clone();
         let read = self.context.request(Method::ReadResource, json!({ "uri": uri }), headers);
-        let with_own_id = |ErrorResponse(error)| ErrorResponse(error.with_id(&self.id));
+        let with_own_id = |error: ErrorResponse| error.with_id(self.id());
 
         let found =
             self.search(&candidates, MemberSession::RESOURCES, &read.json).await.map_err(with_own_id)?;
@@ -134,7 +134,7 @@ impl Call {
                 Some(_) if uri_match == UriMatch::Unknown => return Err(mount.attribute_error(response)),
                 Some(_) => {}
             }
-            first_error = first_error.or(Some(ErrorResponse(response)));
+            first_error = first_error.or(Some(response));
         }
         Ok(Err(first_error))
     }

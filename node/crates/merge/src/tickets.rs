@@ -10,7 +10,7 @@ use data_encoding::BASE64URL_NOPAD;
 use hyper::header::HeaderValue;
 use proto::wire::MemberSession;
 use ringway_mcp::channel::Checkpoint;
-use ringway_mcp::{Id, Message, Method, edit};
+use ringway_mcp::{Id, Message, Method};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -21,29 +21,17 @@ pub(crate) const METHODS: [Method; 4] =
 /// Length limit of a ticket, which clients send back in a header.
 const TICKET_LEN_MAX: usize = 1_024;
 
-/// The id and progress token of a call, as JSON.
-pub(crate) struct CallIds<'a> {
-    id: &'a RawValue,
-    token: &'a str,
-}
-
-impl<'a> CallIds<'a> {
-    pub(crate) fn read(request: &'a Message) -> Self {
-        Self { id: request.id(), token: request.raw(edit::REQUEST_TOKEN).unwrap_or("null") }
-    }
-
-    pub(crate) fn checkpoint(
-        &self,
-        session: &MemberSession,
-        after: &HeaderValue,
-        is_silent: bool,
-    ) -> Option<Checkpoint> {
-        let Self { id, token } = self;
-        let position = json!([fingerprint(session)?, after.to_str().ok()?]);
-        let ticket = BASE64URL_NOPAD.encode(format!("[{id},{token},{position}]").as_bytes());
-        let call = Id::from_raw(id);
-        (ticket.len() <= TICKET_LEN_MAX).then_some(Checkpoint { call, ticket, is_silent })
-    }
+/// Returns the checkpoint of the call with this id and progress token, `after` an event of the member's stream.
+pub(crate) fn checkpoint(
+    id: &RawValue,
+    token: &str,
+    session: &MemberSession,
+    after: &HeaderValue,
+    is_silent: bool,
+) -> Option<Checkpoint> {
+    let position = json!([fingerprint(session)?, after.to_str().ok()?]);
+    let ticket = BASE64URL_NOPAD.encode(format!("[{id},{token},{position}]").as_bytes());
+    (ticket.len() <= TICKET_LEN_MAX).then(|| Checkpoint { call: Id::from_raw(id), ticket, is_silent })
 }
 
 /// Returns the request that makes a merger continue a ticket's call.

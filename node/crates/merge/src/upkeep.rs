@@ -5,15 +5,15 @@ use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, SessionState, is_lost};
-use crate::reply::{Failure, Messages, error_message};
+use crate::reply::{Failure, Messages, error_message, has_reason};
 use crate::startup::PREFETCH_TIMEOUT;
-use crate::{capabilities, handshake, marks};
+use crate::{capabilities, marks};
 use bytes::Bytes;
 use hyper::StatusCode;
 use proto::protocol::OnLoss;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::headers::{Headers, SESSION_ID};
-use ringway_mcp::{self as mcp, Message, Method, ResumableStream, StreamStep, edit};
+use ringway_mcp::{self as mcp, Message, Method, ResumableStream, StreamStep};
 use ringway_runtime::{Backoff, MutexExt};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -97,11 +97,8 @@ async fn run(
 
         member.startup.send_modify(|startup| startup.is_used = true); // the next session gets the subscriptions
         if context.client.current_route().on_loss == OnLoss::Expire {
-            context.report(
-                &member.path,
-                MemberEvent::SessionLost,
-                "its session has ended, and so does the merged one",
-            );
+            let detail = "its session has ended, and so does the merged one";
+            context.report(&member.path, MemberEvent::SessionLost, detail);
             context.stop.cancel();
             break;
         }
@@ -253,7 +250,7 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
     let initialize = Outgoing { json, headers: headers.clone() };
     let response = member.post(None, &initialize).await;
     let id = response.headers().get(SESSION_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
-    let revision = handshake::revision(&initialize.json).to_owned();
+    let revision = mcp::accepted_revision(&initialize.json).to_owned();
     let mut session =
         MemberSession { route: member.path.clone(), id, revision, capabilities: 0, names: Vec::new() };
     let completing = async {
@@ -263,8 +260,7 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
         session.revision = revision.ok_or_else(|| {
             let cause = error_message(&initialize_response)
                 .unwrap_or_else(|| "its protocol revision is not supported".into());
-            let is_full = edit::string_at(&initialize_response, &["error", "data", "reason"])
-                .is_some_and(|word| word == Reason::Overloaded.word());
+            let is_full = has_reason(&initialize_response, Reason::Overloaded);
             let reason = if is_full { Reason::Overloaded } else { Reason::UpstreamUnreachable };
             Failure::not_run(reason, format!("no session could be opened: {cause}"))
         })?;
@@ -293,11 +289,8 @@ async fn restore(member: &Member, uris: BTreeSet<String>) {
     let context = &member.context;
     member.send_log_level(MESSAGE_TIMEOUT).await;
     for uri in uris.iter().filter(|uri| member.subscriptions.locked().contains(*uri)) {
-        let request = context.request(
-            Method::Subscribe,
-            json!({ "uri": marks::own_uri(uri) }),
-            context.latest_headers(),
-        );
+        let params = json!({ "uri": marks::own_uri(uri) });
+        let request = context.request(Method::Subscribe, params, context.latest_headers());
         let _ = timeout(MESSAGE_TIMEOUT, member.request(&request)).await;
     }
 }

@@ -117,8 +117,8 @@ pub(crate) async fn candidates<'a>(
             if former_fit > best_earlier {
                 await_start(&mount.member, kind, headers).await;
             }
-            let mut lists = gather(vec![mount], kind, Freshness::Cached, headers).await;
-            let Some(items) = lists.pop().and_then(|(_, items)| items) else {
+            gather(vec![mount], kind, Freshness::Cached, headers).await;
+            let Some(items) = mount.member.items(kind) else {
                 candidates[index].uri_match = UriMatch::Unknown;
                 *fit = former_fit.max(*fit);
                 continue;

@@ -1,13 +1,13 @@
 //! Errors and hints that name the setting a stdio route needs to serve sessionless requests.
 
 use hyper::StatusCode;
-use ringway_bridge::json_with_status;
 use ringway_config::Route;
 use ringway_host::QUEUE_TIME_MAX;
 use ringway_host::stdio::probe::{SessionSupport, lacks_sessions};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
+use ringway_mcp::json_with_status;
 use ringway_mcp::{
     self as mcp, Calls, FIRST_MODERN_REVISION, INVALID_REQUEST, METHOD_NOT_FOUND, UNSUPPORTED_VERSION,
 };

@@ -6,7 +6,6 @@
 //! their client leaves. [`callers`] serves 2026-07-28, which has no sessions.
 
 mod callers;
-mod keep_alive;
 mod post;
 mod reader;
 mod respond;
@@ -16,26 +15,25 @@ pub(super) mod stream;
 mod streams;
 
 pub use callers::CallerServers;
-pub use respond::json_with_status;
 
 use super::pipe::{OpenPipeError, Pipe};
-use hyper::{Method, header};
+use hyper::header::{self, HeaderValue};
+use hyper::{Method, StatusCode};
 use post::{AcceptMatch, ParsedPost, match_accept_header, parse_post};
 use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal, StateContent, StateId};
-use reader::SessionEventBody;
+use reader::{StreamKind, session_events};
 use respond::{RejectReason, reject};
-use ring::rand::{SecureRandom, SystemRandom};
+use ringway_http::body::full;
 use ringway_http::headers::{Headers, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp as mcp;
-use ringway_mcp::Calls;
 use ringway_mcp::work_ledger::OpenWork;
+use ringway_mcp::{self as mcp, Calls};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
-use session::{BridgeSendError, BridgedSession, ListenResult, SentCall};
+use session::{BridgeSendError, BridgedSession, SentCall};
 use starts::{DetachedStarts, StartKey, StartResult};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -81,14 +79,9 @@ pub fn reject_sessionless(body: &RequestBody) -> Response {
         RequestBody::Buffered(body) => mcp::peek(body, false).ok(),
         RequestBody::Streaming(_) => None,
     };
-    match message {
-        Some(message) if message.method == mcp::Method::Discover => {
-            reject(RejectReason::UnknownMethod, &message.calls)
-        }
-        message => {
-            reject(RejectReason::NeedsSession, &message.map(|message| message.calls).unwrap_or_default())
-        }
-    }
+    let is_discover = message.as_ref().is_some_and(|message| message.method == mcp::Method::Discover);
+    let reason = if is_discover { RejectReason::UnknownMethod } else { RejectReason::NeedsSession };
+    reject(reason, &message.map(|message| message.calls).unwrap_or_default())
 }
 
 impl Bridges {
@@ -125,20 +118,10 @@ impl Bridges {
                 };
                 match parse_post(&headers, body) {
                     Ok((post, _)) if post.is_initialize() && !headers.contains_key(SESSION_ID) => {
-                        // No other message precedes the `initialize` response, so it needs no stream.
-                        let accepts_json =
-                            match_accept_header(&headers, "application/json") != AcceptMatch::Refused;
-                        let format = if accepts_json { ResponseFormat::Json } else { ResponseFormat::Events };
-                        let initialized = Box::pin(self.initialize(
-                            id_prefix,
-                            start,
-                            (route.id, caller),
-                            &headers,
-                            post,
-                            format,
-                        ))
-                        .await;
-                        initialized.inspect_err(|refusal| {
+                        let client = (route.id, caller);
+                        let initializing =
+                            Box::pin(self.initialize(id_prefix, start, client, &headers, post));
+                        initializing.await.inspect_err(|refusal| {
                             tracing::warn!(route = route.path, %refusal, "the server did not open a session");
                         })
                     }
@@ -150,7 +133,7 @@ impl Bridges {
             Method::DELETE => Ok(match self.find(&headers) {
                 Ok((id, _)) => {
                     self.end(id);
-                    respond::session_ended()
+                    mcp::empty_response(StatusCode::OK)
                 }
                 Err(reason) => reject(reason, &Calls::None),
             }),
@@ -176,17 +159,16 @@ impl Bridges {
 
     /// Returns the id and kind of the durable state of a session's server.
     pub fn state(&self, session: &str) -> Option<(StateId, StateContent)> {
-        self.sessions.0.locked().get(session)?.durable_state.get().copied()
+        self.sessions.get(session)?.durable_state.get().copied()
     }
 
     /// Returns the ledger of member sessions, if the session belongs to a merged route.
     pub fn ledger(&self, session: &str) -> Option<Arc<Ledger>> {
-        self.sessions.0.locked().get(session)?.ledger.get().cloned()
+        self.sessions.get(session)?.ledger.get().cloned()
     }
 
     pub fn has_open_work(&self, session: &str) -> bool {
-        let session = self.sessions.0.locked().get(session).cloned();
-        session.is_some_and(|session| !session.open_work().is_empty())
+        self.sessions.get(session).is_some_and(|session| !session.open_work().is_empty())
     }
 
     pub fn open_work(&self) -> OpenWork {
@@ -202,8 +184,7 @@ impl Bridges {
     }
 
     pub fn mark_replacement(&self, session: &str) {
-        let session = self.sessions.0.locked().get(session).cloned();
-        if let Some(session) = session {
+        if let Some(session) = self.sessions.get(session) {
             session.mark_replacement();
         }
     }
@@ -220,7 +201,6 @@ impl Bridges {
         (route, caller): (RouteId, Option<Principal>),
         headers: &Arc<Headers>,
         post: ParsedPost,
-        format: ResponseFormat,
     ) -> Result<Response, Refusal> {
         let StartOptions { open, timeout, outlives_client, spawned } = start;
         let initialize = post.messages[0].clone();
@@ -247,18 +227,24 @@ impl Bridges {
             started.await
         };
 
-        let (started, response) = match result {
+        let (started, message) = match result {
             Ok(result) => result,
             Err(OpenPipeError::Response(response)) => return Ok(response),
             Err(OpenPipeError::Refused(refusal)) => return Err(refusal),
         };
-        let Some(version) = mcp::negotiated_revision(&response) else {
-            return Ok(respond::initialize_response(response, format, None));
+        let version = mcp::negotiated_revision(&message);
+        // No other message precedes the `initialize` response, so it needs no stream.
+        let mut response = if match_accept_header(headers, "application/json") == AcceptMatch::Refused {
+            mcp::event_stream_response(full(mcp::format_event(&message)))
+        } else {
+            mcp::json_with_status(StatusCode::OK, message)
         };
-
-        started.session.set_version(version);
-        let id = started.commit();
-        Ok(respond::initialize_response(response, format, Some(&id)))
+        if let Some(version) = version {
+            started.session.set_version(version);
+            let id = HeaderValue::from_str(&started.commit()).expect("hexadecimal digits");
+            response.headers_mut().insert(SESSION_ID, id);
+        }
+        Ok(response)
     }
 
     async fn post(
@@ -275,7 +261,7 @@ impl Bridges {
         };
         if matches!(calls, Calls::None) {
             return match session.notify(messages, headers).await {
-                Ok(()) => Ok(respond::accepted_response()),
+                Ok(()) => Ok(mcp::empty_response(StatusCode::ACCEPTED)),
                 Err(error) => send_error_response(error, calls),
             };
         }
@@ -293,9 +279,7 @@ impl Bridges {
         }
 
         match format {
-            ResponseFormat::Events => {
-                Ok(respond::event_stream_response(SessionEventBody::for_call(reader, first)))
-            }
+            ResponseFormat::Events => Ok(session_events(StreamKind::Call, reader, first)),
             ResponseFormat::Json => {
                 let to_refusal = |_| Refusal::maybe_run(Reason::UpstreamBroke);
                 let responses = reader::all_responses(reader).await.map_err(to_refusal)?;
@@ -315,25 +299,16 @@ impl Bridges {
         };
         if let Some(mut call) = session.continue_call(headers).await {
             let refusal = call.auth_challenge().await;
-            return refusal.unwrap_or_else(|| {
-                respond::event_stream_response(SessionEventBody::for_listener(call.reader, None))
-            });
+            return refusal.unwrap_or_else(|| session_events(StreamKind::Listener, call.reader, None));
         }
-
-        match session.listen(headers.get(LAST_EVENT_ID).map(|id| id.as_bytes())) {
-            ListenResult::Stream(reader, first) => {
-                respond::event_stream_response(SessionEventBody::for_listener(reader, first))
-            }
-            ListenResult::Over => respond::nothing_to_resume(),
-            ListenResult::Lost(events) => respond::complete_event_stream(events),
-        }
+        session.listen(headers.get(LAST_EVENT_ID).map(|id| id.as_bytes()))
     }
 
     /// Looks up the request's session, and validates its MCP revision.
     fn find<'a>(&self, headers: &'a Headers) -> Result<(&'a str, Arc<BridgedSession>), RejectReason> {
         let id = headers.get(SESSION_ID).ok_or(RejectReason::NoSession)?;
         let id = id.to_str().map_err(|_| RejectReason::UnknownSession)?;
-        let session = self.sessions.0.locked().get(id).cloned().ok_or(RejectReason::UnknownSession)?;
+        let session = self.sessions.get(id).ok_or(RejectReason::UnknownSession)?;
         match headers.get(PROTOCOL_VERSION).map(|version| String::from_utf8_lossy(version.as_bytes())) {
             // The server may have negotiated another revision.
             Some(version)
@@ -347,10 +322,13 @@ impl Bridges {
 }
 
 impl BridgedSessions {
+    fn get(&self, id: &str) -> Option<Arc<BridgedSession>> {
+        self.0.locked().get(id).cloned()
+    }
+
     /// Registers a new session, which ends on drop unless it is committed.
     fn start(self: &Arc<Self>, id_prefix: &str, pipe: Pipe) -> UncommittedSession {
-        let mut id = [0; ID_LEN];
-        SystemRandom::new().fill(&mut id).expect("the system's random source works");
+        let id = ringway_os::random::<ID_LEN>().expect("the system's random source works");
         let tag = u32::from_be_bytes([id[0], id[1], id[2], id[3]]);
         let id: Box<str> = format!("{id_prefix}{:032x}", u128::from_be_bytes(id)).into();
         let (session, read_loop) = BridgedSession::start(tag, pipe);

@@ -1,73 +1,70 @@
-//! Response bodies that read from a bridged session's streams.
+//! Response bodies that read a server's messages.
 
-use super::keep_alive::KeepAliveTimer;
 use super::session::StreamReaderHandle;
 use super::stream::{EVENT_END, FramedMessage, NextEvent};
 use bytes::Bytes;
-use ringway_http::body::{BodyError, NextChunk, pop_chunk};
+use ringway_http::body::{BodyError, poll_body, pop_chunk};
+use ringway_http::response::Response;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-#[derive(Debug)]
-pub(super) struct SessionEventBody {
-    /// `None` once the stream has ended.
-    reader: Option<StreamReaderHandle>,
-    /// Chunks to send before the next event is taken.
-    ready: VecDeque<Bytes>,
-    /// Set only for a call's stream. The entry node keeps other streams alive (`front::response::keep_alive`).
-    keep_alive: Option<KeepAliveTimer>,
+/// Idle time before a comment, as in rmcp's server. Proxies close idle connections after 60 s, Node's fetch after 300
+/// s.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// An SSE comment, which all clients ignore.
+pub(super) const COMMENT: Bytes = Bytes::from_static(b": \n\n");
+
+/// Only a call's stream gets comments. The entry node keeps other streams alive (`front::response::keep_alive`).
+#[derive(PartialEq)]
+pub(super) enum StreamKind {
+    Call,
+    Listener,
 }
 
-impl SessionEventBody {
-    pub(super) fn for_call(reader: StreamReaderHandle, priming_event: Option<Bytes>) -> Self {
-        Self { keep_alive: Some(KeepAliveTimer::new()), ..Self::for_listener(reader, priming_event) }
-    }
+/// Builds an event stream that begins with `first`. Whenever all chunks are sent, `poll_event` queues those of the next
+/// event, or none to end the stream.
+pub(super) fn event_stream<F>(kind: StreamKind, first: Option<Bytes>, mut poll_event: F) -> Response
+where
+    F: FnMut(&mut Context<'_>, &mut VecDeque<Bytes>) -> Poll<Result<(), BodyError>> + Send + Unpin + 'static,
+{
+    let mut chunks = VecDeque::from_iter(first);
+    let mut keep_alive = (kind == StreamKind::Call).then(|| Box::pin(sleep(KEEP_ALIVE_INTERVAL)));
+    ringway_mcp::event_stream_response(poll_body(move |cx| {
+        if chunks.is_empty() && poll_event(cx, &mut chunks)?.is_pending() {
+            let Some(timer) = &mut keep_alive else { return Poll::Pending };
+            ready!(timer.as_mut().poll(cx));
+            chunks.push_back(COMMENT);
+        }
+        if let Some(timer) = &mut keep_alive {
+            timer.as_mut().reset(Instant::now() + KEEP_ALIVE_INTERVAL);
+        }
+        Poll::Ready(pop_chunk(&mut chunks).map(Ok))
+    }))
+}
 
-    pub(super) fn for_listener(reader: StreamReaderHandle, priming_event: Option<Bytes>) -> Self {
-        Self { reader: Some(reader), ready: priming_event.into_iter().collect(), keep_alive: None }
-    }
-
-    /// Queues the chunks of the next event, and returns whether there are any.
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        let Some(reader) = &self.reader else { return Poll::Ready(false) };
+/// Sends one of a session's streams, and releases the reader at its end.
+pub(super) fn session_events(kind: StreamKind, reader: StreamReaderHandle, first: Option<Bytes>) -> Response {
+    let mut attached = Some(reader);
+    event_stream(kind, first, move |cx, chunks| {
+        let Some(reader) = &attached else { return Poll::Ready(Ok(())) };
         match ready!(reader.poll_next(cx)) {
-            NextEvent::Event(FramedMessage::Whole(event)) => self.ready.push_back(event),
-            NextEvent::Event(FramedMessage::Parts { prefix: begin, message }) => {
-                self.ready.extend([begin, message, EVENT_END])
+            NextEvent::Event(FramedMessage::Whole(event)) => chunks.push_back(event),
+            NextEvent::Event(FramedMessage::Parts { prefix, message }) => {
+                chunks.extend([prefix, message, EVENT_END])
             }
             // Send the error as an event. Aborting the body would lose recent data on the hop, and a client with an
             // event id would keep trying to resume.
             NextEvent::Broken => {
-                self.ready.push_back(reader.error_events());
-                self.reader = None;
+                chunks.push_back(reader.error_events());
+                attached = None;
             }
-            NextEvent::End | NextEvent::Nothing => self.reader = None,
+            NextEvent::End | NextEvent::Nothing => attached = None,
         }
-        Poll::Ready(!self.ready.is_empty())
-    }
-
-    fn poll_keep_alive(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
-        self.keep_alive.as_mut().map_or(Poll::Pending, |timer| timer.poll(cx))
-    }
-
-    pub(super) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
-        if self.ready.is_empty() {
-            match self.poll_ready(cx) {
-                Poll::Ready(true) => {}
-                Poll::Ready(false) => return Poll::Ready(None),
-                Poll::Pending => {
-                    let comment = ready!(self.poll_keep_alive(cx));
-                    self.ready.push_back(comment);
-                }
-            }
-        }
-
-        if let Some(timer) = &mut self.keep_alive {
-            timer.reset();
-        }
-        Poll::Ready(pop_chunk(&mut self.ready).map(Ok))
-    }
+        Poll::Ready(Ok(()))
+    })
 }
 
 /// Collects the responses of a stream that carries no other messages.
@@ -75,10 +72,8 @@ pub(super) async fn all_responses(reader: StreamReaderHandle) -> Result<Vec<Byte
     let mut responses = Vec::new();
     loop {
         match poll_fn(|cx| reader.poll_next(cx)).await {
-            NextEvent::Event(
-                FramedMessage::Whole(response) | FramedMessage::Parts { message: response, .. },
-            ) => {
-                responses.push(response);
+            NextEvent::Event(FramedMessage::Whole(message) | FramedMessage::Parts { message, .. }) => {
+                responses.push(message);
             }
             NextEvent::End | NextEvent::Nothing => return Ok(responses),
             NextEvent::Broken => return Err(BodyError::Upstream),

@@ -3,18 +3,20 @@
 
 mod merged;
 
+use super::reader::{StreamKind, session_events};
+use super::respond::{RejectReason, reject};
 use super::stream::{NextEvent, ReaderId, ResponseFormat, StreamNo};
 use super::streams::{AddCallError, ListenOutcome, Streams};
 use crate::pipe::{ClientRequestInfo, Pipe, PipeState, ServerBoundMessage};
 use bytes::Bytes;
 use proto::wire::{StateContent, StateId};
+use ringway_http::body::full;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{OpenWork, WorkLedger};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
-use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -30,7 +32,7 @@ const NOTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// the tool finishes.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BridgedSession {
     state: Mutex<BridgedSessionState>,
     /// The MCP revision from the server's `initialize` response.
@@ -44,7 +46,7 @@ pub(super) struct BridgedSession {
     changed: Notify,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct BridgedSessionState {
     /// `None` once the session has ended.
     to_server: Option<mpsc::Sender<ServerBoundMessage>>,
@@ -91,29 +93,13 @@ struct AddingCallsGuard<'a> {
 }
 
 impl BridgedSession {
-    fn new(tag: u32, to: mpsc::Sender<ServerBoundMessage>, needs_client_info: bool) -> Self {
-        let streams = Streams::new(tag, Instant::now().into_std());
-        Self {
-            state: Mutex::new(BridgedSessionState {
-                to_server: Some(to),
-                streams,
-                wakers: BTreeMap::new(),
-                work: WorkLedger::default(),
-                is_replacement: false,
-            }),
-            version: OnceLock::new(),
-            needs_client_info,
-            durable_state: OnceLock::new(),
-            ledger: OnceLock::new(),
-            ended: CancellationToken::new(),
-            changed: Notify::new(),
-        }
-    }
-
     /// Creates a session and the future that drives it until the server or the session ends. `tag` makes its event ids
     /// differ from other sessions'.
     pub(super) fn start(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
-        let session = Arc::new(Self::new(tag, pipe.to, pipe.needs_client_info));
+        let streams = Streams::new(tag, Instant::now());
+        let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
+        let needs_client_info = pipe.needs_client_info;
+        let session = Arc::new(Self { state: Mutex::new(state), needs_client_info, ..Self::default() });
         (session.clone(), session.read_loop(pipe.from, pipe.state))
     }
 
@@ -159,43 +145,23 @@ impl BridgedSession {
         format: ResponseFormat,
     ) -> Result<SentCall, BridgeSendError> {
         let (handle, priming_event) = self.update(|state, now| {
-            let (stream, reader) = state.streams.open_stream(format, now.into_std());
-            (
-                StreamReaderHandle { session: self.clone(), stream, reader },
-                state.streams.priming_event(stream),
-            )
+            let (stream, reader) = state.streams.open_stream(format, now);
+            let priming_event =
+                state.streams.priming_event(stream).filter(|_| format == ResponseFormat::Events);
+            (StreamReaderHandle { session: self.clone(), stream, reader }, priming_event)
         });
 
         let _adding_calls = AddingCallsGuard { session: self, stream: handle.stream };
         let (mut auth_failure, auth_challenge) = self.needs_client_info.then(oneshot::channel).unzip();
-        let mut sent = false;
-        for message in messages {
-            match self
-                .send(message, self.client_info(headers, auth_failure.take()), Some(handle.stream))
-                .await
-            {
+        for (index, message) in messages.iter().enumerate() {
+            match self.send(message, headers, auth_failure.take(), Some(handle.stream)).await {
                 Err(BridgeSendError::Ended { .. }) => {
-                    return Err(BridgeSendError::Ended { may_have_run: sent });
+                    return Err(BridgeSendError::Ended { may_have_run: index > 0 });
                 }
                 result => result?,
             }
-            sent = true;
         }
-
-        Ok(SentCall {
-            reader: handle,
-            priming_event: priming_event.filter(|_| format == ResponseFormat::Events),
-            auth_challenge,
-        })
-    }
-
-    /// Returns the client details to send with a message, if the server uses them.
-    fn client_info(
-        &self,
-        headers: &Arc<Headers>,
-        auth_failure: Option<oneshot::Sender<Response>>,
-    ) -> Option<ClientRequestInfo> {
-        self.needs_client_info.then(|| ClientRequestInfo { headers: headers.clone(), auth_failure })
+        Ok(SentCall { reader: handle, priming_event, auth_challenge })
     }
 
     /// Sends notifications, and responses to the server's requests.
@@ -206,7 +172,7 @@ impl BridgedSession {
     ) -> Result<(), BridgeSendError> {
         let sending = async {
             for message in messages {
-                self.send(message, self.client_info(headers, None), None).await?;
+                self.send(message, headers, None, None).await?;
             }
             Ok(())
         };
@@ -217,9 +183,12 @@ impl BridgedSession {
     async fn send(
         &self,
         message: &Message,
-        origin: Option<ClientRequestInfo>,
+        headers: &Arc<Headers>,
+        auth_failure: Option<oneshot::Sender<Response>>,
         stream: Option<StreamNo>,
     ) -> Result<(), BridgeSendError> {
+        let origin =
+            self.needs_client_info.then(|| ClientRequestInfo { headers: headers.clone(), auth_failure });
         let permit = self.reserve().await.ok_or(BridgeSendError::Ended { may_have_run: false })?;
         self.update(|state, now| {
             if state.to_server.is_none() {
@@ -227,13 +196,11 @@ impl BridgedSession {
             }
             match (message.kind(), stream) {
                 (Kind::Request { id, token }, Some(stream)) => {
-                    state
-                        .streams
-                        .add_call(stream, id, token.clone())
-                        .map_err(BridgeSendError::CallRejected)?;
+                    let added = state.streams.add_call(stream, id, token.clone());
+                    added.map_err(BridgeSendError::CallRejected)?;
                     state.work.on_request(|| Id::from_raw(id), message, now);
                     if message.method() == Method::CallTool {
-                        state.streams.move_waiting_requests(stream, now.into_std());
+                        state.streams.move_waiting_requests(stream, now);
                     }
                 }
                 // Drop a response to an unknown request, except in a merged session: there, a member may have sent the
@@ -245,7 +212,7 @@ impl BridgedSession {
                     return Ok(());
                 }
                 (Kind::Notification(NotificationTarget::Cancelled(id)), _) => {
-                    state.streams.cancel(id.clone(), now.into_std());
+                    state.streams.cancel(id.clone(), now);
                     state.work.on_cancel(id, now);
                     if state.streams.are_all_calls_cancelled() {
                         state.work.on_last_call_cancelled(now);
@@ -269,18 +236,17 @@ impl BridgedSession {
         }
     }
 
-    /// Attaches a client to a stream. Also returns the stream's priming event, if any.
-    pub(super) fn listen(self: &Arc<Self>, last_event: Option<&[u8]>) -> ListenResult {
-        self.update(|state, now| match state.streams.listen(last_event, now.into_std()) {
+    /// Attaches a client to the stream of its last event, or else to the standalone stream.
+    pub(super) fn listen(self: &Arc<Self>, last_event: Option<&[u8]>) -> Response {
+        self.update(|state, now| match state.streams.listen(last_event, now) {
             ListenOutcome::Stream(stream, reader) => {
                 let priming_event = state.streams.priming_event(stream).filter(|_| last_event.is_none());
-                ListenResult::Stream(
-                    StreamReaderHandle { session: self.clone(), stream, reader },
-                    priming_event,
-                )
+                let reader = StreamReaderHandle { session: self.clone(), stream, reader };
+                session_events(StreamKind::Listener, reader, priming_event)
             }
-            ListenOutcome::Over => ListenResult::Over,
-            ListenOutcome::Lost(events) => ListenResult::Lost(events),
+            // All clients treat 405 as the end, whereas they retry an empty stream forever.
+            ListenOutcome::Over => reject(RejectReason::Method, &mcp::Calls::None),
+            ListenOutcome::Lost(events) => mcp::event_stream_response(full(events)),
         })
     }
 
@@ -288,12 +254,12 @@ impl BridgedSession {
     async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Message>, mut pipe_state: PipeState) {
         loop {
             let (is_full, due) = self.update(|state, now| {
-                state.streams.handle_timeouts(now.into_std());
+                state.streams.handle_timeouts(now);
                 (state.streams.is_full(), state.streams.deadline())
             });
             let due = async {
                 match due {
-                    Some(due) => tokio::time::sleep_until(due.into()).await,
+                    Some(due) => tokio::time::sleep_until(due).await,
                     None => pending().await,
                 }
             };
@@ -331,11 +297,11 @@ impl BridgedSession {
     fn handle_message(&self, message: &Message) {
         self.update(|state, now| {
             if let Some(checkpoint) = message.checkpoint() {
-                return state.streams.handle_checkpoint(checkpoint, now.into_std());
+                return state.streams.handle_checkpoint(checkpoint, now);
             }
             let may_be_lost = state.work.on_server_message(message, now) && state.is_replacement;
             let lost = may_be_lost.then(|| mcp::work::lost_work_error(message)).flatten();
-            state.streams.handle_message(lost.as_ref().unwrap_or(message), now.into_std());
+            state.streams.handle_message(lost.as_ref().unwrap_or(message), now);
         });
     }
 
@@ -349,7 +315,8 @@ impl BridgedSession {
         let woken: Vec<_> = effects.wake.iter().filter_map(|reader| state.wakers.remove(reader)).collect();
 
         for id in effects.failed_requests {
-            state.fail_server_request(id);
+            state.work.on_answer(Id::from_raw(&id));
+            state.respond_to_server(Message::error(&id, INTERNAL_ERROR, "The client can't be reached", None));
         }
         for id in effects.pings {
             state.respond_to_server(Message::result(&id, "{}"));
@@ -370,21 +337,7 @@ impl BridgedSession {
     }
 }
 
-/// The outcome of a client's GET for a stream.
-#[derive(Debug)]
-pub(super) enum ListenResult {
-    Stream(StreamReaderHandle, Option<Bytes>),
-    Over,
-    Lost(Bytes),
-}
-
 impl BridgedSessionState {
-    /// Sends an error for a server's request that no client will receive.
-    fn fail_server_request(&mut self, id: Box<RawValue>) {
-        self.work.on_answer(Id::from_raw(&id));
-        self.respond_to_server(Message::error(&id, INTERNAL_ERROR, "The client can't be reached", None));
-    }
-
     fn respond_to_server(&self, response: Message) {
         let sent = self.to_server.as_ref().map(|to| to.try_send(response.into()));
         if !matches!(sent, Some(Ok(()))) {
@@ -407,7 +360,7 @@ impl SentCall {
 impl StreamReaderHandle {
     pub(super) fn poll_next(&self, cx: &mut Context<'_>) -> Poll<NextEvent> {
         let next = self.session.update(|state, now| {
-            let next = state.streams.take(self.stream, self.reader, now.into_std());
+            let next = state.streams.take(self.stream, self.reader, now);
             if next == NextEvent::Nothing {
                 state.wakers.insert(self.reader, cx.waker().clone());
             }
@@ -434,6 +387,6 @@ impl Drop for StreamReaderHandle {
 
 impl Drop for AddingCallsGuard<'_> {
     fn drop(&mut self) {
-        self.session.update(|state, now| state.streams.finish_adding_calls(self.stream, now.into_std()));
+        self.session.update(|state, now| state.streams.finish_adding_calls(self.stream, now));
     }
 }

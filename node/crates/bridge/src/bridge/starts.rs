@@ -95,11 +95,9 @@ impl DetachedStarts {
     }
 
     async fn wait(&self, key: StartKey, start: RunningStart, timeout: Duration) -> StartResult {
-        let mut waiter = StartWaiter { starts: self.clone(), timeout, start: Some((key, start)) };
-        let result = match &mut waiter.start {
-            Some((_, start)) => (&mut start.task).await.ok(),
-            None => None,
-        };
+        let mut waiter = StartWaiter { starts: self.clone(), timeout, start: None };
+        let (_, start) = waiter.start.insert((key, start));
+        let result = (&mut start.task).await;
         waiter.start = None;
         result.unwrap_or(Err(Refusal::not_run(Reason::UpstreamUnreachable).into()))
     }

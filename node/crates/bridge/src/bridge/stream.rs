@@ -1,9 +1,9 @@
 //! One stream of a bridged session: its buffered events and its reader's position. Does no IO.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Messages up to this size are copied into one chunk with their framing. The copy also frees the larger buffer that
 /// they may point into.
@@ -92,12 +92,7 @@ impl FramedMessage {
         if message.len() > COPIED_LEN_MAX {
             return Self::Parts { prefix: prefix.into(), message };
         }
-
-        let mut event = BytesMut::with_capacity(prefix.len() + message.len() + EVENT_END.len());
-        event.put_slice(prefix.as_bytes());
-        event.put_slice(&message);
-        event.put_slice(&EVENT_END);
-        Self::Whole(event.freeze())
+        Self::Whole([prefix.as_bytes(), &message, &EVENT_END].concat().into())
     }
 
     /// Returns the message of an event, which is its last line.
@@ -271,11 +266,8 @@ impl BridgedStream {
 
         self.last_seq += 1;
         self.has_unsent_ticket = false;
-        let event = BufferedEvent {
-            seq: self.last_seq,
-            text: FramedMessage::new(self.format, self.last_id(), &self.ticket, message),
-            request_id,
-        };
+        let text = FramedMessage::new(self.format, self.last_id(), &self.ticket, message);
+        let event = BufferedEvent { seq: self.last_seq, text, request_id };
 
         self.cost += event.cost();
         self.unread_cost += event.cost();

@@ -13,7 +13,7 @@ use retention::{EvictedStream, RETENTION_TIME};
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::time::{Duration, Instant};
+use tokio::time::{Duration, Instant};
 
 /// Buffer limit for the standalone stream while it has no reader: at most 4,096 events of at least 256 bytes.
 const QUEUE_LEN_MAX: usize = 1024 * 1024;
@@ -65,7 +65,7 @@ struct InFlightRequest {
     token: Option<Id>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Streams {
     /// The session's tag, which prefixes its event ids.
     session: u32,
@@ -95,28 +95,8 @@ pub(super) struct Streams {
 
 impl Streams {
     pub(super) fn new(session: u32, now: Instant) -> Self {
-        Self {
-            session,
-            streams: BTreeMap::from([(
-                STANDALONE,
-                BridgedStream::new(session, STANDALONE, ResponseFormat::Events, None, now),
-            )]),
-            event_streams: BTreeSet::new(),
-            in_flight: HashMap::new(),
-            tokens: HashMap::new(),
-            tasks: VecDeque::new(),
-            server_requests: HashMap::new(),
-            cancelled: VecDeque::new(),
-            ended: VecDeque::new(),
-            evicted: VecDeque::new(),
-            standalone_was_read: false,
-            listener_deadline: None,
-            sends_priming: false,
-            usage: BufferUsage::default(),
-            last_stream: STANDALONE.0,
-            last_reader: 0,
-            effects: StreamEffects::default(),
-        }
+        let standalone = BridgedStream::new(session, STANDALONE, ResponseFormat::Events, None, now);
+        Self { session, streams: BTreeMap::from([(STANDALONE, standalone)]), ..Self::default() }
     }
 
     /// Sets the negotiated MCP revision.
@@ -265,11 +245,9 @@ impl Streams {
     pub(super) fn detach(&mut self, stream_no: StreamNo, reader: ReaderId) {
         self.update_stream(stream_no, |stream| stream.detach(reader));
         // A JSON response can't be resumed.
-        if self
-            .streams
-            .get(&stream_no)
-            .is_some_and(|stream| stream.format == ResponseFormat::Json && stream.reader().is_none())
-        {
+        let is_json =
+            self.streams.get(&stream_no).is_some_and(|stream| stream.format == ResponseFormat::Json);
+        if is_json && self.reader_of(stream_no).is_none() {
             self.remove(stream_no);
         }
         self.trim();
@@ -325,9 +303,7 @@ impl Streams {
 
     /// Picks the stream for a message that belongs to some call but does not identify it.
     fn guess_stream(&self) -> StreamNo {
-        let has_reader = |stream_no: &&StreamNo| {
-            self.streams.get(stream_no).is_some_and(|stream| stream.reader().is_some())
-        };
+        let has_reader = |stream_no: &&StreamNo| self.reader_of(**stream_no).is_some();
         let mut with_reader = self.event_streams.iter().rev().filter(has_reader);
         match (with_reader.next(), with_reader.next()) {
             (Some(only), None) => *only,
@@ -363,7 +339,7 @@ impl Streams {
 
     fn push(&mut self, stream_no: StreamNo, message: Bytes, request_id: Option<&RawValue>, now: Instant) {
         self.update_stream(stream_no, |stream| stream.push(message, request_id.map(ToOwned::to_owned), now));
-        self.wake(stream_no);
+        self.effects.wake.extend(self.reader_of(stream_no));
     }
 
     fn fail_server_request(&mut self, id: Box<RawValue>) {
@@ -373,17 +349,13 @@ impl Streams {
 
     /// Counts one call on this stream as finished, and ends the stream after the last.
     fn finish_call(&mut self, stream_no: StreamNo, now: Instant) {
-        let has_ended = self.update_stream(stream_no, |stream| {
-            stream.pending_calls -= 1;
-            if stream.pending_calls == 0 {
-                stream.end();
-            }
-            stream.pending_calls == 0
-        });
-        if has_ended == Some(true) {
+        let Some(stream) = self.streams.get_mut(&stream_no) else { return };
+        stream.pending_calls -= 1;
+        if stream.pending_calls == 0 {
+            stream.end();
             self.event_streams.remove(&stream_no);
             self.ended.push_back((now + RETENTION_TIME, stream_no));
-            self.wake(stream_no);
+            self.effects.wake.extend(self.reader_of(stream_no));
         }
     }
 
@@ -434,8 +406,8 @@ impl Streams {
         Some(stream)
     }
 
-    fn wake(&mut self, stream_no: StreamNo) {
-        self.effects.wake.extend(self.streams.get(&stream_no).and_then(BridgedStream::reader));
+    fn reader_of(&self, stream_no: StreamNo) -> Option<ReaderId> {
+        self.streams.get(&stream_no)?.reader()
     }
 
     fn standalone(&self) -> &BridgedStream {

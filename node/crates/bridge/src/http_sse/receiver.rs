@@ -14,22 +14,12 @@ use ringway_mcp::{self as mcp, EventReader, Message, ReadEventError};
 use ringway_upstream::{HttpClient, Replica};
 use tokio::sync::mpsc;
 
-pub(super) struct SseReceiver {
-    events: EventReader,
-}
-
-struct ServerEvent {
-    is_endpoint: bool,
-    /// The event's data, on one line.
-    data: Bytes,
-}
-
 /// Opens the event stream. Also returns the target for POSTs, and the cookies that the server set.
 pub(super) async fn listen(
     replica: &Replica,
     http: &HttpClient,
     mut headers: Headers,
-) -> Result<(SseReceiver, String, Cookies), OpenPipeError> {
+) -> Result<(EventReader, String, Cookies), OpenPipeError> {
     let url = &http.url;
     let target = endpoint::stream_target(&http.url);
     headers.remove(header::CONTENT_TYPE);
@@ -57,59 +47,42 @@ pub(super) async fn listen(
 
     let mut cookies = Cookies::default();
     replica.update_cookies(&mut cookies, response.headers());
-    let mut receiver = SseReceiver { events: EventReader::new(response.into_body()) };
-    loop {
-        match receiver.next().await {
-            Some(event) if event.is_endpoint => {
-                let endpoint_url = String::from_utf8_lossy(&event.data);
-                let target = endpoint::message_target(url, endpoint_url.trim())
-                    .ok_or_else(|| invalid(&endpoint_url))?;
-                return Ok((receiver, target, cookies));
+    let mut events = EventReader::new(response.into_body());
+    // Skip earlier messages, which no client can receive yet.
+    let endpoint = next_data(&mut events, |name| name == b"endpoint").await;
+    let endpoint = endpoint.ok_or_else(|| invalid("the stream ended before its first event"))?;
+    let endpoint = String::from_utf8_lossy(&endpoint);
+    let target = endpoint::message_target(url, endpoint.trim()).ok_or_else(|| invalid(&endpoint))?;
+    Ok((events, target, cookies))
+}
+
+pub(super) async fn forward_messages(
+    mut events: EventReader,
+    output: &mpsc::Sender<Message>,
+    pending_posts: &PendingPosts,
+) {
+    while let Some(data) = next_data(&mut events, |name| name != b"endpoint").await {
+        let log = |error: &_| tracing::debug!(%error, "an event from the server is not JSON-RPC");
+        for message in Message::from_server(&data, log) {
+            pending_posts.record_reply(&message);
+            if output.send(message).await.is_err() {
+                return;
             }
-            Some(_) => {} // no client can receive messages yet
-            None => return Err(invalid("the stream ended before its first event").into()),
         }
     }
 }
 
-impl SseReceiver {
-    pub(super) async fn forward_messages(
-        mut self,
-        output: &mpsc::Sender<Message>,
-        pending_posts: &PendingPosts,
-    ) {
-        while let Some(event) = self.next().await {
-            if event.is_endpoint {
-                continue;
-            }
-            let log = |error: &_| tracing::debug!(%error, "an event from the server is not JSON-RPC");
-            for message in Message::from_server(&event.data, log) {
-                pending_posts.record_reply(&message);
-                if output.send(message).await.is_err() {
-                    return;
-                }
-            }
+/// Returns the data of the next event with a wanted name, on one line, or `None` at the end of the stream.
+async fn next_data(events: &mut EventReader, is_wanted: fn(&[u8]) -> bool) -> Option<Bytes> {
+    loop {
+        let event = events.next().await;
+        if matches!(event, Err(ReadEventError::TooLarge)) {
+            tracing::warn!("an event from an upstream exceeds the size limit");
         }
-    }
-
-    /// Returns the next event that has data, or `None` at the end of the stream.
-    async fn next(&mut self) -> Option<ServerEvent> {
-        loop {
-            let event = match self.events.next().await {
-                Ok(event) => event?,
-                Err(ReadEventError::Body(_)) => return None,
-                Err(ReadEventError::TooLarge) => {
-                    tracing::warn!("an event from an upstream exceeds the size limit");
-                    return None;
-                }
-            };
-            if event.data.is_empty() {
-                continue;
-            }
-
-            let is_endpoint = event.name.is_some_and(|name| name == "endpoint");
+        let event = event.ok()??;
+        if !event.data.is_empty() && is_wanted(&event.name.unwrap_or_default()) {
             let line = mcp::to_single_line(mcp::to_utf8_lossy(Bytes::copy_from_slice(&event.data)));
-            return Some(ServerEvent { is_endpoint, data: BUDGET.count_replay_copy(line) });
+            return Some(BUDGET.count_replay_copy(line));
         }
     }
 }

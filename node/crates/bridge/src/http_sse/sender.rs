@@ -40,23 +40,16 @@ pub(super) struct SseSender {
     /// The headers of the client's last request, for messages that this node originates.
     headers: Mutex<Arc<Headers>>,
     cookies: Mutex<Cookies>,
-    pending_posts: Arc<PendingPosts>,
+    pub(super) pending_posts: PendingPosts,
 }
 
 /// The server no longer knows the session.
 struct UpstreamSessionGone;
 
 impl SseSender {
-    pub(super) fn new(
-        replica: Arc<Replica>,
-        endpoint: String,
-        headers: Headers,
-        cookies: Cookies,
-        pending_posts: Arc<PendingPosts>,
-    ) -> Self {
+    pub(super) fn new(replica: Arc<Replica>, endpoint: String, headers: Headers, cookies: Cookies) -> Self {
         let headers = Mutex::new(Arc::new(headers));
-        let cookies = Mutex::new(cookies);
-        Self { replica, endpoint, headers, cookies, pending_posts }
+        Self { replica, endpoint, headers, cookies: cookies.into(), pending_posts: PendingPosts::default() }
     }
 
     /// Sends messages until the channel closes or the session is gone.

@@ -56,9 +56,8 @@ impl<'a> Call<'a> {
     /// Cancels the call's task if it is still running, since nobody will fetch its result.
     pub(super) async fn close(mut self) {
         if let Some(task) = &self.task {
-            let _ =
-                timeout(CANCEL_TIMEOUT, self.session.request(Method::CancelTask, task, &mut self.context))
-                    .await;
+            let cancelling = self.session.request(Method::CancelTask, task, &mut self.context);
+            let _ = timeout(CANCEL_TIMEOUT, cancelling).await;
         }
     }
 
@@ -98,10 +97,8 @@ impl<'a> Call<'a> {
             }
             response = self.session.request(self.method_name, &retry, &mut self.context).await?;
         }
-        Err(CallError::new(
-            INTERNAL_ERROR,
-            &format!("The server still requires input after {ROUNDS_MAX} rounds"),
-        ))
+        let text = format!("The server still requires input after {ROUNDS_MAX} rounds");
+        Err(CallError::new(INTERNAL_ERROR, &text))
     }
 
     async fn await_task(

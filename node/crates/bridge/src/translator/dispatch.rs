@@ -76,16 +76,14 @@ impl Dispatcher {
         let mut call = Call::new(&self.session, &method, origin);
         let outcome = tokio::select! {
             biased;
-            _ = cancelled => None,
-            outcome = self.answer( &request, &mut call) => Some(outcome),
+            _ = cancelled => return call.close().await,
+            outcome = self.answer(&request, &mut call) => outcome,
         };
-        let response = outcome.map(|outcome| match outcome {
+        let response = match outcome {
             Ok(result) => Message::result(request.id(), result),
             Err(error) => error.into_response(request.id()),
-        });
-        if let Some(response) = response {
-            self.session.output.send(response).await;
-        }
+        };
+        self.session.output.send(response).await;
         call.close().await;
     }
 

@@ -2,16 +2,14 @@
 
 use super::link::{CallContext, CallError, INVALID, result_of};
 use super::session::{Session, TASKS};
-use crate::bridge::json_with_status;
 use crate::pipe::{ClientRequestInfo, OpenPipeError};
 use hyper::StatusCode;
 use proto::wire::{Reason, Refusal};
-use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, INTERNAL_ERROR, Method, RawObject, Revision};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, INTERNAL_ERROR, Method, RawObject};
 use ringway_runtime::MutexExt;
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-const LAST_SESSION_REVISION: &str = "2025-11-25";
 /// Extensions that a client can use only without a session.
 const HIDDEN_EXTENSIONS: [&str; 2] = [TASKS, "io.modelcontextprotocol/events"];
 
@@ -36,7 +34,7 @@ pub(super) async fn discover(
         }
         Err(error) if error.code() == Some(INTERNAL_ERROR) => Err(INVALID.into()),
         Err(CallError::Undelivered(refusal)) if !is_rejection(refusal) => Err(refusal.into()),
-        Ok(_) | Err(_) => Err(OpenPipeError::Response(json_with_status(StatusCode::BAD_REQUEST, ""))),
+        Ok(_) | Err(_) => Err(OpenPipeError::Response(mcp::json_with_status(StatusCode::BAD_REQUEST, ""))),
     }
 }
 
@@ -50,11 +48,6 @@ fn is_rejection(refusal: Refusal) -> bool {
 }
 
 fn initialize_result(found: &RawObject<'_>, initialize: &[u8]) -> RawObject<'static> {
-    let requested =
-        RawObject::index(initialize, "params").and_then(|params| params.get::<String>("protocolVersion"));
-    let revision =
-        requested.as_deref().and_then(Revision::from_name).map_or(LAST_SESSION_REVISION, Revision::name);
-
     let offered = found.object("capabilities");
     let extensions = offered.object("extensions").without(|key| HIDDEN_EXTENSIONS.contains(&key));
     let mut capabilities = offered.clone().without(|key| matches!(key, "tasks" | "extensions"));
@@ -64,7 +57,7 @@ fn initialize_result(found: &RawObject<'_>, initialize: &[u8]) -> RawObject<'sta
 
     let meta = found.object("_meta");
     let unnamed = mcp::own_info().to_string();
-    let greeting = RawObject::of("protocolVersion", Value::from(revision))
+    let greeting = RawObject::of("protocolVersion", Value::from(mcp::accepted_revision(initialize)))
         .with("capabilities", capabilities)
         .with("serverInfo", meta.raw("io.modelcontextprotocol/serverInfo").unwrap_or(&unnamed));
     match found.raw("instructions") {

@@ -13,7 +13,7 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::modern::MirroredParams;
 use ringway_mcp::{
-    self as mcp, EventReader, INVALID_PARAMS, INVALID_REQUEST, Json, Kind, Message, ReadEventError,
+    self as mcp, EventReader, INVALID_PARAMS, INVALID_REQUEST, Json, Message, ReadEventError,
     UNSUPPORTED_VERSION,
 };
 use ringway_os::clock;
@@ -191,7 +191,7 @@ impl HttpLink {
                 Ok(None) | Err(ReadEventError::Body(_)) => return Err(BROKEN),
             };
             let Ok(message) = Message::validate(&message) else { continue };
-            if let Kind::Response { .. } = message.kind() {
+            if message.is_response() {
                 let rest = async move { while let Ok(Some(_)) = events.next().await {} };
                 ringway_runtime::spawn(tokio::time::timeout(STREAM_END_TIMEOUT, rest));
                 return Ok(message.into_bytes());

@@ -84,7 +84,7 @@ impl Translator {
 
     pub async fn over_stdio(self, child: Pipe) -> Result<Pipe, OpenPipeError> {
         let Pipe { to, from, state, .. } = child;
-        self.open(|output| Link::Stdio(StdioLink::new(to, from, output)), state).await
+        self.open(|output| Link::Stdio(StdioLink::new(Channel { to, from }, output)), state).await
     }
 
     async fn open(self, link: impl FnOnce(Output) -> Link, state: PipeState) -> Result<Pipe, OpenPipeError> {

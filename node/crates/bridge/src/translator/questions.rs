@@ -2,7 +2,6 @@
 
 use super::link::{CallError, INVALID, Output};
 use crate::connection::send_detached;
-use ring::rand::{SecureRandom, SystemRandom};
 use ringway_mcp::{INTERNAL_ERROR, Id, Message, RawObject};
 use ringway_runtime::MutexExt;
 use serde_json::Value;
@@ -56,10 +55,8 @@ impl Questions {
         let response = response.await.map_err(|_| INVALID)?;
         response.raw(&["result"]).map(str::to_owned).ok_or_else(|| {
             let cause: String = response.get(&["error", "message"]).unwrap_or_default();
-            CallError::new(
-                INTERNAL_ERROR,
-                &format!("The server needs an answer to {method}, which failed: {cause}"),
-            )
+            let text = format!("The server needs an answer to {method}, which failed: {cause}");
+            CallError::new(INTERNAL_ERROR, &text)
         })
     }
 }
@@ -76,7 +73,6 @@ impl Drop for WithdrawGuard<'_> {
 /// Returns a random request id. With a counter, a late answer meant for the session's previous owner could match
 /// another question.
 fn random_id() -> String {
-    let mut id = [0; 8];
-    SystemRandom::new().fill(&mut id).expect("the system's random source works");
+    let id = ringway_os::random().expect("the system's random source works");
     format!("ringway-{:x}", u64::from_be_bytes(id))
 }

@@ -2,13 +2,13 @@
 
 use super::link::{BROKEN, CallContext, Output, UNREACHABLE};
 use crate::connection::{Connection, Routed};
-use crate::pipe::ServerBoundMessage;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_mcp::Message;
+use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -29,11 +29,7 @@ struct PendingRequest {
 struct CancelGuard<'a>(&'a StdioLink, u64);
 
 impl StdioLink {
-    pub(super) fn new(
-        to: mpsc::Sender<ServerBoundMessage>,
-        mut from: mpsc::Receiver<Message>,
-        output: Output,
-    ) -> Self {
+    pub(super) fn new(Channel { to, mut from }: Channel, output: Output) -> Self {
         let connection = Arc::new(Mutex::new(Connection::new(Some(to))));
         let exited = CancellationToken::new();
         let (shared, exit) = (connection.clone(), exited.clone());

@@ -3,6 +3,7 @@
 use super::link::{BROKEN, CallContext, CallError, result_of};
 use super::session::Session;
 use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, RawObject};
+use ringway_runtime::Backoff;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,11 +78,8 @@ impl Subscriptions {
     /// Starts a listener. Also returns the error of its first attempt.
     async fn listen(&self, filter: Filter) -> (AbortOnDropHandle<()>, Option<CallError>) {
         let (first, failed) = oneshot::channel();
-        let listener = AbortOnDropHandle::new(ringway_runtime::spawn(keep_listening(
-            self.session.clone(),
-            filter,
-            first,
-        )));
+        let listening = keep_listening(self.session.clone(), filter, first);
+        let listener = AbortOnDropHandle::new(ringway_runtime::spawn(listening));
         (listener, timeout(ACKNOWLEDGEMENT_WAIT, failed).await.ok().and_then(Result::ok))
     }
 }
@@ -90,7 +88,7 @@ impl Subscriptions {
 async fn keep_listening(session: Arc<Session>, filter: Filter, first: oneshot::Sender<CallError>) {
     let params = filter.to_params();
     let mut first = Some(first);
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         let began = Instant::now();
         let mut context = CallContext::default();
@@ -119,10 +117,9 @@ async fn keep_listening(session: Arc<Session>, filter: Filter, first: oneshot::S
             return;
         }
         if began.elapsed() > BACKOFF_MAX {
-            backoff = BACKOFF_MIN;
+            backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         }
-        sleep(backoff).await;
-        backoff = BACKOFF_MAX.min(backoff * 2);
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -2,12 +2,11 @@
 //! and may collide.
 
 use super::{Head, Kind, Message, counted};
-use crate::edit::{self, ID, PROGRESS_TOKEN};
+use crate::edit::{self, ID, PROGRESS_TOKEN, SUBSCRIPTION_ID};
 use crate::{Id, NotificationTarget};
 use serde_json::value::{RawValue, to_raw_value};
 use std::sync::Arc;
 
-const SUBSCRIPTION_ID: &str = "io.modelcontextprotocol/subscriptionId";
 const SUBSCRIPTION: &[&str] = &["params", "_meta", SUBSCRIPTION_ID];
 
 /// A request's original id and progress token, to be restored in the server's messages.

@@ -70,3 +70,10 @@ fn builders_accept_any_id_and_text() {
         }
     }
 }
+
+#[test]
+fn copy_without_line_breaks_counts_toward_budget() {
+    let json = format!("{{\"jsonrpc\":\"2.0\",\"id\":1,\"result\":\"{}\"}}\n", "x".repeat(8 << 20));
+    let message = Message::validate(&json.into()).expect("JSON-RPC");
+    assert!(!message.is_unique(), "a permit owns the buffer");
+}

@@ -41,7 +41,19 @@ pub struct RequestIds {
 impl RequestIds {
     /// Finds the ids in `body`. The result is empty if the body is not a request.
     pub fn read(body: &[u8]) -> Self {
-        parse_object::<TaskRequest<'_>>(body).map(|call| call.find_ids(body)).unwrap_or_default()
+        let Ok(TaskRequest { method, params }) = parse_object(body) else { return Self::default() };
+        let Object(params) = params.unwrap_or_default();
+        let (expected, found) = match &*method {
+            "tasks/get" | "tasks/update" | "tasks/cancel" => {
+                (ExpectedIds::RequestedTask, vec![(WrapKind::Task, params.task_id)])
+            }
+            "subscriptions/listen" => (ExpectedIds::RequestedTask, filter_task_ids(params.notifications)),
+            "tools/call" | "prompts/get" | "resources/read" => {
+                (ExpectedIds::NewTaskOrState, vec![(WrapKind::State, params.request_state)])
+            }
+            _ => (ExpectedIds::Nothing, Vec::new()),
+        };
+        Self { expected, spans: value_spans(found, body) }
     }
 }
 
@@ -69,23 +81,6 @@ struct TaskParams<'a> {
 struct TaskFilter<'a> {
     #[serde(borrow)]
     task_ids: Option<BoundedVec<&'a RawValue, LIST_LEN_MAX>>,
-}
-
-impl<'a> TaskRequest<'a> {
-    fn find_ids(self, body: &[u8]) -> RequestIds {
-        let Object(params) = self.params.unwrap_or_default();
-        let (expected, found) = match &*self.method {
-            "tasks/get" | "tasks/update" | "tasks/cancel" => {
-                (ExpectedIds::RequestedTask, vec![(WrapKind::Task, params.task_id)])
-            }
-            "subscriptions/listen" => (ExpectedIds::RequestedTask, filter_task_ids(params.notifications)),
-            "tools/call" | "prompts/get" | "resources/read" => {
-                (ExpectedIds::NewTaskOrState, vec![(WrapKind::State, params.request_state)])
-            }
-            _ => (ExpectedIds::Nothing, Vec::new()),
-        };
-        RequestIds { expected, spans: value_spans(found, body) }
-    }
 }
 
 fn filter_task_ids(filter: Option<Object<TaskFilter<'_>>>) -> Vec<(WrapKind, Option<&RawValue>)> {
@@ -165,11 +160,8 @@ pub fn splice(text: &[u8], replacements: impl Iterator<Item = (Range<usize>, Str
 /// Returns the spans of those values that are strings. The values must borrow from `text`.
 fn value_spans(found: Vec<(WrapKind, Option<&RawValue>)>, text: &[u8]) -> Vec<IdSpan> {
     let to_span = |kind, value: &RawValue| {
-        Some(IdSpan {
-            kind,
-            range: range_of(value.get(), text),
-            text: serde_json::from_str(value.get()).ok()?,
-        })
+        let range = range_of(value.get(), text);
+        Some(IdSpan { kind, range, text: serde_json::from_str(value.get()).ok()? })
     };
     found.into_iter().filter_map(|(kind, value)| to_span(kind, value?)).collect()
 }

@@ -5,9 +5,8 @@ use super::header::{encode_value, try_decode_header};
 use super::{METHOD, NAME};
 use crate::json::{Json, Raw};
 use crate::limits::LIST_LEN_MAX;
-use crate::object::{BoundedVec, Object, parse_object, value_at};
+use crate::object::{BoundedVec, Object, parse_at, parse_object, value_at};
 use hyper::header::HeaderName;
-use ringway_http::headers::FieldValue;
 use ringway_http::headers::Headers;
 use serde::Deserialize;
 use serde_json::Value;
@@ -72,20 +71,19 @@ pub fn header_mismatch<'a>(
     body: impl Into<Json<'a>>,
     params: &MirroredParams,
 ) -> Option<String> {
-    let checked = || -> serde_json::Result<Option<String>> {
-        let MirroredRequest { method, params: request_params } = parse_object(body)?;
-        let Some((method, Object(request_params))) = method.zip(request_params) else { return Ok(None) };
-        compare_headers(headers, &method, &request_params, params)
-    };
-    checked().unwrap_or_else(|error| Some(format!("the body can't be compared with the headers: {error}")))
+    let mismatch = compare_headers(headers, body.into(), params);
+    mismatch.unwrap_or_else(|error| Some(format!("the body can't be compared with the headers: {error}")))
 }
 
 fn compare_headers(
     headers: &Headers,
-    method: &str,
-    request_params: &RequestParams<'_>,
+    body: Json<'_>,
     params: &MirroredParams,
 ) -> serde_json::Result<Option<String>> {
+    let MirroredRequest { method, params: request_params } = parse_object(body)?;
+    let Some((method, Object(request_params))) = method.as_deref().zip(request_params) else {
+        return Ok(None);
+    };
     let Some(version) = request_params.meta.as_ref().and_then(|Object(meta)| meta.version.as_deref()) else {
         return Ok(None);
     };
@@ -122,16 +120,10 @@ fn param_mismatch(
         }
         None | Some(Value::Null | Value::Array(_) | Value::Object(_)) => None,
         Some(Value::String(text)) => value_mismatch(headers, header, text, |header_text| header_text == text),
-        Some(Value::Bool(value)) => {
-            value_mismatch(headers, header, value, |header_text| header_text == value.to_string())
-        }
+        Some(Value::Bool(value)) => value_mismatch(headers, header, value, |text| text == value.to_string()),
         // Numbers are compared by value: 42.0 equals 42.
-        Some(Value::Number(number)) => value_mismatch(headers, header, number, |header_text| {
-            header_text == number.to_string()
-                || header_text
-                    .parse::<f64>()
-                    .ok()
-                    .is_some_and(|header_text| Some(header_text) == number.as_f64())
+        Some(Value::Number(number)) => value_mismatch(headers, header, number, |text| {
+            text == number.to_string() || text.parse().is_ok_and(|parsed| Some(parsed) == number.as_f64())
         }),
     }
 }
@@ -152,30 +144,15 @@ fn value_mismatch(
         None => Some(format!("{header} is not encoded correctly")),
         Some(text) if is_same(&text) => None,
         Some(_) => {
-            Some(format!("{header} is {}, but the body has {value:.100}", truncate_for_display(header_value)))
+            let sent = String::from_utf8_lossy(header_value.as_bytes());
+            Some(format!("{header} is {sent:.100}, but the body has {value:.100}"))
         }
     }
-}
-
-fn truncate_for_display(value: &FieldValue) -> String {
-    String::from_utf8_lossy(value.as_bytes()).chars().take(100).collect()
 }
 
 /// The tool parameters that are mirrored in `Mcp-Param-*` headers, by tool name.
 #[derive(Debug, Default)]
 pub struct MirroredParams(BTreeMap<String, Vec<(HeaderName, Vec<String>)>>);
-
-#[derive(Deserialize)]
-struct ToolSchemasResponse<'a> {
-    #[serde(borrow)]
-    result: Object<ToolSchemas<'a>>,
-}
-
-#[derive(Deserialize)]
-struct ToolSchemas<'a> {
-    #[serde(borrow)]
-    tools: BoundedVec<Object<ToolSchema<'a>>, LIST_LEN_MAX>,
-}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -215,17 +192,15 @@ impl MirroredParams {
 
     /// Updates the cache from a `tools/list` response.
     pub fn update(&mut self, response: &[u8]) {
-        let Ok(ToolSchemasResponse { result: Object(listed) }) = parse_object(response) else { return };
+        let tools = parse_at(response, &["result", "tools"]);
+        let Some(BoundedVec::<_, LIST_LEN_MAX>(Some(tools))) = tools else { return };
         let mut param_count: usize = self.0.values().map(Vec::len).sum();
-        for Object(ToolSchema { name, input_schema }) in listed.tools.0.unwrap_or_default() {
+        for Object(ToolSchema { name, input_schema }) in tools {
             let schema = input_schema.map_or("", RawValue::get);
             let mut found = Vec::new();
             if schema.len() <= SCHEMA_LEN_MAX && schema.contains(ANNOTATION) {
-                find_annotations(
-                    &serde_json::from_str(schema).unwrap_or_default(),
-                    &mut Vec::new(),
-                    &mut found,
-                );
+                let schema = serde_json::from_str(schema).unwrap_or_default();
+                find_annotations(&schema, &mut Vec::new(), &mut found);
             }
             param_count -= self.0.remove(&name).map_or(0, |params| params.len());
             if !found.is_empty() && param_count + found.len() <= PARAMS_MAX {

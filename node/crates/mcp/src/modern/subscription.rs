@@ -1,12 +1,11 @@
 //! Parses the messages on a `subscriptions/listen` stream.
 
+use crate::edit::SUBSCRIPTION_ID;
 use crate::limits::LIST_LEN_MAX;
 use crate::object::{BorrowedText, BoundedVec, fold_entries, parse_object, value_at};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-
-const SUBSCRIPTION_ID: &str = "io.modelcontextprotocol/subscriptionId";
 
 /// The filter key and change notification method of each list.
 const LISTS: [(&str, &str); 3] = [

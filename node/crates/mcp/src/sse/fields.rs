@@ -65,7 +65,7 @@ impl DataLines {
 }
 
 /// Adds a prefix to every event id of a stream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct IdPrefixer {
     prefix: Box<str>,
     lines: LineSplitter,
@@ -76,12 +76,7 @@ pub struct IdPrefixer {
 
 impl IdPrefixer {
     pub fn new(prefix: &str) -> Self {
-        Self {
-            prefix: prefix.into(),
-            lines: LineSplitter::default(),
-            field: FieldMatcher::default(),
-            is_after_space: false,
-        }
+        Self { prefix: prefix.into(), ..Self::default() }
     }
 
     /// Consumes a chunk, and returns it with its ids prefixed.

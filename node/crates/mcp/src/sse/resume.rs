@@ -45,8 +45,8 @@ pub struct ResumableStream<S> {
     /// The position after the latest returned message.
     pub last_event_id: Option<HeaderValue>,
     source: Option<S>,
-    pause_min: Duration,
-    pause_max: Duration,
+    /// The shortest and the longest pause.
+    pauses: (Duration, Duration),
     backoff: Backoff,
     needs_pause: bool,
     retries: u32,
@@ -56,15 +56,8 @@ impl<S: MessageSource> ResumableStream<S> {
     /// Creates a stream whose pauses between attempts double from `pause_min` to `pause_max`.
     pub fn new(pause_min: Duration, pause_max: Duration) -> Self {
         let backoff = Backoff::new(pause_min, pause_max);
-        Self {
-            last_event_id: None,
-            source: None,
-            pause_min,
-            pause_max,
-            backoff,
-            needs_pause: false,
-            retries: 0,
-        }
+        let pauses = (pause_min, pause_max);
+        Self { last_event_id: None, source: None, pauses, backoff, needs_pause: false, retries: 0 }
     }
 
     /// Continues with the messages of a response.
@@ -88,7 +81,7 @@ impl<S: MessageSource> ResumableStream<S> {
     }
 
     pub fn reset_backoff(&mut self) {
-        self.backoff = Backoff::new(self.pause_min, self.pause_max);
+        self.backoff = Backoff::new(self.pauses.0, self.pauses.1);
         self.retries = 0;
     }
 

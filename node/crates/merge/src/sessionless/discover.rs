@@ -24,15 +24,11 @@ impl CallerView {
 
         // Check the members that needed a session first, so that no process is started for a client that will open a
         // session anyway.
-        for discovery in self
-            .discoveries
-            .iter()
-            .filter(|discovery| discovery.session_mode() == Some(SessionMode::NeedsSession))
-        {
+        for discovery in self.discoveries.iter().filter(|discovery| discovery.needs_session()) {
             if discovery.cached_mode.claim_check() {
                 let _ = timeout(RECHECK_WAIT, discovery.ask()).await;
             }
-            if discovery.session_mode() == Some(SessionMode::NeedsSession) {
+            if discovery.needs_session() {
                 return false;
             }
         }
@@ -40,11 +36,7 @@ impl CallerView {
         let mut answers: FuturesUnordered<_> =
             self.discoveries.iter().map(|discovery| discovery.ask()).collect();
         while answers.next().await.is_some() {
-            if self
-                .discoveries
-                .iter()
-                .any(|discovery| discovery.session_mode() == Some(SessionMode::NeedsSession))
-            {
+            if self.discoveries.iter().any(|discovery| discovery.needs_session()) {
                 return false;
             }
         }
@@ -59,11 +51,8 @@ impl CallerView {
             announced.remove("tasks"); // an extension in this revision
         }
 
-        let responses: Vec<_> = self
-            .discoveries
-            .iter()
-            .map(|discovery| discovery.answer.locked().discover_response.clone())
-            .collect();
+        let responses: Vec<_> =
+            self.discoveries.iter().map(|discovery| discovery.response.locked().clone()).collect();
         for name in [TASKS_EXTENSION, EVENTS_EXTENSION] {
             if offered == capabilities::ANY
                 || responses.iter().flatten().any(|response| extension(response, name).is_some())
@@ -72,11 +61,10 @@ impl CallerView {
             }
         }
 
-        let about = mcp::own_info();
         let mut result = json!({
             "supportedVersions": [FIRST_MODERN_REVISION],
             "capabilities": announced,
-            "_meta": { "io.modelcontextprotocol/serverInfo": about },
+            "_meta": { "io.modelcontextprotocol/serverInfo": mcp::own_info() },
         });
         handshake::join_handshake_responses(&mut result, self.mounts.iter().zip(responses));
         with_no_cache_hints(Message::result(id, &result))

@@ -47,7 +47,7 @@ impl Request {
             && let Some(mount) = unknown.first()
         {
             let failure = Failure::not_run(Reason::UpstreamUnreachable, "no events can be listed");
-            return Err(failure.to_response(&self.call.id, &mount.member.path));
+            return Err(failure.to_response(self.call.id(), &mount.member.path));
         }
         Ok(with_no_cache_hints(self.call.result(json!({ "events": events }))))
     }

@@ -7,10 +7,10 @@ use crate::challenge::{checks_client_token, is_denial};
 use crate::context::Outgoing;
 use crate::gateway::{CallerRejected, MemberEvent};
 use crate::list_cache::ListKind;
-use crate::marks;
 use crate::member::Mount;
-use crate::member_ids;
+use crate::relay::updates_for_client;
 use crate::reply::{ErrorResponse, Messages};
+use crate::{marks, member_ids};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use proto::wire::MemberSession;
@@ -56,11 +56,9 @@ enum Attempt {
     Failed,
 }
 
-/// The subscription can't go on, and the client has to listen again.
-struct Ended;
-
 /// Why [`Request::listen`] has returned.
 pub(super) enum ListenOutcome {
+    /// The subscription can't go on, and the client has to listen again.
     Ended,
     /// The subscription has to be divided among the members anew.
     NeedsRenewal,
@@ -71,9 +69,7 @@ impl Request {
     pub(super) async fn listen(&self, is_renewal: bool) -> Result<ListenOutcome, ErrorResponse> {
         let mut changes = self.view.changes.subscribe();
         let mut lists = LISTS.to_vec();
-        lists.retain(|(key, _)| {
-            mcp::value_at(&self.call.request.json, &[FILTER, &[key]].concat()) == Some("true")
-        });
+        lists.retain(|(key, _)| self.call.request.json.raw(&[FILTER, &[key]].concat()) == Some("true"));
 
         let (mut parts, unplaced) = self.split(&lists).await?;
         let attempts =
@@ -108,7 +104,7 @@ impl Request {
             }
         };
         tokio::select! {
-            Err(Ended) = following => Ok(ListenOutcome::Ended),
+            Err(outcome) = following => Ok(outcome),
             () = self.wait_for_uri_owner(&unplaced) => Ok(ListenOutcome::NeedsRenewal),
             never = announcing => never,
         }
@@ -221,7 +217,7 @@ impl Request {
         part: &MemberFilter<'_>,
         all_uris: &[String],
         mut attempt: Attempt,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), ListenOutcome> {
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut was_accepted = false;
         loop {
@@ -238,7 +234,7 @@ impl Request {
                     }
                 }
                 Attempt::Unsupported => return Ok(()),
-                Attempt::Denied if was_accepted => return Err(Ended),
+                Attempt::Denied if was_accepted => return Err(ListenOutcome::Ended),
                 Attempt::Denied | Attempt::Failed => {
                     let detail = || "its notifications can't be received".to_owned();
                     part.mount.member.report_once(MemberEvent::StreamLost, detail);
@@ -246,7 +242,7 @@ impl Request {
             }
 
             if !part.tasks.is_empty() {
-                return Err(Ended); // a missed status can't be reconstructed
+                return Err(ListenOutcome::Ended); // a missed status can't be reconstructed
             }
             sleep(backoff.next_delay()).await;
             attempt = self.subscribe(part).await;
@@ -264,9 +260,7 @@ impl Request {
         if method == Method::ResourceUpdated {
             let uri = edit::string_at(&json, edit::URI).unwrap_or_default();
             let is_foreign = all_uris.contains(&uri) && !part.uris.contains(&uri);
-            for json in
-                crate::relay::updates_for_client(&json, part.uris.iter(), &part.mount.member.path, is_foreign)
-            {
+            for json in updates_for_client(&json, part.uris.iter(), &part.mount.member.path, is_foreign) {
                 self.exchange.notify(json).await;
             }
         } else if json.method_name().starts_with("notifications/tasks") {
@@ -288,8 +282,8 @@ impl Request {
     }
 
     async fn announce(&self, method: Method, mut params: Value) {
-        let id = serde_json::from_str::<Value>(self.call.id.get()).unwrap_or_default();
-        params["_meta"] = json!({ "io.modelcontextprotocol/subscriptionId": id });
+        let id = serde_json::from_str::<Value>(self.call.id().get()).unwrap_or_default();
+        params["_meta"] = json!({ edit::SUBSCRIPTION_ID: id });
         self.exchange.notify(Message::notification(method, &params)).await;
     }
 }
@@ -321,6 +315,6 @@ fn filter(lists: &[(&str, ListKind)], uris: Vec<Value>, tasks: Vec<Value>) -> Va
     lists.chain(named.map(|(key, values)| (key, values.into()))).collect()
 }
 
-fn is_outage(ErrorResponse(error): &ErrorResponse) -> bool {
+fn is_outage(error: &ErrorResponse) -> bool {
     mcp::error_code(error) == Some(NOT_SERVED)
 }

@@ -39,14 +39,9 @@ pub(super) struct Discovery {
     pub(super) cached_mode: CachedSessionMode,
     /// When the latest attempt to open the member began.
     last_attempt: Mutex<Instant>,
-    pub(super) answer: Mutex<DiscoverResult>,
-}
-
-/// What the member has answered to `server/discover`.
-#[derive(Default)]
-pub(super) struct DiscoverResult {
-    session_mode: Option<SessionMode>,
-    pub(super) discover_response: Option<Bytes>,
+    /// What the member has answered to `server/discover`.
+    session_mode: Mutex<Option<SessionMode>>,
+    pub(super) response: Mutex<Option<Bytes>>,
 }
 
 impl Discovery {
@@ -57,17 +52,15 @@ impl Discovery {
     ) -> Arc<Self> {
         let (member, _) = Member::new(context, path, SessionState::Idle);
         *member.expected_capabilities.locked() = session_requirement.map(|_| 0);
-        let answer = DiscoverResult {
-            session_mode: session_requirement.map(|_| SessionMode::NeedsSession),
-            ..DiscoverResult::default()
-        };
+        let session_mode = session_requirement.map(|_| SessionMode::NeedsSession);
 
         let discovery = Arc::new(Self {
             member,
             session_requirement,
             cached_mode: CachedSessionMode::new(&context.client, path),
             last_attempt: Instant::now().into(),
-            answer: answer.into(),
+            session_mode: session_mode.into(),
+            response: Mutex::default(),
         });
 
         context.spawn(discovery.clone().run());
@@ -77,7 +70,11 @@ impl Discovery {
     /// Returns whether the member needs a session. Until the member answers this caller, uses the cluster's latest
     /// result.
     pub(super) fn session_mode(&self) -> Option<SessionMode> {
-        self.answer.locked().session_mode.or_else(|| self.cached_mode.get())
+        self.session_mode.locked().or_else(|| self.cached_mode.get())
+    }
+
+    pub(super) fn needs_session(&self) -> bool {
+        self.session_mode() == Some(SessionMode::NeedsSession)
     }
 
     /// Sends `server/discover` unless the member has answered recently. Waits only a limited time, so that a slow
@@ -105,7 +102,7 @@ impl Discovery {
         let discovery = self.clone();
         self.member.context.spawn(async move {
             let opened = timeout(AGE_MAX, discovery.open()).await;
-            let needs_session = discovery.session_mode() == Some(SessionMode::NeedsSession);
+            let needs_session = discovery.needs_session();
             discovery.member.state.send_modify(|state| match opened {
                 Ok(Ok(session)) => *state = SessionState::Open(Arc::new(session)),
                 Ok(Err(failure)) if needs_session => *state = SessionState::Failed(failure),
@@ -124,12 +121,8 @@ impl Discovery {
             *self.last_attempt.locked() = Instant::now();
             let opening = stalls.observe(&member.path, Method::Discover, Box::pin(self.open()));
             let timed_out = |_| Err(Failure::not_run(Reason::UpstreamUnreachable, "it does not answer"));
-            member.state.send_replace(
-                match timeout(DISCOVER_TIMEOUT, opening).await.unwrap_or_else(timed_out) {
-                    Ok(session) => SessionState::Open(Arc::new(session)),
-                    Err(failure) => SessionState::Failed(failure),
-                },
-            );
+            let opened = timeout(DISCOVER_TIMEOUT, opening).await.unwrap_or_else(timed_out).map(Arc::new);
+            member.state.send_replace(opened.map_or_else(SessionState::Failed, SessionState::Open));
         }
     }
 
@@ -152,11 +145,9 @@ impl Discovery {
         member.challenge.clear();
         *member.expected_capabilities.locked() = Some(capabilities);
         let new_len = discover_response.as_ref().map_or(0, Bytes::len);
-        let former = std::mem::replace(
-            &mut *self.answer.locked(),
-            DiscoverResult { session_mode: Some(session_mode), discover_response },
-        );
-        member.context.count_cached(former.discover_response.as_ref().map_or(0, Bytes::len), new_len);
+        let former = std::mem::replace(&mut *self.response.locked(), discover_response);
+        *self.session_mode.locked() = Some(session_mode);
+        member.context.count_cached(former.as_ref().map_or(0, Bytes::len), new_len);
 
         if session_mode == SessionMode::NeedsSession {
             return Err(needs_session("its route does not offer 2026-07-28"));
@@ -191,13 +182,10 @@ impl Discovery {
         }
 
         let discover_response = member.read_response(None, &request, response).await?;
-        if mcp::error_code(&discover_response)
-            .is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code))
-        {
-            return Err(Failure::not_run(
-                Reason::UpstreamUnreachable,
-                error_message(&discover_response).unwrap_or_default(),
-            ));
+        let code = mcp::error_code(&discover_response);
+        if code.is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code)) {
+            let detail = error_message(&discover_response).unwrap_or_default();
+            return Err(Failure::not_run(Reason::UpstreamUnreachable, detail));
         }
 
         let versions = edit::elements(&discover_response, &["result", "supportedVersions"]);

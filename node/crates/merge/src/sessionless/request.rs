@@ -13,10 +13,9 @@ use crate::gateway::MemberEvent;
 use crate::list_cache::{ListKind, has_item};
 use crate::lists::{Freshness, START_WAIT, await_start, gather, start_fetch};
 use crate::member::{Mount, SessionState};
-use crate::member_ids;
 use crate::reply::{ErrorResponse, Failure};
 use crate::uris::{self, UriMatch};
-use crate::{capabilities, joining, marks, task_ids};
+use crate::{capabilities, joining, marks, member_ids, task_ids};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::wire::Reason;
@@ -44,7 +43,6 @@ impl Request {
 
         let call = Call {
             asked_by,
-            id: request.json.id().to_owned(),
             request,
             mounts: view.mounts.clone(),
             context: view.context.clone(),
@@ -56,13 +54,12 @@ impl Request {
     }
 
     pub(super) async fn list(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
-        let Call { mounts, id, request, .. } = &self.call;
+        let Call { mounts, request, .. } = &self.call;
+        let id = self.call.id();
         join_all(self.view.discoveries.iter().map(|discovery| async move {
             discovery.ask().await;
             start_fetch(&discovery.member, kind, Freshness::Cached, &request.headers);
-            if discovery.session_mode() == Some(SessionMode::NeedsSession)
-                && !self.view.all_members_have_mode(SessionMode::NeedsSession)
-            {
+            if discovery.needs_session() && !self.view.all_members_have_mode(SessionMode::NeedsSession) {
                 let cause = failure_from_state(&discovery.member.state.borrow()).detail;
                 discovery.member.report_once(MemberEvent::ItemOmitted, || {
                     format!("it is left out for a client: {cause}")
@@ -72,10 +69,8 @@ impl Request {
         .await;
         let is_known = |mount: &Mount| mount.member.offers(capabilities::ANY);
         if !mounts.iter().any(is_known) {
-            self.await_members(&mounts.iter().collect::<Vec<_>>(), &[kind], || {
-                std::future::ready(mounts.iter().any(is_known))
-            })
-            .await;
+            let is_any_known = || std::future::ready(mounts.iter().any(is_known));
+            self.await_members(&mounts.iter().collect::<Vec<_>>(), &[kind], is_any_known).await;
         }
 
         if let Some(mount) = mounts.first().filter(|_| !mounts.iter().any(is_known)) {
@@ -93,11 +88,11 @@ impl Request {
 
     pub(super) async fn read(&self) -> Result<Message, ErrorResponse> {
         self.prepare_uri(&self.call.param(edit::URI)?).await;
-        self.call.read().await.map_err(|ErrorResponse(error)| {
+        self.call.read().await.map_err(|error| {
             // 2026-07-28 has no error code for a missing resource, so use "invalid params".
-            ErrorResponse(edit::replace(error, &["error", "code"], |code| {
+            edit::replace(error, &["error", "code"], |code| {
                 if code == "-32002" { INVALID_PARAMS.to_string() } else { code.to_owned() }
-            }))
+            })
         })
     }
 
@@ -178,12 +173,8 @@ impl Request {
     /// Fetches the lists of the members that may have `name`.
     async fn fetch_lists_for_name(&self, kind: ListKind, name: &str) {
         let headers = &self.call.request.headers;
-        let all: Vec<_> = self
-            .call
-            .eligible_members()
-            .iter()
-            .filter(|mount| mount.member.may_offer(kind.capability()))
-            .collect();
+        let eligible = self.call.eligible_members().iter();
+        let all: Vec<_> = eligible.filter(|mount| mount.member.may_offer(kind.capability())).collect();
         let fitting: Vec<_> = all.iter().copied().filter(|mount| name.starts_with(&mount.prefix)).collect();
         let has_prefix = fitting.iter().any(|mount| !mount.prefix.is_empty());
         if fitting.len() == 1 && (has_prefix || all.len() == 1) {

@@ -3,10 +3,8 @@
 use crate::gateway::BoxFuture;
 use bytes::Bytes;
 use hyper::StatusCode;
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue};
-use ringway_http::body::{full, poll_body, with_prefix};
+use ringway_http::body::{poll_body, with_prefix};
 use ringway_http::budget::BUDGET;
-use ringway_http::headers::{EVENT_STREAM, JSON};
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, Message};
 use std::future::poll_fn;
@@ -48,13 +46,8 @@ impl Output {
         let rest = poll_body(move |cx| {
             self.poll_notification(cx).map(|json| json.or_else(|| self.response.take()).map(event).map(Ok))
         });
-        let mut response =
-            Response::new(with_prefix(first.map_or(Bytes::from_static(b": \n\n"), event), rest));
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, EVENT_STREAM);
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
-        headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
-        Start::Stream(response)
+        let first = first.map_or(Bytes::from_static(b": \n\n"), event);
+        Start::Stream(mcp::event_stream_response(with_prefix(first, rest)))
     }
 
     /// Drives the request. Yields `None` once only its response is left.
@@ -80,8 +73,5 @@ pub(super) fn json(message: Message, member_status: StatusCode) -> Response {
         Some(code) if code != mcp::NOT_SERVED && member_status == StatusCode::BAD_REQUEST => member_status,
         Some(_) => StatusCode::OK,
     };
-    let mut response = Response::new(full(message.into_bytes()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, JSON);
-    response
+    mcp::json_with_status(status, message.into_bytes())
 }

@@ -10,17 +10,15 @@ use super::view::CallerViews;
 use crate::context::Outgoing;
 use crate::gateway::Client;
 use crate::list_cache::ListKind;
-use crate::reply::ErrorResponse;
+use crate::reply::{ErrorResponse, has_reason};
 use bytes::Bytes;
 use hyper::StatusCode;
 use proto::wire::Reason;
-use ringway_http::body::full;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::modern::{MirroredParams, has_required_meta, header_mismatch};
-use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Json, Kind, Message, Method, edit};
+use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Kind, Message, Method, edit};
 use ringway_runtime::MutexExt;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::fmt;
 use std::sync::Arc;
@@ -64,21 +62,17 @@ impl SessionlessServer {
         let json = &Message::parse(json.clone()).ok()?;
         let Kind::Request { id, .. } = json.kind() else {
             // Accept and drop notifications: 2026-07-28 has none that a member needs.
-            let mut accepted = Response::new(full(""));
-            *accepted.status_mut() = StatusCode::ACCEPTED;
-            return Some(accepted);
+            return Some(mcp::empty_response(StatusCode::ACCEPTED));
         };
 
-        if let Err(error) = validate(id, &headers, json) {
-            return Some(response::json(error.into_message(), StatusCode::BAD_REQUEST));
+        if let Err(error) = validate(&headers, json) {
+            return Some(response::json(error, StatusCode::BAD_REQUEST));
         }
         let message = Outgoing { json: json.clone(), headers };
         let view = self.0.get(client, &message);
         if json.method() == Method::Discover {
-            return view
-                .offers_sessionless()
-                .await
-                .then(|| response::json(view.describe(id), StatusCode::OK));
+            let is_offered = view.offers_sessionless().await;
+            return is_offered.then(|| response::json(view.describe(id), StatusCode::OK));
         }
 
         let (notifications, queued) = mpsc::channel(OUTPUT_LEN);
@@ -97,13 +91,14 @@ impl SessionlessServer {
 }
 
 /// Checks the `_meta` and headers of a request. Members get rewritten headers, so they can't find a mismatch themselves.
-fn validate(id: &RawValue, headers: &Headers, request: &[u8]) -> Result<(), ErrorResponse> {
-    let error = |code, message: &str, data: Option<&Value>| Err(ErrorResponse::new(id, code, message, data));
-    if !has_required_meta(Json::valid(request)) {
+fn validate(headers: &Headers, request: &Message) -> Result<(), ErrorResponse> {
+    let error =
+        |code, message: &str, data: Option<&Value>| Err(Message::error(request.id(), code, message, data));
+    if !has_required_meta(request) {
         return error(mcp::INVALID_PARAMS, mcp::modern::MISSING_META, None);
     }
 
-    if let Some(cause) = header_mismatch(headers, Json::valid(request), &MirroredParams::default()) {
+    if let Some(cause) = header_mismatch(headers, request, &MirroredParams::default()) {
         return error(mcp::HEADER_MISMATCH, &format!("Header mismatch: {cause}"), None);
     }
     let requested = edit::string_at(request, &["params", "_meta", VERSION]).unwrap_or_default();
@@ -123,16 +118,14 @@ async fn dispatch(views: Arc<CallerViews>, request: Arc<Request>) -> Option<Mess
         Method::ReadResource => request.read().await,
         Method::Complete => request.complete().await,
         Method::GetTask | Method::UpdateTask | Method::CancelTask => request.serve_task().await,
-        Method::Listen => {
-            return Box::pin(listen(&views, request)).await.err().map(ErrorResponse::into_message);
-        }
+        Method::Listen => return Box::pin(listen(&views, request)).await.err(),
         Method::ListEvents => request.list_events().await,
         Method::PollEvents | Method::SubscribeEvents | Method::UnsubscribeEvents => {
             request.forward_to_event().await
         }
         Method::StreamEvents => match request.forward_to_event().await {
             // The client reopens a stream that ends without a response.
-            Err(error) if is_broken_upstream_error(&error) => return None,
+            Err(error) if has_reason(&error, Reason::UpstreamBroke) => return None,
             served => served,
         },
         method => match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
@@ -140,12 +133,7 @@ async fn dispatch(views: Arc<CallerViews>, request: Arc<Request>) -> Option<Mess
             None => Err(request.call.error(mcp::METHOD_NOT_FOUND, "Method not found")),
         },
     };
-    Some(served.unwrap_or_else(ErrorResponse::into_message))
-}
-
-fn is_broken_upstream_error(ErrorResponse(error): &ErrorResponse) -> bool {
-    edit::string_at(error, &["error", "data", "reason"])
-        .is_some_and(|word| word == Reason::UpstreamBroke.word())
+    Some(served.unwrap_or_else(|error| error))
 }
 
 /// Runs a subscription, and renews it when a reload changes the members or their prefixes.

@@ -36,11 +36,8 @@ pub(super) struct CachedSessionMode {
 
 impl CachedSessionMode {
     pub(super) fn new(client: &Client, member: &str) -> Self {
-        Self {
-            gateway: client.gateway.clone(),
-            cache_key: ListCacheKey::for_all_callers(client, member),
-            is_stdio: client.is_stdio(member),
-        }
+        let cache_key = ListCacheKey::for_all_callers(client, member);
+        Self { gateway: client.gateway.clone(), cache_key, is_stdio: client.is_stdio(member) }
     }
 
     pub(super) fn get(&self) -> Option<SessionMode> {

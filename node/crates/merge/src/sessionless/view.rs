@@ -50,10 +50,8 @@ impl CallerView {
         context.spawn(async move {
             let _output = output;
             while let Some(message) = messages.recv().await {
-                let method = message.method();
-                if let Some(kind) =
-                    ListKind::ALL.into_iter().find(|kind| kind.change_notification() == method)
-                {
+                let is_changed = |kind: &ListKind| kind.change_notification() == message.method();
+                if let Some(kind) = ListKind::ALL.into_iter().find(is_changed) {
                     let _ = listeners.send(kind);
                 }
             }
@@ -67,21 +65,14 @@ impl CallerView {
             mounts.push(Mount { member: discovery.member.clone(), prefix: settings.prefix.clone() });
             discoveries.push(discovery);
         }
-        Self {
-            context,
-            mounts: mounts.into(),
-            discoveries,
-            changes,
-            lists_expire: Mutex::new(Instant::now() + AGE_MAX),
-        }
+        let lists_expire = Mutex::new(Instant::now() + AGE_MAX);
+        Self { context, mounts: mounts.into(), discoveries, changes, lists_expire }
     }
 
     /// Records the members that need a session as unavailable to this caller.
     pub(super) fn record_left_out(&self) {
         for (mount, discovery) in self.mounts.iter().zip(&self.discoveries) {
-            if mount.member.capabilities() == Some(0)
-                && discovery.session_mode() == Some(SessionMode::NeedsSession)
-            {
+            if mount.member.capabilities() == Some(0) && discovery.needs_session() {
                 self.context.absent.locked().add(mount.to_absent());
             }
         }

@@ -1,26 +1,29 @@
 //! Serves sessionless requests (2026-07-28) from message-based MCP servers, with one server per caller.
-//! [`server`] routes the messages, and [`reader`] builds the response body.
+//! [`server`] routes the messages.
 
-mod reader;
 mod server;
 
 use super::post::parse_post;
-use super::respond::{self, RejectReason, reject};
-use super::stream::ResponseFormat;
+use super::reader::{self, COMMENT, StreamKind};
+use super::respond::{RejectReason, reject};
+use super::stream::{EVENT_END, ResponseFormat};
 use crate::pipe::Pipe;
+use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal};
 use ringway_config::{EVICTABLE_AFTER, Route};
+use ringway_http::body::BodyError;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::work_ledger::{ForeignWork, OpenWork};
 use ringway_mcp::{self as mcp, Calls, modern};
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
-use server::{CallHandle, CallerServer};
+use server::{CallHandle, CallMessage, CallerServer};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
@@ -92,7 +95,7 @@ impl CallerServers {
 
         let Calls::One(_) = &post.calls else {
             server.notify(message).await?;
-            return Ok(respond::accepted_response());
+            return Ok(mcp::empty_response(StatusCode::ACCEPTED));
         };
         let call = server.call(message).await?;
         let names_foreign_work = call.names_foreign_work;
@@ -164,11 +167,11 @@ impl CallerServers {
             }
 
             if servers.len() >= RELAYS_MAX {
-                let relays =
-                    servers.values().filter_map(|server| server.get()).filter(|server| server.is_relay);
-                relays
-                    .filter(|relay| relay.idle_for() >= Some(EVICTABLE_AFTER))
-                    .for_each(|relay| relay.end());
+                for server in servers.values().filter_map(|server| server.get()) {
+                    if server.is_relay && server.idle_for() >= Some(EVICTABLE_AFTER) {
+                        server.end();
+                    }
+                }
             }
             // Also remove entries whose server failed to start.
             servers.retain(|_, server| match server.get() {
@@ -178,18 +181,13 @@ impl CallerServers {
             servers.entry((route.id, caller)).or_default().clone()
         };
 
-        let started = server.get_or_try_init(async || {
-            let pipe = open.await?;
-            Ok(CallerServer::spawn(pipe, route))
-        });
-        let started: Result<_, Refusal> = started.await;
-        started.cloned()
+        server.get_or_try_init(async || Ok(CallerServer::spawn(open.await?, route))).await.cloned()
     }
 }
 
 /// Builds the HTTP response to a request, in a format that depends on the server's first message.
 async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<Response, Refusal> {
-    let first = match tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, call.next()).await {
+    let first = match tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, call.from.recv()).await {
         Ok(Some(first)) => Some(first),
         Ok(None) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
         Err(_) => None,
@@ -197,19 +195,40 @@ async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<
     if let Some(error) = first.as_ref().map(|first| &first.message).filter(|message| message.is_error())
         && let Some(status) = error_status(error)
     {
-        return Ok(respond::json_with_status(status, error.clone().into_bytes()));
+        return Ok(mcp::json_with_status(status, error.clone().into_bytes()));
     }
     if format == ResponseFormat::Events {
-        return Ok(respond::event_stream(reader::event_stream(call, first)));
+        return Ok(call_events(call, first));
     }
 
     let mut next = first;
     loop {
         if let Some(last) = next.filter(|next| next.message.is_response()) {
-            return Ok(respond::json_with_status(StatusCode::OK, last.message.clone().into_bytes()));
+            return Ok(mcp::json_with_status(StatusCode::OK, last.message.clone().into_bytes()));
         }
-        next = Some(call.next().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
+        next = Some(call.from.recv().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
     }
+}
+
+/// Sends a request's messages as events, up to its response.
+fn call_events(call: CallHandle, mut next: Option<CallMessage>) -> Response {
+    let mut running = Some(call);
+    // A message counts as unread until its chunks are sent.
+    let mut sending = None;
+    reader::event_stream(StreamKind::Call, next.is_none().then_some(COMMENT), move |cx, chunks| {
+        drop(sending.take());
+        let Some(call) = &mut running else { return Poll::Ready(Ok(())) };
+        if next.is_none() {
+            next = ready!(call.from.poll_recv(cx));
+        }
+        if next.as_ref().is_none_or(|next| next.message.is_response()) {
+            running = None;
+        }
+
+        let message = &sending.insert(next.take().ok_or(BodyError::Upstream)?).message;
+        chunks.extend(["event: message\ndata: ".into(), Bytes::clone(message), EVENT_END]);
+        Poll::Ready(Ok(()))
+    })
 }
 
 /// Maps a JSON-RPC error to an HTTP status (2026-07-28, Streamable HTTP, and the SDKs' servers).

@@ -11,7 +11,6 @@ use ringway_mcp::{Json, Message, Method};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -77,9 +76,10 @@ impl Drop for CallMessage {
 pub(super) struct CallHandle {
     server: Arc<CallerServer>,
     number: u64,
-    /// See [`crate::ForeignWork`].
+    /// See [`ringway_mcp::work_ledger::ForeignWork`].
     pub(super) names_foreign_work: bool,
-    from: mpsc::Receiver<CallMessage>,
+    /// Closed after the response, or when the request fails.
+    pub(super) from: mpsc::Receiver<CallMessage>,
 }
 
 impl CallerServer {
@@ -186,10 +186,7 @@ impl CallerServer {
     async fn reserve(&self) -> Result<mpsc::OwnedPermit<ServerBoundMessage>, Refusal> {
         let unreachable = Refusal::not_run(Reason::UpstreamUnreachable);
         let to = self.state.locked().connection.to.clone().ok_or(unreachable)?;
-        tokio::select! {
-            permit = to.reserve_owned() => permit.map_err(|_| unreachable),
-            () = self.ended.cancelled() => Err(unreachable),
-        }
+        self.ended.run_until_cancelled(to.reserve_owned()).await.and_then(Result::ok).ok_or(unreachable)
     }
 
     async fn read_loop(self: Arc<Self>, mut from: mpsc::Receiver<Message>, idle_timeout: Duration) {
@@ -277,17 +274,6 @@ impl InFlightCall {
         let message = message.restore_ids(&self.original_ids);
         self.unread.fetch_add(message.len(), Ordering::Relaxed);
         self.to.try_send(CallMessage { message, unread: self.unread.clone() }).is_ok()
-    }
-}
-
-impl CallHandle {
-    /// Returns the next message, or `None` after the response or a failure.
-    pub(super) async fn next(&mut self) -> Option<CallMessage> {
-        self.from.recv().await
-    }
-
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<CallMessage>> {
-        self.from.poll_recv(cx)
     }
 }
 

@@ -7,7 +7,7 @@ use proto::wire::Reason;
 use ringway_mcp::Message;
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use tokio::time::{Duration, Instant};
 
 /// Limit on bytes unread by connected readers, above which the server is not read: 8 times a hop's window (256 KiB).
 /// With [`RETAINED_LEN_MAX`], a session holds at most 6 MiB plus one message, since readers only move events between
@@ -60,7 +60,7 @@ impl Streams {
         }
 
         while let Some(stream_no) = pop_due(&mut self.ended, now) {
-            if self.streams.get(&stream_no).is_some_and(|stream| stream.reader().is_some()) {
+            if self.reader_of(stream_no).is_some() {
                 self.ended.push_back((now + RETENTION_TIME, stream_no));
             } else {
                 self.evict(stream_no);
@@ -83,12 +83,9 @@ impl Streams {
         let is_stalled = |stream: &&BridgedStream| {
             stream.stalled_since().is_some_and(|since| since + STALL_TIMEOUT <= now)
         };
-        let stalled: Vec<_> = self
-            .streams
-            .values()
-            .filter(is_stalled)
-            .filter_map(|stream| Some((stream.number(), stream.reader()?)))
-            .collect();
+        let stalled = self.streams.values().filter(is_stalled);
+        let stalled: Vec<_> =
+            stalled.filter_map(|stream| Some((stream.number(), stream.reader()?))).collect();
 
         for (stream_no, reader) in stalled {
             tracing::debug!(stream = stream_no.0, "disconnected a client that stopped reading its stream");
@@ -101,21 +98,15 @@ impl Streams {
     /// reader.
     pub(super) fn trim(&mut self) {
         while self.usage.retained > RETAINED_LEN_MAX {
-            let has_no_reader = |stream_no: &StreamNo| {
-                self.streams.get(stream_no).is_none_or(|stream| stream.reader().is_none())
-            };
-            if let Some(index) = self.ended.iter().position(|(_, stream_no)| has_no_reader(stream_no)) {
-                if let Some((_, stream_no)) = self.ended.remove(index) {
-                    self.evict(stream_no);
-                }
+            let oldest = self.ended.iter().position(|(_, stream_no)| self.reader_of(*stream_no).is_none());
+            if let Some((_, stream_no)) = oldest.and_then(|index| self.ended.remove(index)) {
+                self.evict(stream_no);
                 continue;
             }
 
             let most_read = self.streams.values().max_by_key(|stream| stream.read_cost());
-            if let Some(stream_no) =
-                most_read.filter(|stream| stream.read_cost() > 0).map(BridgedStream::number)
-            {
-                self.update_stream(stream_no, BridgedStream::drop_read);
+            if let Some(stream) = most_read.filter(|stream| stream.read_cost() > 0) {
+                self.update_stream(stream.number(), BridgedStream::drop_read);
                 continue;
             }
 
@@ -129,13 +120,9 @@ impl Streams {
     /// or else that stream's requests. Returns whether any were dropped.
     fn drop_events_without_reader(&mut self) -> bool {
         let is_unclaimed = |stream: &&BridgedStream| stream.reader().is_none() && stream.unread_cost() > 0;
-        let call_stream =
-            self.streams.range(StreamNo(STANDALONE.0 + 1)..).map(|(_, stream)| stream).find(is_unclaimed);
-        let Some(stream_no) =
-            call_stream.or(Some(self.standalone()).filter(is_unclaimed)).map(BridgedStream::number)
-        else {
-            return false;
-        };
+        let call_stream = self.streams.values().skip(1).find(is_unclaimed); // the standalone stream is first
+        let stream = call_stream.or(Some(self.standalone()).filter(is_unclaimed));
+        let Some(stream_no) = stream.map(BridgedStream::number) else { return false };
         if stream_no != STANDALONE
             || self.update_stream(STANDALONE, BridgedStream::drop_oldest_notification) != Some(true)
         {
@@ -167,10 +154,8 @@ impl Streams {
     /// Returns the errors that end a broken stream. Only the bridge knows which calls lack a response.
     pub(in crate::bridge) fn error_events(&self, stream_no: StreamNo) -> Bytes {
         let message = "The server ended before it responded; the request may have run";
-        let stream = self.streams.get(&stream_no);
-        stream
-            .map(|stream| error_events(&stream.calls, stream.last_id(), Reason::UpstreamBroke, message))
-            .unwrap_or_default()
+        let Some(stream) = self.streams.get(&stream_no) else { return Bytes::new() };
+        error_events(&stream.calls, stream.last_id(), Reason::UpstreamBroke, message)
     }
 }
 

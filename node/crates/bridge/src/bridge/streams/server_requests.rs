@@ -7,7 +7,7 @@ use super::{IN_FLIGHT_MAX, Streams};
 use bytes::Bytes;
 use ringway_mcp::{Id, Message, Method};
 use serde_json::value::RawValue;
-use std::time::{Duration, Instant};
+use tokio::time::{Duration, Instant};
 
 /// How long requests wait for a client that has never opened the standalone stream. No message says that a client
 /// won't open it; those that do, open it right after the handshake.
@@ -17,9 +17,7 @@ impl Streams {
     pub(super) fn handle_server_request(&mut self, request: &Message, now: Instant) {
         let (id, message) = (request.id(), Bytes::clone(request));
         let stream_no = self.guess_stream();
-        if request.method() == Method::Ping
-            && self.streams.get(&stream_no).and_then(BridgedStream::reader).is_none()
-        {
+        if request.method() == Method::Ping && self.reader_of(stream_no).is_none() {
             return self.effects.pings.push(id.to_owned());
         }
         if self.server_requests.len() >= IN_FLIGHT_MAX {

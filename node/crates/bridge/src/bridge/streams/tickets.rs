@@ -4,7 +4,7 @@ use super::super::stream::{BridgedStream, EventId, ResponseFormat, StreamNo};
 use super::Streams;
 use bytes::Bytes;
 use ringway_mcp::channel::Checkpoint;
-use std::time::Instant;
+use tokio::time::Instant;
 
 impl Streams {
     pub(in crate::bridge) fn handle_checkpoint(&mut self, checkpoint: &Checkpoint, now: Instant) {
