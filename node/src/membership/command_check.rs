@@ -21,8 +21,6 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
-/// How long an active node is unready for its first probes. A hanging command must not block the other routes.
-const STARTING_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) struct CommandCheck {
     pub(super) cluster: Arc<Cluster>,
@@ -67,15 +65,33 @@ impl CommandCheck {
                 if !probes.is_checked(&route)
                     || self.blocking.locked().iter().any(|other| other.id == route.id)
                 {
-                    self.check(&route).await;
+                    let (this, checked) = (self.clone(), route.clone());
+                    tokio::select! {
+                        _ = ringway_runtime::spawn(async move { this.check(&checked).await }) => {}
+                        () = self.wait_until_irrelevant(&route) => {}
+                    }
                 }
             }
             tokio::select! {
-                _ = phase.wait_for(|phase| *phase != Phase::Joining) => self.backends.finish_startup(),
+                // A draining node must not start spares after it has stopped its children.
+                _ = phase.wait_for(|phase| *phase == Phase::Active) => self.backends.finish_startup(),
                 () = sleep(backoff.next_delay()) => {}
             }
         }
         self.recheck_for_newcomers().await;
+    }
+
+    /// Waits until only other routes keep this node from joining. A command that hangs everywhere must not delay them.
+    async fn wait_until_irrelevant(&self, route: &Route) {
+        let is_relevant = |blocking: &[Arc<Route>]| {
+            blocking.is_empty() || blocking.iter().any(|other| other.id == route.id)
+        };
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if !is_relevant(&self.blocking.locked()) {
+                return;
+            }
+        }
     }
 
     /// Waits until this node can start every command that its peers serve.
@@ -104,7 +120,7 @@ impl CommandCheck {
     /// Explains why the commands keep this node unready, if they do.
     pub(crate) fn explain(&self) -> Option<String> {
         let mut routes = self.blocking.locked().clone();
-        if self.cluster.phase() == Phase::Active && self.began.elapsed() < STARTING_MAX {
+        if self.cluster.phase() == Phase::Active && Instant::now() < self.backends.probes().startup_deadline {
             routes = self.unproven_routes();
             routes.retain(|route| !self.backends.probes().is_checked(route));
         }
