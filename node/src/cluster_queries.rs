@@ -47,28 +47,16 @@ pub(crate) struct SessionPage {
 
 #[derive(Debug)]
 pub(crate) struct ClusterQueries {
-    cluster: Arc<Cluster>,
-    directory: Arc<SessionDirectory>,
-    backends: Arc<Backends>,
-    peers: Arc<Peers>,
-    metrics: Arc<Metrics>,
-    events: Arc<Events>,
-    names: Arc<CallerNames>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) directory: Arc<SessionDirectory>,
+    pub(crate) backends: Arc<Backends>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) names: Arc<CallerNames>,
 }
 
 impl ClusterQueries {
-    pub(crate) fn new(
-        cluster: Arc<Cluster>,
-        directory: Arc<SessionDirectory>,
-        backends: Arc<Backends>,
-        peers: Arc<Peers>,
-        metrics: Arc<Metrics>,
-        events: Arc<Events>,
-        names: Arc<CallerNames>,
-    ) -> Self {
-        Self { cluster, directory, backends, peers, metrics, events, names }
-    }
-
     /// Lists the sessions that this node owns.
     pub(crate) fn own_sessions(&self, from: Nonce, limit: usize) -> SessionPage {
         let me = self.cluster.me();
@@ -291,7 +279,7 @@ impl ClusterQueries {
             live: to_u32(live),
             idle: to_u32(idle),
             streams: u32::try_from(metrics.streams.get()).unwrap_or(0),
-            children: to_u32(self.backends.child_count()),
+            children: to_u32(self.backends.host().children.count()),
             requests: metrics.all_requests(),
             forwards: others.map(|info| forward_counts(metrics, &info.name)).collect(),
         }

@@ -62,13 +62,13 @@ fn explain_restoration(admin: &Admin) -> Option<String> {
 /// Renders the metrics, after refreshing the gauges that are computed on demand.
 pub(super) fn render_metrics(admin: &Admin, headers: &Headers) -> Response {
     let metrics = &admin.metrics;
-    let (live, idle) = admin.sessions.directory().session_counts();
+    let (live, idle) = admin.sessions.directory.session_counts();
     for (state, count) in [("live", live), ("idle", idle)] {
         let gauge = metrics.sessions.get_or_create(&StateLabels { state }).clone();
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
-    metrics.session_backups.set(i64::try_from(admin.sessions.directory().backup_count()).unwrap_or(i64::MAX));
-    metrics.children.set(i64::try_from(admin.backends.child_count()).unwrap_or(i64::MAX));
+    metrics.session_backups.set(i64::try_from(admin.sessions.directory.backup_count()).unwrap_or(i64::MAX));
+    metrics.children.set(i64::try_from(admin.backends.host().children.count()).unwrap_or(i64::MAX));
     ringway_state::maintenance::update_gauges(admin.backends.states());
     admin.offsite.update_gauges(metrics);
     update_node_gauges(&admin.cluster.topology(), metrics);

@@ -149,7 +149,7 @@ async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner
             .fetch_record(owner, peer, FetchRecord { nonce })
             .await
             .and_then(|fetched| fetched.item),
-        None => admin.sessions.takeover().find_record(nonce),
+        None => admin.sessions.takeover.find_record(nonce),
     };
     let Some(RecordUpdate::Live(record)) = item else { return Value::Null };
     let sessions = record.members();
@@ -284,7 +284,7 @@ async fn query_status(admin: &Admin, id: &SessionId) -> SessionStatus {
     let topology = admin.cluster.topology();
     let mut owner = topology.succession.owner(id.birth.home, Position::for_session(id.nonce));
     let explain_at = async |node: NodeRef| match topology.view.get(node) {
-        _ if node == me => Some(admin.sessions.directory().explain(id.nonce)),
+        _ if node == me => Some(admin.sessions.directory.explain(id.nonce)),
         Some(info) if info.phase != Phase::Dead => {
             admin.peers.explain_session(node, info.peer, id.nonce).await
         }

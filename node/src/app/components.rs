@@ -128,17 +128,15 @@ impl Components {
             traces.clone(),
         );
 
-        let queries = ClusterQueries::new(
-            cluster.clone(),
-            sessions.directory().clone(),
-            backends.clone(),
-            peers.clone(),
-            metrics.clone(),
-            events.clone(),
-            auth.names.clone(),
-        );
-
-        let queries = Arc::new(queries);
+        let queries = Arc::new(ClusterQueries {
+            cluster: cluster.clone(),
+            directory: sessions.directory.clone(),
+            backends: backends.clone(),
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            events: events.clone(),
+            names: auth.names.clone(),
+        });
         backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
 
         let drain_signal = Arc::new(DrainSignal::default());
@@ -166,9 +164,9 @@ impl Components {
     /// Starts the periodic work on sessions, rate limits, saved states and replicas.
     pub(super) fn start_maintenance(&self, tasks: &mut Tasks) {
         let Self { sessions, router, backends, events, metrics, .. } = self;
-        tasks.spawn(sessions.replicate_records());
+        tasks.spawn(sessions.replicator.clone().send_copies());
         tasks.spawn_essential("the rate-limit task stopped", router.clone().move_call_counts());
-        tasks.spawn_essential("the record saver stopped", sessions.save_records());
+        tasks.spawn_essential("the record saver stopped", sessions.saver.clone().run());
         tasks.spawn_essential(
             "the state maintenance task stopped",
             Maintenance::run(backends.states().clone()),
@@ -181,7 +179,7 @@ impl Components {
 
 async fn sweep_sessions(sessions: Arc<Sessions>) -> anyhow::Result<()> {
     loop {
-        sessions.sweep().await;
+        sessions.sweeper.sweep().await;
         periodic::sleep(SWEEP_EVERY).await;
     }
 }

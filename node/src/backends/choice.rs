@@ -117,7 +117,7 @@ fn rotate_within_priorities(replicas: &[Arc<Replica>], first: usize) -> Vec<Arc<
 /// requests may hold an ended session for longer.
 #[derive(Debug)]
 pub(crate) struct SessionCountGuard {
-    replica: Arc<Replica>,
+    pub(super) replica: Arc<Replica>,
     is_released: AtomicBool,
 }
 
@@ -125,10 +125,6 @@ impl SessionCountGuard {
     pub(crate) fn new(replica: Arc<Replica>) -> Self {
         replica.add_session();
         Self { replica, is_released: AtomicBool::new(false) }
-    }
-
-    pub(crate) fn replica(&self) -> &Arc<Replica> {
-        &self.replica
     }
 
     pub(crate) fn release(&self) {

@@ -3,15 +3,13 @@
 use super::routes::Backends;
 use proto::id::RouteId;
 use proto::wire::{
-    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, StderrLine,
-    UpstreamsListed,
+    LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, StderrLine, UpstreamsListed,
 };
 use ringway_config::Route;
 use ringway_metrics::UpstreamLabels;
 use ringway_text::is_unprintable;
 use ringway_upstream::{LastError, Replica};
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 impl Backends {
     /// Returns the replicas of all routes, sorted, with duplicates merged. Duplicates arise if the configuration names
@@ -21,18 +19,24 @@ impl Backends {
         for route in self.served_routes().iter() {
             for replica in self.backend(route).replicas.all() {
                 let (state, error) = self.upstreams.status(route, &replica);
-                let report = replica_report(route, &replica, state, error);
-                match all.entry(report.key()) {
-                    Entry::Occupied(mut same) => same.get_mut().merge(&report),
-                    Entry::Vacant(free) => drop(free.insert(report)),
-                }
+                let report = ReplicaReport {
+                    route: route.path.as_str().into(),
+                    upstream: replica.upstream.display_name(),
+                    address: replica.address,
+                    state,
+                    sessions: u32::try_from(replica.sessions()).unwrap_or(u32::MAX),
+                    last_error: error.map(sanitize_error),
+                };
+                all.entry(report.key()).and_modify(|same| same.merge(&report)).or_insert(report);
             }
         }
         all.into_values().collect()
     }
 
+    /// Returns the last stderr lines of a route's children, oldest first.
     pub(crate) fn recent_stderr(&self, route: RouteId) -> Vec<StderrLine> {
-        self.route(route).map(|route| self.upstreams.recent_stderr(&route)).unwrap_or_default()
+        let health = self.route(route).and_then(|route| self.host().health(&route));
+        health.map(|health| health.recent_stderr()).unwrap_or_default()
     }
 
     /// Returns as many replicas as fit into one response.
@@ -58,22 +62,6 @@ pub(super) fn replica_labels(route: &Route, replica: &Replica) -> UpstreamLabels
         route: route.path.clone(),
         upstream: replica.upstream.display_name().to_string(),
         address,
-    }
-}
-
-fn replica_report(
-    route: &Route,
-    replica: &Replica,
-    state: ReplicaState,
-    error: Option<LastError>,
-) -> ReplicaReport {
-    ReplicaReport {
-        route: route.path.as_str().into(),
-        upstream: replica.upstream.display_name(),
-        address: replica.address,
-        state,
-        sessions: u32::try_from(replica.sessions()).unwrap_or(u32::MAX),
-        last_error: error.map(sanitize_error),
     }
 }
 

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Delay before the next replica is tried in parallel. Servers usually respond within milliseconds; a slower one is
 /// deprioritized while it is overdue. The tenth replica is tried after 9 s, before clients give up (30 s).
@@ -79,7 +79,6 @@ impl InitializeRequest {
         headers.remove(SESSION_ID); // no session exists yet
         headers.remove(header::ACCEPT_ENCODING); // the response is read here, so it must not be compressed
         let translation = if mcp::is_modern(&headers) { Translation::Never } else { Translation::IfRefused };
-        let merger = MergerStart::default();
         Self {
             route: route.clone(),
             target: target.to_owned(),
@@ -87,29 +86,26 @@ impl InitializeRequest {
             body,
             caller,
             state: None,
-            merger,
+            merger: MergerStart::default(),
             translation,
             is_for_listener: false,
         }
     }
 
     pub(crate) fn from_request(request: &RoutedRequest) -> Result<Self, Refusal> {
-        match &request.body {
-            RequestBody::Buffered(body) => {
-                let RoutedRequest { route, target, headers, caller, client_ip, .. } = request;
-                let mut handshake =
-                    Self::new(route, target, headers.clone(), body.clone(), caller.principal());
-                handshake.merger.client_ip = *client_ip;
-                if request.directive == Some(Directive::TranslateIfStateless)
-                    && handshake.translation == Translation::IfRefused
-                    && route.on_loss == OnLoss::Reinitialize
-                {
-                    handshake.translation = Translation::IfStateless;
-                }
-                Ok(handshake)
-            }
-            RequestBody::Streaming(_) => Err(Refusal::not_run(Reason::UpstreamInvalid)), // never on an MCP route
+        let RequestBody::Buffered(body) = &request.body else {
+            return Err(Refusal::not_run(Reason::UpstreamInvalid)); // never on an MCP route
+        };
+        let RoutedRequest { route, target, headers, caller, client_ip, .. } = request;
+        let mut handshake = Self::new(route, target, headers.clone(), body.clone(), caller.principal());
+        handshake.merger.client_ip = *client_ip;
+        if request.directive == Some(Directive::TranslateIfStateless)
+            && handshake.translation == Translation::IfRefused
+            && route.on_loss == OnLoss::Reinitialize
+        {
+            handshake.translation = Translation::IfStateless;
         }
+        Ok(handshake)
     }
 }
 
@@ -248,21 +244,17 @@ impl Backends {
         opening_guard: OpeningGuard,
     ) -> Result<OpenResponse, Refusal> {
         let replica = opening_guard.0.clone();
-        let opening = self.open_at(handshake.clone(), opening_guard);
-        tokio::pin!(opening);
-        let opened = match timeout(HEDGE_DELAY, &mut opening).await {
-            Ok(opened) => opened,
-            Err(_) => {
-                let _overdue = OverdueGuard::new(replica.clone());
-                match timeout(SLOW_OPEN_TIME - HEDGE_DELAY, &mut opening).await {
-                    Ok(opened) => opened,
-                    Err(_) => {
-                        record_slow_open(&handshake.route, &replica);
-                        let late = timeout(OPEN_TIMEOUT - SLOW_OPEN_TIME, opening).await;
-                        late.unwrap_or(Err(Refusal::not_run(Reason::UpstreamUnreachable)))
-                    }
-                }
-            }
+        let overdue = async {
+            sleep(HEDGE_DELAY).await;
+            let _overdue = OverdueGuard::new(replica.clone());
+            sleep(SLOW_OPEN_TIME - HEDGE_DELAY).await;
+            record_slow_open(&handshake.route, &replica);
+            sleep(OPEN_TIMEOUT - SLOW_OPEN_TIME).await;
+        };
+        let opened = tokio::select! {
+            biased;
+            opened = self.open_at(handshake.clone(), opening_guard) => opened,
+            () = overdue => Err(Refusal::not_run(Reason::UpstreamUnreachable)),
         };
         match &opened {
             Ok(_) => replica.record_open(),
@@ -326,11 +318,8 @@ impl Backends {
             (InitializeOutcome::RefusesSessions, _, None) => translate().await?,
             (InitializeOutcome::Stateless, Translation::IfStateless, None) => {
                 let translated = timeout(OPTIONAL_TRANSLATION_TIMEOUT, translate()).await;
-                return Ok(translated
-                    .ok()
-                    .and_then(Result::ok)
-                    .filter(InitializeResponse::has_session)
-                    .unwrap_or(direct));
+                let translated = translated.ok().and_then(Result::ok);
+                return Ok(translated.filter(InitializeResponse::has_session).unwrap_or(direct));
             }
             (InitializeOutcome::Stateless, Translation::IfRefused | Translation::Again, None) => {
                 return Ok(direct);

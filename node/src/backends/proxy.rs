@@ -24,8 +24,8 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    pub(crate) fn new(cluster: &Arc<Cluster>, backends: &Arc<Backends>) -> Arc<Self> {
-        Arc::new(Self { cluster: cluster.clone(), backends: backends.clone() })
+    pub(crate) fn new(cluster: &Arc<Cluster>, backends: &Arc<Backends>) -> Self {
+        Self { cluster: cluster.clone(), backends: backends.clone() }
     }
 
     /// Forwards a request without a session: non-MCP, modern, or to a stateless upstream.

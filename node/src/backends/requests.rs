@@ -94,27 +94,12 @@ impl Backends {
         let SessionToDelete { route, upstream, headers } = session;
         let Ok(_permit) = self.delete_permits.acquire().await else { return };
         let deleting =
-            self.send_internal(Method::DELETE, &route, &route.path, &upstream, &headers, Bytes::new());
+            self.send_in_session(Method::DELETE, &route, &route.path, &upstream, &headers, Bytes::new());
         let _ = tokio::time::timeout(DELETE_TIMEOUT, deleting).await;
     }
 
-    /// Sends a message that Ringway originates in a session, reusing a client's `target` and `headers`.
-    pub(crate) async fn post_in_session(
-        &self,
-        route: &Route,
-        target: &str,
-        upstream: &UpstreamSession,
-        headers: &Headers,
-        body: Bytes,
-    ) -> Result<Response, Refusal> {
-        let response = self.send_internal(Method::POST, route, target, upstream, headers, body).await?;
-        if response.status().is_success() {
-            upstream.update_cookies(response.headers());
-        }
-        Ok(response)
-    }
-
-    async fn send_internal(
+    /// Sends a request that Ringway originates in a session, reusing a client's `target` and `headers`.
+    pub(crate) async fn send_in_session(
         &self,
         method: Method,
         route: &Route,
@@ -137,7 +122,7 @@ impl Backends {
             merger: None,
             is_for_listener: false,
         };
-        self.send_upstream(upstream.count_guard.replica(), request).await
+        self.send_upstream(upstream.replica(), request).await
     }
 
     /// Sends a client's request.

@@ -35,26 +35,32 @@ pub(crate) async fn read_result(response: Response) -> Option<Result<Value, Valu
 pub(super) async fn await_first_data(response: Response) -> Result<(Response, Bytes), Refusal> {
     let is_event_stream = mcp::is_event_stream(response.headers());
     let is_compressed = mcp::is_compressed(response.headers());
+    let mut framer = mcp::EventFramer::default();
+    let has_data =
+        |events: Bytes| mcp::split_events(&events).any(|event| !event.data.trim_ascii().is_empty());
+    let is_enough = |chunk| is_event_stream && (is_compressed || has_data(framer.push(chunk).bytes));
+    read_ahead(response, READ_LEN_MAX, is_enough).await
+}
+
+/// Reads a body until it ends, exceeds `len_max`, or a chunk `is_enough`. Returns the whole response, and the data read.
+pub(crate) async fn read_ahead(
+    response: Response,
+    len_max: usize,
+    mut is_enough: impl FnMut(Bytes) -> bool,
+) -> Result<(Response, Bytes), Refusal> {
     let (head, mut body) = response.into_parts();
     let mut received = BytesMut::new();
-    let mut framer = mcp::EventFramer::default();
-
-    while received.len() <= READ_LEN_MAX {
-        let Some(frame) = body.frame().await else {
-            let received = received.freeze();
-            return Ok((Response::from_parts(head, full(received.clone())), received));
-        };
-        let frame = frame.map_err(|_| Refusal::not_run(Reason::UpstreamBroke))?;
-        let chunk = frame.into_data().unwrap_or_default();
+    while let Some(frame) = body.frame().await {
+        let chunk =
+            frame.map_err(|_| Refusal::maybe_run(Reason::UpstreamBroke))?.into_data().unwrap_or_default();
         received.extend_from_slice(&chunk);
-        let has_data =
-            |events: Bytes| mcp::split_events(&events).any(|event| !event.data.trim_ascii().is_empty());
-        if is_event_stream && (is_compressed || has_data(framer.push(chunk).bytes)) {
-            break;
+        if is_enough(chunk) || received.len() > len_max {
+            let received = received.freeze();
+            return Ok((Response::from_parts(head, with_prefix(received.clone(), body)), received));
         }
     }
     let received = received.freeze();
-    Ok((Response::from_parts(head, with_prefix(received.clone(), body)), received))
+    Ok((Response::from_parts(head, full(received.clone())), received))
 }
 
 fn parse_result(json: &[u8]) -> Option<Result<Value, Value>> {

@@ -7,17 +7,15 @@ use super::upstreams::Upstreams;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
 use proto::id::{RouteId, UpstreamPlace};
-use proto::wire::{Record, Refusal};
+use proto::wire::Record;
 use ringway_config::{Route, ServedRoutes};
 use ringway_host::Host;
 use ringway_host::stdio::probe::Probes;
 use ringway_http::cookies::Cookies;
 use ringway_mcp::work_ledger::OpenWork;
-use ringway_merge::Gateway;
 use ringway_metrics::Metrics;
 use ringway_state::States;
 use ringway_traces::Traces;
-use ringway_upstream::Replica;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +29,7 @@ const WORK_POLL: Duration = Duration::from_millis(50);
 pub(crate) struct Backends {
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
-    pub(super) upstreams: Arc<Upstreams>,
+    pub(crate) upstreams: Arc<Upstreams>,
     pub(super) delete_permits: Semaphore,
     /// The open tasks and request states that sessionless requests have created at sidecars.
     pub(super) sidecar_work: Arc<SidecarWork>,
@@ -89,12 +87,8 @@ impl Backends {
         self.host().states()
     }
 
-    pub(crate) fn set_gateway(&self, gateway: Arc<dyn Gateway>) {
-        self.upstreams.gateway.get_or_init(|| gateway);
-    }
-
     pub(crate) fn probes(&self) -> &Probes {
-        self.host().probes()
+        &self.host().probes
     }
 
     /// Lets children start without waiting for a probe, and starts the spares.
@@ -117,15 +111,6 @@ impl Backends {
         self.routes.load().served.configured_by_id(id).cloned()
     }
 
-    /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
-    pub(crate) async fn add_start_failure_cause(&self, route: &Route, refusal: Refusal) -> Refusal {
-        self.upstreams.add_start_failure_cause(route, refusal).await
-    }
-
-    pub(crate) fn child_count(&self) -> usize {
-        self.host().child_count()
-    }
-
     /// Counts the work that would be lost if this node's child processes and sidecars ended now.
     pub(crate) fn open_work(&self) -> OpenWork {
         [self.upstreams.open_work(), self.sidecar_work.open()].into_iter().sum()
@@ -138,34 +123,13 @@ impl Backends {
         }
     }
 
-    /// See [`Upstreams::fail_server_requests`].
-    pub(crate) fn fail_server_requests(&self) {
-        self.upstreams.fail_server_requests();
-    }
-
-    /// Closes the upstreams that only this process can reach: child processes and HTTP+SSE connections.
-    pub(crate) async fn close_bridged(&self) {
-        self.upstreams.close_bridged().await;
-    }
-
-    /// Returns a handle for the upstream session with id `session` at `replica`.
-    pub(crate) fn attach_session(
-        &self,
-        replica: Arc<Replica>,
-        session: HeaderValue,
-        cookies: Cookies,
-    ) -> UpstreamSession {
-        let bridge_guard = self.upstreams.session_guard(&replica.upstream, &session);
-        UpstreamSession::new(replica, session, cookies, bridge_guard)
-    }
-
     /// Returns the upstream session that `record` names, if this node has its replica.
     pub(crate) fn session_from_record(&self, route: &Route, record: &Record) -> Option<UpstreamSession> {
         let current_upstream = record.current_upstream.as_ref()?;
         let UpstreamPlace { address, cookies } = recorded_place(record, current_upstream).unwrap_or_default();
         let replica = self.backend(route).replicas.find(&current_upstream.url, address)?;
         let session = HeaderValue::from_str(&current_upstream.session).ok()?;
-        Some(self.attach_session(replica, session, Cookies::from_lines(cookies)))
+        Some(self.upstreams.attach_session(replica, session, Cookies::from_lines(cookies)))
     }
 
     pub(crate) fn route_path(&self, id: RouteId) -> Option<String> {

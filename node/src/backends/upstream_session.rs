@@ -40,17 +40,21 @@ impl UpstreamSession {
         }
     }
 
+    pub(crate) fn replica(&self) -> &Arc<Replica> {
+        &self.count_guard.replica
+    }
+
     /// Returns whether this node's bridge holds the session, rather than an HTTP server.
     pub(crate) fn is_bridged(&self) -> bool {
-        self.count_guard.replica().upstream.is_bridged() || is_translated(self.session.as_bytes())
+        self.replica().upstream.is_bridged() || is_translated(self.session.as_bytes())
     }
 
     /// Marks the replica as reachable. Skipped for translated sessions, where the translator may have answered without
     /// the replica.
     #[inline]
     pub(crate) fn record_response(&self) {
-        if !self.count_guard.replica().is_reachable() && !is_translated(self.session.as_bytes()) {
-            self.count_guard.replica().record_response();
+        if !self.replica().is_reachable() && !is_translated(self.session.as_bytes()) {
+            self.replica().record_response();
         }
     }
 
@@ -61,13 +65,13 @@ impl UpstreamSession {
 
     /// Returns whether a bridged server has a task or a pending question.
     pub(crate) fn has_open_work(&self) -> bool {
-        self.bridge_guard.as_ref().is_some_and(|bridge_guard| bridge_guard.has_open_work())
+        self.bridge_guard.as_ref().is_some_and(|guard| guard.bridges.has_open_work(&guard.session))
     }
 
     /// Records that this session replaces an earlier one, whose tasks a bridged server may not know.
     pub(crate) fn mark_replacement(&self) {
-        if let Some(bridge_guard) = &self.bridge_guard {
-            bridge_guard.mark_replacement();
+        if let Some(guard) = &self.bridge_guard {
+            guard.bridges.mark_replacement(&guard.session);
         }
     }
 
@@ -107,14 +111,14 @@ impl UpstreamSession {
 
     /// Returns a copy that does not count toward the replica's load.
     pub(crate) fn clone_without_load(&self) -> Self {
-        let copy = self.with_replica(self.count_guard.replica());
+        let copy = self.with_replica(self.replica());
         copy.count_guard.release();
         copy
     }
 
     pub(crate) fn write_to(&self, record: &mut Record) {
         let session = self.session.to_str().unwrap_or_default().into();
-        let current_upstream = UpstreamBirth { url: self.count_guard.replica().upstream.name(), session };
+        let current_upstream = UpstreamBirth { url: self.replica().upstream.name(), session };
         self.place().write_to(&mut record.fields, &current_upstream);
         record.current_upstream = Some(current_upstream);
         self.write_state_to(record);
@@ -126,12 +130,12 @@ impl UpstreamSession {
             return false;
         }
         let cookies = self.cookies.get_or_init(Box::default);
-        self.count_guard.replica().update_cookies(&mut cookies.locked(), response)
+        self.replica().update_cookies(&mut cookies.locked(), response)
     }
 
     /// Returns the replica's address and the cookies, for the session's record.
     pub(crate) fn place(&self) -> UpstreamPlace {
-        UpstreamPlace { address: self.count_guard.replica().address, cookies: self.cookies().to_lines() }
+        UpstreamPlace { address: self.replica().address, cookies: self.cookies().to_lines() }
     }
 }
 
@@ -150,10 +154,7 @@ pub(crate) fn recorded_place(record: &Record, current_upstream: &UpstreamBirth) 
 
 /// Returns whether a record's last upstream session was a translator's.
 pub(crate) fn was_translated(record: &Record) -> bool {
-    record
-        .current_upstream
-        .as_ref()
-        .is_some_and(|current_upstream| is_translated(current_upstream.session.as_bytes()))
+    record.current_upstream.as_ref().is_some_and(|upstream| is_translated(upstream.session.as_bytes()))
 }
 
 /// Replaces the address in a record with an unreachable one, which forces a repair of the session.

@@ -69,10 +69,8 @@ impl Front {
         let session = id.nonce;
         request.affinity = Affinity::Session(id.clone());
 
-        let end = EndSessionOnDrop::new(
-            &self.router,
-            session_request(&request, Method::DELETE, Affinity::Session(id), Bytes::new()),
-        );
+        let delete = session_request(&request, Method::DELETE, Affinity::Session(id), Bytes::new());
+        let end = EndSessionOnDrop { router: self.router.clone(), request: Some(delete) };
 
         let events = EventTracker::new(StreamRole::Standalone, Calls::None);
         response.map(|body| {
@@ -154,12 +152,6 @@ struct EndSessionOnDrop {
     request: Option<RoutedRequest>,
 }
 
-impl EndSessionOnDrop {
-    fn new(router: &Arc<Router>, request: RoutedRequest) -> Self {
-        Self { router: router.clone(), request: Some(request) }
-    }
-}
-
 impl Drop for EndSessionOnDrop {
     fn drop(&mut self) {
         let (Some(request), Ok(runtime)) = (self.request.take(), Handle::try_current()) else { return };
@@ -235,14 +227,7 @@ impl PendingPost {
                 Err(_) if self.is_reply_delivered() => return Ok(()),
                 // Resend: the owner or its heir reports the outcome.
                 Err(BodyError::Hop | BodyError::Moved) => {}
-                Err(
-                    error @ (BodyError::Displaced
-                    | BodyError::Upstream
-                    | BodyError::Client
-                    | BodyError::Response),
-                ) => {
-                    return Err(RouteError::Refused(Refusal::maybe_run(error_reason(error))));
-                }
+                Err(error) => return Err(RouteError::Refused(Refusal::maybe_run(error_reason(error)))),
             }
         }
         Err(RouteError::Refused(Refusal::maybe_run(Reason::OwnerBroke)))
@@ -331,12 +316,9 @@ impl PendingPost {
     fn reject_post(&mut self, failure: &RouteError) {
         // Respond with an error status. An HTTP+SSE client ignores the body of a successful POST, and would keep
         // waiting for the reply.
-        let (response, outcome) = match failure {
-            RouteError::Refused(Refusal::Gone(_)) => errors::failure(failure, &self.calls, &self.metrics),
-            RouteError::Refused(Refusal::Undelivered { .. }) | RouteError::NotHere(_) => {
-                errors::failure(failure, &Calls::None, &self.metrics)
-            }
-        };
+        let is_gone = matches!(failure, RouteError::Refused(Refusal::Gone(_)));
+        let calls = if is_gone { &self.calls } else { &Calls::None };
+        let (response, outcome) = errors::failure(failure, calls, &self.metrics);
         if !self.respond_to_post(response, outcome) {
             tracing::warn!(no_answer = %failure, "can't notify an HTTP+SSE client that its request failed");
         }

@@ -104,10 +104,8 @@ impl ToolView {
             let first = body.frame().await.transpose().map_err(error_reason)?;
             let first = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
             is_list = mcp::is_tool_list_prefix(BodyFormat::Json, &first);
-            response = Response::from_parts(
-                head,
-                if body.is_end_stream() { full(first) } else { with_prefix(first, body) },
-            );
+            let body = if body.is_end_stream() { full(first) } else { with_prefix(first, body) };
+            response = Response::from_parts(head, body);
         }
 
         if !is_list && !is_stream {

@@ -74,7 +74,7 @@ impl ClientPort {
             // After the takeover, clients send their answers to the heirs. Fail the servers' pending requests, which
             // would otherwise wait forever.
             if Instant::now() >= taken_over_at {
-                self.backends.fail_server_requests();
+                self.backends.upstreams.bridges.fail_server_requests();
             }
             periodic::sleep(POLL_EVERY).await;
         }

@@ -114,7 +114,7 @@ impl Drain {
 
         let is_alone = self.is_alone();
         if !is_alone {
-            runner.sessions.takeover().hold_new_calls(true);
+            runner.sessions.takeover.hold_new_calls(true);
             self.gossip.announce_phase(Phase::Draining).await;
             let _ = tokio::time::timeout(NEWCOMERS_TIMEOUT.min(timeout / 4), self.wait_for_heir()).await;
         }
@@ -122,8 +122,8 @@ impl Drain {
         let has_cut_work = self.wait_for_work(&schedule, is_alone, requested_timeout.map(|_| signal)).await;
         // The remaining sessions accept no more calls. New calls wait for the verdict on this node, and then go to the
         // heirs.
-        runner.sessions.takeover().hold_new_calls(true);
-        runner.sessions.takeover().set_cutoff_in(Some(Duration::ZERO));
+        runner.sessions.takeover.hold_new_calls(true);
+        runner.sessions.takeover.set_cutoff_in(Some(Duration::ZERO));
         self.drain_signal.end_streams(Duration::ZERO);
         self.drain_signal.abort_requests();
         let _ = tokio::time::timeout(schedule.step, self.clients.close()).await;
@@ -135,14 +135,14 @@ impl Drain {
         let states = self.backends.states();
         let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
         if !is_alone
-            && tokio::time::timeout(KILL_TIMEOUT, self.backends.host().hubs().kill_shared_servers()).await
+            && tokio::time::timeout(KILL_TIMEOUT, self.backends.host().hubs.kill_shared_servers()).await
                 != Ok(false)
         {
             let _ = tokio::time::timeout(schedule.step, handover::finish(states)).await;
         }
         let kept = handover::count_unconfirmed(states);
         let has_heir = handover::has_heir(states);
-        let LeftoverSessionCounts { inherited, lost } = runner.sessions.takeover().count_leftover_sessions();
+        let LeftoverSessionCounts { inherited, lost } = runner.sessions.takeover.count_leftover_sessions();
         let me = cluster.me();
         runner.execute(cluster.resign());
 
@@ -170,7 +170,7 @@ impl Drain {
         peers.close();
 
         // Children that take longer are stopped by their guardian after this node exits.
-        let closing = async { tokio::join!(peers.closed(), self.backends.close_bridged()) };
+        let closing = async { tokio::join!(peers.closed(), self.backends.upstreams.close_bridged()) };
         let _ = tokio::join!(
             tokio::time::timeout(schedule.step, closing),
             tokio::time::timeout(LAST_RESPONSES_TIMEOUT, self.operators.close()),
@@ -264,7 +264,7 @@ impl Drain {
         remaining.mark_unchanged();
         let _ = remaining.changed().await;
         let _ = remaining.wait_for(is_done).await;
-        self.runner.sessions.save_remaining_state().await;
+        self.runner.sessions.saver.drain().await;
     }
 
     /// Waits while this node seems alone, but gossips with a node that is not in its view yet. That node may
@@ -281,12 +281,8 @@ impl Drain {
     async fn wait_for_heir(&self) {
         let cluster = &self.runner.cluster;
         let has_other = |phase| {
-            cluster
-                .topology()
-                .view
-                .nodes()
-                .iter()
-                .any(|info| info.node != cluster.me() && info.phase == phase)
+            let topology = cluster.topology();
+            topology.view.nodes().iter().any(|info| info.node != cluster.me() && info.phase == phase)
         };
         while has_other(Phase::Joining) && !has_other(Phase::Active) {
             tokio::time::sleep(POLL_EVERY).await;

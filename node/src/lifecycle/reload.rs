@@ -143,7 +143,7 @@ impl Reloader {
         }
         self.warn_needs_restart(&config.fixed_settings());
         Front::reload(&self.front, &config, routes, auth);
-        self.sessions.apply_route_settings().await;
+        self.sessions.sweeper.reroute().await;
         Ok(())
     }
 

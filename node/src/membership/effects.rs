@@ -93,7 +93,7 @@ impl EffectRunner {
             match effect {
                 Effect::Send { to, body } => self.send(to, body),
                 Effect::IncarnationEnded(verdict) => {
-                    self.sessions.takeover().inherit(verdict.over, &self.cluster.topology().succession);
+                    self.sessions.takeover.inherit(verdict.over, &self.cluster.topology().succession);
                     if verdict.over.tag != self.cluster.me().tag {
                         self.metrics.record_suspected_death(verdict.over);
                         self.metrics.verdicts.inc();
@@ -105,7 +105,7 @@ impl EffectRunner {
                 Effect::Gone(node) => self.report_exit(node, self.classify_exit(node)),
                 Effect::Reborn { was, heir } => {
                     let LeftoverSessionCounts { inherited: moved, lost } =
-                        self.sessions.takeover().reincarnate(heir, &self.cluster.topology().succession);
+                        self.sessions.takeover.reincarnate(heir, &self.cluster.topology().succession);
                     self.spawn_takeover();
                     let now = self.cluster.me();
                     tracing::debug!(%was, %now, heir, lost, "reborn");
@@ -126,7 +126,7 @@ impl EffectRunner {
             }
         }
         let (heirs, _) = self.cluster.heirs();
-        self.sessions.takeover().set_heirs(heirs);
+        self.sessions.takeover.set_heirs(heirs);
     }
 
     /// Takes over inherited sessions in a separate task, so that beats are not delayed.
@@ -138,7 +138,7 @@ impl EffectRunner {
                     events.emit(Event::Takeover { from: cluster.name_of(from), sessions });
                 }
             };
-            sessions.takeover().catch_up(report).await;
+            sessions.takeover.catch_up(report).await;
         });
     }
 

@@ -58,8 +58,7 @@ impl PeerRequests {
         frame: &Frame,
         writer: &mut FrameWriter,
     ) -> Result<Option<Sent>, FrameError> {
-        let takeover = self.sessions.takeover();
-        let directory = self.sessions.directory();
+        let Sessions { takeover, directory, .. } = &*self.sessions;
         let backends = &self.backends;
 
         Ok(Some(match frame.kind {
@@ -140,7 +139,7 @@ impl PeerRequests {
         match stream {
             StateStream::Store => ringway_runtime::spawn(backends.states().holder().clone().serve(ours)),
             StateStream::Server(route) => ringway_runtime::spawn(
-                backends.host().hubs().clone().serve(backends.route_path(route).unwrap_or_default(), ours),
+                backends.host().hubs.clone().serve(backends.route_path(route).unwrap_or_default(), ours),
             ),
         };
         ringway_runtime::spawn(relay_frames(reader, writer, theirs.to, theirs.from));
@@ -179,7 +178,7 @@ impl Handler for PeerRequests {
             return self.serve_state_stream(stream, reader, writer);
         }
         if let Ok(request) = frame.read::<FetchFolder>() {
-            let archive = out_of_line(|| self.sessions.legacy_archive(request)).await;
+            let archive = out_of_line(|| self.sessions.saver.legacy.archive(request)).await;
             return out_of_line(|| send_folder(writer, archive)).await;
         }
         if let Ok(first) = frame.read::<StoreLists>() {

@@ -22,7 +22,7 @@ use proto::wire::{
 };
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::ring::Position;
-use ringway_decisions::routing::{self, Hop, RoutingDecision};
+use ringway_decisions::routing::{Hop, RoutingDecision, RoutingTarget};
 use ringway_http::headers::{HOPS, NODE};
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
@@ -71,7 +71,7 @@ pub(crate) struct Router {
     cluster: Arc<Cluster>,
     sessions: Arc<Sessions>,
     backends: Arc<Backends>,
-    proxy: Arc<Proxy>,
+    proxy: Proxy,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     traces: Traces,
@@ -160,39 +160,33 @@ impl Router {
 
     async fn recover(&self, request: &RoutedRequest) -> Result<(), Refusal> {
         match &request.affinity {
-            Affinity::Session(id) => self.sessions.takeover().recover(request, id).await,
+            Affinity::Session(id) => self.sessions.takeover.recover(request, id).await,
             Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => Ok(()),
         }
     }
 
     fn decide(&self, request: &RoutedRequest, hop: Hop, round: &Round) -> RoutingDecision {
-        let (affinity, holding) = match &request.affinity {
+        let mut holding = SessionHolding::Unknown;
+        let affinity = match &request.affinity {
             Affinity::Open if request.route.has_caller_state() => {
                 let position = Position::for_key(&request.caller.principal().0);
-                (
-                    routing::RoutingTarget::Open {
-                        chosen: placement::choose_home_at(&self.cluster, position, &round.tried),
-                    },
-                    SessionHolding::Unknown,
-                )
+                RoutingTarget::Open {
+                    chosen: placement::choose_home_at(&self.cluster, position, &round.tried),
+                }
             }
-            Affinity::Open => (
-                routing::RoutingTarget::Open { chosen: placement::choose_home(&self.cluster, &round.tried) },
-                SessionHolding::Unknown,
-            ),
-            Affinity::Session(id) => (
-                routing::RoutingTarget::Session { birth: &id.birth, nonce: id.nonce },
-                self.sessions.takeover().holding(id.nonce),
-            ),
-            Affinity::Key(position) => (routing::RoutingTarget::Key(*position), SessionHolding::Unknown),
+            Affinity::Open => {
+                RoutingTarget::Open { chosen: placement::choose_home(&self.cluster, &round.tried) }
+            }
+            Affinity::Session(id) => {
+                holding = self.sessions.takeover.holding(id.nonce);
+                RoutingTarget::Session { birth: &id.birth, nonce: id.nonce }
+            }
+            Affinity::Key(position) => RoutingTarget::Key(*position),
             Affinity::Pinned(pin) => {
                 let is_mine = self.proxy.has_upstream(&request.route, pin.upstream);
-                (
-                    routing::RoutingTarget::Pinned { home: pin.home, is_mine, position: pin.position() },
-                    SessionHolding::Unknown,
-                )
+                RoutingTarget::Pinned { home: pin.home, is_mine, position: pin.position() }
             }
-            Affinity::Anyone => (routing::RoutingTarget::Anyone, SessionHolding::Unknown),
+            Affinity::Anyone => RoutingTarget::Anyone,
         };
         self.cluster.decide_route(affinity, hop, &round.tried, round.hint, holding, request.route.on_loss)
     }

@@ -99,17 +99,13 @@ impl Router {
 }
 
 fn is_upstream_failure(refusal: Refusal) -> bool {
-    match refusal {
-        Refusal::Undelivered { reason, .. } => {
-            matches!(
-                reason,
-                Reason::UpstreamUnreachable
-                    | Reason::UpstreamBroke
-                    | Reason::UpstreamStatus(_)
-                    | Reason::NoHeaders(_)
-                    | Reason::StateUnavailable(_)
-            )
-        }
-        Refusal::Gone(_) => false,
-    }
+    let Refusal::Undelivered { reason, .. } = refusal else { return false };
+    matches!(
+        reason,
+        Reason::UpstreamUnreachable
+            | Reason::UpstreamBroke
+            | Reason::UpstreamStatus(_)
+            | Reason::NoHeaders(_)
+            | Reason::StateUnavailable(_)
+    )
 }

@@ -174,7 +174,8 @@ impl<'a> OwnerSearch<'a> {
     /// Continues the search after a rejection, if another node or a later attempt may succeed.
     async fn handle_refusal(&mut self, node: NodeRef, mut refusal: Refusal) -> Result<(), RouteError> {
         if node == self.router.cluster.me() {
-            refusal = self.router.backends.add_start_failure_cause(&self.request.route, refusal).await;
+            refusal =
+                self.router.backends.upstreams.add_start_failure_cause(&self.request.route, refusal).await;
         }
         if let Refusal::Undelivered { reason: Reason::Moved, .. } = refusal {
             return match self.hop {

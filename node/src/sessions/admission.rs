@@ -11,7 +11,7 @@ use ringway_config::{Route, SessionLimits};
 use ringway_http::CountMap;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 #[derive(Debug)]
@@ -128,19 +128,14 @@ impl Opener {
 #[derive(Debug)]
 pub(super) struct ClientPermit {
     usage: Arc<RouteUsage>,
-    client: Principal,
-    address_group: Option<Principal>,
-    is_released: AtomicBool,
+    /// The client and its address group; empty once released.
+    keys: Mutex<[Option<Principal>; 2]>,
 }
 
 impl ClientPermit {
     pub(super) fn release(&self) {
-        if !self.is_released.swap(true, Ordering::Relaxed) {
-            let mut clients = self.usage.clients.locked();
-            clients.decrement(&self.client);
-            if let Some(address_group) = &self.address_group {
-                clients.decrement(address_group);
-            }
+        for key in self.keys.locked().iter_mut().filter_map(Option::take) {
+            self.usage.clients.locked().decrement(&key);
         }
     }
 }
@@ -177,23 +172,16 @@ impl RouteUsage {
             return limit_error(Limit::ClientSessions);
         }
 
-        if let Some(client) = client {
-            if clients.get(&client) >= sessions_per_client_max {
-                return limit_error(Limit::ClientSessions);
-            }
-            clients.increment(client);
-            if let Some(address_group) = address_group {
-                clients.increment(address_group);
-            }
+        if client.is_some_and(|client| clients.get(&client) >= sessions_per_client_max) {
+            return limit_error(Limit::ClientSessions);
         }
 
+        let keys = [client, address_group];
+        for key in keys.into_iter().flatten() {
+            clients.increment(key);
+        }
         self.opening.fetch_add(1, Ordering::Relaxed);
-        let client_permit = client.map(|client| ClientPermit {
-            usage: self.clone(),
-            client,
-            address_group,
-            is_released: AtomicBool::new(false),
-        });
+        let client_permit = client.map(|_| ClientPermit { usage: self.clone(), keys: Mutex::new(keys) });
         Ok(SessionPermits { opening: OpeningPermit(self.clone()), client_permit })
     }
 

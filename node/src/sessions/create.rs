@@ -4,20 +4,17 @@
 use super::admission::{Admission, ClientPermit, SessionPermits};
 use super::deps::SessionDeps;
 use super::event_ids;
-use super::replication::Replicator;
+use super::responses::buffered_body;
 use super::saving::StateSaver;
 use super::stream_readers::SessionStream;
 use super::sweeper::Sweeper;
-use super::table::SessionTable;
 use super::table::live::{LiveSession, SessionGuard};
-use crate::backends::Backends;
 use crate::backends::choice::SessionCountGuard;
 use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse};
 use crate::backends::translation::Translation;
 use crate::backends::upstream_session::response_cookies;
-use crate::cluster::{Cluster, placement, seconds_since_epoch};
+use crate::cluster::{placement, seconds_since_epoch};
 use crate::routed_request::RoutedRequest;
-use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::encoding::{ExtensionFields, Field};
 use proto::id::{Birth, COOKIES_IN_ID_LEN_MAX, SessionId, UpstreamBirth, UpstreamPlace};
@@ -27,10 +24,9 @@ use ringway_config::Route;
 use ringway_decisions::records::SessionHolding;
 use ringway_http::body::with_guard;
 use ringway_http::headers::{Headers, SESSION_ID};
-use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_log::{SESSION, request_context};
-use ringway_metrics::{Metrics, RouteLabels};
+use ringway_metrics::RouteLabels;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -55,37 +51,13 @@ pub(super) struct NewSession {
 
 #[derive(Debug)]
 pub(super) struct SessionCreator {
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
-    admission: Arc<Admission>,
-    sweeper: Arc<Sweeper>,
-    replicator: Arc<Replicator>,
-    saver: Arc<StateSaver>,
+    pub(super) deps: SessionDeps,
+    pub(super) admission: Arc<Admission>,
+    pub(super) sweeper: Arc<Sweeper>,
+    pub(super) saver: Arc<StateSaver>,
 }
 
 impl SessionCreator {
-    pub(super) fn new(
-        deps: &SessionDeps,
-        admission: &Arc<Admission>,
-        sweeper: &Arc<Sweeper>,
-        replicator: &Arc<Replicator>,
-        saver: &Arc<StateSaver>,
-    ) -> Arc<Self> {
-        let SessionDeps { cluster, metrics, table, backends } = deps.clone();
-        Arc::new(Self {
-            cluster,
-            metrics,
-            table,
-            backends,
-            admission: admission.clone(),
-            sweeper: sweeper.clone(),
-            replicator: replicator.clone(),
-            saver: saver.clone(),
-        })
-    }
-
     /// Opens a session at an upstream of the route and seals its id.
     pub(super) async fn open(
         &self,
@@ -97,7 +69,7 @@ impl SessionCreator {
         let opened = self.initialize(request, candidates).await?;
         let response = self.create_from_response(request, opened, permits).await?;
         if response.headers().contains_key(SESSION_ID) {
-            self.metrics.open_seconds.observe(began.elapsed().as_secs_f64());
+            self.deps.metrics.open_seconds.observe(began.elapsed().as_secs_f64());
             self.record_opened(&request.route);
         }
         Ok(response)
@@ -114,7 +86,7 @@ impl SessionCreator {
                     Some(request.route.id)
                 }
                 Err(Refusal::Undelivered { reason: Reason::Limited(Limit::NodeSessions), .. })
-                    if self.backends.child_count() > 0 =>
+                    if self.deps.backends.host().children.count() > 0 =>
                 {
                     None
                 }
@@ -133,13 +105,11 @@ impl SessionCreator {
         candidates: Candidates,
     ) -> Result<OpenResponse, Refusal> {
         let mut handshake = InitializeRequest::from_request(request)?;
-        if self.cluster.is_isolated() {
+        if self.deps.cluster.is_isolated() {
             handshake.translation = Translation::Never; // other nodes could not reach the translator
         }
-        let handshake = Arc::new(handshake);
-        self.backends
-            .open_hedged(&handshake, &mut Vec::new(), candidates, placement::rank(&self.cluster))
-            .await
+        let rank = placement::rank(&self.deps.cluster);
+        self.deps.backends.open_hedged(&Arc::new(handshake), &mut Vec::new(), candidates, rank).await
     }
 
     /// Admits a session whose `initialize` comes later, and counts it at a replica until then.
@@ -148,7 +118,7 @@ impl SessionCreator {
         request: &RoutedRequest,
     ) -> Result<(SessionCountGuard, Option<ClientPermit>), Refusal> {
         let SessionPermits { opening: _opening, client_permit } = self.admit(request).await?;
-        let replica = self.backends.backend(&request.route).least_loaded();
+        let replica = self.deps.backends.backend(&request.route).least_loaded();
         Ok((SessionCountGuard::new(replica.ok_or(Refusal::not_run(Reason::Overloaded))?), client_permit))
     }
 
@@ -158,7 +128,6 @@ impl SessionCreator {
         &self,
         request: &RoutedRequest,
         live: &LiveSession,
-        body: &[u8],
     ) -> Result<(Response, bool), Refusal> {
         // This node already owns the session, so no other node is tried.
         let OpenResponse { mut response, opening, cleanup } =
@@ -173,21 +142,21 @@ impl SessionCreator {
         }
 
         let cookies = response_cookies(&opening.0, response.headers());
-        let upstream = self.backends.attach_session(opening.0.clone(), session, cookies);
+        let upstream = self.deps.backends.upstreams.attach_session(opening.0.clone(), session, cookies);
         drop(opening);
-        let initialize: Arc<[u8]> = if body.len() <= INITIALIZE_LEN_MAX { body.into() } else { [].into() };
-        let record = self.table.record(live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
+        let initialize: Arc<[u8]> = recorded_initialize(request).into();
+        let record = self.deps.table.record(live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
         self.saver
             .bind(&Record { initialize: initialize.clone(), ..(*record).clone() }, upstream.state())
             .await?;
-        self.table.end_members(live.nonce, GoneReason::LostUpstream);
+        self.deps.table.end_members(live.nonce, GoneReason::LostUpstream);
 
         let renewed =
-            self.table.replace_upstream(live, upstream, None, |record| record.initialize = initialize);
+            self.deps.table.replace_upstream(live, upstream, None, |record| record.initialize = initialize);
         renewed.ok_or(Refusal::not_run(Reason::Moved))?;
         cleanup.disarm();
-        self.backends.spawn_deletes(live.delete_request());
-        self.replicator.replicate(live.nonce).await;
+        self.deps.backends.spawn_deletes(live.delete_request());
+        self.deps.replicator.replicate(live.nonce).await;
         Ok((response, true))
     }
 
@@ -198,6 +167,7 @@ impl SessionCreator {
         opened: OpenResponse,
         permits: SessionPermits,
     ) -> Result<Response, Refusal> {
+        let SessionDeps { table, backends, .. } = &self.deps;
         let OpenResponse { mut response, opening: opening_guard, cleanup } = opened;
         let SessionPermits { opening, client_permit } = permits;
         let Some(upstream_session) = response.headers_mut().take(SESSION_ID) else { return Ok(response) };
@@ -207,40 +177,31 @@ impl SessionCreator {
 
         let replica = opening_guard.0.clone();
         let cookies = response_cookies(&replica, response.headers());
-        let birth = UpstreamBirth {
-            url: replica.upstream.name(),
-            session: upstream_session
-                .to_str()
-                .map_err(|error| invalid_session_id(&request.route, &error))?
-                .into(),
-        };
+        let session =
+            upstream_session.to_str().map_err(|error| invalid_session_id(&request.route, &error))?;
+        let birth = UpstreamBirth { url: replica.upstream.name(), session: session.into() };
 
-        let initialize = match &request.body {
-            RequestBody::Buffered(bytes) if bytes.len() <= INITIALIZE_LEN_MAX => bytes.clone(),
-            RequestBody::Buffered(_) | RequestBody::Streaming(_) => Bytes::new(),
-        };
-
-        let upstream = self.backends.attach_session(replica, upstream_session, cookies);
+        let upstream = backends.upstreams.attach_session(replica, upstream_session, cookies);
         let location = upstream.place();
         let fields = self.id_fields(&request.route, &birth, &location, upstream.state().is_some());
 
         let insert = |id: &SessionId| {
-            let mut record = first_record(&request.route, id, 1, &initialize);
+            let mut record = first_record(&request.route, id, 1, recorded_initialize(request));
             if let Some(current_upstream) = &record.current_upstream {
                 location.write_to(&mut record.fields, current_upstream);
             }
             upstream.write_state_to(&mut record);
             drop((opening, opening_guard));
             // The route may have been reconfigured since the request arrived.
-            let route = self.backends.route(request.route.id);
-            Some(self.table.insert(record, route.unwrap_or_else(|| request.route.clone()), upstream))
+            let route = backends.route(request.route.id);
+            Some(table.insert(record, route.unwrap_or_else(|| request.route.clone()), upstream))
         };
         let NewSession { sealed, guard, .. } =
             self.create_session(request, Some(birth), fields, client_permit, insert).await?;
 
         if let Some(state) = guard.live.upstream.as_ref().and_then(|upstream| upstream.state()) {
-            let record = self.table.record(guard.live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
-            self.saver.bind(&record, Some(state)).await.inspect_err(|_| self.table.discard(record.nonce))?;
+            let record = table.record(guard.live.nonce).ok_or(Refusal::not_run(Reason::Moved))?;
+            self.saver.bind(&record, Some(state)).await.inspect_err(|_| table.discard(record.nonce))?;
         }
         cleanup.disarm();
         response.headers_mut().insert(SESSION_ID, sealed);
@@ -257,9 +218,10 @@ impl SessionCreator {
         location: &UpstreamPlace,
         has_state: bool,
     ) -> ExtensionFields {
+        let cluster = &self.deps.cluster;
         let cookies_max =
-            if self.cluster.is_isolated() { COOKIES_IF_ISOLATED_LEN_MAX } else { COOKIES_IN_ID_LEN_MAX };
-        if self.cluster.is_isolated() && location.cookies_len() > cookies_max {
+            if cluster.is_isolated() { COOKIES_IF_ISOLATED_LEN_MAX } else { COOKIES_IN_ID_LEN_MAX };
+        if cluster.is_isolated() && location.cookies_len() > cookies_max {
             tracing::warn!(
                 route = route.path,
                 "the server's cookies are too long for a session id: other nodes may not reach the session"
@@ -267,7 +229,7 @@ impl SessionCreator {
         }
 
         // Fields go into the id only if every node can read them.
-        if self.cluster.topology().view.wire() < WireVersion::FIELDS {
+        if cluster.topology().view.wire() < WireVersion::FIELDS {
             return ExtensionFields::default();
         }
 
@@ -288,7 +250,8 @@ impl SessionCreator {
         client_permit: Option<ClientPermit>,
         insert: impl FnOnce(&SessionId) -> Option<SessionGuard>,
     ) -> Result<NewSession, Refusal> {
-        let home = self.cluster.me();
+        let SessionDeps { cluster, table, replicator, .. } = &self.deps;
+        let home = cluster.me();
         let birth = Birth {
             minted_s: seconds_since_epoch(),
             home,
@@ -297,17 +260,19 @@ impl SessionCreator {
             upstream,
             fields,
         };
-        let id = SessionId { nonce: placement::draw_nonce(&self.cluster), birth };
-        let sealed = self.cluster.seal_keys().seal(id.nonce, &id.birth);
+        let id = SessionId { nonce: placement::draw_nonce(cluster), birth };
+        let sealed = cluster.seal_keys().seal(id.nonce, &id.birth);
         let sealed = sealed.map_err(|error| invalid_session_id(&request.route, &error))?;
         let guard = insert(&id).ok_or(Refusal::not_run(Reason::Moved))?;
-        guard.live.set_client_permit(client_permit);
-        self.replicator.replicate(id.nonce).await;
+        if let Some(permit) = client_permit {
+            guard.live.client_permit.get_or_init(|| Arc::new(permit));
+        }
+        replicator.replicate(id.nonce).await;
 
-        let is_home = self.cluster.me() == home && self.cluster.is_leased();
-        if !is_home || self.table.holding(id.nonce) != SessionHolding::Live {
+        let is_home = cluster.me() == home && cluster.is_leased();
+        if !is_home || table.holding(id.nonce) != SessionHolding::Live {
             // This node lost its lease while waiting. The client does not know of the session yet.
-            self.table.discard(id.nonce);
+            table.discard(id.nonce);
             return Err(Refusal::not_run(Reason::Moved));
         }
 
@@ -318,12 +283,17 @@ impl SessionCreator {
     }
 
     pub(super) fn record_opened(&self, route: &Route) {
-        self.metrics.opened.get_or_create(&RouteLabels { route: route.path.clone() }).inc();
+        self.deps.metrics.opened.get_or_create(&RouteLabels { route: route.path.clone() }).inc();
     }
 }
 
 pub(super) fn first_record(route: &Route, id: &SessionId, epoch: u32, initialize: &[u8]) -> Record {
     Record { epoch, ..Record::new(id.nonce, id.birth.clone(), initialize.into(), record_ttl_s(route)) }
+}
+
+/// Returns the body of `initialize`, or nothing if it is too large for a record.
+fn recorded_initialize(request: &RoutedRequest) -> &[u8] {
+    Some(buffered_body(request)).filter(|body| body.len() <= INITIALIZE_LEN_MAX).unwrap_or_default()
 }
 
 fn invalid_session_id(route: &Route, error: &dyn std::fmt::Display) -> Refusal {

@@ -18,7 +18,6 @@ use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_mcp::IdPrefixer;
 use std::fmt;
-use std::str::FromStr;
 
 /// Returns the stream that a request opens or resumes, or `None` if its `Last-Event-ID` does not say. Rewrites that
 /// header to the upstream's own id.
@@ -92,7 +91,14 @@ impl EventIdMark {
     /// Splits an event id into its prefix and the upstream's id.
     pub(crate) fn parse(id: &[u8]) -> Option<(Self, &[u8])> {
         let end = id.iter().position(|byte| *byte == b'.')?;
-        let mark: Self = std::str::from_utf8(&id[..end]).ok()?.parse().ok()?;
+        let text = std::str::from_utf8(&id[..end]).ok()?.strip_prefix("rw")?;
+        let (renewals, stream) = match text.split_once('c') {
+            Some((renewals, number)) => {
+                (renewals, SessionStream::Call(u64::from_str_radix(number, 16).ok()?))
+            }
+            None => (text.strip_suffix('s')?, SessionStream::Standalone),
+        };
+        let mark = Self { renewals: renewals.parse().ok()?, stream };
         let (written, upstream_id) = id.split_at(end + 1);
         // Reject non-canonical numbers (`+1`, `01`), which a prefix never has.
         (mark.to_string().as_bytes() == written).then_some((mark, upstream_id))
@@ -105,23 +111,6 @@ impl fmt::Display for EventIdMark {
             SessionStream::Standalone => write!(f, "rw{}s.", self.renewals),
             SessionStream::Call(number) => write!(f, "rw{}c{number:x}.", self.renewals),
         }
-    }
-}
-
-impl FromStr for EventIdMark {
-    type Err = ();
-
-    /// Parses the part before the dot.
-    fn from_str(text: &str) -> Result<Self, ()> {
-        let text = text.strip_prefix("rw").ok_or(())?;
-        let (renewals, stream) = match text.strip_suffix('s') {
-            Some(renewals) => (renewals, SessionStream::Standalone),
-            None => {
-                let (renewals, number) = text.split_once('c').ok_or(())?;
-                (renewals, SessionStream::Call(u64::from_str_radix(number, 16).map_err(drop)?))
-            }
-        };
-        Ok(Self { renewals: renewals.parse().map_err(drop)?, stream })
     }
 }
 

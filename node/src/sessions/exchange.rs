@@ -3,18 +3,14 @@
 use super::deps::SessionDeps;
 use super::record_updates::RecordUpdater;
 use super::recovery::observe::{SendResult, observe};
-use super::recovery::{SessionRecovery, should_migrate};
-use super::replication::Replicator;
+use super::recovery::{Prober, SessionRecovery, should_migrate};
 use super::responses::{buffered_body, is_call, mask_not_found, with_client_session_id, with_notice};
 use super::saving::StateSaver;
 use super::stream_readers::ReadPermit;
-use super::table::SessionTable;
 use super::table::live::{LiveSession, SessionGuard};
 use super::{event_ids, members, sole_reader};
-use crate::backends::Backends;
 use crate::backends::sidecar_work::is_sidecar;
 use crate::backends::upstream_session::UpstreamSession;
-use crate::cluster::Cluster;
 use crate::routed_request::{AcceptsPriming, RoutedRequest};
 use hyper::{Method, StatusCode};
 use proto::id::{Nonce, SessionId};
@@ -26,9 +22,7 @@ use ringway_http::headers::Headers;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::SESSION;
 use ringway_mcp as mcp;
-use ringway_metrics::Metrics;
-use ringway_runtime::MutexExt;
-use ringway_runtime::out_of_line;
+use ringway_runtime::{MutexExt, out_of_line};
 use ringway_upstream::Replica;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -37,14 +31,10 @@ const MOVED: Refusal = Refusal::not_run(Reason::Moved);
 
 #[derive(Debug)]
 pub(super) struct Exchange {
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
-    replicator: Arc<Replicator>,
-    recovery: Arc<SessionRecovery>,
-    record_updater: Arc<RecordUpdater>,
-    saver: Arc<StateSaver>,
+    pub(super) deps: SessionDeps,
+    pub(super) recovery: Arc<SessionRecovery>,
+    pub(super) record_updater: Arc<RecordUpdater>,
+    pub(super) saver: Arc<StateSaver>,
 }
 
 enum Attempt {
@@ -54,32 +44,16 @@ enum Attempt {
 }
 
 impl Exchange {
-    pub(super) fn new(
-        deps: &SessionDeps,
-        replicator: &Arc<Replicator>,
-        recovery: &Arc<SessionRecovery>,
-        saver: &Arc<StateSaver>,
-    ) -> Arc<Self> {
-        let SessionDeps { cluster, metrics, table, backends } = deps.clone();
-        Arc::new(Self {
-            record_updater: RecordUpdater::new(&metrics, &table),
-            recovery: recovery.clone(),
-            saver: saver.clone(),
-            replicator: replicator.clone(),
-            backends,
-            table,
-            metrics,
-            cluster,
-        })
-    }
-
     pub(super) async fn serve(&self, request: &RoutedRequest, id: &SessionId) -> SendResult {
-        if self.table.is_too_late_for_call(id.nonce) && starts_unsafe_work(request) {
-            out_of_line(|| self.table.hold_late_call(id.nonce)).await;
+        if self.deps.table.is_too_late_for_call(id.nonce) && starts_unsafe_work(request) {
+            out_of_line(|| self.deps.table.hold_late_call(id.nonce)).await;
             return Err(MOVED);
         }
-        if self.table.drain.holds_new_calls() && is_call(request) && !self.table.has_open_work(id.nonce) {
-            self.table.hand_over_first(id.nonce);
+        if self.deps.table.drain.holds_new_calls()
+            && is_call(request)
+            && !self.deps.table.has_open_work(id.nonce)
+        {
+            self.deps.table.hand_over_first(id.nonce);
             return Err(MOVED); // the session is about to move
         }
 
@@ -87,16 +61,16 @@ impl Exchange {
         let mut is_inherited = false;
         let is_stream = request.method == Method::GET && request.kind != RequestKind::Resumes;
         loop {
-            let guard = self.table.acquire(id.nonce, is_stream).ok_or(MOVED)?;
+            let guard = self.deps.table.acquire(id.nonce, is_stream).ok_or(MOVED)?;
             if request.is_unsafe_to_repeat() {
                 guard.live.mark_changed();
             }
-            if request.sent.may_have_run() && !self.may_run_again(request, id.nonce) {
+            if request.sent.may_have_run() && !self.record_updater.may_run_again(request, id.nonce) {
                 return Err(Refusal::maybe_run(Reason::OwnerLost));
             }
 
             let live = guard.live.clone();
-            if self.table.drain.holds_calls_of(&live) && is_call(request) {
+            if self.deps.table.drain.holds_calls_of(&live) && is_call(request) {
                 return Err(MOVED); // the session is about to move
             }
             live.record_credentials(&request.headers);
@@ -105,7 +79,7 @@ impl Exchange {
             match self.attempt(request, id, &mut call, &live, guard).await? {
                 Attempt::Served(mut response) => {
                     if call.has_new_session() && is_inherited {
-                        self.metrics.record_takeover_time(id.birth.home);
+                        self.deps.metrics.record_takeover_time(id.birth.home);
                         response.extensions_mut().insert(DelayedByTakeover);
                     }
                     if live.recovery.get().is_some_and(|recovery| recovery.has_notice()) {
@@ -123,11 +97,6 @@ impl Exchange {
         }
     }
 
-    /// Returns whether a request is safe to run again after a copy may have run.
-    pub(super) fn may_run_again(&self, request: &RoutedRequest, nonce: Nonce) -> bool {
-        self.record_updater.may_run_again(request, nonce)
-    }
-
     /// Returns the upstream session to send the request to, or the obstacle that requires a repair.
     fn usable_upstream<'a>(
         &self,
@@ -138,8 +107,7 @@ impl Exchange {
         match (&live.upstream, live.link().blocked_by()) {
             // The replica's address has left DNS. A translator switches replicas by itself.
             (Some(upstream), _)
-                if upstream.count_guard.replica().is_abandoned()
-                    && !is_translated(upstream.session.as_bytes()) =>
+                if upstream.replica().is_abandoned() && !is_translated(upstream.session.as_bytes()) =>
             {
                 Err(Observation::LeftDns)
             }
@@ -152,7 +120,9 @@ impl Exchange {
             (_, Some(cause)) => Err(cause),
             // A session leaves a retired replica between two calls.
             (Some(_), None)
-                if should_migrate(&self.backends, live) && live.calls() <= 1 && call.is_first_attempt() =>
+                if should_migrate(&self.deps.backends, live)
+                    && live.calls() <= 1
+                    && call.is_first_attempt() =>
             {
                 Err(Observation::Retired)
             }
@@ -180,10 +150,10 @@ impl Exchange {
             Err(cause) => return Ok(Attempt::NeedsRepair(cause, None)),
         };
         if upstream.ledger().is_some_and(|ledger| !ledger.is_bound()) {
-            out_of_line(|| members::bind_ledger(&self.table, &self.replicator, id.nonce, upstream)).await;
+            out_of_line(|| members::bind_ledger(&self.deps, id.nonce, upstream)).await;
         }
 
-        let replica = upstream.count_guard.replica();
+        let replica = upstream.replica();
         let mut headers = request.headers.clone_to_extend();
         upstream.apply_headers(&mut headers);
         let stream = event_ids::requested_stream(live, request, &mut headers)?;
@@ -209,13 +179,11 @@ impl Exchange {
             failed => {
                 let (observation, sent) =
                     out_of_line(|| observe(upstream, buffered_body(request), failed)).await;
-                let is_safe = self.may_run_again(request, id.nonce);
+                let is_safe = self.record_updater.may_run_again(request, id.nonce);
                 let next = call.on_attempt(&mut live.recovery().link.locked(), observation, is_safe);
                 match next {
                     AfterAttempt::PassOn => sent?,
-                    AfterAttempt::Repair => {
-                        return Ok(Attempt::NeedsRepair(observation, Some(sent)));
-                    }
+                    AfterAttempt::Repair => return Ok(Attempt::NeedsRepair(observation, Some(sent))),
                 }
             }
         };
@@ -224,11 +192,11 @@ impl Exchange {
         // On an error, a balancer may set the cookie of a replica that does not have the session.
         if response.status().is_success() {
             if upstream.update_cookies(response.headers()) {
-                self.table.change_if_current(live, |record| upstream.write_to(record));
+                self.deps.table.change_if_current(live, |record| upstream.write_to(record));
             }
             if !permit.as_ref().is_some_and(ReadPermit::has_ended) && live.confirm() {
-                self.metrics.count_takeover("reattach", "served");
-                self.metrics.record_takeover_time(id.birth.home);
+                self.deps.metrics.count_takeover("reattach", "served");
+                self.deps.metrics.record_takeover_time(id.birth.home);
                 tracing::debug!(target: SESSION, "this node continues the session, which another node owned");
                 response.extensions_mut().insert(DelayedByTakeover);
             }
@@ -238,7 +206,7 @@ impl Exchange {
             }
         }
 
-        if mcp::work::may_concern_task(buffered_body(request)) && is_sidecar(replica, &self.cluster) {
+        if mcp::work::may_concern_task(buffered_body(request)) && is_sidecar(replica, &self.deps.cluster) {
             let work = live.recovery().sidecar_work.get_or_init(Arc::default);
             response = out_of_line(|| work.track(request, response, live.renewals > 0)).await?;
         }
@@ -252,10 +220,11 @@ impl Exchange {
 
     /// Tells the entry node if the client accepts priming events although its server speaks an older revision.
     fn mark_accepts_priming(&self, request: &RoutedRequest, nonce: Nonce, response: &mut Response) {
+        let table = &self.deps.table;
         if request.method == Method::POST
             && mcp::is_event_stream(response.headers())
             && !mcp::has_priming_events(&request.headers)
-            && self.table.record(nonce).is_some_and(|record| mcp::offers_priming_events(&record.initialize))
+            && table.record(nonce).is_some_and(|record| mcp::offers_priming_events(&record.initialize))
         {
             response.extensions_mut().insert(AcceptsPriming);
         }
@@ -263,10 +232,10 @@ impl Exchange {
 
     /// Sends a request after rechecking the lease, because this process may have been paused.
     async fn send(&self, request: &RoutedRequest, replica: &Arc<Replica>, headers: Headers) -> SendResult {
-        if !self.cluster.is_leased() {
+        if !self.deps.cluster.is_leased() {
             return Err(MOVED);
         }
-        self.backends.send(request, replica, headers).await
+        self.deps.backends.send(request, replica, headers).await
     }
 
     /// Waits for a repair. Breaks with the client's response, unless the request should be resent.
@@ -280,7 +249,7 @@ impl Exchange {
     ) -> ControlFlow<SendResult> {
         let has_no_server = matches!(cause, Observation::Exited | Observation::Asleep);
         if request.method == Method::DELETE {
-            self.backends.spawn_deletes(live.delete_request().filter(|_| response.is_none()));
+            self.deps.backends.spawn_deletes(live.delete_request().filter(|_| response.is_none()));
             return ControlFlow::Break(self.delete_session(live).await.map(|()| Response::new(full(""))));
         }
         if has_no_server && request.kind == RequestKind::Resumes && !event_ids::has_ticket(request) {
@@ -290,7 +259,8 @@ impl Exchange {
             return ControlFlow::Break(Err(Refusal::not_run(Reason::UpstreamBroke)));
         }
 
-        let repaired = self.recovery.repair(live, request, cause, call.has_new_session()).await;
+        let prober = Prober::new(&self.deps.backends, live.route(), request);
+        let repaired = self.recovery.repair(live, &prober, cause, call.has_new_session()).await;
         ControlFlow::Break(match (call.on_repair(repaired.outcome), response) {
             (AfterRepair::Send, _) => return ControlFlow::Continue(()),
             (AfterRepair::PassOn, Some(Ok(response))) => mask_not_found(request, cause, response).await,
@@ -304,13 +274,13 @@ impl Exchange {
     /// # Errors
     /// If the deletion of the session's saved state is not confirmed.
     async fn delete_session(&self, live: &Arc<LiveSession>) -> Result<(), Refusal> {
-        let state = self.table.record(live.nonce).and_then(|record| record.state());
-        let ended = self.table.end(live.nonce, GoneReason::Deleted);
+        let state = self.deps.table.record(live.nonce).and_then(|record| record.state());
+        let ended = self.deps.table.end(live.nonce, GoneReason::Deleted);
         // Another request may have reinitialized the session meanwhile.
-        self.backends.spawn_deletes(
+        self.deps.backends.spawn_deletes(
             ended.filter(|ended| !Arc::ptr_eq(ended, live)).and_then(|other| other.delete_request()),
         );
-        self.replicator.replicate_end(live.nonce, GoneReason::Deleted).await;
+        self.deps.replicator.replicate_end(live.nonce, GoneReason::Deleted).await;
         if let Some(state) = state.filter(|state| state.content != StateContent::RecordOnly) {
             return self.saver.delete(&state).await;
         }

@@ -1,12 +1,8 @@
 //! Lists, explains and ends this node's sessions for operators.
 
 use super::deps::SessionDeps;
-use super::replication::Replicator;
-use super::table::SessionTable;
 use super::table::list::Row;
 use super::takeover::Takeover;
-use crate::backends::Backends;
-use crate::cluster::Cluster;
 use proto::id::{Birth, Nonce, SessionId};
 use proto::wire::{
     CLIENT_LEN_MAX, EndOutcome, GoneReason, LISTED_LEN_MAX, ListSessions, Record, ServerReport,
@@ -22,43 +18,25 @@ use std::sync::Arc;
 /// The operators' interface to this node's sessions.
 #[derive(Debug)]
 pub(crate) struct SessionDirectory {
-    cluster: Arc<Cluster>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
-    replicator: Arc<Replicator>,
-    takeover: Arc<Takeover>,
+    pub(super) deps: SessionDeps,
+    pub(super) takeover: Arc<Takeover>,
 }
 
 impl SessionDirectory {
-    pub(super) fn new(
-        deps: &SessionDeps,
-        replicator: &Arc<Replicator>,
-        takeover: &Arc<Takeover>,
-    ) -> Arc<Self> {
-        let SessionDeps { cluster, table, backends, .. } = deps.clone();
-        Arc::new(Self {
-            cluster,
-            table,
-            backends,
-            replicator: replicator.clone(),
-            takeover: takeover.clone(),
-        })
-    }
-
     /// Returns the numbers of live and of idle sessions.
     pub(crate) fn session_counts(&self) -> (usize, usize) {
-        self.table.session_counts()
+        self.deps.table.session_counts()
     }
 
     /// Returns the number of other nodes' sessions that this node backs up.
     pub(crate) fn backup_count(&self) -> usize {
-        self.table.records(|records, _| records.copies().len())
+        self.deps.table.records(|records, _| records.copies().len())
     }
 
     /// Lists sessions starting at the nonce `from`, up to `most` or as many as fit into the response.
     pub(crate) fn list(&self, ListSessions { from, limit: most }: ListSessions) -> SessionsListed {
         // One extra row shows whether there are more.
-        let (digest, rows) = self.table.list(from, usize::from(most) + 1);
+        let (digest, rows) = self.deps.table.list(from, usize::from(most) + 1);
         let mut sessions = Vec::new();
         let mut len = 0;
         for row in &rows {
@@ -75,22 +53,22 @@ impl SessionDirectory {
 
     pub(crate) fn explain(&self, nonce: Nonce) -> SessionExplained {
         self.takeover.holding(nonce);
-        self.table.explain(nonce)
+        self.deps.table.explain(nonce)
     }
 
     /// Ends a session for an operator, if this node owns it. Its client gets a 404 from then on.
     pub(crate) async fn end_by_operator(&self, nonce: Nonce, birth: Birth) -> EndOutcome {
-        let owner = self.cluster.topology().succession.owner(birth.home, Position::for_session(nonce));
+        let owner = self.deps.cluster.topology().succession.owner(birth.home, Position::for_session(nonce));
         match self.explain(nonce).state {
-            SessionState::Live { .. } | SessionState::Idle { .. } if self.cluster.is_leased() => {}
+            SessionState::Live { .. } | SessionState::Idle { .. } if self.deps.cluster.is_leased() => {}
             SessionState::Live { .. } | SessionState::Idle { .. } => return EndOutcome::Unsettled,
             SessionState::Moved { to } => return EndOutcome::Elsewhere(Some(to)),
-            SessionState::Ended(GoneReason::Unknown) if owner.node != self.cluster.me() => {
+            SessionState::Ended(GoneReason::Unknown) if owner.node != self.deps.cluster.me() => {
                 return EndOutcome::Elsewhere(Some(owner.node));
             }
             // This node inherited the session, but has had no request for it yet.
             SessionState::Ended(GoneReason::Unknown) if owner.epoch > 1 => {
-                let Some(route) = self.backends.route(birth.route) else {
+                let Some(route) = self.deps.backends.route(birth.route) else {
                     return EndOutcome::Gone(GoneReason::OtherRoute);
                 };
                 if let Some(outcome) =
@@ -102,9 +80,11 @@ impl SessionDirectory {
             SessionState::Ended(why) => return EndOutcome::Gone(why),
         }
 
-        let Some(live) = self.table.end(nonce, GoneReason::Operator) else { return EndOutcome::Unsettled };
-        self.backends.spawn_deletes(live.delete_request());
-        self.replicator.replicate_end(nonce, GoneReason::Operator).await;
+        let Some(live) = self.deps.table.end(nonce, GoneReason::Operator) else {
+            return EndOutcome::Unsettled;
+        };
+        self.deps.backends.spawn_deletes(live.delete_request());
+        self.deps.replicator.replicate_end(nonce, GoneReason::Operator).await;
         EndOutcome::Ended
     }
 
@@ -126,7 +106,7 @@ impl SessionDirectory {
             protocol: protocol.map(|revision| Arc::from(revision.name())),
             server: ServerReport {
                 is_asleep: activity.is_asleep,
-                saved: saved_state_size(self.backends.states(), record),
+                saved: saved_state_size(self.deps.backends.states(), record),
             },
             members: record
                 .members()

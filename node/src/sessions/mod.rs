@@ -50,7 +50,8 @@ use exchange::Exchange;
 use http_sse::LegacySse;
 pub(crate) use listing::SessionDirectory;
 use proto::id::SessionId;
-use proto::wire::{FetchFolder, FolderCopy, Reason, Refusal};
+use proto::wire::{Reason, Refusal};
+use record_updates::RecordUpdater;
 use recovery::SessionRecovery;
 use replication::Replicator;
 use ringway_config::{Endpoint, ServedRoutes, SessionLimits};
@@ -61,7 +62,6 @@ use ringway_os::clock;
 use ringway_peer::Peers;
 use ringway_runtime::out_of_line;
 use saving::StateSaver;
-use std::fs::File;
 use std::sync::Arc;
 use sweeper::Sweeper;
 use table::SessionTable;
@@ -70,13 +70,12 @@ use takeover::Takeover;
 
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    backends: Arc<Backends>,
-    replicator: Arc<Replicator>,
-    saver: Arc<StateSaver>,
-    takeover: Arc<Takeover>,
-    sweeper: Arc<Sweeper>,
-    directory: Arc<SessionDirectory>,
-    table: Arc<SessionTable>,
+    deps: SessionDeps,
+    pub(crate) replicator: Arc<Replicator>,
+    pub(crate) saver: Arc<StateSaver>,
+    pub(crate) takeover: Arc<Takeover>,
+    pub(crate) sweeper: Arc<Sweeper>,
+    pub(crate) directory: Arc<SessionDirectory>,
     admission: Arc<Admission>,
     creator: Arc<SessionCreator>,
     exchange: Arc<Exchange>,
@@ -95,29 +94,39 @@ impl Sessions {
         let table = Arc::new(SessionTable::new(cluster.me(), cluster.sessions(), metrics));
         let admission = Admission::new(&backends, limits);
         let replicator = Replicator::new(cluster, peers, &table);
-        let deps = SessionDeps {
-            cluster: cluster.clone(),
-            metrics: metrics.clone(),
-            table,
-            backends: backends.clone(),
-        };
+        let (cluster, metrics) = (cluster.clone(), metrics.clone());
+        let deps = SessionDeps { cluster, metrics, table, backends, replicator: replicator.clone() };
+
         let saver = StateSaver::new(&deps, peers);
-        let sweeper = Sweeper::new(&deps);
-        backends.host().permits().register(&sweeper);
-        let creator = SessionCreator::new(&deps, &admission, &sweeper, &replicator, &saver);
-        let takeover = Takeover::new(&deps, &replicator, &saver);
-        let recovery = SessionRecovery::new(&deps, &admission, &saver);
-        let exchange = Exchange::new(&deps, &replicator, &recovery, &saver);
-        let legacy_sse = LegacySse::new(&deps, &proxy, &replicator, &creator, &exchange);
-        let directory = SessionDirectory::new(&deps, &replicator, &takeover);
+        let sweeper = Arc::new(Sweeper { deps: deps.clone() });
+        deps.backends.host().permits().register(&sweeper);
+        let creator = Arc::new(SessionCreator {
+            deps: deps.clone(),
+            admission: admission.clone(),
+            sweeper: sweeper.clone(),
+            saver: saver.clone(),
+        });
+        let exchange = Arc::new(Exchange {
+            deps: deps.clone(),
+            recovery: SessionRecovery::new(deps.clone(), admission.clone(), saver.clone()),
+            record_updater: RecordUpdater::new(&deps.metrics, &deps.table),
+            saver: saver.clone(),
+        });
+        let legacy_sse = Arc::new(LegacySse {
+            deps: deps.clone(),
+            proxy,
+            creator: creator.clone(),
+            exchange: exchange.clone(),
+        });
+        let takeover = Takeover::new(deps.clone(), saver.clone());
+        let directory = Arc::new(SessionDirectory { deps: deps.clone(), takeover: takeover.clone() });
         Self {
-            backends,
+            deps,
             replicator,
             saver,
             takeover,
             sweeper,
             directory,
-            table: deps.table,
             admission,
             creator,
             exchange,
@@ -125,58 +134,16 @@ impl Sessions {
         }
     }
 
-    /// Returns the interface for changes of ownership.
-    pub(crate) fn takeover(&self) -> &Takeover {
-        &self.takeover
-    }
-
-    /// Returns the interface for operators.
-    pub(crate) fn directory(&self) -> &Arc<SessionDirectory> {
-        &self.directory
-    }
-
-    /// Returns the endless task that copies records to their backups.
-    pub(crate) fn replicate_records(&self) -> impl Future<Output = anyhow::Result<()>> + use<> {
-        self.replicator.clone().send_copies()
-    }
-
-    /// Returns the endless task that stores records with their sessions' durable state.
-    pub(crate) fn save_records(&self) -> impl Future<Output = ()> + use<> {
-        self.saver.clone().run()
-    }
-
-    /// Saves all remaining state, as the last step of a drain.
-    pub(crate) async fn save_remaining_state(&self) {
-        self.saver.drain().await;
-    }
-
-    /// Returns a session's state folder in the format of 0.2.0.
-    pub(crate) async fn legacy_archive(&self, request: FetchFolder) -> Option<(FolderCopy, Arc<File>)> {
-        self.saver.legacy.archive(request).await
-    }
-
-    /// Detaches sessions from retired replicas, stops idle servers, and ends expired sessions.
-    pub(crate) async fn sweep(&self) {
-        self.sweeper.detach_from_retired().await;
-        self.sweeper.put_to_sleep().await;
-        self.sweeper.expire_idle().await;
-    }
-
-    /// Applies the settings of the last [`configure`](Self::configure) to existing sessions.
-    pub(crate) async fn apply_route_settings(&self) {
-        self.sweeper.reroute().await;
-    }
-
     /// Applies a new configuration. Must precede the first request to one of its routes.
     pub(crate) fn configure(&self, served: &Arc<ServedRoutes>, limits: &SessionLimits) {
         self.admission.configure(limits);
-        self.backends.configure(served);
+        self.deps.backends.configure(served);
     }
 
     /// Lets mergers reach their members through `gateway`. Returns the task that deletes the members of ended sessions.
     pub(crate) fn connect_members(&self, gateway: Arc<dyn Gateway>) -> impl Future<Output = ()> + use<> {
-        self.backends.set_gateway(gateway.clone());
-        members::delete_ended(self.table.clone(), gateway)
+        self.deps.backends.upstreams.gateway.get_or_init(|| gateway.clone());
+        members::delete_ended(self.deps.table.clone(), gateway)
     }
 
     /// Opens a session, over either transport.
@@ -186,7 +153,7 @@ impl Sessions {
         candidates: Candidates,
     ) -> Result<Response, Refusal> {
         if candidates == Candidates::Healthy
-            && !self.backends.backend(&request.route).can_open_session(clock::now())
+            && !self.deps.backends.backend(&request.route).can_open_session(clock::now())
         {
             return Err(Refusal::not_run(Reason::UpstreamUnreachable)); // the entry node tries another node
         }

@@ -32,7 +32,7 @@ struct QueuedRequest {
 }
 
 /// A fair-queuing rate limiter. All times are monotonic offsets from one arbitrary start.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FairRateLimiter {
     /// The interval between two sessions.
     interval: Duration,
@@ -64,16 +64,7 @@ pub(super) enum RateDecision {
 
 impl FairRateLimiter {
     pub(super) fn new(per_second: NonZeroU32) -> Self {
-        let mut limiter = Self {
-            interval: Duration::ZERO,
-            burst: 1,
-            waiting_max: 0,
-            next: Duration::ZERO,
-            queues: HashMap::new(),
-            order: VecDeque::new(),
-            waiting: 0,
-            last_ticket: 0,
-        };
+        let mut limiter = Self::default();
         limiter.set_rate(per_second);
         limiter
     }

@@ -48,7 +48,7 @@ impl Replicator {
             if has_more || periodic::timeout(POLL_EVERY, self.table.changed()).await.is_ok() {
                 tokio::time::sleep(BATCH_WINDOW).await;
             }
-            let messages = self.table.take_record_messages();
+            let messages = self.table.records(|records, now| records.take_messages(now));
             has_more = self.table.records(|records, now| records.is_due(now));
             for message in messages {
                 let Ok(permit) = permits.clone().acquire_owned().await else { break };

@@ -2,9 +2,9 @@
 
 use super::recovery::observe::SendResult;
 use super::table::live::LiveSession;
+use crate::backends::results::read_ahead;
 use crate::routed_request::RoutedRequest;
 use bytes::Bytes;
-use http_body_util::BodyExt;
 use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use ringway_decisions::link::Observation;
@@ -66,7 +66,7 @@ pub(super) fn loss_notice(description: &str) -> Bytes {
 pub(super) async fn with_notice(
     request: &RoutedRequest,
     live: &LiveSession,
-    response: Response,
+    mut response: Response,
 ) -> SendResult {
     if response.status() != StatusCode::OK || !is_call(request) || mcp::is_compressed(response.headers()) {
         return Ok(response); // a GET stream takes the notice when it is read
@@ -77,23 +77,18 @@ pub(super) async fn with_notice(
     }
 
     let recovery = live.recovery();
-    let (mut head, mut body) = response.into_parts();
-    head.headers.remove(header::CONTENT_LENGTH);
-    if mcp::is_event_stream(&head.headers) {
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    if mcp::is_event_stream(response.headers()) {
         recovery.is_notice_pending.store(false, Ordering::Relaxed);
-        return Ok(Response::from_parts(head, with_prefix(recovery.take_notice().unwrap_or_default(), body)));
+        return Ok(response.map(|body| with_prefix(recovery.take_notice().unwrap_or_default(), body)));
     }
 
-    let mut json = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Refusal::maybe_run(Reason::UpstreamBroke))?;
-        json.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if json.len() > NOTICE_CARRIER_LEN_MAX {
-            return Ok(Response::from_parts(head, with_prefix(json.into(), body)));
-        }
+    let (response, json) = read_ahead(response, NOTICE_CARRIER_LEN_MAX, |_| false).await?;
+    if json.len() > NOTICE_CARRIER_LEN_MAX {
+        return Ok(response);
     }
     let marked = with_lost_flag(&json).filter(|_| recovery.is_notice_pending.swap(false, Ordering::Relaxed));
-    Ok(Response::from_parts(head, full(marked.unwrap_or(json))))
+    Ok(response.map(|body| marked.map_or(body, full)))
 }
 
 /// Adds the `ringway/stateLost` flag to a result, leaving all other bytes unchanged.

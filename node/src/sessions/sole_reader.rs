@@ -85,7 +85,8 @@ pub(super) fn exclusive_body(
         let (permit, guard) = &held;
         // Ringway's own notifications may be inserted only before the stream's first chunk.
         let may_prepend = std::mem::take(&mut may_prepend);
-        permit.poll_next(cx, || may_prepend.then(|| guard.live.take_notifications()).flatten())
+        permit
+            .poll_next(cx, || may_prepend.then(|| guard.live.recovery.get()?.take_notifications()).flatten())
     })
 }
 

@@ -182,9 +182,7 @@ impl ReadPermit {
     pub(super) fn has_ended(&self) -> bool {
         self.reader.state.locked().ended.is_some()
     }
-}
 
-impl ReadPermit {
     /// Stores the upstream's response, and lets the next reader send its request. Returns whether Ringway's own
     /// notifications may come first, which excludes the streams of calls.
     pub(super) fn begin(&mut self, body: BodyStream) -> bool {

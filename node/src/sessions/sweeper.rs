@@ -2,50 +2,46 @@
 
 use super::deps::SessionDeps;
 use super::recovery::should_migrate;
+use super::table::BATCH_PAUSE;
 use super::table::live::LiveSession;
-use super::table::{BATCH_PAUSE, SessionTable};
-use crate::backends::Backends;
-use crate::cluster::Cluster;
 use proto::id::RouteId;
 use proto::wire::{GoneReason, NodeInfo, Phase, StateContent};
 use ringway_host::IdleServers;
 use ringway_log::SESSION;
-use ringway_metrics::Metrics;
 use ringway_upstream::Replica;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Visits the sessions in batches, so that requests get the table's lock in between.
 #[derive(Debug)]
-pub(super) struct Sweeper {
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
+pub(crate) struct Sweeper {
+    pub(super) deps: SessionDeps,
 }
 
 impl Sweeper {
-    pub(super) fn new(deps: &SessionDeps) -> Arc<Self> {
-        let SessionDeps { cluster, metrics, table, backends } = deps.clone();
-        Arc::new(Self { cluster, metrics, table, backends })
+    pub(crate) async fn sweep(&self) {
+        self.detach_from_retired().await;
+        self.put_to_sleep().await;
+        self.expire_idle().await;
     }
 
     /// Ends sessions that exceed their route's idle timeout: locally at once, and upstream in the background. An
     /// isolated node only forgets them, since their clients may be using other nodes.
-    pub(super) async fn expire_idle(&self) {
-        let is_draining = |info: &NodeInfo| info.phase == Phase::Draining && info.node != self.cluster.me();
-        self.table.drain.set_peer_draining(self.cluster.topology().view.nodes().iter().any(is_draining));
+    async fn expire_idle(&self) {
+        let SessionDeps { cluster, metrics, table, backends, .. } = &self.deps;
+        let is_draining = |info: &NodeInfo| info.phase == Phase::Draining && info.node != cluster.me();
+        table.drain.set_peer_draining(cluster.topology().view.nodes().iter().any(is_draining));
         let mut cursor = None;
         // Without a lease, another node may own and serve these sessions.
-        while self.cluster.is_leased() {
-            let is_isolated = self.cluster.is_isolated();
-            let (expired, next) = self.table.expire(cursor, is_isolated);
-            let has_more_copies = self.table.expire_copies();
+        while cluster.is_leased() {
+            let is_isolated = cluster.is_isolated();
+            let (expired, next) = table.expire(cursor, is_isolated);
+            let has_more_copies = table.expire_copies();
             for _ in &expired {
-                self.metrics.count_session_end(GoneReason::Expired.word());
+                metrics.count_session_end(GoneReason::Expired.word());
             }
             if !is_isolated {
-                self.backends.spawn_deletes(expired.iter().filter_map(|live| live.delete_request()));
+                backends.spawn_deletes(expired.iter().filter_map(|live| live.delete_request()));
             }
             if next.is_none() && !has_more_copies {
                 break;
@@ -57,57 +53,54 @@ impl Sweeper {
 
     /// Detaches sessions without calls from retired or vanished replicas. The client's next request supplies the
     /// credentials to find or reinitialize the session.
-    pub(super) async fn detach_from_retired(&self) {
+    async fn detach_from_retired(&self) {
+        let SessionDeps { table, backends, .. } = &self.deps;
         let needs_evacuation = |replica: &Arc<Replica>| {
             replica.sessions() > 0 && (replica.is_retired() || replica.is_abandoned())
         };
-        if !self.backends.all().iter().any(|backend| backend.replicas.all().iter().any(needs_evacuation)) {
+        if !backends.all().iter().any(|backend| backend.replicas.all().iter().any(needs_evacuation)) {
             return;
         }
         let should_detach = |live: &LiveSession| {
-            live.upstream.as_ref().is_some_and(|upstream| upstream.count_guard.replica().is_abandoned())
-                || should_migrate(&self.backends, live)
+            live.replica().is_some_and(|replica| replica.is_abandoned()) || should_migrate(backends, live)
         };
-        in_batches(|cursor| self.table.detach(cursor, should_detach)).await;
+        table.detach(should_detach).await;
     }
 
     /// Stops the servers of idle sessions on routes with `sleep_after`.
-    pub(super) async fn put_to_sleep(&self) {
-        if self.backends.served_routes().iter().all(|route| route.sleep_after().is_none()) {
+    async fn put_to_sleep(&self) {
+        if self.deps.backends.served_routes().iter().all(|route| route.sleep_after().is_none()) {
             return;
         }
         let sleep_after = |live: &LiveSession| live.route().sleep_after().filter(|_| self.is_saved(live));
 
-        in_batches(|cursor| {
-            let (asleep, next) = self.table.put_to_sleep(cursor, sleep_after);
-            if !asleep.is_empty() {
-                tracing::debug!(target: SESSION, sessions = asleep.len(), "stopping the servers of idle sessions");
-            }
-            self.backends.spawn_deletes(asleep.iter().filter_map(|live| live.delete_request()));
-            next
-        })
-        .await;
+        let asleep = self.deps.table.put_to_sleep(sleep_after).await;
+        if !asleep.is_empty() {
+            tracing::debug!(target: SESSION, sessions = asleep.len(), "stopping the servers of idle sessions");
+        }
+        self.deps.backends.spawn_deletes(asleep.iter().filter_map(|live| live.delete_request()));
     }
 
     /// Applies their routes' new settings to existing sessions.
-    pub(super) async fn reroute(&self) {
-        let served = self.backends.served_routes();
-        in_batches(|cursor| self.table.reroute(cursor, &served)).await;
+    pub(crate) async fn reroute(&self) {
+        self.deps.table.reroute(&self.deps.backends.served_routes()).await;
     }
 
     /// Puts the idlest session of one route or of all to sleep. Returns `false` if none can sleep without a loss.
     pub(super) fn make_room_for_session(&self, route: Option<RouteId>) -> bool {
-        let Some(evicted) = self.table.evict_idlest(route, |live| self.is_saved(live)) else { return false };
+        let Some(evicted) = self.deps.table.evict_idlest(route, |live| self.is_saved(live)) else {
+            return false;
+        };
         if self.frees_permit(&evicted) {
-            self.backends.host().permits().expect_exit(evicted.route().id);
+            self.deps.backends.host().permits().expect_exit(evicted.route().id);
         }
-        self.backends.spawn_deletes(evicted.delete_request());
+        self.deps.backends.spawn_deletes(evicted.delete_request());
         true
     }
 
     fn is_saved(&self, live: &LiveSession) -> bool {
         let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
-        state.is_none_or(|state| !self.backends.states().holder().is_unsaved(state.id))
+        state.is_none_or(|state| !self.deps.backends.states().holder().is_unsaved(state.id))
     }
 
     /// Returns whether a session has a process of its own, rather than a hub's, with no unsaved changes.
@@ -119,20 +112,11 @@ impl Sweeper {
 
 impl IdleServers for Sweeper {
     fn idlest(&self, route: RouteId) -> Option<Duration> {
-        self.table.longest_idle_time(route, |live| self.frees_permit(live))
+        self.deps.table.longest_idle_time(route, |live| self.frees_permit(live))
     }
 
     fn stop_idlest(&self, route: RouteId) {
-        let evicted = self.table.evict_idlest(Some(route), |live| self.frees_permit(live));
-        self.backends.spawn_deletes(evicted.and_then(|live| live.delete_request()));
-    }
-}
-
-/// Calls `visit_batch` with the cursor that it last returned, until it returns `None`.
-async fn in_batches<C>(mut visit_batch: impl FnMut(Option<C>) -> Option<C>) {
-    let mut cursor = None;
-    while let Some(next) = visit_batch(cursor) {
-        cursor = Some(next);
-        tokio::time::sleep(BATCH_PAUSE).await;
+        let evicted = self.deps.table.evict_idlest(Some(route), |live| self.frees_permit(live));
+        self.deps.backends.spawn_deletes(evicted.and_then(|live| live.delete_request()));
     }
 }

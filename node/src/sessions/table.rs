@@ -5,8 +5,7 @@ mod drain;
 pub(super) mod list;
 pub(crate) mod live;
 mod live_sessions;
-mod members;
-mod reroute;
+pub(super) mod members;
 mod sleep;
 mod state;
 mod takeover;
@@ -20,9 +19,9 @@ use bytes::Bytes;
 use live_sessions::{CheckKey, LiveSessions};
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{GoneReason, Ms, Record, RecordUpdate, SessionOrigin, StateRef};
-use ringway_config::Route;
+use ringway_config::{Route, ServedRoutes};
 use ringway_decisions::lease::LeaseRules;
-use ringway_decisions::records::{RecordMessage, RecordStore, SessionHolding};
+use ringway_decisions::records::{RecordStore, SessionHolding};
 use ringway_log::SESSION;
 use ringway_metrics::Metrics;
 use ringway_os::clock;
@@ -86,13 +85,10 @@ struct TableEntries {
 impl SessionTable {
     /// Creates a table that keeps `count` equal to its number of live sessions.
     pub(super) fn new(me: NodeRef, count: &Arc<AtomicU32>, metrics: &Arc<Metrics>) -> Self {
-        let records = RecordStore::new(me, LeaseRules::ALL);
-        let live = LiveSessions::with_counter(count.clone());
-        let taken_over = HashMap::new();
         let entries = Mutex::new(TableEntries {
-            records,
-            live,
-            taken_over,
+            records: RecordStore::new(me, LeaseRules::ALL),
+            live: LiveSessions::with_counter(count.clone()),
+            taken_over: HashMap::new(),
             busy: (0, 0),
             awaited: BTreeSet::new(),
             ended_states: Vec::new(),
@@ -109,11 +105,6 @@ impl SessionTable {
 
     pub(super) fn holding(&self, nonce: Nonce) -> SessionHolding {
         self.entries.locked().holding(nonce)
-    }
-
-    #[cfg(test)]
-    pub(super) fn count(&self) -> usize {
-        self.entries.locked().live.len()
     }
 
     /// Returns the numbers of active and of idle sessions.
@@ -170,7 +161,8 @@ impl SessionTable {
         upstream: Option<UpstreamSession>,
         recovery: Option<Box<RecoveryState>>,
     ) -> Arc<LiveSession> {
-        LiveSession::new(record.nonce, record.renewals, origin, self.now_ms(), route, upstream, recovery)
+        let Record { nonce, renewals, .. } = *record;
+        Arc::new(LiveSession::new(nonce, renewals, origin, self.now_ms(), route, upstream, recovery))
     }
 
     pub(super) fn acquire(&self, nonce: Nonce, is_stream: bool) -> Option<SessionGuard> {
@@ -203,34 +195,51 @@ impl SessionTable {
         self.replace(&mut self.entries.locked(), live, moved.clone(), change)
     }
 
-    /// Detaches one batch of sessions that have no calls and match `filter`, starting after the cursor `after`. Their records
-    /// still name the upstream sessions. Returns the cursor if there may be more.
-    pub(super) fn detach(
-        &self,
-        mut after: Option<CheckKey>,
-        filter: impl Fn(&LiveSession) -> bool,
-    ) -> Option<CheckKey> {
-        let mut entries = self.entries.locked();
-        for _ in 0..BATCH_LEN {
-            let (cursor, live) = entries.live.next_due(after, u64::MAX)?;
-            after = Some(cursor);
+    /// Visits all sessions, in batches so that requests get the lock in between. A rescheduled session may be visited
+    /// again.
+    async fn visit_all(&self, mut visit: impl FnMut(&mut TableEntries, Arc<LiveSession>)) {
+        let mut after = None;
+        loop {
+            {
+                let mut entries = self.entries.locked();
+                for _ in 0..BATCH_LEN {
+                    let Some((cursor, live)) = entries.live.next_due(after, u64::MAX) else { return };
+                    after = Some(cursor);
+                    visit(&mut entries, live);
+                }
+            }
+            tokio::time::sleep(BATCH_PAUSE).await;
+        }
+    }
+
+    /// Applies a new configuration's route settings to the sessions.
+    pub(super) async fn reroute(&self, served: &ServedRoutes) {
+        self.visit_all(|entries, live| {
+            let before = live.route();
+            if let Some(route) = served.by_id(before.id).filter(|route| !Arc::ptr_eq(route, &before)) {
+                live.route.store(route.clone());
+                self.reschedule(entries, &live, self.now_ms()); // the new idle timeout may be shorter
+            }
+        })
+        .await;
+    }
+
+    /// Detaches the sessions that have no calls and match `filter`. Their records still name the upstream sessions.
+    pub(super) async fn detach(&self, filter: impl Fn(&LiveSession) -> bool) {
+        self.visit_all(|entries, live| {
             if live.calls.load(Ordering::Acquire) == 0 && filter(&live) {
                 let detached = self.successor(&live, None, live.renewals, None);
-                self.replace(&mut entries, &live, detached, |record| {
+                self.replace(entries, &live, detached, |record| {
                     // Invalidate an abandoned address in the record, since the session's next owner may not know that
                     // it was abandoned.
-                    if live
-                        .upstream
-                        .as_ref()
-                        .is_some_and(|upstream| upstream.count_guard.replica().is_abandoned())
-                    {
+                    if live.replica().is_some_and(|replica| replica.is_abandoned()) {
                         invalidate_address(record);
                     }
                 });
                 live.readers().end();
             }
-        }
-        after
+        })
+        .await;
     }
 
     /// Builds a copy of a session with another upstream session, for [`Self::replace`].
@@ -247,26 +256,15 @@ impl SessionTable {
             live.recovery().successor(list_changes)
         };
 
-        let renewed = LiveSession::new(
-            live.nonce,
-            renewals,
-            live.origin,
-            self.now_ms(),
-            live.route(),
-            upstream,
-            Some(recovery.into()),
-        );
-        if let Some(protocol) = live.protocol.get() {
-            renewed.protocol.get_or_init(|| *protocol);
-        }
+        let LiveSession { nonce, origin, .. } = *live;
+        let recovery = Some(Box::new(recovery));
+        let mut renewed =
+            LiveSession::new(nonce, renewals, origin, self.now_ms(), live.route(), upstream, recovery);
+        renewed.protocol = live.protocol.clone();
+        renewed.outbox = live.outbox.clone();
+        renewed.client_permit = live.client_permit.clone();
         renewed.record_credentials(&live.client_headers());
-        if let Some(outbox) = live.outbox.get() {
-            renewed.outbox.get_or_init(|| outbox.clone());
-        }
-        if let Some(admitted) = live.client_permit.get() {
-            renewed.client_permit.get_or_init(|| admitted.clone());
-        }
-        renewed
+        Arc::new(renewed)
     }
 
     fn replace(
@@ -390,10 +388,6 @@ impl SessionTable {
     /// Runs `f` on the record store, with the current time.
     pub(super) fn records<T>(&self, f: impl FnOnce(&mut RecordStore, u64) -> T) -> T {
         f(&mut self.entries.locked().records, clock::now())
-    }
-
-    pub(super) fn take_record_messages(&self) -> Vec<RecordMessage> {
-        self.entries.locked().records.take_messages(clock::now())
     }
 
     pub(super) fn find_record(&self, nonce: Nonce) -> Option<RecordUpdate> {

@@ -2,12 +2,9 @@
 
 use super::create::first_record;
 use super::deps::SessionDeps;
-use super::replication::Replicator;
 use super::saving::StateSaver;
-use super::table::{BATCH_PAUSE, RemainingSessions, SessionTable, TakeoverStep};
-use crate::backends::Backends;
+use super::table::{BATCH_PAUSE, RemainingSessions, TakeoverStep};
 use crate::backends::upstream_session::UpstreamSession;
-use crate::cluster::Cluster;
 use crate::routed_request::RoutedRequest;
 use proto::id::{NodeRef, Nonce, SessionId};
 use proto::protocol::OnLoss;
@@ -19,7 +16,6 @@ use ringway_decisions::records::SessionHolding;
 use ringway_decisions::recovery::{RecordRecovery, RecoveryResult};
 use ringway_decisions::ring::Position;
 use ringway_decisions::succession::Succession;
-use ringway_metrics::Metrics;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -39,47 +35,31 @@ pub(crate) struct LeftoverSessionCounts {
 /// Moves sessions into and out of the table when their owner changes.
 #[derive(Debug)]
 pub(crate) struct Takeover {
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
-    replicator: Arc<Replicator>,
+    deps: SessionDeps,
     saver: Arc<StateSaver>,
     /// Lets only one task at a time take over inherited sessions.
     catching_up: Semaphore,
 }
 
 impl Takeover {
-    pub(super) fn new(
-        deps: &SessionDeps,
-        replicator: &Arc<Replicator>,
-        saver: &Arc<StateSaver>,
-    ) -> Arc<Self> {
-        let SessionDeps { cluster, metrics, table, backends } = deps.clone();
-        Arc::new(Self {
-            cluster,
-            metrics,
-            table,
-            backends,
-            replicator: replicator.clone(),
-            saver: saver.clone(),
-            catching_up: Semaphore::new(1),
-        })
+    pub(super) fn new(deps: SessionDeps, saver: Arc<StateSaver>) -> Arc<Self> {
+        Arc::new(Self { deps, saver, catching_up: Semaphore::new(1) })
     }
 
     /// Recovers a session that this node now owns, from another node's copy or from the id itself, and adds it to the
     /// table.
     pub(crate) async fn recover(&self, request: &RoutedRequest, id: &SessionId) -> Result<(), Refusal> {
-        if self.cluster.is_isolated() {
+        let cluster = &self.deps.cluster;
+        if cluster.is_isolated() {
             return self.recover_from_id(&request.route, id);
         }
         let copies = self.fetch_copies(&request.route, id).await?;
-        let owner = self.cluster.topology().succession.owner(id.birth.home, Position::for_session(id.nonce));
-        if owner.node != self.cluster.me() {
+        let owner = cluster.topology().succession.owner(id.birth.home, Position::for_session(id.nonce));
+        if owner.node != cluster.me() {
             return Ok(()); // the owner has changed meanwhile
         }
 
-        let record = match copies.conclude(owner.epoch, self.cluster.has_complete_view()) {
+        let record = match copies.conclude(owner.epoch, cluster.has_complete_view()) {
             RecoveryResult::Record(record) => *record,
             RecoveryResult::Ended(why) => {
                 self.store_items(owner.node, owner.node, &[RecordUpdate::Ended { nonce: id.nonce, why }]);
@@ -91,21 +71,16 @@ impl Takeover {
             RecoveryResult::Nothing => return Err(self.unrecoverable_session_refusal()),
             RecoveryResult::Unsure => return Err(Refusal::not_run(Reason::OwnerUnreachable)),
         };
-        let upstream = self.backends.session_from_record(&request.route, &record);
-        self.table.insert_if_unknown(owner.node, record, request.route.clone(), upstream);
+        self.insert(owner.node, &request.route, record);
         Ok(())
     }
 
     /// Collects the nodes' copies of a session's record: from memory, or else from disk.
     async fn fetch_copies(&self, route: &Route, id: &SessionId) -> Result<RecordRecovery, Refusal> {
-        let mut copies = self.replicator.fetch_copies(id.nonce).await;
+        let mut copies = self.deps.replicator.fetch_copies(id.nonce).await;
         if route.command().is_some() && copies.clone().conclude(1, false) == RecoveryResult::Unsure {
-            copies.add_response(
-                self.saver
-                    .find(id.nonce, route.keeps_state() || id.birth.exports_state())
-                    .await?
-                    .map(|record| RecordUpdate::Live(record.into())),
-            );
+            let stored = self.saver.find(id.nonce, route.keeps_state() || id.birth.exports_state()).await?;
+            copies.add_response(stored.map(|record| RecordUpdate::Live(record.into())));
         }
         Ok(copies)
     }
@@ -115,33 +90,37 @@ impl Takeover {
         if id.birth.upstream.is_none() {
             return Err(self.unrecoverable_session_refusal());
         }
-        let record = first_record(route, id, 1, &[]);
-        let upstream = self.backends.session_from_record(route, &record);
-        self.table.insert_if_unknown(self.cluster.me(), record, route.clone(), upstream);
+        self.insert(self.deps.cluster.me(), route, first_record(route, id, 1, &[]));
         Ok(())
+    }
+
+    fn insert(&self, owner: NodeRef, route: &Arc<Route>, record: Record) {
+        let upstream = self.deps.backends.session_from_record(route, &record);
+        self.deps.table.insert_if_unknown(owner, record, route.clone(), upstream);
     }
 
     /// Returns the route and upstream session with which this node can serve an inherited session.
     fn resolve(&self, record: &Record) -> Option<(Arc<Route>, Option<UpstreamSession>)> {
-        let route = self.backends.route(record.birth.route)?;
-        let upstream = self.backends.session_from_record(&route, record);
+        let route = self.deps.backends.route(record.birth.route)?;
+        let upstream = self.deps.backends.session_from_record(&route, record);
         Some((route, upstream))
     }
 
     fn unrecoverable_session_refusal(&self) -> Refusal {
-        self.metrics.count_takeover("reattach", "nothing_left");
+        self.deps.metrics.count_takeover("reattach", "nothing_left");
         Refusal::Gone(GoneReason::LostUpstream)
     }
 
     /// Recovers a session so that it can be ended. Returns the outcome if there is nothing to end.
     pub(super) async fn recover_for_ending(&self, route: &Arc<Route>, id: SessionId) -> Option<EndOutcome> {
+        let cluster = &self.deps.cluster;
         let Ok(copies) = self.fetch_copies(route, &id).await else { return Some(EndOutcome::Unsettled) };
-        let owner = self.cluster.topology().succession.owner(id.birth.home, Position::for_session(id.nonce));
-        if owner.node != self.cluster.me() || !self.cluster.is_leased() {
+        let owner = cluster.topology().succession.owner(id.birth.home, Position::for_session(id.nonce));
+        if owner.node != cluster.me() || !cluster.is_leased() {
             return Some(EndOutcome::Unsettled);
         }
 
-        let record = match copies.conclude(owner.epoch, self.cluster.has_complete_view()) {
+        let record = match copies.conclude(owner.epoch, cluster.has_complete_view()) {
             RecoveryResult::Record(record) => *record,
             RecoveryResult::Ended(why) => {
                 self.store_items(owner.node, owner.node, &[RecordUpdate::Ended { nonce: id.nonce, why }]);
@@ -153,20 +132,19 @@ impl Takeover {
             RecoveryResult::Nothing => first_record(route, &id, owner.epoch, &[]),
             RecoveryResult::Unsure => return Some(EndOutcome::Unsettled),
         };
-        let upstream = self.backends.session_from_record(route, &record);
-        self.table.insert_if_unknown(owner.node, record, route.clone(), upstream);
+        self.insert(owner.node, route, record);
         None
     }
 
     /// Returns whether a requested session is live here, was handed over, or has ended.
     pub(crate) fn holding(&self, nonce: Nonce) -> SessionHolding {
-        self.table.claim_holding(nonce, |record| self.resolve(record))
+        self.deps.table.claim_holding(nonce, &|record| self.resolve(record))
     }
 
     /// Records that a node has ended. Inherited sessions with a local copy are served on demand from now on;
     /// [`Self::catch_up`] takes over the rest.
     pub(crate) fn inherit(&self, ended: NodeRef, succession: &Succession) {
-        self.table.inherit(ended, succession);
+        self.deps.table.inherit(ended, succession);
     }
 
     /// Takes over all sessions that verdicts assign to this node, pausing for other users of the table. Reports the
@@ -174,7 +152,7 @@ impl Takeover {
     pub(crate) async fn catch_up(&self, mut taken_over: impl FnMut(NodeRef, usize)) {
         let _permit = self.catching_up.acquire().await;
         loop {
-            match self.table.catch_up(|record| self.resolve(record)) {
+            match self.deps.table.catch_up(&|record| self.resolve(record)) {
                 TakeoverStep::Done => break,
                 TakeoverStep::TakenOver(from, count) => taken_over(from, count),
                 TakeoverStep::More => {}
@@ -185,8 +163,8 @@ impl Takeover {
 
     /// Sets this node's backups, which also get its sessions when it drains.
     pub(crate) fn set_heirs(&self, heirs: Vec<NodeRef>) {
-        let in_zone = self.cluster.heirs_in_zone();
-        self.table.records(|records, _| {
+        let in_zone = self.deps.cluster.heirs_in_zone();
+        self.deps.table.records(|records, _| {
             records.set_heirs(heirs);
             records.set_heirs_in_zone(in_zone);
         });
@@ -196,67 +174,68 @@ impl Takeover {
     /// retention promised.
     pub(crate) fn store_copies(&self, request: &StoreRecords) -> bool {
         self.store_items(request.from, request.to, &request.items);
-        request.to == self.cluster.me()
+        request.to == self.deps.cluster.me()
     }
 
     /// Stores items, and ends sessions that were recovered here although their previous owner had ended them.
     fn store_items(&self, from: NodeRef, to: NodeRef, items: &[RecordUpdate]) {
-        let ended: Vec<_> = items.iter().filter_map(|item| self.table.store_item(from, to, item)).collect();
+        let ended: Vec<_> =
+            items.iter().filter_map(|item| self.deps.table.store_item(from, to, item)).collect();
         for item in items {
             if let RecordUpdate::Live(record) = item {
                 drop(self.saver.legacy.prefetch(record));
             }
         }
-        self.backends.spawn_deletes(ended.iter().filter_map(|live| live.delete_request()));
+        self.deps.backends.spawn_deletes(ended.iter().filter_map(|live| live.delete_request()));
     }
 
     pub(crate) async fn accept_handover(&self, handover: &HandOverSession) -> bool {
         if !self.saver.legacy.prefetch(&handover.record).await {
             return false; // the sender retries
         }
-        let has_route = self.backends.route(handover.record.birth.route).is_some();
-        self.table.records(|records, _| records.expect_verdicts(&handover.expected));
-        self.table.accept_handover(handover.to, &handover.record, |record| self.resolve(record));
-        has_route && handover.to == self.cluster.me()
+        let has_route = self.deps.backends.route(handover.record.birth.route).is_some();
+        self.deps.table.records(|records, _| records.expect_verdicts(&handover.expected));
+        self.deps.table.accept_handover(handover.to, &handover.record, &|record| self.resolve(record));
+        has_route && handover.to == self.deps.cluster.me()
     }
 
     pub(crate) fn find_record(&self, nonce: Nonce) -> Option<RecordUpdate> {
-        self.table.find_record(nonce)
+        self.deps.table.find_record(nonce)
     }
 
     /// Hands over the sessions that can move now, once their state is saved. Returns the remaining ones.
     pub(crate) fn hand_over(&self) -> RemainingSessions {
-        let topology = self.cluster.topology();
-        self.table.drain.set_handing_over(true);
+        let topology = self.deps.cluster.topology();
+        self.deps.table.drain.set_handing_over(true);
         self.saver.stop_idle_servers();
-        self.table.hand_over(&topology.succession, self.cluster.is_one_host())
+        self.deps.table.hand_over(&topology.succession, self.deps.cluster.is_one_host())
     }
 
     /// Stops handovers while no node can take sessions, and returns the remaining ones.
     pub(crate) fn remaining(&self) -> RemainingSessions {
-        self.table.drain.set_handing_over(false);
-        self.table.remaining()
+        self.deps.table.drain.set_handing_over(false);
+        self.deps.table.remaining()
     }
 
     /// Sets whether new calls wait until their session is handed over. Messages that belong to a call in flight
     /// (cancellations, responses to the server's requests) never wait.
     pub(crate) fn hold_new_calls(&self, holds_new_calls: bool) {
-        self.table.drain.hold_new_calls(holds_new_calls);
+        self.deps.table.drain.hold_new_calls(holds_new_calls);
     }
 
     /// Sets the time until the drain cuts off running calls, so that sessions start none that may take longer.
     pub(crate) fn set_cutoff_in(&self, time: Option<Duration>) {
-        self.table.drain.set_cutoff_in(time);
+        self.deps.table.drain.set_cutoff_in(time);
     }
 
     /// Counts the sessions that a drain has not handed over, at its end.
     pub(crate) fn count_leftover_sessions(&self) -> LeftoverSessionCounts {
-        let has_heir = self.cluster.topology().view.active().next().is_some();
+        let has_heir = self.deps.cluster.topology().view.active().next().is_some();
         // Without an heir, a restarted cluster can still continue a session from its id or its saved state.
         let is_lost = |record: &&Arc<Record>| {
             record.ttl_s == 0 || !(has_heir || record.birth.upstream.is_some() || record.has_state())
         };
-        self.table.records(|records, _| {
+        self.deps.table.records(|records, _| {
             let lost = records.owned().filter(is_lost).count();
             let all = records.owned().count() + records.unacked_handovers();
             LeftoverSessionCounts { inherited: if has_heir { all - lost } else { 0 }, lost }
@@ -265,7 +244,7 @@ impl Takeover {
 
     /// Continues as a new incarnation, and closes the sessions that this node no longer owns.
     pub(crate) fn reincarnate(&self, is_own_heir: bool, succession: &Succession) -> LeftoverSessionCounts {
-        let released = self.table.reincarnate(self.cluster.me(), is_own_heir, succession);
+        let released = self.deps.table.reincarnate(self.deps.cluster.me(), is_own_heir, succession);
         let lost = released.iter().filter(|live| live.route().on_loss == OnLoss::Expire).count();
         let count = LeftoverSessionCounts { inherited: released.len() - lost, lost };
         ringway_runtime::spawn(async move {

@@ -98,7 +98,7 @@ async fn session_survives_a_new_url_for_its_server() {
     node.reload(&[&server.gateway().await]).await;
     assert_eq!(node.count(&id).await, Count(2));
     node.reload(&[&server.gateway().await]).await;
-    node.sessions.sweep().await;
+    node.sessions.sweeper.sweep().await;
     assert_eq!(node.count(&id).await, Count(3), "also when it was idle at the reload");
 
     let other = Node::new(Expire, &server.gateway().await);
@@ -112,9 +112,9 @@ async fn retirement_can_be_undone_until_the_next_call() {
     let (first, mut node, id) = start(&Server::default(), Reinitialize).await;
     node.reload(&[&first, &Server::default().gateway().await]).await;
     let retired = BTreeSet::from([RetiredUpstream { url: first.url.as_str().into(), address: None }]);
-    let backends = &node.sessions.backends;
+    let backends = &node.sessions.deps.backends;
     backends.set_retired(&retired);
-    node.sessions.sweep().await;
+    node.sessions.sweeper.sweep().await;
     assert!(backends.replicas().iter().all(|replica| replica.sessions == 0));
     backends.set_retired(&BTreeSet::new());
     assert_eq!(node.count(&id).await, Count(2));
@@ -187,7 +187,7 @@ async fn upstream_that_keeps_losing_sessions_is_diagnosed() {
         server.restart();
         assert_eq!(node.count(&id).await, reply);
     }
-    let error = node.sessions.backends.replicas().remove(0).last_error.expect("a diagnosis");
+    let error = node.sessions.deps.backends.replicas().remove(0).last_error.expect("a diagnosis");
     assert!(error.what.contains("headless Service"), "{}", error.what);
 }
 

@@ -22,11 +22,11 @@ const UNREACHABLE: Refusal = Refusal::not_run(Reason::UpstreamUnreachable);
 /// Owns the processes of all stdio routes on this node.
 #[derive(Debug)]
 pub struct Host {
-    children: Arc<Children>,
+    pub children: Arc<Children>,
     launcher: Arc<Launcher>,
-    hubs: Arc<Hubs>,
+    pub hubs: Arc<Hubs>,
     spares: Arc<Spares>,
-    probes: Probes,
+    pub probes: Probes,
     translate: Translate,
 }
 
@@ -72,22 +72,16 @@ impl Host {
             }
         }
         self.launcher.set_removed_routes(removed);
-        self.spares.configure(&self.launcher, commands.into_iter());
+        self.spares.configure(&self.launcher, commands);
     }
 
     /// Starts the planned server. A hub's server starts with the first message instead.
-    pub async fn start(
-        self: Arc<Self>,
-        ServerPlan { launch, source }: ServerPlan,
-    ) -> Result<Server, Refusal> {
+    pub async fn start(&self, ServerPlan { launch, source }: ServerPlan) -> Result<Server, Refusal> {
         let started = match source {
             Source::Hub(caller, record) => {
-                let state =
-                    ServerState::Durable(record.unwrap_or_else(random_state_id), StateContent::RecordOnly);
-                return Ok(Server {
-                    state,
-                    channel: relay(self.hubs.clone(), launch, caller, self.translate),
-                });
+                let id = record.unwrap_or_else(random_state_id);
+                let channel = relay(self.hubs.clone(), launch, caller, self.translate);
+                return Ok(Server { channel, state: ServerState::Durable(id, StateContent::RecordOnly) });
             }
             Source::Session(state) => Box::pin(self.launcher.resume(&launch, &state)).await,
             Source::Spare => match self.spares.take(&launch.route, &launch.command) {
@@ -133,10 +127,6 @@ impl Host {
         Ok(support)
     }
 
-    pub fn probes(&self) -> &Probes {
-        &self.probes
-    }
-
     /// Returns the health of a route's command, if it has one.
     pub fn health(&self, route: &Route) -> Option<Arc<CommandHealth>> {
         Some(self.children.health(&route.path, route.command()?))
@@ -146,17 +136,8 @@ impl Host {
         &self.launcher.permits
     }
 
-    pub fn hubs(&self) -> &Arc<Hubs> {
-        &self.hubs
-    }
-
     pub fn states(&self) -> &Arc<States> {
         &self.launcher.states
-    }
-
-    /// Returns the number of child processes, including those that are exiting.
-    pub fn child_count(&self) -> usize {
-        self.children.count()
     }
 
     /// Stops probes and spares, and waits until no child process is left.

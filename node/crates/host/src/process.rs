@@ -60,6 +60,11 @@ pub struct LaunchSpec {
 }
 
 impl LaunchSpec {
+    /// Describes a process that has no caller.
+    pub(super) fn anonymous(route: &str, command: Arc<ChildCommand>, priority: Priority) -> Self {
+        Self { route: route.to_owned(), command, env: BTreeMap::new(), caller: None, priority }
+    }
+
     pub(super) fn label(&self, content: StateContent) -> StateLabel {
         StateLabel { route: self.route.clone(), content, ..StateLabel::default() }
     }

@@ -3,10 +3,11 @@
 mod sessionless;
 mod translated;
 
+use super::upstream_session::UpstreamSession;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use proto::id::RouteId;
-use proto::wire::{Reason, Refusal, ReplicaState, StateRef, StderrLine};
+use proto::wire::{Reason, Refusal, ReplicaState, StateRef};
 use ringway_bridge::{
     self as bridge, Bridges, CallerServers, Pipe, PipeState, StartOptions, http_sse, is_translated,
     translator,
@@ -14,6 +15,7 @@ use ringway_bridge::{
 use ringway_config::{ChildCommand, Route, Upstream};
 use ringway_host::stdio::probe::SessionSupport;
 use ringway_host::{Host, IdleServers, Server, ServerPlan, ServerState};
+use ringway_http::cookies::Cookies;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
@@ -34,7 +36,7 @@ const HTTP_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// State shared by all upstreams: bridged sessions and child processes.
 #[derive(Debug)]
 pub(crate) struct Upstreams {
-    bridges: Arc<Bridges>,
+    pub(crate) bridges: Arc<Bridges>,
     callers: CallerServers,
     pub(super) host: Arc<Host>,
     /// How mergers reach their members; set once the node is built.
@@ -44,28 +46,16 @@ pub(crate) struct Upstreams {
 /// Keeps a bridged session alive, and ends it on drop.
 #[derive(Debug)]
 pub(crate) struct BridgedSessionGuard {
-    bridges: Arc<Bridges>,
-    session: HeaderValue,
+    pub(super) bridges: Arc<Bridges>,
+    pub(super) session: Box<str>,
     pub(crate) state: Option<StateRef>,
     /// The member sessions, if the session is merged.
     pub(crate) ledger: Option<Arc<Ledger>>,
 }
 
-impl BridgedSessionGuard {
-    /// Returns whether ending the server would lose a task or a pending question.
-    pub(crate) fn has_open_work(&self) -> bool {
-        self.bridges.has_open_work(self.session.to_str().unwrap_or_default())
-    }
-
-    /// Records that the server replaces an earlier one, so that a task that it does not know is reported as lost.
-    pub(crate) fn mark_replacement(&self) {
-        self.bridges.mark_replacement(self.session.to_str().unwrap_or_default());
-    }
-}
-
 impl Drop for BridgedSessionGuard {
     fn drop(&mut self) {
-        self.bridges.end(self.session.to_str().unwrap_or_default());
+        self.bridges.end(&self.session);
     }
 }
 
@@ -81,19 +71,21 @@ impl Upstreams {
         upstreams
     }
 
-    /// Returns a guard that keeps a bridged session alive. `None` if an HTTP server manages the session.
-    pub(crate) fn session_guard(
+    /// Returns a handle for the upstream session with id `session` at `replica`, which keeps a bridged session alive.
+    pub(crate) fn attach_session(
         &self,
-        upstream: &Upstream,
-        session: &HeaderValue,
-    ) -> Option<BridgedSessionGuard> {
-        (upstream.is_bridged() || is_translated(session.as_bytes())).then(|| {
-            let state = self.bridges.state(session.to_str().unwrap_or_default());
-            let state =
-                state.map(|(id, content)| StateRef::new(id, content, self.host.states().network().me().name));
-            let ledger = self.bridges.ledger(session.to_str().unwrap_or_default());
-            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.clone(), state, ledger }
-        })
+        replica: Arc<Replica>,
+        session: HeaderValue,
+        cookies: Cookies,
+    ) -> UpstreamSession {
+        let guard = (replica.upstream.is_bridged() || is_translated(session.as_bytes())).then(|| {
+            let session = session.to_str().unwrap_or_default();
+            let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
+            let state = self.bridges.state(session).map(to_ref);
+            let ledger = self.bridges.ledger(session);
+            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.into(), state, ledger }
+        });
+        UpstreamSession::new(replica, session, cookies, guard)
     }
 
     /// Sends one request to a replica, over its transport.
@@ -160,8 +152,10 @@ impl Upstreams {
             }
         }
 
-        if !self.host.probes().startup.is_cancelled() && !self.host.probes().is_checked(route) {
-            out_of_line(|| self.host.probes().check(route)).await; // the first start fills the package cache alone
+        if !self.host.probes.startup.is_cancelled() && !self.host.probes.is_checked(route) {
+            let probes = &self.host.probes; // the first start fills the package cache alone
+            let _ =
+                out_of_line(|| tokio::time::timeout_at(probes.startup_deadline, probes.check(route))).await;
         }
 
         // Another client of the same caller may pick up an abandoned start.
@@ -169,7 +163,7 @@ impl Upstreams {
         let timeout = plan.response_timeout();
         request.caller = request.caller.map(|caller| plan.scoped_principal(caller));
         let host = self.host.clone();
-        let open = async { host.start(plan).await.map(into_pipe) };
+        let open = async move { host.start(plan).await.map(into_pipe) };
         if is_modern {
             if request.caller.is_none() {
                 // The request lacks the route's affinity key, and this revision needs one child per caller.
@@ -196,17 +190,12 @@ impl Upstreams {
             out_of_line(|| self.bridges.exchange_with_prefix(id_prefix, start, request)).await?;
         if initializes && !translates && route.key.is_none() {
             if response.headers().contains_key(SESSION_ID) {
-                self.host.probes().record_session(&route.path, command);
+                self.host.probes.record_session(&route.path, command);
             } else if sessionless::explain_refusal(route, &mut response) {
-                self.host.probes().record_rejection(&route.path, command);
+                self.host.probes.record_rejection(&route.path, command);
             }
         }
         Ok(response)
-    }
-
-    /// Returns the last stderr lines of a route's children, oldest first.
-    pub(crate) fn recent_stderr(&self, route: &Route) -> Vec<StderrLine> {
-        self.host.health(route).map(|health| health.recent_stderr()).unwrap_or_default()
     }
 
     /// Returns a replica's state and last error. For a stdio server, these include its children's failures.
@@ -223,31 +212,21 @@ impl Upstreams {
 
     /// Adds the cause to a refusal, if the route's stdio server has just failed to start.
     pub(crate) async fn add_start_failure_cause(&self, route: &Route, refusal: Refusal) -> Refusal {
-        let (Some(health), Refusal::Undelivered { reason, may_have_run }) =
-            (self.host.health(route), refusal)
-        else {
-            return refusal;
-        };
+        let Some(health) = self.host.health(route) else { return refusal };
+        let Refusal::Undelivered { reason, may_have_run } = refusal else { return refusal };
         if !matches!(reason, Reason::UpstreamUnreachable | Reason::UpstreamBroke) {
             return refusal;
         }
 
         let cause = health.recent_start_failure().await;
         let is_broken = reason == Reason::UpstreamBroke;
-        Refusal::Undelivered {
-            reason: cause.map_or(reason, |cause| Reason::NotStarted { cause, is_broken }),
-            may_have_run,
-        }
+        let reason = cause.map_or(reason, |cause| Reason::NotStarted { cause, is_broken });
+        Refusal::Undelivered { reason, may_have_run }
     }
 
     /// Counts the open work that clients reach through this node's bridged servers.
     pub(crate) fn open_work(&self) -> OpenWork {
         [self.bridges.open_work(), self.callers.open_work()].into_iter().sum()
-    }
-
-    /// Tells the bridged servers that their pending requests, such as elicitations, will get no answer.
-    pub(crate) fn fail_server_requests(&self) {
-        self.bridges.fail_server_requests();
     }
 
     /// Stops all bridged servers, and waits until no child process is left.

@@ -250,13 +250,8 @@ impl Front {
                 .ok()?;
         let mut calls = mcp::read_calls(&body, true).ok()?.1.calls;
         calls.truncate(REJECTED_CALLS_MAX);
-        Some(CallTracker::new(
-            None,
-            Some(RequestAudit::new(trail, None, &headers, &body, route, &calls)),
-            route,
-            calls,
-            started,
-        ))
+        let audit = RequestAudit::new(trail, None, &headers, &body, route, &calls);
+        Some(CallTracker::new(None, Some(audit), route, calls, started))
     }
 }
 

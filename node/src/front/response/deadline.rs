@@ -26,6 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
+const HANDSHAKES: [mcp::Method; 2] = [mcp::Method::Initialize, mcp::Method::Discover];
 /// Timeout for a cancellation. Outlasts the search for a session's owner, which takes up to 15 s.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Limits the number of deadlines that outlive their client's connection. Each holds up to 64 KiB of headers.
@@ -71,7 +72,7 @@ impl CallDeadline {
         };
 
         let is_handshake = matches!(&request.body, RequestBody::Buffered(body)
-            if mcp::peek(body, true).is_ok_and(|message| message.method != mcp::Method::Other));
+            if mcp::peek(body, true).is_ok_and(|message| HANDSHAKES.contains(&message.method)));
         if matches!(unanswered, Calls::None) || is_handshake || request.kind == RequestKind::Listens {
             return None;
         }
@@ -180,11 +181,8 @@ impl Stage for DeadlineStage {
 
         let mut events = if self.has_call_id { ANSWERED_LINE.to_vec() } else { Vec::new() };
         for id in deadline.unanswered.ids() {
-            events.extend(mcp::format_event(&undelivered_body(
-                &Calls::One(id.clone()),
-                Reason::CallTimeout,
-                true,
-            )));
+            let error = undelivered_body(&Calls::One(id.clone()), Reason::CallTimeout, true);
+            events.extend(mcp::format_event(&error));
         }
         self.deadline = None;
         Poll::Ready(Some(Ok(events.into())))

@@ -9,8 +9,8 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use proto::wire::{GoneReason, Limit, NotHere, Reason, Refusal};
 use ringway_http::body::full;
-use ringway_http::headers::JSON;
 use ringway_http::response::Response;
+use ringway_mcp::json_with_status;
 use ringway_mcp::{
     Calls, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED, SESSION_NOT_FOUND, budget_exceeded_error,
     error_body, not_served_data,
@@ -20,7 +20,7 @@ use serde_json::json;
 
 /// Builds the response to a request that was rejected before routing.
 pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
-    let no_calls = Calls::None;
+    let invalid = |status, message: &str| json_rpc(status, &Calls::None, INVALID_REQUEST, message);
     match rejection {
         Rejection::NoRoute => text_response(
             StatusCode::NOT_FOUND,
@@ -32,55 +32,49 @@ pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
         Rejection::Loop => {
             tracing::warn!("request loop detected: an upstream's URL points at a node of this cluster");
             let message = "Loop detected: an upstream of this gateway is the gateway itself";
-            json_rpc(StatusCode::LOOP_DETECTED, &no_calls, INVALID_REQUEST, message)
+            invalid(StatusCode::LOOP_DETECTED, message)
         }
         Rejection::DotSegment => {
             text_response(StatusCode::BAD_REQUEST, "the path has a \".\" or \"..\" in it\n")
         }
-        Rejection::ForeignOrigin => json_rpc(
+        Rejection::ForeignOrigin => {
+            invalid(StatusCode::FORBIDDEN, "Forbidden: this Origin is not in allowed_origins")
+        }
+        Rejection::ForeignHost => invalid(
             StatusCode::FORBIDDEN,
-            &no_calls,
-            INVALID_REQUEST,
-            "Forbidden: this Origin is not in allowed_origins",
-        ),
-        Rejection::ForeignHost => json_rpc(
-            StatusCode::FORBIDDEN,
-            &no_calls,
-            INVALID_REQUEST,
             "Forbidden: this Host is not allowed; call the node by its IP address, or add the name to allowed_hosts",
         ),
         Rejection::Method(allowed) => {
-            let mut response =
-                json_rpc(StatusCode::METHOD_NOT_ALLOWED, &no_calls, INVALID_REQUEST, "Method not allowed");
+            let mut response = invalid(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed");
             response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
             response
         }
         Rejection::Preflight(response) | Rejection::Tool(response) => response,
         Rejection::TooLarge { len_max } => {
             let message = format!("Request body is larger than {len_max} bytes");
-            json_rpc(StatusCode::PAYLOAD_TOO_LARGE, &no_calls, INVALID_REQUEST, &message)
+            invalid(StatusCode::PAYLOAD_TOO_LARGE, &message)
         }
         Rejection::TooManyChunks { chunks_max } => {
             let message = format!("Request body has more than {chunks_max} chunks");
-            json_rpc(StatusCode::PAYLOAD_TOO_LARGE, &no_calls, INVALID_REQUEST, &message)
+            invalid(StatusCode::PAYLOAD_TOO_LARGE, &message)
         }
         Rejection::SlowBody(time) => {
             let message = format!("The request body was not complete within {time:?} (body_timeout)");
-            json_rpc(StatusCode::REQUEST_TIMEOUT, &no_calls, INVALID_REQUEST, &message)
+            invalid(StatusCode::REQUEST_TIMEOUT, &message)
         }
         Rejection::LongTarget => {
             let message = "The request target (path and query) is longer than 16 KiB";
-            json_rpc(StatusCode::URI_TOO_LONG, &no_calls, INVALID_REQUEST, message)
+            invalid(StatusCode::URI_TOO_LONG, message)
         }
         Rejection::LongHead => {
             let message = "The request headers are larger than 64 KiB in total";
-            json_rpc(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &no_calls, INVALID_REQUEST, message)
+            invalid(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, message)
         }
         Rejection::IncompleteBody => {
             text_response(StatusCode::BAD_REQUEST, "the request body is incomplete\n")
         }
         Rejection::NotRpc(error) => {
-            json_rpc(StatusCode::BAD_REQUEST, &no_calls, error.code(), &error.to_string())
+            json_rpc(StatusCode::BAD_REQUEST, &Calls::None, error.code(), &error.to_string())
         }
         Rejection::Ambiguous(what, calls) => {
             tracing::info!("refused on a route with tool rules: {what}");
@@ -97,16 +91,11 @@ pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
         }
         Rejection::Gone(_, calls) => session_not_found(&calls),
         Rejection::Denied(why, challenge) => {
-            let mut response = json_rpc(
-                StatusCode::UNAUTHORIZED,
-                &no_calls,
-                INVALID_REQUEST,
-                &format!("Unauthorized: {why}"),
-            );
+            let mut response = invalid(StatusCode::UNAUTHORIZED, &format!("Unauthorized: {why}"));
             response.headers_mut().insert(header::WWW_AUTHENTICATE, *challenge);
             response
         }
-        Rejection::InsufficientScope(challenge) => insufficient_scope(*challenge, &no_calls),
+        Rejection::InsufficientScope(challenge) => insufficient_scope(*challenge, &Calls::None),
         Rejection::ConnectionLimit(limit) => EarlyReject::Full(limit).to_response(),
         Rejection::Undelivered(reason, calls) => undelivered_response(&calls, reason, false),
     }
@@ -150,18 +139,13 @@ pub(in crate::front) fn insufficient_scope(challenge: HeaderValue, calls: &Calls
 
 /// Builds a 200 response for a call that never reaches a server.
 pub(in crate::front) fn local_reply(message: Bytes) -> Response {
-    json_response(StatusCode::OK, message)
+    json_with_status(StatusCode::OK, message)
 }
 
 /// Builds the 400 for a missing session id.
 pub(in crate::front) fn no_session(calls: &Calls) -> Response {
     let message = "Bad Request: Mcp-Session-Id header is required (send initialize first)";
     json_rpc(StatusCode::BAD_REQUEST, calls, INVALID_REQUEST, message)
-}
-
-/// Builds a response with an upstream's own JSON-RPC error and status.
-pub(in crate::front) fn upstream_error(status: StatusCode, error: Bytes) -> Response {
-    json_response(status, error)
 }
 
 /// Rejects `server/discover` for an upstream that supports only sessions, which makes clients fall back to
@@ -172,7 +156,7 @@ pub(in crate::front) fn method_not_found(calls: &Calls) -> Response {
 
 /// Builds a cacheable JSON response.
 pub(in crate::front) fn document(document: &serde_json::Value) -> Response {
-    let mut response = json_response(StatusCode::OK, Bytes::from(document.to_string()));
+    let mut response = json_with_status(StatusCode::OK, Bytes::from(document.to_string()));
     // Keep the cache time short, so that clients notice a changed configuration within minutes.
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=300"));
     response
@@ -248,7 +232,7 @@ fn undelivered_response(calls: &Calls, reason: Reason, may_have_run: bool) -> Re
 fn not_served(calls: &Calls, error: Bytes) -> Response {
     // Clients handle a 200 with an error, but fail permanently on a 5xx to a POST that awaits a response.
     let status = if matches!(calls, Calls::None) { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    let mut response = json_response(status, error);
+    let mut response = json_with_status(status, error);
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
@@ -260,14 +244,7 @@ fn session_not_found(calls: &Calls) -> Response {
 }
 
 fn json_rpc(status: StatusCode, calls: &Calls, code: i64, message: &str) -> Response {
-    json_response(status, error_body(calls, code, message, None))
-}
-
-fn json_response(status: StatusCode, body: Bytes) -> Response {
-    let mut response = Response::new(full(body));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
-    response
+    json_with_status(status, error_body(calls, code, message, None))
 }
 
 fn text_response(status: StatusCode, text: &'static str) -> Response {

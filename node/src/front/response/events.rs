@@ -19,9 +19,10 @@ pub(in crate::front) const RECONNECT_HINT: Bytes = Bytes::from_static(b"retry: 1
 pub(in crate::front) const BUFFERED_LEN_MAX: usize = 64 * 1024;
 
 /// The kind of stream, which decides what a client does when it ends early.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum StreamRole {
     /// The server's standalone (GET) stream, without pending calls. The client reconnects.
+    #[default]
     Standalone,
     /// The response to calls. The client resumes after the last event that has an id.
     Response,
@@ -35,6 +36,7 @@ pub(crate) enum StreamRole {
 /// Sentinel data length of an event that was too large to parse.
 const OVERSIZED_LEN: usize = usize::MAX;
 
+#[derive(Default)]
 pub(crate) struct EventTracker {
     role: StreamRole,
     /// Calls that have no response yet.
@@ -75,19 +77,7 @@ pub(in crate::front) enum ResumePoint {
 
 impl EventTracker {
     pub(crate) fn new(role: StreamRole, calls: Calls) -> Self {
-        Self {
-            role,
-            unanswered: calls,
-            last_event: LastEvent::default(),
-            has_forwarded: false,
-            has_message: false,
-            may_repeat_last: false,
-            is_resumed: false,
-            framer: EventFramer::default(),
-            oversized_id: None,
-            has_unparsed_event: false,
-            call_ids: None,
-        }
+        Self { role, unanswered: calls, ..Self::default() }
     }
 
     /// Sets the writer of event ids that name the client's call.

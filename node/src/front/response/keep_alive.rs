@@ -1,8 +1,7 @@
 //! Wakes an idle client stream when the node drains, and to send a comment before proxies or clients time out.
 
 use crate::drain_signal::{DrainSignal, StreamTurn};
-use std::future::Future;
-use std::pin::Pin;
+use ringway_runtime::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -28,7 +27,7 @@ pub(in crate::front) struct StreamTimer {
     kind: StreamKind,
     /// When data was last sent to the client.
     last_sent: Instant,
-    alarm: Pin<Box<dyn Future<Output = StreamAlarm> + Send>>,
+    alarm: BoxFuture<'static, StreamAlarm>,
 }
 
 pub(in crate::front) enum StreamAlarm {
@@ -40,12 +39,8 @@ pub(in crate::front) enum StreamAlarm {
 impl StreamTimer {
     pub(in crate::front) fn new(drain_signal: &Arc<DrainSignal>, kind: StreamKind) -> Self {
         let last_sent = Instant::now();
-        Self {
-            drain_signal: drain_signal.clone(),
-            kind,
-            last_sent,
-            alarm: Box::pin(next_alarm(drain_signal.clone(), kind, last_sent)),
-        }
+        let alarm = Box::pin(next_alarm(drain_signal.clone(), kind, last_sent));
+        Self { drain_signal: drain_signal.clone(), kind, last_sent, alarm }
     }
 
     pub(in crate::front) fn record_send(&mut self) {

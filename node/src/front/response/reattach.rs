@@ -441,21 +441,12 @@ pub(in crate::front) struct RouterResumer {
 impl RouterResumer {
     /// Returns `None` unless the request belongs to a session, since only sessions get a new owner.
     fn new(front: &Front, mut request: RoutedRequest) -> Option<Self> {
-        match request.affinity {
-            Affinity::Session(_) => {
-                if request.method == Method::GET {
-                    request.headers.shrink_to_fit(); // copied only for requests that may wait long
-                }
-                Some(Self {
-                    router: front.router.clone(),
-                    cluster: front.cluster.clone(),
-                    request,
-                    call: None,
-                    is_released: false,
-                })
-            }
-            Affinity::Open | Affinity::Key(_) | Affinity::Pinned(_) | Affinity::Anyone => None,
+        let Affinity::Session(_) = request.affinity else { return None };
+        if request.method == Method::GET {
+            request.headers.shrink_to_fit(); // copied only for requests that may wait long
         }
+        let (router, cluster) = (front.router.clone(), front.cluster.clone());
+        Some(Self { router, cluster, request, call: None, is_released: false })
     }
 }
 

@@ -167,7 +167,7 @@ async fn sessionless_rejection(response: Response, request: &RoutedRequest, call
         return Response::from_parts(head, full(body));
     }
     match mcp::copy_error_for_calls(&body, calls) {
-        Some(error) => errors::upstream_error(status, error),
+        Some(error) => ringway_mcp::json_with_status(status, error),
         // The server has no standalone stream. Old clients accept only a 405.
         None if request.method == Method::GET && status == StatusCode::NOT_FOUND => {
             errors::rejection(Rejection::Method("POST"))

@@ -44,17 +44,17 @@ pub(super) async fn hand_over_sessions(
         // No session may be handed over before a quorum knows this node's heirs.
         let (heirs, settled) = cluster.heirs();
         let has_active_node = cluster.topology().view.active().next().is_some();
-        sessions.takeover().hold_new_calls(has_active_node && holds_new_calls(schedule.began.elapsed()));
+        sessions.takeover.hold_new_calls(has_active_node && holds_new_calls(schedule.began.elapsed()));
         let time_left = abort_at.borrow().saturating_duration_since(Instant::now());
         // Hold no calls in the first half of the drain: clients still connect to this node, and a held call would be
         // cut off.
         let is_near = has_active_node && time_left < LAST_HOLD_MAX.min(schedule.began.elapsed());
-        sessions.takeover().set_cutoff_in(is_near.then_some(time_left));
+        sessions.takeover.set_cutoff_in(is_near.then_some(time_left));
         let remaining = if settled && has_active_node {
-            sessions.takeover().set_heirs(heirs);
-            sessions.takeover().hand_over()
+            sessions.takeover.set_heirs(heirs);
+            sessions.takeover.hand_over()
         } else {
-            sessions.takeover().remaining()
+            sessions.takeover.remaining()
         };
         let is_stuck = stall.is_stalled(remaining.all) || !has_active_node;
         let awaited = if is_stuck { remaining.busy } else { remaining.all };

@@ -6,10 +6,8 @@ use bytes::Bytes;
 use ringway_http::body::{BodyError, BodyStream, NextChunk, poll_body};
 use ringway_http::budget::BUDGET;
 use ringway_mcp as mcp;
-use ringway_runtime::MutexExt;
+use ringway_runtime::{BoxFuture, MutexExt};
 use std::collections::VecDeque;
-use std::future::Future;
-use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -54,15 +52,8 @@ struct OutboxState {
     is_closed: bool,
 }
 
-enum ReadResult {
-    /// The next message, with its number.
-    Event(u64, Bytes),
-    Empty,
-    /// A newer reader has taken over.
-    Replaced,
-    /// The outbox is closed and empty.
-    Closed,
-}
+/// The next message with its number. An error if the outbox is closed and empty; `None` if a newer reader has taken over.
+type ReadResult = Option<Result<(u64, Bytes), BodyError>>;
 
 impl Outbox {
     pub(in crate::sessions) fn new(epoch: u32) -> Self {
@@ -90,9 +81,8 @@ impl Outbox {
     /// Adds a message, waiting for capacity. Returns false if the session ends first.
     pub(super) async fn put(&self, json: &Bytes) -> bool {
         loop {
-            let mut queue_changed = pin!(self.queue_changed.notified());
-            // Enabled before the check, so that no notification is missed.
-            queue_changed.as_mut().enable();
+            // Created before the check, so that no notification is missed.
+            let queue_changed = self.queue_changed.notified();
             if self.try_put(json) {
                 return true;
             }
@@ -139,20 +129,15 @@ impl Outbox {
         self.reader_changed.notify_waiters();
         self.queue_changed.notify_waiters(); // ends the previous reader
 
-        let mut reader = OutboxReader {
-            outbox: self.clone(),
-            reader_id,
-            next: next_message(self.clone(), reader_id, position),
-            has_ended: false,
-        };
+        let next = Some(next_message(self.clone(), reader_id, position));
+        let mut reader = OutboxReader { outbox: self.clone(), reader_id, next };
         poll_body(move |cx| reader.poll_chunk(cx))
     }
 
     /// Waits until there has been no reader for `time`, or the outbox is closed.
     pub(super) async fn wait_unread_for(&self, time: Duration) {
         loop {
-            let mut reader_changed = pin!(self.reader_changed.notified());
-            reader_changed.as_mut().enable();
+            let reader_changed = self.reader_changed.notified();
             let (has_reader, end) = {
                 let state = self.state.locked();
                 if state.is_closed {
@@ -181,8 +166,7 @@ impl Outbox {
     /// Waits until the outbox is closed.
     pub(super) async fn closed(&self) {
         loop {
-            let mut reader_changed = pin!(self.reader_changed.notified());
-            reader_changed.as_mut().enable();
+            let reader_changed = self.reader_changed.notified();
             if self.is_closed() {
                 return;
             }
@@ -199,16 +183,16 @@ impl Outbox {
         self.state.locked().has_reader
     }
 
-    fn try_read(&self, reader_id: u64, position: u64) -> ReadResult {
+    fn try_read(&self, reader_id: u64, position: u64) -> Poll<ReadResult> {
         let mut state = self.state.locked();
         if state.readers != reader_id {
-            return ReadResult::Replaced;
+            return Poll::Ready(None);
         }
 
         // Read messages may have been dropped meanwhile.
         let position = position.max(state.first);
         let Some(event) = state.messages.get((position - state.first) as usize).cloned() else {
-            return if state.is_closed { ReadResult::Closed } else { ReadResult::Empty };
+            return if state.is_closed { Poll::Ready(Some(Err(BodyError::Moved))) } else { Poll::Pending };
         };
         if position == state.unread {
             state.unread += 1;
@@ -218,7 +202,7 @@ impl Outbox {
         }
         drop(state);
         self.queue_changed.notify_waiters(); // a sender may have capacity now
-        ReadResult::Event(position, event)
+        Poll::Ready(Some(Ok((position, event))))
     }
 
     /// Returns whether any read messages are retained.
@@ -250,19 +234,13 @@ impl OutboxState {
     }
 }
 
-type NextMessage = Pin<Box<dyn Future<Output = ReadResult> + Send>>;
-
 /// Waits for the message at `position`, or the next available one.
-fn next_message(outbox: Arc<Outbox>, reader_id: u64, position: u64) -> NextMessage {
+fn next_message(outbox: Arc<Outbox>, reader_id: u64, position: u64) -> BoxFuture<'static, ReadResult> {
     Box::pin(async move {
         loop {
-            let mut queue_changed = pin!(outbox.queue_changed.notified());
-            queue_changed.as_mut().enable();
-            match outbox.try_read(reader_id, position) {
-                ReadResult::Empty => {}
-                result @ (ReadResult::Event(..) | ReadResult::Replaced | ReadResult::Closed) => {
-                    return result;
-                }
+            let queue_changed = outbox.queue_changed.notified();
+            if let Poll::Ready(result) = outbox.try_read(reader_id, position) {
+                return result;
             }
             if !outbox.has_retained() {
                 queue_changed.await;
@@ -277,30 +255,18 @@ fn next_message(outbox: Arc<Outbox>, reader_id: u64, position: u64) -> NextMessa
 struct OutboxReader {
     outbox: Arc<Outbox>,
     reader_id: u64,
-    next: NextMessage,
-    has_ended: bool,
+    /// `None` after the stream's end.
+    next: Option<BoxFuture<'static, ReadResult>>,
 }
 
 impl OutboxReader {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<NextChunk> {
-        if self.has_ended {
-            return Poll::Ready(None);
-        }
-        let result = ready!(self.next.as_mut().poll(cx));
-        Poll::Ready(match result {
-            ReadResult::Event(number, event) => {
-                self.next = next_message(self.outbox.clone(), self.reader_id, number + 1);
-                Some(Ok(event))
-            }
-            ReadResult::Closed => {
-                self.has_ended = true;
-                Some(Err(BodyError::Moved))
-            }
-            ReadResult::Empty | ReadResult::Replaced => {
-                self.has_ended = true;
-                None
-            }
-        })
+        let Some(next) = &mut self.next else { return Poll::Ready(None) };
+        let result = ready!(next.as_mut().poll(cx));
+        self.next = None;
+        let Some((number, event)) = result.transpose()? else { return Poll::Ready(None) };
+        self.next = Some(next_message(self.outbox.clone(), self.reader_id, number + 1));
+        Poll::Ready(Some(Ok(event)))
     }
 }
 

@@ -56,9 +56,17 @@ impl ResponseRelay {
     ) -> Result<Bytes, BodyError> {
         request.body.release();
         let outbox = self.outbox.clone();
+        let relaying = async {
+            let result = if mcp::is_event_stream(response.headers()) {
+                self.relay_stream(&exchange, &request, &id, response.into_body()).await
+            } else {
+                self.relay_json(response.into_body()).await
+            };
+            if self.is_complete() { Ok(()) } else { result.and(Err(BodyError::Upstream)) }
+        };
         let result = tokio::select! {
             biased;
-            result = self.relay_until_complete(&exchange, &request, &id, response) => result,
+            result = relaying => result,
             () = outbox.closed() => Err(BodyError::Moved),
         };
         if result.is_ok() {
@@ -69,21 +77,6 @@ impl ResponseRelay {
             });
         }
         result.map(|()| format!("[{}]", self.summaries.join(",")).into())
-    }
-
-    async fn relay_until_complete(
-        &mut self,
-        exchange: &Exchange,
-        request: &RoutedRequest,
-        id: &SessionId,
-        response: Response,
-    ) -> Result<(), BodyError> {
-        let result = if mcp::is_event_stream(response.headers()) {
-            self.relay_stream(exchange, request, id, response.into_body()).await
-        } else {
-            self.relay_json(response.into_body()).await
-        };
-        if self.is_complete() { Ok(()) } else { result.and(Err(BodyError::Upstream)) }
     }
 
     fn is_complete(&self) -> bool {

@@ -29,7 +29,8 @@ impl SessionRecovery {
         request: &RoutedRequest,
     ) -> Option<AbortOnDropHandle<()>> {
         let cause = live.recovery().sleep_cause().filter(|cause| *cause != SleepCause::Unneeded)?;
-        let prober = Prober { is_for_listener: true, ..Prober::new(&self.backends, live.route(), request) };
+        let prober =
+            Prober { is_for_listener: true, ..Prober::new(&self.deps.backends, live.route(), request) };
         Some(AbortOnDropHandle::new(ringway_runtime::spawn(self.clone().wake(live.clone(), cause, prober))))
     }
 
@@ -39,7 +40,7 @@ impl SessionRecovery {
         let mut backoff = Backoff::new(ROOM_POLL, BACKOFF_MAX);
         for round in 1u64.. {
             let turn = queue.acquire().await;
-            if !self.table.is_current(&live) || live.recovery().is_leaving.load(Ordering::Relaxed) {
+            if !self.deps.table.is_current(&live) || live.recovery().is_leaving.load(Ordering::Relaxed) {
                 return;
             }
 
@@ -47,11 +48,11 @@ impl SessionRecovery {
             // A hub that already runs needs no room, which only an attempt shows.
             let has_hub = prober.route.command().is_some_and(|command| command.state.outlives_sessions());
             let may_start = (has_hub && round.is_power_of_two())
-                || self.backends.host().permits().has_spare_room(prober.route.id);
+                || self.deps.backends.host().permits().has_spare_room(prober.route.id);
             // An evicted session must not take back the place that it has left to a new session.
             let pause =
                 if may_start && (cause != SleepCause::Evicted || self.admission.has_room(&prober.route)) {
-                    Box::pin(self.repair_with(&live, &prober, Observation::Asleep, false)).await;
+                    Box::pin(self.repair(&live, &prober, Observation::Asleep, false)).await;
                     backoff.next_delay()
                 } else {
                     ROOM_POLL

@@ -10,21 +10,17 @@ use super::admission::Admission;
 use super::deps::SessionDeps;
 use super::recovery_state::{RepairResult, RepairState};
 use super::saving::StateSaver;
-use super::table::SessionTable;
 use super::table::live::LiveSession;
 use crate::backends::Backends;
-use crate::cluster::Cluster;
-use crate::routed_request::RoutedRequest;
 use proto::id::RouteId;
 use proto::protocol::OnLoss;
 use ringway_config::{Route, Upstream};
 use ringway_decisions::link::{Observation, RepairOutcome};
 use ringway_log::request_context::with_current;
-use ringway_metrics::Metrics;
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use run::{RepairRun, UNREACHABLE};
-use search::Prober;
+pub(super) use search::Prober;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,10 +35,7 @@ const OPENING_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct SessionRecovery {
-    cluster: Arc<Cluster>,
-    metrics: Arc<Metrics>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
+    deps: SessionDeps,
     saver: Arc<StateSaver>,
     admission: Arc<Admission>,
     opening: Semaphore,
@@ -51,38 +44,20 @@ pub(super) struct SessionRecovery {
 }
 
 impl SessionRecovery {
-    pub(super) fn new(deps: &SessionDeps, admission: &Arc<Admission>, saver: &Arc<StateSaver>) -> Arc<Self> {
-        let SessionDeps { cluster, metrics, table, backends } = deps.clone();
-        Arc::new(Self {
-            cluster,
-            metrics,
-            table,
-            backends,
-            saver: saver.clone(),
-            admission: admission.clone(),
-            opening: Semaphore::new(OPENING_MAX),
-            waking: Mutex::default(),
-        })
+    pub(super) fn new(deps: SessionDeps, admission: Arc<Admission>, saver: Arc<StateSaver>) -> Arc<Self> {
+        let opening = Semaphore::new(OPENING_MAX);
+        Arc::new(Self { deps, saver, admission, opening, waking: Mutex::default() })
     }
 
-    /// Starts a repair with the credentials of `request`, or joins the running one.
+    /// Starts a repair with the credentials of `prober`, or joins the running one.
     pub(super) async fn repair(
-        self: &Arc<Self>,
-        live: &Arc<LiveSession>,
-        request: &RoutedRequest,
-        cause: Observation,
-        is_new: bool,
-    ) -> RepairResult {
-        self.repair_with(live, &Prober::new(&self.backends, live.route(), request), cause, is_new).await
-    }
-
-    async fn repair_with(
         self: &Arc<Self>,
         live: &Arc<LiveSession>,
         prober: &Prober,
         cause: Observation,
         is_new: bool,
     ) -> RepairResult {
+        let table = &self.deps.table;
         let unreachable_result = |outcome| RepairResult { outcome, failure: Err(UNREACHABLE) };
         let requested_at = Instant::now();
         let repairing = async {
@@ -97,13 +72,13 @@ impl SessionRecovery {
             if let Some((_, outcome, refusal)) = repairs.latest.filter(|(ended, ..)| *ended > requested_at) {
                 return RepairResult { outcome, failure: Err(refusal) };
             }
-            let Some(record) = self.table.record(live.nonce).filter(|_| self.table.is_current(live)) else {
+            let Some(record) = table.record(live.nonce).filter(|_| table.is_current(live)) else {
                 return unreachable_result(RepairOutcome::Restored); // the next attempt sees the session's new state
             };
             repairs.running.take_if(|running| running.is_finished()); // its result is stale
             repairs.is_for_listener |= prober.is_for_listener;
             let running = repairs.running.get_or_insert_with(|| {
-                let run = RepairRun::new(self, live, record, prober.clone());
+                let run = RepairRun::new(self.clone(), live.clone(), record, prober.clone());
                 ringway_runtime::spawn(with_current(run.repair(cause, is_new)))
             });
             let repaired = running.await.unwrap_or_else(|_| unreachable_result(RepairOutcome::Unavailable));
@@ -138,8 +113,7 @@ fn repair_wait_timeout(route: &Route) -> Duration {
 
 /// Returns whether a session's replica is retired, and another one could take the session.
 pub(super) fn should_migrate(backends: &Backends, live: &LiveSession) -> bool {
-    let replica = live.upstream.as_ref().map(|upstream| upstream.count_guard.replica());
-    if !replica.is_some_and(|replica| replica.is_retired() && !replica.upstream.is_bridged())
+    if !live.replica().is_some_and(|replica| replica.is_retired() && !replica.upstream.is_bridged())
         || (live.is_bridged() && live.has_open_work())
     {
         return false;

@@ -3,13 +3,11 @@
 //! Servers report an unknown session with 400, 404 or 410, each in its own words. Some use the same statuses for a
 //! single request, and balancers use them for a missing route.
 
+use crate::backends::results::read_ahead;
 use crate::backends::upstream_session::UpstreamSession;
-use bytes::BytesMut;
-use http_body_util::BodyExt;
 use hyper::StatusCode;
 use proto::wire::{Reason, Refusal};
 use ringway_decisions::link::Observation;
-use ringway_http::body::{full, with_prefix};
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_os::clock;
@@ -29,7 +27,7 @@ pub(in crate::sessions) async fn observe(
     request: &[u8],
     sent: SendResult,
 ) -> (Observation, SendResult) {
-    let (replica, is_bridged) = (upstream.count_guard.replica(), upstream.is_bridged());
+    let (replica, is_bridged) = (upstream.replica(), upstream.is_bridged());
     let response = match sent {
         Ok(response) => response,
         Err(Refusal::Undelivered { reason: Reason::UpstreamUnreachable, may_have_run: false }) => {
@@ -74,25 +72,15 @@ fn record_status(replica: &Replica, request: &[u8], status: StatusCode) {
 }
 
 async fn observe_rejection(request: &[u8], response: Response) -> (Observation, SendResult) {
-    let (mut head, mut body) = response.into_parts();
-    let mut text = BytesMut::new();
-    while text.len() <= REJECTION_LEN_MAX {
-        match body.frame().await {
-            Some(Ok(frame)) => text.extend_from_slice(&frame.into_data().unwrap_or_default()),
-            Some(Err(_)) => {
-                return (Observation::Inconclusive, Err(Refusal::maybe_run(Reason::UpstreamBroke)));
-            }
-            None => break,
-        }
-    }
-
-    let observation = classify(head.status, &text, request);
+    let (mut response, text) = match read_ahead(response, REJECTION_LEN_MAX, |_| false).await {
+        Ok(read) => read,
+        Err(refusal) => return (Observation::Inconclusive, Err(refusal)),
+    };
+    let observation = classify(response.status(), &text, request);
     if observation == Observation::Answered {
-        head.status = StatusCode::OK; // clients take a 404 as the end of their session
+        *response.status_mut() = StatusCode::OK; // clients take a 404 as the end of their session
     }
-    let body =
-        if text.len() > REJECTION_LEN_MAX { with_prefix(text.freeze(), body) } else { full(text.freeze()) };
-    (observation, Ok(Response::from_parts(head, body)))
+    (observation, Ok(response))
 }
 
 fn classify(status: StatusCode, text: &[u8], request: &[u8]) -> Observation {

@@ -1,6 +1,6 @@
 //! Opens a new upstream session from a session's record, as if the client had connected again.
 
-use super::observe::{SendResult, observe};
+use super::observe::SendResult;
 use super::search::Prober;
 use crate::backends::Backends;
 use crate::backends::choice::OpeningGuard;
@@ -49,7 +49,7 @@ pub(super) struct SpareSession {
     /// The client's headers for requests in this session.
     headers: Headers,
     /// `list_changed` notifications for the client.
-    pub(super) list_changes: Option<Bytes>,
+    pub(super) list_changes: Vec<Message>,
 }
 
 impl<'a> HandshakeReplay<'a> {
@@ -75,11 +75,9 @@ impl<'a> HandshakeReplay<'a> {
     }
 
     pub(super) async fn open_at(&self, replica: &Arc<Replica>) -> Result<SpareSession, OpenFailure> {
-        let opening = self
-            .backends
-            .clone()
-            .open_with_timeout(self.handshake.clone(), OpeningGuard::new(replica.clone()));
-        self.accept(opening.await.map_err(inconclusive_failure)?).await
+        let opening = OpeningGuard::new(replica.clone());
+        let opened = self.backends.clone().open_with_timeout(self.handshake.clone(), opening).await;
+        self.accept(opened.map_err(inconclusive_failure)?).await
     }
 
     /// Tries the route's replicas until one opens a session. Otherwise returns the most informative failure.
@@ -88,27 +86,23 @@ impl<'a> HandshakeReplay<'a> {
         let mut failure = None::<OpenFailure>;
         let mut rounds = 1..ROUNDS_MAX;
         loop {
-            let opened =
-                match self.backends.open_hedged(&self.handshake, &mut tried, Candidates::All, rank).await {
-                    Ok(opened) => opened,
-                    Err(Refusal::Undelivered {
-                        reason: Reason::UpstreamStatus(502..=504) | Reason::UpstreamBroke,
-                        ..
-                    }) if !tried.iter().any(|replica| replica.upstream.is_bridged())
-                        && rounds.next().is_some() =>
-                    {
-                        tried.clear();
-                        continue;
+            match self.backends.open_hedged(&self.handshake, &mut tried, Candidates::All, rank).await {
+                Ok(opened) => match self.accept(opened).await {
+                    Ok(spare) => return Ok(spare),
+                    Err(next) if matches!(failure, None | Some((Observation::Inconclusive, _))) => {
+                        failure = Some(next)
                     }
-                    Err(refusal) => return Err(failure.unwrap_or_else(|| inconclusive_failure(refusal))),
-                };
-            match self.accept(opened).await {
-                Ok(spare) => return Ok(spare),
-                Err(next) => {
-                    failure = failure
-                        .filter(|(observation, _)| *observation != Observation::Inconclusive)
-                        .or(Some(next))
+                    Err(_) => {}
+                },
+                Err(Refusal::Undelivered {
+                    reason: Reason::UpstreamStatus(502..=504) | Reason::UpstreamBroke,
+                    ..
+                }) if !tried.iter().any(|replica| replica.upstream.is_bridged())
+                    && rounds.next().is_some() =>
+                {
+                    tried.clear()
                 }
+                Err(refusal) => return Err(failure.unwrap_or_else(|| inconclusive_failure(refusal))),
             }
         }
     }
@@ -126,8 +120,8 @@ impl<'a> HandshakeReplay<'a> {
         let cookies = response_cookies(&opening.0, response.headers());
         let session = response.headers().get(SESSION_ID).map(FieldValue::to_value);
         // Held from here on, so that a failed or cancelled handshake leaves no child process behind.
-        let upstream =
-            session.map(|session| self.backends.attach_session(opening.0.clone(), session, cookies));
+        let upstream = session
+            .map(|session| self.backends.upstreams.attach_session(opening.0.clone(), session, cookies));
         drop(opening);
 
         let outcome = read_result(response).await;
@@ -158,11 +152,7 @@ impl<'a> HandshakeReplay<'a> {
 
 impl SpareSession {
     /// Completes the handshake, and restores the client's log level and subscriptions.
-    pub(super) async fn complete(
-        &self,
-        Prober { backends, route, target, .. }: &Prober,
-        record: &Record,
-    ) -> Result<(), Refusal> {
+    pub(super) async fn complete(&self, prober: &Prober, record: &Record) -> Result<(), Refusal> {
         let level = record.log_level.iter().map(|level| (mcp::Method::SetLevel, json!({"level": level})));
         let subscriptions =
             record.subscriptions.iter().map(|uri| (mcp::Method::Subscribe, json!({"uri": uri})));
@@ -171,11 +161,9 @@ impl SpareSession {
             Message::request(json!(format!("ringway-{number}")), method, params)
         }));
 
+        let prober = Prober { headers: self.headers.clone(), ..prober.clone() };
         for message in messages {
-            let body = Bytes::clone(&message);
-            let sent =
-                backends.post_in_session(route, target, &self.upstream, &self.headers, body.clone()).await;
-            let (observation, sent) = observe(&self.upstream, &body, sent).await;
+            let (observation, sent) = prober.post(&self.upstream, Bytes::clone(&message)).await;
             let response = sent?;
             if observation == Observation::GatewayError {
                 return Err(Refusal::not_run(Reason::UpstreamStatus(response.status().as_u16())));
@@ -224,18 +212,9 @@ pub(super) fn open_timeout(route: &Route) -> Duration {
         .saturating_add(route.command().map_or(Duration::ZERO, |_| ringway_host::QUEUE_TIME_MAX))
 }
 
-/// Appends an update for each subscribed resource, since no server has watched them for a while.
-pub(super) fn with_resource_updates(events: Option<Bytes>, record: &Record) -> Option<Bytes> {
-    let update = |uri| mcp::Message::notification(mcp::Method::ResourceUpdated, json!({ "uri": uri }));
-    let updates = record.subscriptions.iter().map(|uri| mcp::format_event(&update(uri)));
-    let events: Vec<_> = events.into_iter().chain(updates).collect();
-    (!events.is_empty()).then(|| events.concat().into())
-}
-
 /// Builds a `list_changed` notification for each kind of list that the server says can change.
-fn list_changes(capabilities: &Value) -> Option<Bytes> {
+fn list_changes(capabilities: &Value) -> Vec<Message> {
     let announced =
         mcp::Method::LIST_CHANGES.into_iter().filter(|(kind, _)| capabilities[kind]["listChanged"] == true);
-    let events: Vec<_> = announced.map(|(_, change)| mcp::format_event(&Message::signal(change))).collect();
-    (!events.is_empty()).then(|| events.concat().into())
+    announced.map(|(_, change)| Message::signal(change)).collect()
 }

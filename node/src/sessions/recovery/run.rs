@@ -18,9 +18,11 @@ use ringway_decisions::link::{
     Evidence, LinkRules, Observation, Repair, RepairAction, RepairOutcome, RepairPolicy,
 };
 use ringway_http::headers::AsFieldValue;
+use ringway_mcp::{Message, Method, format_event};
 use ringway_metrics::LossLabels;
 use ringway_runtime::MutexExt;
 use ringway_upstream::{Replica, UNREACHABLE_ADDRESS};
+use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,25 +49,14 @@ pub(super) struct RepairRun {
 
 impl RepairRun {
     pub(super) fn new(
-        recovery: &Arc<SessionRecovery>,
-        live: &Arc<LiveSession>,
+        recovery: Arc<SessionRecovery>,
+        live: Arc<LiveSession>,
         record: Arc<Record>,
         prober: Prober,
     ) -> Self {
-        let former = live
-            .upstream
-            .is_none()
-            .then(|| recovery.backends.session_from_record(&prober.route, &record))
-            .flatten();
-        Self {
-            recovery: recovery.clone(),
-            live: live.clone(),
-            record,
-            prober,
-            former,
-            found: None,
-            spare: None,
-        }
+        let recorded = || recovery.deps.backends.session_from_record(&prober.route, &record);
+        let former = live.upstream.is_none().then(recorded).flatten();
+        Self { recovery, live, record, prober, former, found: None, spare: None }
     }
 
     /// Runs the repair. `is_new` means that the failing upstream session was opened for this very request.
@@ -87,7 +78,7 @@ impl RepairRun {
         let (outcome, failure) = match self.drive(cause, policy).await {
             Ok(finished) => finished,
             Err(DELETED) => {
-                self.recovery.table.end(self.live.nonce, GoneReason::Deleted);
+                self.recovery.deps.table.end(self.live.nonce, GoneReason::Deleted);
                 (RepairOutcome::Ended, Err(DELETED))
             }
             Err(refusal) => (RepairOutcome::Unavailable, Err(refusal)),
@@ -125,7 +116,7 @@ impl RepairRun {
         let (mut repair, mut action) = Repair::start(cause, policy, LinkRules::ALL, now());
         let mut last = Err(UNREACHABLE);
         loop {
-            if !self.recovery.table.is_current(&self.live) || !self.recovery.cluster.is_leased() {
+            if !self.recovery.deps.table.is_current(&self.live) || !self.recovery.deps.cluster.is_leased() {
                 return Err(MOVED);
             }
             let observation;
@@ -149,7 +140,7 @@ impl RepairRun {
                 }
                 RepairAction::Wait(pause) => {
                     self.spare = None;
-                    self.recovery.backends.backend(self.route()).replicas.refresh_dns();
+                    self.recovery.deps.backends.backend(self.route()).replicas.refresh_dns();
                     sleep(Duration::from_millis(pause)).await;
                     action = repair.resume();
                     continue;
@@ -214,7 +205,7 @@ impl RepairRun {
             headers.insert(header::COOKIE, others);
         }
 
-        let SessionRecovery { saver, cluster, .. } = &*self.recovery;
+        let SessionRecovery { saver, deps, .. } = &*self.recovery;
         let mut state = None;
         if self.route().command().is_some() {
             state = saver.state_of(&self.live).await.map_err(inconclusive_failure)?;
@@ -223,23 +214,23 @@ impl RepairRun {
         let replay = HandshakeReplay::new(&self.prober, &self.record, headers, state);
         match self.replica().filter(|_| at_own_address) {
             Some(replica) => replay.open_at(replica).await,
-            None => replay.open_anywhere(placement::rank(cluster)).await,
+            None => replay.open_anywhere(placement::rank(&deps.cluster)).await,
         }
     }
 
     fn keep_session(&mut self, outcome: RepairOutcome) -> RepairOutcome {
         if outcome == RepairOutcome::Unavailable {
-            self.recovery.metrics.count_takeover("reinitialize", "failed");
+            self.recovery.deps.metrics.count_takeover("reinitialize", "failed");
         } else if let Some(former) = self.former.take() {
-            self.recovery.table.move_to(&self.live, former);
+            self.recovery.deps.table.move_to(&self.live, former);
         }
         outcome
     }
 
     fn move_to_found(&self) -> Result<RepairOutcome, Refusal> {
         let found = self.found.as_ref().ok_or(MOVED)?;
-        let replica = found.count_guard.replica();
-        self.recovery.table.move_to(&self.live, found.with_replica(replica)).ok_or(MOVED)?;
+        let replica = found.replica();
+        self.recovery.deps.table.move_to(&self.live, found.with_replica(replica)).ok_or(MOVED)?;
         self.live.readers().end(); // their entry nodes reopen them at the new address
         tracing::info!(route = self.route().path, upstream = %replica, "session found at another address");
         Ok(RepairOutcome::Restored)
@@ -257,19 +248,21 @@ impl RepairRun {
         let notice = self.loss_description().map(loss_notice);
 
         // Only a shared server can change while a session sleeps.
-        let list_changes =
-            list_changes.filter(|_| evidence != Evidence::Slept || self.route().has_shared_state());
-        let is_evicted = live.recovery().sleep_cause() == Some(SleepCause::Evicted);
-        let changes =
-            if is_evicted { replay::with_resource_updates(list_changes, record) } else { list_changes };
-        let renewed = recovery.table.replace_upstream(live, upstream, changes, |_| {}).ok_or(MOVED)?;
+        let may_have_changed = evidence != Evidence::Slept || self.route().has_shared_state();
+        let mut changes = if may_have_changed { list_changes } else { Vec::new() };
+        if live.recovery().sleep_cause() == Some(SleepCause::Evicted) {
+            // No server has watched the subscribed resources for a while.
+            let update = |uri| Message::notification(Method::ResourceUpdated, json!({ "uri": uri }));
+            changes.extend(record.subscriptions.iter().map(update));
+        }
+        let events: Vec<_> = changes.iter().map(|change| format_event(change)).collect();
+        let changes = (!events.is_empty()).then(|| events.concat().into());
+        let renewed = recovery.deps.table.replace_upstream(live, upstream, changes, |_| {}).ok_or(MOVED)?;
         cleanup.disarm();
         if self.prober.is_for_listener {
             // The session is as idle as before, so a call can take its room at once.
-            renewed
-                .recovery()
-                .called_at
-                .store(live.recovery().called_at.load(Ordering::Relaxed), Ordering::Relaxed);
+            let called_at = live.recovery().called_at.load(Ordering::Relaxed);
+            renewed.recovery().called_at.store(called_at, Ordering::Relaxed);
         }
         match notice {
             Some(_) if !record.has_state() => {
@@ -280,18 +273,16 @@ impl RepairRun {
 
         let pending_notice = || live.recovery().take_notice().filter(|_| live.recovery().has_notice());
         renewed.recovery().set_notice(notice.or_else(pending_notice));
-        recovery.metrics.count_takeover("reinitialize", "served");
-        if let Some(old) =
-            self.current_upstream().filter(|old| !old.count_guard.replica().upstream.is_bridged())
-        {
+        recovery.deps.metrics.count_takeover("reinitialize", "served");
+        if let Some(old) = self.current_upstream().filter(|old| !old.replica().upstream.is_bridged()) {
             live.readers().end();
-            if old.count_guard.replica().is_retired() {
+            if old.replica().is_retired() {
                 let to_delete = SessionToDelete {
                     route: live.route(),
                     upstream: old.clone_without_load(),
                     headers: live.client_headers(),
                 };
-                recovery.backends.spawn_deletes([to_delete]);
+                recovery.deps.backends.spawn_deletes([to_delete]);
             }
         }
         Ok(())
@@ -314,9 +305,9 @@ impl RepairRun {
     }
 
     fn end(&self, evidence: Evidence) -> Refusal {
-        self.recovery.table.end(self.live.nonce, GoneReason::LostUpstream);
+        self.recovery.deps.table.end(self.live.nonce, GoneReason::LostUpstream);
         if self.live.is_unconfirmed() || self.live.is_bridged() {
-            self.recovery.metrics.count_takeover("reattach", "lost");
+            self.recovery.deps.metrics.count_takeover("reattach", "lost");
         }
         self.report_loss(evidence, "session ended");
         Refusal::Gone(GoneReason::LostUpstream)
@@ -325,7 +316,7 @@ impl RepairRun {
     fn report_loss(&self, evidence: Evidence, consequence: &str) {
         let route = &self.route().path;
         let labels = LossLabels { route: route.clone(), evidence: evidence.as_str() };
-        self.recovery.metrics.state_losses.get_or_create(&labels).inc();
+        self.recovery.deps.metrics.state_losses.get_or_create(&labels).inc();
         let lost_at = self
             .replica()
             .filter(|replica| replica.address != Some(UNREACHABLE_ADDRESS))
@@ -338,7 +329,7 @@ impl RepairRun {
     fn is_id_reused(&self) -> bool {
         self.spare.as_ref().zip(self.current_upstream()).is_some_and(|(spare, current)| {
             spare.upstream.session == current.session
-                && Arc::ptr_eq(spare.upstream.count_guard.replica(), current.count_guard.replica())
+                && Arc::ptr_eq(spare.upstream.replica(), current.replica())
         })
     }
 
@@ -351,6 +342,6 @@ impl RepairRun {
     }
 
     fn replica(&self) -> Option<&Arc<Replica>> {
-        self.current_upstream().map(|current| current.count_guard.replica())
+        self.current_upstream().map(|current| current.replica())
     }
 }

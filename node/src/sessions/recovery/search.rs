@@ -1,12 +1,14 @@
 //! Pings an upstream session, at its own address and at the other addresses of its route.
 
 use super::observe::{SendResult, observe};
+use super::run::UNREACHABLE;
 use crate::backends::Backends;
 use crate::backends::upstream_session::{UpstreamSession, recorded_place};
 use crate::routed_request::RoutedRequest;
+use bytes::Bytes;
 use hyper::header::HeaderValue;
-use hyper::{StatusCode, header};
-use proto::wire::{Reason, Record, Refusal};
+use hyper::{Method, StatusCode, header};
+use proto::wire::Record;
 use ringway_config::Route;
 use ringway_decisions::link::Observation;
 use ringway_http::cookies::Cookies;
@@ -31,7 +33,7 @@ const OTHERS_MAX: usize = 16;
 const UNIQUE_ID_LEN_MIN: usize = 16;
 
 #[derive(Clone, Debug)]
-pub(super) struct Prober {
+pub(in crate::sessions) struct Prober {
     pub(super) backends: Arc<Backends>,
     pub(super) route: Arc<Route>,
     /// The client's path and query, and its headers. Either may carry credentials.
@@ -42,7 +44,7 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    pub(super) fn new(backends: &Arc<Backends>, route: Arc<Route>, request: &RoutedRequest) -> Self {
+    pub(crate) fn new(backends: &Arc<Backends>, route: Arc<Route>, request: &RoutedRequest) -> Self {
         let mut headers = request.headers.clone();
         headers.remove(LAST_EVENT_ID);
         headers.remove(header::CONTENT_LENGTH);
@@ -52,17 +54,24 @@ impl Prober {
         Self { backends: backends.clone(), route, target, headers, client_ip, is_for_listener: false }
     }
 
+    /// Sends a message that Ringway originates in a session, and classifies the result.
+    pub(super) async fn post(&self, upstream: &UpstreamSession, body: Bytes) -> (Observation, SendResult) {
+        let Self { backends, route, target, headers, .. } = self;
+        let sent =
+            backends.send_in_session(Method::POST, route, target, upstream, headers, body.clone()).await;
+        if let Some(response) = sent.as_ref().ok().filter(|response| response.status().is_success()) {
+            upstream.update_cookies(response.headers());
+        }
+        observe(upstream, &body, sent).await
+    }
+
     pub(super) async fn ping(&self, upstream: &UpstreamSession, is_brief: bool) -> (Observation, SendResult) {
         // Ids must be unique, since concurrent pings at several addresses may reach one server.
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let id = format!("ringway-ping-{:x}", NEXT.fetch_add(1, Ordering::Relaxed));
         let ping = mcp::Message::request(json!(id), mcp::Method::Ping, "").into_bytes();
         let pinging = async {
-            let sent = self
-                .backends
-                .post_in_session(&self.route, &self.target, upstream, &self.headers, ping.clone())
-                .await;
-            let (observation, sent) = observe(upstream, &ping, sent).await;
+            let (observation, sent) = self.post(upstream, ping).await;
             let is_timeout =
                 sent.as_ref().is_ok_and(|response| response.status() == StatusCode::GATEWAY_TIMEOUT);
             (if is_timeout { Observation::GatewayTimeout } else { observation }, sent)
@@ -74,9 +83,7 @@ impl Prober {
         } else {
             (PING_TIME_MAX, Observation::Inconclusive)
         };
-        timeout(limit, pinging)
-            .await
-            .unwrap_or((on_timeout, Err(Refusal::not_run(Reason::UpstreamUnreachable))))
+        timeout(limit, pinging).await.unwrap_or((on_timeout, Err(UNREACHABLE)))
     }
 
     /// Pings the record's upstream session at the replicas other than `own`. Returns the first one that has it.
@@ -116,8 +123,7 @@ impl Prober {
         let may_ping = |replica: &Replica| {
             session.len() >= UNIQUE_ID_LEN_MIN || (recorded.is_none() && has_same_url(replica))
         };
-        let is_own =
-            |replica: &Arc<Replica>| own.is_some_and(|own| Arc::ptr_eq(own.count_guard.replica(), replica));
+        let is_own = |replica: &Arc<Replica>| own.is_some_and(|own| Arc::ptr_eq(own.replica(), replica));
 
         let backend = self.backends.backend(&self.route);
         backend.replicas.wait_resolved().await;

@@ -3,10 +3,7 @@
 //! Such a node stores a text in the session's record, along with a reference to a tar archive that its backups fetch.
 //! This node imports both when it becomes the owner, and provides both while such a node is in the cluster.
 
-use crate::backends::Backends;
-use crate::cluster::Cluster;
 use crate::sessions::deps::SessionDeps;
-use crate::sessions::table::SessionTable;
 use proto::id::Nonce;
 use proto::wire::{
     FetchFolder, FolderCopy, Phase, Record, RecordUpdate, SAVED_TEXT_LEN_MAX, SavedText, StateContent,
@@ -46,30 +43,20 @@ struct ArchiveSlot {
 
 #[derive(Debug)]
 pub(crate) struct LegacyState {
-    cluster: Arc<Cluster>,
+    deps: SessionDeps,
     peers: Arc<Peers>,
-    table: Arc<SessionTable>,
-    backends: Arc<Backends>,
     /// The slot of each session, with the time of its last use.
     slots: Mutex<HashMap<Nonce, (Arc<ArchiveSlot>, Instant)>>,
     fetches: Semaphore,
 }
 
 impl LegacyState {
-    pub(super) fn new(deps: &SessionDeps, peers: &Arc<Peers>) -> Arc<Self> {
-        let SessionDeps { cluster, table, backends, .. } = deps.clone();
-        Arc::new(Self {
-            cluster,
-            peers: peers.clone(),
-            table,
-            backends,
-            slots: Mutex::default(),
-            fetches: Semaphore::new(FETCHES_MAX),
-        })
+    pub(super) fn new(deps: SessionDeps, peers: Arc<Peers>) -> Arc<Self> {
+        Arc::new(Self { deps, peers, slots: Mutex::default(), fetches: Semaphore::new(FETCHES_MAX) })
     }
 
     fn states(&self) -> &States {
-        self.backends.states()
+        self.deps.backends.states()
     }
 
     fn slot(&self, nonce: Nonce) -> Arc<ArchiveSlot> {
@@ -82,7 +69,7 @@ impl LegacyState {
     pub(super) fn drop_unneeded(&self) {
         self.slots.locked().retain(|nonce, (slot, last_used)| {
             let is_needed =
-                || matches!(self.table.find_record(*nonce), Some(RecordUpdate::Live(record)) if record.has_legacy_state());
+                || matches!(self.deps.table.find_record(*nonce), Some(RecordUpdate::Live(record)) if record.has_legacy_state());
             Arc::strong_count(slot) > 1 || last_used.elapsed() < LOST_AFTER || is_needed()
         });
     }
@@ -94,15 +81,16 @@ impl LegacyState {
 
     /// Returns whether the session's next owner would start its server without state.
     pub(super) fn has_heir_without_state(&self, nonce: Nonce) -> bool {
-        let heir = self.table.records(|records, _| records.heirs().owner(Position::for_session(nonce)));
+        let heir = self.deps.table.records(|records, _| records.heirs().owner(Position::for_session(nonce)));
         heir.is_some_and(|heir| {
-            self.cluster.topology().view.get(heir).is_some_and(|info| !info.wire.has_fields())
+            self.deps.cluster.topology().view.get(heir).is_some_and(|info| !info.wire.has_fields())
         })
     }
 
     fn state_to_mirror(&self, record: &Record) -> Option<StateRef> {
-        let state =
-            record.state().filter(|_| self.cluster.topology().view.wire() < WireVersion::DURABLE_STATE)?;
+        let state = record
+            .state()
+            .filter(|_| self.deps.cluster.topology().view.wire() < WireVersion::DURABLE_STATE)?;
         self.states()
             .holder()
             .head(state.id)
@@ -136,13 +124,9 @@ impl LegacyState {
         }
 
         let _permit = self.fetches.acquire().await;
-        let topology = self.cluster.topology();
-        for info in topology
-            .view
-            .nodes()
-            .iter()
-            .filter(|info| info.phase != Phase::Dead && info.node != self.cluster.me())
-        {
+        let topology = self.deps.cluster.topology();
+        let me = self.deps.cluster.me();
+        for info in topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead && info.node != me) {
             let Some((metadata, mut reader)) = self.peers.fetch_folder(info.node, info.peer, wanted).await
             else {
                 continue;
@@ -168,13 +152,13 @@ impl LegacyState {
 
     /// Imports the state that a 0.2.0 node saved. Returns the session's updated record.
     pub(super) async fn import(&self, nonce: Nonce) -> Result<Arc<Record>> {
-        let own_record = || self.table.record(nonce).ok_or(StateError::Fenced);
+        let own_record = || self.deps.table.record(nonce).ok_or(StateError::Fenced);
         if own_record()?.has_legacy_state() {
             let slot = self.slot(nonce);
             let _importing = slot.importing.lock().await;
             if let Some(record) = Some(own_record()?).filter(|record| record.has_legacy_state()) {
                 let state = Box::pin(self.convert(&record)).await?;
-                self.table.change(nonce, |record| record.set_state(&state));
+                self.deps.table.change(nonce, |record| record.set_state(&state));
             }
         }
         own_record()
@@ -196,10 +180,11 @@ impl LegacyState {
         let content = if record.folder_copy().is_some() { StateContent::Folder } else { StateContent::Text };
         let state = StateRef {
             legacy: record.legacy_digest(),
-            ..StateRef::new(random_state_id(), content, self.cluster.name().clone())
+            ..StateRef::new(random_state_id(), content, self.deps.cluster.name().clone())
         };
 
-        let label = record.label(self.backends.route_path(record.birth.route).unwrap_or_default(), content);
+        let label =
+            record.label(self.deps.backends.route_path(record.birth.route).unwrap_or_default(), content);
         let volume = self.states().open(state.id, OpenMode::New(&label)).await?;
         let mut draft = volume.draft().await;
         draft.head.is_incomplete = !is_complete;
@@ -209,14 +194,15 @@ impl LegacyState {
 
     /// Writes the newest version into the record's 0.2.0 fields.
     pub(super) async fn mirror(&self, nonce: Nonce) -> Result<()> {
-        let Some(state) = self.table.record(nonce).and_then(|record| self.state_to_mirror(&record)) else {
+        let Some(state) = self.deps.table.record(nonce).and_then(|record| self.state_to_mirror(&record))
+        else {
             return Ok(());
         };
         let volume = self.states().open(state.id, OpenMode::Existing).await?;
         let mut draft = volume.draft().await;
         let text = draft.manifest().await?.text;
         let at_s = draft.head.saved_s as u32;
-        self.table.change(nonce, |record| {
+        self.deps.table.change(nonce, |record| {
             if state.content == StateContent::Folder {
                 let (epoch, count) = record.folder_copy().map(|copy| copy.version).unwrap_or_default();
                 record.set_folder_copy(&FolderCopy {
@@ -245,7 +231,9 @@ impl LegacyState {
             return Some(cached);
         }
 
-        let Some(RecordUpdate::Live(record)) = self.table.find_record(request.nonce) else { return None };
+        let Some(RecordUpdate::Live(record)) = self.deps.table.find_record(request.nonce) else {
+            return None;
+        };
         let metadata =
             record.folder_copy().filter(|metadata| is_new_enough(metadata) && !record.has_legacy_state())?;
         let mut export = Export::from_cluster(self.states(), record.state()?.id, false).await.ok()?;

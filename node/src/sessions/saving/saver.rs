@@ -9,9 +9,7 @@ use proto::id::Nonce;
 use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel, StateRef};
 use ringway_peer::Peers;
 use ringway_runtime::periodic;
-use ringway_state::Manifest;
-use ringway_state::{OpenMode, Result, StateError, States, Volume, handover};
-use std::collections::HashSet;
+use ringway_state::{Manifest, OpenMode, StateError, States, Volume, handover};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -45,7 +43,7 @@ impl StateSaver {
             table: deps.table.clone(),
             backends: deps.backends.clone(),
             states: deps.backends.states().clone(),
-            legacy: LegacyState::new(deps, peers),
+            legacy: LegacyState::new(deps.clone(), peers.clone()),
             permits: Semaphore::new(CONCURRENT_MAX),
         })
     }
@@ -55,20 +53,14 @@ impl StateSaver {
         &self,
         record: &Record,
         state: Option<&StateRef>,
-    ) -> std::result::Result<(), Refusal> {
+    ) -> Result<(), Refusal> {
         let Some(state) = state else { return Ok(()) };
-        check_record_stored(
-            state,
-            Box::pin(self.store_record(record, state, |label| OpenMode::New(label))).await,
-        )
+        let stored = Box::pin(self.store_record(record, state, |label| OpenMode::New(label))).await;
+        check_record_stored(state, stored)
     }
 
     /// Like [`Self::bind`], for a session's later server, whose state other nodes may hold.
-    pub(in crate::sessions) async fn rebind(
-        &self,
-        record: &Record,
-        state: &StateRef,
-    ) -> std::result::Result<(), Refusal> {
+    pub(in crate::sessions) async fn rebind(&self, record: &Record, state: &StateRef) -> Result<(), Refusal> {
         match Box::pin(self.store_record(record, state, |label| OpenMode::OrCreate(label))).await {
             // The server runs at another node, from a state that already contains the record.
             Err(StateError::DiskDown) if record.state().is_some_and(|bound| bound.id == state.id) => Ok(()),
@@ -81,7 +73,7 @@ impl StateSaver {
         record: &Record,
         state: &StateRef,
         open_mode: fn(&StateLabel) -> OpenMode<'_>,
-    ) -> Result<()> {
+    ) -> Result<(), StateError> {
         let label =
             record.label(self.backends.route_path(record.birth.route).unwrap_or_default(), state.content);
         let volume = self.states.open(state.id, open_mode(&label)).await?;
@@ -107,7 +99,7 @@ impl StateSaver {
     pub(in crate::sessions) async fn state_of(
         &self,
         live: &LiveSession,
-    ) -> std::result::Result<Option<StateRef>, Refusal> {
+    ) -> Result<Option<StateRef>, Refusal> {
         let record = self.legacy.import(live.nonce).await.map_err(|error| state_unavailable(&error))?;
         match record.state() {
             // The former owner may have died before its backups learnt of the state.
@@ -123,7 +115,7 @@ impl StateSaver {
         &self,
         nonce: Nonce,
         is_expected: bool,
-    ) -> std::result::Result<Option<Record>, Refusal> {
+    ) -> Result<Option<Record>, Refusal> {
         let finding = async {
             let found = self.states.find(nonce).await;
             let id = if is_expected { found? } else { found.unwrap_or_default() };
@@ -156,20 +148,18 @@ impl StateSaver {
         let records = self.table.records_with_state().await;
         self.states
             .holder()
-            .set_in_use(records.iter().filter_map(|record| Some(record.state()?.id)).collect::<HashSet<_>>());
+            .set_in_use(records.iter().filter_map(|record| Some(record.state()?.id)).collect());
         let is_due = |record: &Arc<Record>| {
             self.legacy.is_due(record)
                 || record.state().is_some_and(|state| state.settings != record.settings_digest())
         };
-        let mut syncing: JoinSet<_> = records
-            .into_iter()
-            .filter(is_due)
-            .map(|record| self.clone().sync_session_record(record.nonce))
-            .collect();
+        let due = records.into_iter().filter(is_due);
+        let mut syncing: JoinSet<_> =
+            due.map(|record| self.clone().sync_session_record(record.nonce)).collect();
         while syncing.join_next().await.is_some() {}
     }
 
-    async fn sync_session_record(self: Arc<Self>, nonce: Nonce) -> Result<()> {
+    async fn sync_session_record(self: Arc<Self>, nonce: Nonce) -> Result<(), StateError> {
         let _permit = self.permits.acquire().await;
         let record = self.legacy.import(nonce).await?;
         let settings = record.settings_digest();
@@ -188,14 +178,14 @@ impl StateSaver {
     }
 
     /// Deletes the state of a session that has ended. After a failure, [`Self::finish_ended`] keeps trying.
-    pub(in crate::sessions) async fn delete(&self, state: &StateRef) -> std::result::Result<(), Refusal> {
+    pub(in crate::sessions) async fn delete(&self, state: &StateRef) -> Result<(), Refusal> {
         self.close(state, GoneReason::Deleted).await.map_err(|error| {
             tracing::warn!(state = %state.id, %error, "can't confirm that an ended session's saved state was deleted");
             Refusal::maybe_run(Reason::StateUnavailable(error.to_failure()))
         })
     }
 
-    async fn close(&self, state: &StateRef, why: GoneReason) -> Result<()> {
+    async fn close(&self, state: &StateRef, why: GoneReason) -> Result<(), StateError> {
         if why == GoneReason::Deleted {
             return Box::pin(ringway_host::delete_session(&self.states, state.id)).await;
         }
@@ -207,12 +197,8 @@ impl StateSaver {
 
     /// Deletes the state of sessions that their clients ended, and starts the retention period of other ended ones.
     pub(in crate::sessions) async fn finish_ended(self: &Arc<Self>) {
-        let mut ending: JoinSet<_> = self
-            .table
-            .take_ended_states()
-            .into_iter()
-            .map(|(state, why)| self.clone().finish(state, why))
-            .collect();
+        let ended = self.table.take_ended_states().into_iter();
+        let mut ending: JoinSet<_> = ended.map(|(state, why)| self.clone().finish(state, why)).collect();
         let _ = timeout(END_WAIT, async { while ending.join_next().await.is_some() {} }).await;
         ending.detach_all();
     }
@@ -260,13 +246,13 @@ impl StateSaver {
     /// Saves all remaining state, as the last step of a drain.
     pub(crate) async fn drain(self: &Arc<Self>) {
         self.sync().await;
-        self.backends.host().hubs().wait_drained().await;
+        self.backends.host().hubs.wait_drained().await;
         handover::finish(&self.states).await;
     }
 }
 
 /// Removes an ended session's record from its state. A state without data is deleted at once.
-async fn start_retention(volume: &Volume) -> Result<()> {
+async fn start_retention(volume: &Volume) -> Result<(), StateError> {
     let _turn = volume.lock_exclusive().await;
     let mut draft = volume.draft().await;
     if draft.head.changes == 0 || draft.head.label.content == StateContent::RecordOnly {
@@ -277,7 +263,7 @@ async fn start_retention(volume: &Volume) -> Result<()> {
     draft.save(manifest).await
 }
 
-fn check_record_stored(state: &StateRef, stored: Result<()>) -> std::result::Result<(), Refusal> {
+fn check_record_stored(state: &StateRef, stored: Result<(), StateError>) -> Result<(), Refusal> {
     match stored {
         // Ignore a failed disk here: the caller's state is at another node, and this record matters only if all nodes
         // restart.

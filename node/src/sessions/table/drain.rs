@@ -24,7 +24,7 @@ const COUNT_EVERY: u64 = 500;
 const HELD_CALL_POLL: Duration = Duration::from_millis(50);
 
 /// The progress of drains, which requests read without the table's lock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::sessions) struct DrainState {
     /// Whether new calls are held, so that busy sessions become idle and can be handed over.
     holds_new_calls: AtomicBool,
@@ -38,12 +38,7 @@ pub(in crate::sessions) struct DrainState {
 
 impl DrainState {
     pub(super) fn new() -> Self {
-        Self {
-            holds_new_calls: AtomicBool::new(false),
-            cutoff_in_ms: AtomicU32::new(u32::MAX),
-            is_handing_over: AtomicBool::new(false),
-            is_peer_draining: AtomicBool::new(false),
-        }
+        Self { cutoff_in_ms: AtomicU32::new(u32::MAX), ..Self::default() }
     }
 
     pub(in crate::sessions) fn holds_new_calls(&self) -> bool {
@@ -154,9 +149,7 @@ fn is_leaving(live: &LiveSession) -> bool {
 
 /// Returns whether a session's work in progress would survive a change of its owner.
 fn can_move_while_busy(live: &LiveSession, is_one_host: bool) -> bool {
-    let Some(replica) = live.upstream.as_ref().map(|upstream| upstream.count_guard.replica()) else {
-        return false;
-    };
+    let Some(replica) = live.replica() else { return false };
     let is_shared = !live.is_bridged() && (is_one_host || !is_local(replica));
     // A session at a retired replica must not move while busy: the next owner would detach it and end it at that
     // replica.

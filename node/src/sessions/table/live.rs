@@ -19,6 +19,7 @@ use ringway_http::headers::{CALLER_VALUES, Headers, KnownName, PROTOCOL_VERSION,
 use ringway_mcp as mcp;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
+use ringway_upstream::Replica;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -77,8 +78,8 @@ impl LiveSession {
         route: Arc<Route>,
         upstream: Option<UpstreamSession>,
         recovery: Option<Box<RecoveryState>>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Self {
+        Self {
             nonce,
             route: ArcSwap::new(route),
             upstream,
@@ -97,11 +98,15 @@ impl LiveSession {
             longest_call_s: AtomicU8::new(0),
             streams: AtomicU32::new(0),
             readers: OnceLock::new(),
-        })
+        }
     }
 
     pub(in crate::sessions) fn route(&self) -> Arc<Route> {
         self.route.load_full()
+    }
+
+    pub(in crate::sessions) fn replica(&self) -> Option<&Arc<Replica>> {
+        self.upstream.as_ref().map(UpstreamSession::replica)
     }
 
     /// Returns whether the upstream is this node's child process, HTTP+SSE connection or translator, which may have ended.
@@ -174,16 +179,6 @@ impl LiveSession {
     pub(in crate::sessions) fn confirm(&self) -> bool {
         let Some(recovery) = self.recovery.get() else { return false };
         !recovery.confirmed.load(Ordering::Relaxed) && !recovery.confirmed.swap(true, Ordering::Relaxed)
-    }
-
-    pub(in crate::sessions) fn set_client_permit(&self, permit: Option<ClientPermit>) {
-        if let Some(permit) = permit {
-            self.client_permit.get_or_init(|| Arc::new(permit));
-        }
-    }
-
-    pub(in crate::sessions) fn take_notifications(&self) -> Option<Bytes> {
-        self.recovery.get()?.take_notifications()
     }
 
     /// Records the client's MCP revision, which it sends with every request but the first.

@@ -1,12 +1,10 @@
 //! Disconnects idle and departing sessions from their servers, which are then stopped.
 
 use super::live::LiveSession;
-use super::live_sessions::CheckKey;
 use super::state::is_settled;
-use super::{BATCH_LEN, SessionTable, TableEntries};
+use super::{SessionTable, TableEntries};
 use crate::sessions::recovery_state::SleepCause;
 use proto::id::RouteId;
-use proto::wire::Record;
 use ringway_config::EVICTABLE_AFTER;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -14,29 +12,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl SessionTable {
-    /// Disconnects one batch of sessions that have been idle for `sleep_after`, like [`Self::detach`]. Their entry nodes
+    /// Disconnects the sessions that have been idle for `sleep_after`, like [`Self::detach`]. Their entry nodes
     /// reopen their streams.
-    pub(in crate::sessions) fn put_to_sleep(
+    pub(in crate::sessions) async fn put_to_sleep(
         &self,
-        mut after: Option<CheckKey>,
         sleep_after: impl Fn(&LiveSession) -> Option<Duration>,
-    ) -> (Vec<Arc<LiveSession>>, Option<CheckKey>) {
-        let mut entries = self.entries.locked();
+    ) -> Vec<Arc<LiveSession>> {
         let mut asleep = Vec::new();
-        for _ in 0..BATCH_LEN {
-            let Some((cursor, live)) = entries.live.next_due(after, u64::MAX) else { return (asleep, None) };
-            after = Some(cursor);
-            let is_due = sleep_after(&live).is_some_and(|time| self.idle_for(&live) >= time);
-            let is_idle = live.upstream.is_some() && !live.has_work();
-            if is_due
-                && is_idle
-                && entries.records.record(live.nonce).is_some_and(|record| can_sleep(&live, &record))
+        self.visit_all(|entries, live| {
+            if sleep_after(&live).is_some_and(|time| self.idle_for(&live) >= time)
+                && can_sleep(entries, &live)
             {
-                self.disconnect(&mut entries, &live, SleepCause::Unneeded);
+                self.disconnect(entries, &live, SleepCause::Unneeded);
                 asleep.push(live);
             }
-        }
-        (asleep, after)
+        })
+        .await;
+        asleep
     }
 
     /// Returns the idle time of the session that [`Self::evict_idlest`] would choose.
@@ -112,17 +104,18 @@ fn idlest(
     let may_sleep = |live: &&Arc<LiveSession>| {
         route.is_none_or(|route| route == live.route.load().id)
             && live.can_stop_losslessly()
-            && !live.has_work()
             && live.recovery().time_since_call() >= EVICTABLE_AFTER
-            && entries.records.record(live.nonce).is_some_and(|record| can_sleep(live, &record))
+            && can_sleep(entries, live)
             && filter(live)
     };
     let awake = entries.live.stdio_sessions().filter(|live| live.upstream.is_some());
     awake.filter(may_sleep).max_by_key(|live| live.recovery().time_since_call()).cloned()
 }
 
-/// Returns `false` if a session's `initialize` was too large to record, so that no other server could take it over, or if
-/// the session would miss the updates that other callers of a shared server cause.
-fn can_sleep(live: &LiveSession, record: &Record) -> bool {
-    !record.initialize.is_empty() && (record.subscriptions.is_empty() || !live.route().has_shared_state())
+/// Returns whether a session has a server and no work. Also `false` if its `initialize` was too large to record, so that
+/// no other server could take it over, or if it would miss the updates that other callers of a shared server cause.
+fn can_sleep(entries: &TableEntries, live: &LiveSession) -> bool {
+    let Some(record) = entries.records.record(live.nonce) else { return false };
+    let would_miss_updates = !record.subscriptions.is_empty() && live.route().has_shared_state();
+    live.upstream.is_some() && !live.has_work() && !record.initialize.is_empty() && !would_miss_updates
 }

@@ -20,18 +20,17 @@ use std::sync::atomic::Ordering;
 /// Sessions per batch. Each takes a few microseconds, with the table locked.
 const TAKEOVER_BATCH: usize = 256;
 
+/// Finds the route and the upstream session with which this node can serve a record's session.
+type Resolve<'a> = &'a dyn Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>;
+
 impl SessionTable {
     /// Returns whether this node has a requested session, first taking it over if a known verdict assigns it here.
-    pub(in crate::sessions) fn claim_holding(
-        &self,
-        nonce: Nonce,
-        resolve: impl Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>,
-    ) -> SessionHolding {
+    pub(in crate::sessions) fn claim_holding(&self, nonce: Nonce, resolve: Resolve<'_>) -> SessionHolding {
         let mut entries = self.entries.locked();
         if entries.records.has_backlog()
             && let Some((from, record)) = entries.records.claim(nonce, clock::now())
         {
-            self.take_over(&mut entries, from, &record, &resolve);
+            self.take_over(&mut entries, from, &record, resolve);
             self.changed.notify_one();
         }
         entries.holding(nonce)
@@ -43,10 +42,7 @@ impl SessionTable {
     }
 
     /// Takes over one batch of the sessions that verdicts assign to this node.
-    pub(in crate::sessions) fn catch_up(
-        &self,
-        resolve: impl Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>,
-    ) -> TakeoverStep {
+    pub(in crate::sessions) fn catch_up(&self, resolve: Resolve<'_>) -> TakeoverStep {
         let mut entries = self.entries.locked();
         if !entries.records.has_backlog() {
             return TakeoverStep::Done;
@@ -57,7 +53,7 @@ impl SessionTable {
             return TakeoverStep::More;
         };
         for record in &inherited.records {
-            self.take_over(&mut entries, inherited.from, record, &resolve);
+            self.take_over(&mut entries, inherited.from, record, resolve);
         }
         if !inherited.is_last {
             return TakeoverStep::More;
@@ -65,13 +61,7 @@ impl SessionTable {
         TakeoverStep::TakenOver(inherited.from, entries.taken_over.remove(&inherited.from).unwrap_or(0))
     }
 
-    fn take_over(
-        &self,
-        entries: &mut TableEntries,
-        from: NodeRef,
-        record: &Record,
-        resolve: &impl Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>,
-    ) {
+    fn take_over(&self, entries: &mut TableEntries, from: NodeRef, record: &Record, resolve: Resolve<'_>) {
         if self.insert_inherited(entries, record, SessionOrigin::Inherited, resolve) {
             *entries.taken_over.entry(from).or_default() += 1;
         }
@@ -82,16 +72,15 @@ impl SessionTable {
         &self,
         to: NodeRef,
         record: &Arc<Record>,
-        resolve: impl Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>,
+        resolve: Resolve<'_>,
     ) -> bool {
         if resolve(record).is_none() {
             return false; // this node has no such route
         }
         let mut entries = self.entries.locked();
         let accepted = entries.records.accept_handover(to, record, clock::now());
-        accepted.is_some_and(|record| {
-            self.insert_inherited(&mut entries, &record, SessionOrigin::Given, &resolve)
-        })
+        accepted
+            .is_some_and(|record| self.insert_inherited(&mut entries, &record, SessionOrigin::Given, resolve))
     }
 
     fn insert_inherited(
@@ -99,7 +88,7 @@ impl SessionTable {
         entries: &mut TableEntries,
         record: &Record,
         origin: SessionOrigin,
-        resolve: &impl Fn(&Record) -> Option<(Arc<Route>, Option<UpstreamSession>)>,
+        resolve: Resolve<'_>,
     ) -> bool {
         let Some((route, upstream)) = resolve(record) else { return false };
         let live = self.new_inherited_session(record, origin, route, upstream);

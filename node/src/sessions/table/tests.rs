@@ -60,12 +60,16 @@ fn expire(table: &SessionTable) -> Vec<Arc<LiveSession>> {
 fn catch_up(table: &SessionTable) -> usize {
     let mut count = 0;
     loop {
-        match table.catch_up(resolve) {
+        match table.catch_up(&resolve) {
             TakeoverStep::Done => return count,
             TakeoverStep::TakenOver(_, more) => count += more,
             TakeoverStep::More => {}
         }
     }
+}
+
+fn count(table: &SessionTable) -> usize {
+    table.entries.locked().live.len()
 }
 
 fn resolve(_: &Record) -> Option<(Arc<Route>, Option<UpstreamSession>)> {
@@ -81,7 +85,7 @@ fn only_unused_session_expires() {
     assert_eq!(expire(&table).len(), 1);
     assert_eq!(table.holding(nonce(1)), SessionHolding::Ended(GoneReason::Expired));
     assert!(table.acquire(nonce(1), false).is_none());
-    assert_eq!((table.count(), table.session_counts()), (0, (0, 0)));
+    assert_eq!((count(&table), table.session_counts()), (0, (0, 0)));
 }
 
 #[test]
@@ -90,23 +94,23 @@ fn isolated_expiry_only_forgets_the_session() {
     drop(guard);
     assert_eq!(table.expire(None, true).0.len(), 1);
     assert_eq!(
-        (table.holding(nonce(1)), table.count()),
+        (table.holding(nonce(1)), count(&table)),
         (SessionHolding::Unknown, 0),
         "it may be served again"
     );
 }
 
-#[test]
-fn only_idle_reinitializable_session_sleeps() {
+#[tokio::test]
+async fn only_idle_reinitializable_session_sleeps() {
     let (table, guard) = table(Duration::MAX);
     let too_long = Record { initialize: [].into(), ..record(2, node(1)) };
     drop(table.insert(too_long, route(Duration::MAX), upstream_session()));
-    let put_to_sleep = || table.put_to_sleep(None, |_| Some(Duration::ZERO)).0;
-    assert!(put_to_sleep().is_empty());
+    let put_to_sleep = || table.put_to_sleep(|_| Some(Duration::ZERO));
+    assert!(put_to_sleep().await.is_empty());
     drop(guard);
-    assert_eq!(put_to_sleep().iter().map(|live| live.nonce).collect::<Vec<_>>(), [nonce(1)]);
-    assert!(put_to_sleep().is_empty(), "the session is already asleep");
-    assert_eq!(table.count(), 2);
+    assert_eq!(put_to_sleep().await.iter().map(|live| live.nonce).collect::<Vec<_>>(), [nonce(1)]);
+    assert!(put_to_sleep().await.is_empty(), "the session is already asleep");
+    assert_eq!(count(&table), 2);
 }
 
 #[test]
@@ -211,7 +215,7 @@ fn handed_over_session_does_not_expire_while_its_former_owner_drains() {
     let table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     let given = Arc::new(record(1, node(2)).for_next_owner(2));
     assert!(
-        table.accept_handover(node(1), &given, |_| Some((route(Duration::ZERO), Some(upstream_session()))))
+        table.accept_handover(node(1), &given, &|_| Some((route(Duration::ZERO), Some(upstream_session()))))
     );
     table.drain.set_peer_draining(true);
     assert!(expire(&table).is_empty());
@@ -278,12 +282,12 @@ fn inherited_session_is_served_on_first_request() {
     }
     let mut succession = Succession::default();
     succession.insert(&Verdict { over: node(2), heirs: vec![node(1)] });
-    assert_eq!(table.claim_holding(nonce(5), resolve), SessionHolding::Unknown);
+    assert_eq!(table.claim_holding(nonce(5), &resolve), SessionHolding::Unknown);
     table.inherit(node(2), &succession);
-    assert_eq!(table.claim_holding(nonce(5), resolve), SessionHolding::Live);
+    assert_eq!(table.claim_holding(nonce(5), &resolve), SessionHolding::Live);
     assert!(table.acquire(nonce(5), false).is_some());
-    assert_eq!(table.count(), 1, "only the requested session is taken over");
-    assert_eq!((catch_up(&table), table.count()), (9, 9));
+    assert_eq!(count(&table), 1, "only the requested session is taken over");
+    assert_eq!((catch_up(&table), count(&table)), (9, 9));
 }
 
 #[test]
@@ -349,7 +353,7 @@ fn reborn_node_keeps_only_inherited_sessions() {
         let mut succession = Succession::default();
         succession.insert(&Verdict { over: node(1), heirs: heirs.clone() });
         let lost = table.reincarnate(reborn(), heirs == [reborn()], &succession);
-        assert_eq!((lost.len(), table.count()), if kept { (0, 1) } else { (1, 0) }, "{heirs:?}");
+        assert_eq!((lost.len(), count(&table)), if kept { (0, 1) } else { (1, 0) }, "{heirs:?}");
         drop(guard);
     }
 }

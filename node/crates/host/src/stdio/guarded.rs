@@ -116,11 +116,7 @@ impl GuardianHandle {
             stdout: pipe::Receiver::from_owned_fd(stdout.into())?,
             stderr: pipe::Receiver::from_owned_fd(stderr.into())?,
             warden_link: WardenLink(warden_link),
-            reports: WardenReports {
-                socket: reports,
-                system: self.system,
-                processes: ProcessTree::new(self.system),
-            },
+            reports: WardenReports { socket: reports, processes: ProcessTree::new(self.system) },
         };
 
         tokio::select! {
@@ -160,10 +156,6 @@ pub(super) struct GuardedChild {
 }
 
 impl GuardedChild {
-    pub(super) fn processes(&self) -> ProcessTree {
-        self.reports.processes.clone()
-    }
-
     async fn send_request(&mut self, request: &[u8]) -> io::Result<()> {
         let aborted = io::Error::from(io::ErrorKind::ConnectionAborted);
         if self.warden_link.0.write_all(request).await.is_err() {
@@ -209,8 +201,7 @@ async fn log_guardian(stderr: ChildStderr) {
 #[derive(Debug)]
 pub(super) struct WardenReports {
     socket: OwnedReadHalf,
-    processes: ProcessTree,
-    system: &'static dyn System,
+    pub(super) processes: ProcessTree,
 }
 
 impl WardenReports {
@@ -221,7 +212,7 @@ impl WardenReports {
         if let Some(WardenReport::Ended(status)) = report {
             return Some(status);
         }
-        self.system.kill_orphaned_group(Pid::from_raw(child));
+        self.processes.system.kill_orphaned_group(Pid::from_raw(child));
         None
     }
 

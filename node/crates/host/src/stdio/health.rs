@@ -77,10 +77,8 @@ impl CommandHealth {
     /// Describes the last start, if it has failed.
     pub(super) fn start_error(&self) -> Option<String> {
         let status = self.0.borrow();
-        status
-            .start_failure_since(None)
-            .and(status.last_error.as_ref())
-            .map(|error| error.message.to_string())
+        status.start_failure_since(None)?;
+        Some(status.last_error.as_ref()?.message.to_string())
     }
 
     /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
@@ -235,10 +233,7 @@ impl ChildMonitor {
     /// Records that the child has ended on its own. `status` is `None` if its warden was killed.
     pub(super) fn record_exit(&self, status: Option<ExitStatus>) {
         self.permit.mark_stopping();
-        let cause = match status.and_then(|status| status.code()) {
-            Some(code) => StartFailure::Exited(code),
-            None => StartFailure::Killed(status.and_then(|status| status.signal()).unwrap_or(libc::SIGKILL)),
-        };
+        let cause = classify_exit(status);
 
         // After `start_timeout`, a child without a response is an unused spare, so its exit is not a start failure.
         let is_start = self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.start_timeout;
@@ -301,6 +296,13 @@ impl Drop for ChildMonitor {
 
 fn mentions_error(line: &str) -> bool {
     ["Error:", "error:", "Error [", "ERROR", "npm error code"].iter().any(|marker| line.contains(marker))
+}
+
+pub(super) fn classify_exit(status: Option<ExitStatus>) -> StartFailure {
+    match status.and_then(|status| status.code()) {
+        Some(code) => StartFailure::Exited(code),
+        None => StartFailure::Killed(status.and_then(|status| status.signal()).unwrap_or(libc::SIGKILL)),
+    }
 }
 
 pub(super) fn classify_spawn_error(error: &io::Error) -> StartFailure {

@@ -2,7 +2,7 @@
 
 use super::health::ChildMonitor;
 use super::lines::LogLineSplitter;
-use super::rate_limit::{ByteRateLimiter, LineRateLimiter};
+use super::rate_limit::{LineRateLimiter, RateLimiter};
 use super::secrets::Secrets;
 use std::time::Instant;
 use tokio::io::AsyncReadExt;
@@ -12,12 +12,12 @@ use tokio_util::sync::CancellationToken;
 /// Stderr lines are truncated to this length.
 pub(super) const LOG_LINE_LEN_MAX: usize = 8 * 1024;
 /// Limit on logged lines per child. 200 children at this rate make 20,000 lines a second, which a log can handle.
-pub(super) const LOG_LINES_PER_SECOND: u32 = 100;
+pub(super) const LOG_LINES_PER_SECOND: usize = 100;
 /// Limit on bytes read from stderr per second, logged or not, so that a child can't keep the node busy. A hundred lines
 /// of maximum length are a fifth of it.
 const LOG_BYTES_PER_SECOND: usize = 4 * 1024 * 1024;
 /// Limit on logged invalid stdout lines. They indicate a bug in the server, and a few suffice to find it.
-const INVALID_LINES_PER_SECOND: u32 = 5;
+const INVALID_LINES_PER_SECOND: usize = 5;
 /// Invalid stdout lines are truncated to this length in the log.
 const INVALID_LINE_LEN_MAX: usize = 200;
 
@@ -39,7 +39,7 @@ pub(super) async fn log_stderr(
     let mut logger =
         StderrLogger { label, monitor, limiter: LineRateLimiter::new(LOG_LINES_PER_SECOND, Instant::now()) };
     let mut bytes = vec![0; LOG_LINE_LEN_MAX];
-    let mut byte_limiter = ByteRateLimiter::new(LOG_BYTES_PER_SECOND, Instant::now());
+    let mut byte_limiter = RateLimiter::new(LOG_BYTES_PER_SECOND, Instant::now());
 
     loop {
         let due = logger.limiter.report_due_at();
@@ -94,14 +94,14 @@ pub(super) struct InvalidOutputLogger<'a> {
     label: &'a ChildLabel,
     secrets: &'a Secrets,
     limiter: LineRateLimiter,
-    byte_limiter: ByteRateLimiter,
+    byte_limiter: RateLimiter,
 }
 
 impl<'a> InvalidOutputLogger<'a> {
     pub(super) fn new(label: &'a ChildLabel, secrets: &'a Secrets) -> Self {
         let now = Instant::now();
         let limiter = LineRateLimiter::new(INVALID_LINES_PER_SECOND, now);
-        Self { label, secrets, limiter, byte_limiter: ByteRateLimiter::new(LOG_BYTES_PER_SECOND, now) }
+        Self { label, secrets, limiter, byte_limiter: RateLimiter::new(LOG_BYTES_PER_SECOND, now) }
     }
 
     /// Logs what is wrong with a line, and sleeps if the byte rate is exceeded.
@@ -112,9 +112,7 @@ impl<'a> InvalidOutputLogger<'a> {
             // Mask secrets before truncating, which could split a secret.
             let text = String::from_utf8_lossy(&line[..line.len().min(LOG_LINE_LEN_MAX)]);
             let begins = format!("{:.INVALID_LINE_LEN_MAX$}", self.secrets.mask_referenced(&text));
-            tracing::warn!(
-                target: "ringway::child", route, session, %begins, earlier, "{problem}"
-            );
+            tracing::warn!(target: "ringway::child", route, session, %begins, earlier, "{problem}");
         }
         sleep_until_if_set(self.byte_limiter.spend(line.len() + 1, now)).await;
     }

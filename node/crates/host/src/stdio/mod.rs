@@ -94,9 +94,8 @@ impl Spawner for Children {
         launch: &'a LaunchSpec,
         since: Instant,
     ) -> BoxFuture<'a, Option<StartFailure>> {
-        boxed(
-            async move { self.health(&launch.route, &launch.command).start_failure_since(Some(since)).await },
-        )
+        let health = self.health(&launch.route, &launch.command);
+        boxed(async move { health.start_failure_since(Some(since)).await })
     }
 
     fn record_shared_start_failure(&self, launch: &LaunchSpec, cause: StartFailure) {
@@ -138,13 +137,9 @@ impl Children {
         name: &str,
         folder: Option<&str>,
     ) -> io::Result<Channel> {
-        let command = Arc::new(command.clone());
-        let priority = crate::Priority::Call;
-        let permit =
-            crate::Permits::new(self.cpu()).acquire(proto::id::RouteId(0), priority).await.expect("no limit");
-        let launch =
-            LaunchSpec { route: route.to_owned(), command, env: Default::default(), caller: None, priority };
-        Ok(self.spawn_named(&launch, name, folder, permit).await?.0)
+        let launch = LaunchSpec::anonymous(route, Arc::new(command.clone()), crate::Priority::Call);
+        let permit = crate::Permits::new(self.cpu()).acquire(proto::id::RouteId(0), launch.priority).await;
+        Ok(self.spawn_named(&launch, name, folder, permit.expect("no limit")).await?.0)
     }
 
     /// Starts a child. `name` identifies it in the log, and errors name the program.
@@ -167,15 +162,14 @@ impl Children {
         };
         let (child, monitor) = starting.await.inspect_err(|error| health.record_spawn_error(error))?;
 
-        let session = name;
         let program = &command.program;
         let pid = child.pid;
-        tracing::info!(target: "ringway::child", route, session, program, pid, "a child has started");
+        tracing::info!(target: "ringway::child", route, session = name, program, pid, "a child has started");
         let (to, messages) = mpsc::channel(INPUT_CAPACITY);
         let (output_tx, from) = mpsc::channel(OUTPUT_CAPACITY);
-        let name = ChildLabel { route: route.to_owned(), session: session.to_owned() };
-        let control =
-            ChildControl { processes: Arc::new(child.processes()), ended: CancellationToken::new() };
+        let name = ChildLabel { route: route.to_owned(), session: name.to_owned() };
+        let processes = Arc::new(child.reports.processes.clone());
+        let control = ChildControl { processes, ended: CancellationToken::new() };
         let ended = control.ended.clone().drop_guard();
         let withholds_roots = command.withholds_roots;
         self.running.spawn(async move {
@@ -200,7 +194,8 @@ impl Children {
         match guardian.start_child(&request).await {
             // The guardian was killed. Any child that it started exits, since its descriptors were dropped.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {
-                self.discard_guardian(&guardian);
+                // If it is still alive, it exits with its last warden.
+                self.guardian.locked().take_if(|current| Arc::ptr_eq(current, &guardian));
                 self.guardian()?.start_child(&request).await
             }
             started => started,
@@ -213,18 +208,9 @@ impl Children {
         if let Some(guardian) = guardian.as_ref().filter(|guardian| !guardian.has_exited()) {
             return Ok(guardian.clone());
         }
-        let started = GuardianHandle::start(self.system);
-        let started =
-            started.map_err(|error| io::Error::new(error.kind(), format!("no guardian: {error}")))?;
-        let started = Arc::new(started);
-        *guardian = Some(started.clone());
-        Ok(started)
-    }
-
-    /// Stops using the `failed` guardian. If still alive, it exits with its last warden.
-    fn discard_guardian(&self, failed: &Arc<GuardianHandle>) {
-        let mut guardian = self.guardian.locked();
-        guardian.take_if(|guardian| Arc::ptr_eq(guardian, failed));
+        let started = GuardianHandle::start(self.system)
+            .map_err(|error| io::Error::new(error.kind(), format!("no guardian: {error}")))?;
+        Ok(guardian.insert(Arc::new(started)).clone())
     }
 }
 

@@ -2,14 +2,13 @@
 
 use super::guarded::{GuardedChild, GuardianHandle};
 use super::guardian::SpawnRequest;
-use super::health::classify_spawn_error;
+use super::health::{classify_exit, classify_spawn_error};
 use proto::wire::{CommandFailure, StartFailure};
 use ringway_config::ChildCommand;
 use ringway_os::sys;
 use ringway_runtime::{BoxFuture, boxed};
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
@@ -37,12 +36,8 @@ async fn read_output(command: &ChildCommand, len_max: u64) -> Result<Vec<u8>, Co
         if len.map_err(|_| CommandFailure::InvalidOutput)? as u64 > len_max {
             return Err(CommandFailure::OutputTooLong);
         }
-        let status = reports.wait_exit_status(pid).await;
-        Err(CommandFailure::Process(match status.and_then(|status| status.code()) {
-            Some(0) => return Ok(output),
-            Some(code) => StartFailure::Exited(code),
-            None => StartFailure::Killed(status.and_then(|status| status.signal()).unwrap_or(libc::SIGKILL)),
-        }))
+        let cause = classify_exit(reports.wait_exit_status(pid).await);
+        if cause == StartFailure::Exited(0) { Ok(output) } else { Err(CommandFailure::Process(cause)) }
     };
 
     let result = timeout(command.start_timeout, running).await.unwrap_or(Err(CommandFailure::TimedOut));

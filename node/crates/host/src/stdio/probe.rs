@@ -17,9 +17,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+
+/// A command that hangs must not block the other routes, and a slow one must not make a client wait for two starts.
+const STARTUP_TIME_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SessionSupport {
@@ -38,6 +41,8 @@ pub struct Probes {
     entries: Mutex<HashMap<String, Entry>>,
     /// Cancelled once a new node has checked its commands. Until then, no child starts before its command's probe.
     pub startup: CancellationToken,
+    /// After this time, neither clients nor the readiness of an active node wait for the first probes.
+    pub startup_deadline: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +61,13 @@ struct Findings {
 
 impl Probes {
     pub fn new(children: Arc<Children>, launcher: Arc<Launcher>) -> Self {
-        Self { children, launcher, entries: Mutex::default(), startup: CancellationToken::new() }
+        Self {
+            children,
+            launcher,
+            entries: Mutex::default(),
+            startup: CancellationToken::new(),
+            startup_deadline: Instant::now() + STARTUP_TIME_MAX,
+        }
     }
 
     /// Checks the route's command, and updates its health. If a probe would lack a caller's values, or might lock out
@@ -67,8 +78,7 @@ impl Probes {
             self.children.health(&route.path, command).record_program_check(command.program_warning());
             return self.findings(&route.path, command).send_modify(|findings| findings.is_checked = true);
         }
-        let (route, command, priority) = (route.path.clone(), command.clone(), Priority::Probe);
-        self.probe(&LaunchSpec { route, command, env: Default::default(), caller: None, priority }).await;
+        self.probe(&LaunchSpec::anonymous(&route.path, command.clone(), Priority::Probe)).await;
     }
 
     /// Returns false until the first check of the route's command has ended.

@@ -17,7 +17,7 @@ pub(crate) struct ProcessTree {
     /// 0 while there is no child.
     child: Arc<AtomicI32>,
     warden: Option<Pid>,
-    system: &'static dyn System,
+    pub(super) system: &'static dyn System,
 }
 
 impl ProcessTree {
@@ -31,41 +31,6 @@ impl ProcessTree {
 
     pub(super) fn set_child(&self, pid: Option<i32>) {
         self.child.store(pid.unwrap_or(0), Ordering::SeqCst);
-    }
-
-    /// Stops the processes with SIGSTOP. On Linux, also waits up to [`STOP_TIMEOUT`] for all their threads. Pauses of
-    /// one child must not overlap.
-    pub(crate) fn pause(&self) -> PauseGuard {
-        let mut paused = PauseGuard { processes: self.clone(), stopped: Vec::new() };
-        let began = Instant::now();
-        self.signal_group(Signal::SIGSTOP);
-
-        // A process can fork until it has stopped, so repeat until no new one appears.
-        loop {
-            let known = paused.stopped.len();
-            for pid in self.list() {
-                if paused.stopped.contains(&pid) || kill(pid, Signal::SIGSTOP).is_err() {
-                    continue;
-                }
-                paused.stopped.push(pid);
-                // Parents first: a shell that sees its job stop moves the job to the background.
-                while self.system.is_running(pid) && began.elapsed() < STOP_TIMEOUT {
-                    std::thread::sleep(POLL_MIN.max(began.elapsed() / 4));
-                }
-            }
-            if paused.stopped.len() == known || began.elapsed() >= STOP_TIMEOUT {
-                return paused;
-            }
-        }
-    }
-
-    /// Sends SIGKILL, which also ends paused processes.
-    pub(crate) fn kill(&self) {
-        let pids = self.list();
-        self.signal_group(Signal::SIGKILL);
-        for pid in pids {
-            let _ = kill(pid, Signal::SIGKILL);
-        }
     }
 
     fn child(&self) -> Option<Pid> {
@@ -84,12 +49,39 @@ impl ProcessTree {
 }
 
 impl ringway_state::Processes for ProcessTree {
+    /// Stops the processes with SIGSTOP. On Linux, also waits up to [`STOP_TIMEOUT`] for all their threads. Pauses of
+    /// one child must not overlap.
     fn pause(&self) -> Box<dyn Send> {
-        Box::new(ProcessTree::pause(self))
+        let mut paused = PauseGuard { processes: self.clone(), stopped: Vec::new() };
+        let began = Instant::now();
+        self.signal_group(Signal::SIGSTOP);
+
+        // A process can fork until it has stopped, so repeat until no new one appears.
+        loop {
+            let known = paused.stopped.len();
+            for pid in self.list() {
+                if paused.stopped.contains(&pid) || kill(pid, Signal::SIGSTOP).is_err() {
+                    continue;
+                }
+                paused.stopped.push(pid);
+                // Parents first: a shell that sees its job stop moves the job to the background.
+                while self.system.is_running(pid) && began.elapsed() < STOP_TIMEOUT {
+                    std::thread::sleep(POLL_MIN.max(began.elapsed() / 4));
+                }
+            }
+            if paused.stopped.len() == known || began.elapsed() >= STOP_TIMEOUT {
+                return Box::new(paused);
+            }
+        }
     }
 
+    /// Sends SIGKILL, which also ends paused processes.
     fn kill(&self) {
-        ProcessTree::kill(self);
+        let pids = self.list();
+        self.signal_group(Signal::SIGKILL);
+        for pid in pids {
+            let _ = kill(pid, Signal::SIGKILL);
+        }
     }
 
     fn mapped_inodes(&self) -> Vec<u64> {
@@ -98,9 +90,7 @@ impl ringway_state::Processes for ProcessTree {
 }
 
 /// Resumes the processes when dropped.
-#[derive(Debug)]
-#[must_use]
-pub(crate) struct PauseGuard {
+struct PauseGuard {
     processes: ProcessTree,
     stopped: Vec<Pid>,
 }

@@ -7,35 +7,25 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Limits log lines per second, and counts the dropped ones.
 #[derive(Debug)]
 pub(super) struct LineRateLimiter {
-    per_second: u32,
-    window_start: Instant,
-    used: u32,
+    lines: RateLimiter,
     dropped: u64,
 }
 
 impl LineRateLimiter {
-    pub(super) fn new(per_second: u32, now: Instant) -> Self {
-        Self { per_second, window_start: now, used: 0, dropped: 0 }
+    pub(super) fn new(per_second: usize, now: Instant) -> Self {
+        Self { lines: RateLimiter::new(per_second, now), dropped: 0 }
     }
 
     /// Returns whether another line may be logged now, and otherwise counts it as dropped.
     pub(super) fn try_acquire(&mut self, now: Instant) -> bool {
-        if now.duration_since(self.window_start) >= SECOND {
-            self.window_start = now;
-            self.used = 0;
-        }
-        let is_allowed = self.used < self.per_second;
-        if is_allowed {
-            self.used += 1;
-        } else {
-            self.dropped += 1;
-        }
+        let is_allowed = self.lines.spend(1, now).is_none();
+        self.dropped += u64::from(!is_allowed);
         is_allowed
     }
 
     /// Returns when to report dropped lines, if there are any.
     pub(super) fn report_due_at(&self) -> Option<Instant> {
-        (self.dropped > 0).then(|| self.window_start + SECOND)
+        (self.dropped > 0).then(|| self.lines.window_start + SECOND)
     }
 
     /// Returns the number of lines dropped since the last call, if any.
@@ -44,26 +34,26 @@ impl LineRateLimiter {
     }
 }
 
-/// Limits the bytes read per second; the rest waits in the pipe.
+/// Limits an amount, such as bytes or lines, per second.
 #[derive(Debug)]
-pub(super) struct ByteRateLimiter {
+pub(super) struct RateLimiter {
     per_second: usize,
     window_start: Instant,
     used: usize,
 }
 
-impl ByteRateLimiter {
+impl RateLimiter {
     pub(super) fn new(per_second: usize, now: Instant) -> Self {
         Self { per_second, window_start: now, used: 0 }
     }
 
-    /// Records a read of `len` bytes. Returns the time to sleep until, if the limit is exceeded.
-    pub(super) fn spend(&mut self, len: usize, now: Instant) -> Option<Instant> {
+    /// Records the use of `amount`. Returns the time to sleep until, if the limit is exceeded.
+    pub(super) fn spend(&mut self, amount: usize, now: Instant) -> Option<Instant> {
         if now.duration_since(self.window_start) >= SECOND {
             self.window_start = now;
             self.used = 0;
         }
-        self.used += len;
+        self.used += amount;
         (self.used > self.per_second).then(|| self.window_start + SECOND)
     }
 }
@@ -87,7 +77,7 @@ mod tests {
     #[test]
     fn excess_bytes_pause_reading_until_next_second() {
         let start = Instant::now();
-        let mut limiter = ByteRateLimiter::new(10, start);
+        let mut limiter = RateLimiter::new(10, start);
         assert_eq!(limiter.spend(10, start), None);
         assert_eq!(limiter.spend(1, start), Some(start + SECOND));
         assert_eq!(limiter.spend(10, start + SECOND), None);

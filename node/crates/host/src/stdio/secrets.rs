@@ -24,21 +24,13 @@ impl Secrets {
             pairs.filter(|(written, expanded)| written != expanded).filter_map(|(written, expanded)| {
                 let (before, _) = written.split_once("${")?;
                 let (_, after) = written.rsplit_once('}')?;
-                Some(
-                    expanded
-                        .strip_prefix(before)
-                        .and_then(|rest| rest.strip_suffix(after))
-                        .unwrap_or(expanded),
-                )
+                let value = expanded.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
+                Some(value.unwrap_or(expanded))
             });
 
         let values = launch.env.iter().filter(|(_, value)| !value.starts_with('/'));
-        let from_file = launch
-            .env
-            .iter()
-            .filter(|(name, _)| !command.env.contains_key(*name))
-            .map(|(_, value)| value.as_str());
-        let referenced = inserted.chain(from_file).flat_map(value_and_substrings);
+        let from_file = launch.env.iter().filter(|(name, _)| !command.env.contains_key(*name));
+        let referenced = inserted.chain(from_file.map(|(_, value)| &**value)).flat_map(value_and_substrings);
         let values = values.flat_map(|(_, value)| value_and_substrings(value));
         Self { referenced: longest_first(referenced.clone()), all: longest_first(referenced.chain(values)) }
     }

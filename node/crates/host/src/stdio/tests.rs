@@ -231,7 +231,7 @@ async fn spares_are_used_once_and_replaced(children: Children) {
     };
 
     let two = wanted(2);
-    spares.configure(&launcher, [(ROUTE.to_owned(), two.clone())].into_iter());
+    spares.configure(&launcher, vec![(ROUTE.to_owned(), two.clone())]);
     wait_for_count(2).await;
     assert!(spares.take("/other", &two).is_none());
     let (mut one, mut other) =
@@ -244,7 +244,7 @@ async fn spares_are_used_once_and_replaced(children: Children) {
     drop(idle);
     wait_for_count(4).await;
     let one_more = wanted(1);
-    spares.configure(&launcher, [(ROUTE.to_owned(), one_more.clone())].into_iter());
+    spares.configure(&launcher, vec![(ROUTE.to_owned(), one_more.clone())]);
     wait_for_count(3).await;
     assert!(spares.take(ROUTE, &two).is_none());
 

@@ -9,6 +9,7 @@ use ringway_http::body::{BodyStream, channel_body, with_guard};
 use ringway_log::request_context::with_current;
 use ringway_mcp as mcp;
 use ringway_mcp::modern::{AcknowledgedFilter, SubscriptionMessage};
+use std::convert::Infallible;
 use std::future::pending;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -51,10 +52,7 @@ async fn run(
     };
 
     let mut subscription = Subscription::new(subscriber, filter, client.clone());
-    let SubscriptionEnd { last, why } = match subscription.begin(first, acknowledgement).await {
-        ControlFlow::Continue(()) => subscription.run().await,
-        ControlFlow::Break(end) => end,
-    };
+    let ControlFlow::Break(SubscriptionEnd { last, why }) = subscription.run(first, acknowledgement).await;
     drop(subscription);
     if last.is_none() {
         tracing::info!(why, "a subscription ends without a response");
@@ -117,8 +115,12 @@ impl<S: Subscriber> Subscription<S> {
         }
     }
 
-    /// Opens the initial sources before acknowledging, so that the client misses nothing in between.
-    async fn begin(&mut self, first: SourceReader, acknowledgement: Bytes) -> ControlFlow<SubscriptionEnd> {
+    /// Serves the subscription. Opens the initial sources before acknowledging, so that the client misses nothing.
+    async fn run(
+        &mut self,
+        first: SourceReader,
+        acknowledgement: Bytes,
+    ) -> ControlFlow<SubscriptionEnd, Infallible> {
         let deadline = Instant::now() + GATHER_TIME_MAX;
         self.start_source(None, Some(first));
         if let Some(replicas) = &mut self.replicas {
@@ -135,15 +137,10 @@ impl<S: Subscriber> Subscription<S> {
         self.has_gap = false;
         let _ = self.client.send(acknowledgement).await;
         self.acknowledged.cancel();
-        ControlFlow::Continue(())
-    }
 
-    async fn run(&mut self) -> SubscriptionEnd {
         let mut give_up_at = None;
         loop {
-            if let ControlFlow::Break(end) = self.step(&mut give_up_at).await {
-                return end;
-            }
+            self.step(&mut give_up_at).await?;
         }
     }
 

@@ -51,11 +51,8 @@ impl Drop for ChildDirectories {
         // Also remove the directories of wardens that were killed.
         let parent = self.temporary.first().and_then(|dir| dir.parent());
         for entry in parent.into_iter().flat_map(fs::read_dir).flatten().flatten() {
-            let age = entry
-                .metadata()
-                .and_then(|metadata| metadata.modified())
-                .ok()
-                .and_then(|time| time.elapsed().ok());
+            let modified = entry.metadata().and_then(|metadata| metadata.modified());
+            let age = modified.ok().and_then(|time| time.elapsed().ok());
             if age > Some(ABANDONED_AFTER) && lock(&entry.path(), FlockArg::LockExclusiveNonblock).is_ok() {
                 remove_temporary(&entry.path());
             }

@@ -35,23 +35,16 @@ pub(super) fn run(control: UnixStream, pipes: [OwnedFd; 3]) -> io::Result<()> {
     let exits = ChildExits::install()?; // the guardian's instance does not report this process's children
     sys::current().adopt_orphans()?;
     WardenReport::Forked(Pid::this().as_raw()).send(&control);
-    let mut warden = Warden {
-        dirs: ChildDirectories::default(),
-        control,
-        exits,
-        child: None,
-        phase: ShutdownPhase::Running,
-    };
 
-    match spawn(&request, pipes, &mut warden.dirs) {
+    let mut dirs = ChildDirectories::default();
+    match spawn(&request, pipes, &mut dirs) {
         Ok(child) => {
-            warden.child = Some(child);
-            WardenReport::Started(child.as_raw()).send(&warden.control);
-            warden.watch()
+            WardenReport::Started(child.as_raw()).send(&control);
+            Warden { _dirs: dirs, control, exits, child: Some(child), phase: ShutdownPhase::Running }.watch()
         }
         Err(error) => {
-            drop(warden.dirs);
-            WardenReport::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)).send(&warden.control);
+            drop(dirs);
+            WardenReport::Failed(error.raw_os_error().unwrap_or(libc::EINVAL)).send(&control);
             Ok(())
         }
     }
@@ -65,12 +58,11 @@ enum ShutdownPhase {
     Grace(Instant),
     /// SIGTERM was sent; SIGKILL is next.
     Term(Instant),
-    Kill,
 }
 
 struct Warden {
     /// Dropped before `control`, whose EOF signals to the node that the folder is free.
-    dirs: ChildDirectories,
+    _dirs: ChildDirectories,
     /// The node sends one byte when the session ends. EOF means that the node is gone.
     control: UnixStream,
     exits: ChildExits,
@@ -97,9 +89,8 @@ impl Warden {
 
             match self.phase {
                 ShutdownPhase::Grace(until) if until <= now => self.terminate(now + TERM_GRACE),
-                ShutdownPhase::Term(until) if until <= now => self.phase = ShutdownPhase::Kill,
+                ShutdownPhase::Term(until) if until <= now => break,
                 ShutdownPhase::Running | ShutdownPhase::Grace(_) | ShutdownPhase::Term(_) => {}
-                ShutdownPhase::Kill => break,
             }
         }
         self.kill_remaining()
@@ -113,7 +104,6 @@ impl Warden {
                 let remaining = until.saturating_duration_since(Instant::now()) + Duration::from_millis(1);
                 PollTimeout::try_from(remaining).unwrap_or(PollTimeout::MAX)
             }
-            ShutdownPhase::Kill => PollTimeout::ZERO,
         }
     }
 

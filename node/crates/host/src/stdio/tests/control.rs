@@ -4,6 +4,7 @@ use super::*;
 use crate::stdio::guarded::GuardedChild;
 use crate::stdio::guardian::SpawnRequest;
 use nix::fcntl::{Flock, FlockArg};
+use ringway_state::Processes;
 
 async fn start_guarded(children: &Children, script: &str, folder: Option<&str>) -> GuardedChild {
     let request = SpawnRequest::for_command(&sh(script), SESSION, folder, &Default::default())
@@ -24,13 +25,13 @@ async fn pause_stops_all_processes(children: Children) {
     let count = |is_stopped| {
         processes::running().iter().filter(|it| pids.contains(&it.pid) && it.is_stopped == is_stopped).count()
     };
-    let paused = child.processes().pause();
+    let paused = child.reports.processes.pause();
     wait_until("both have stopped", || count(true) == 2).await;
     drop(paused);
     wait_until("both run", || count(false) == 2).await;
 
-    let _paused = child.processes().pause();
-    child.processes().kill();
+    let _paused = child.reports.processes.pause();
+    child.reports.processes.kill();
     wait_until("both have ended", || count(true) + count(false) == 0).await;
 }
 
@@ -40,7 +41,7 @@ async fn warden_locks_the_folder(children: Children) {
     let can_lock = |mode| Flock::lock(fs::File::open(&dir).expect("it exists"), mode).is_ok();
     let child = start_guarded(&children, "cat", dir.to_str()).await;
     assert!(can_lock(FlockArg::LockSharedNonblock) && !can_lock(FlockArg::LockExclusiveNonblock));
-    child.processes().kill();
+    child.reports.processes.kill();
     child.reports.wait_all_exited().await;
     assert!(can_lock(FlockArg::LockExclusiveNonblock));
     fs::remove_dir(&dir).expect("it is empty");

@@ -90,7 +90,7 @@ async fn stderr_flood_is_limited_and_drops_are_counted(children: Children) {
         assert!(message.len() < LOG_LINE_LEN_MAX + 50, "{} bytes", message.len());
     }
     assert!(
-        written >= LOG_LINES_PER_SECOND.into() && dropped > 1_000,
+        written >= LOG_LINES_PER_SECOND as u64 && dropped > 1_000,
         "{written} written, {dropped} dropped"
     );
     assert_eq!(written + dropped, 5_001);

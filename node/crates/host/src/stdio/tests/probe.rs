@@ -12,8 +12,7 @@ fn probes() -> Probes {
 }
 
 fn launch(script: &str) -> LaunchSpec {
-    let (route, command) = (ROUTE.to_owned(), Arc::new(sh(script)));
-    LaunchSpec { route, command, env: Default::default(), caller: None, priority: Priority::Call }
+    LaunchSpec::anonymous(ROUTE, Arc::new(sh(script)), Priority::Call)
 }
 
 fn answer(member: &str) -> String {
