@@ -190,3 +190,16 @@ async fn check_requires_programs_only_on_request() {
         assert_eq!((output.status.code(), output.stderr.is_empty()), (Some(code), code == 0), "{output:?}");
     }
 }
+
+#[tokio::test]
+async fn command_that_no_peer_serves_keeps_no_node_out() {
+    let markers = Markers::new();
+    let hanging = markers.route("[ $AGE ] && sleep 600; exit 1").await.text("start_timeout", "10m").at("/a");
+    let mut cluster = Plan::nodes(1).routes(&[hanging, markers.route("true").await]).start().await.unwrap();
+    cluster.set_wrapper("new", vec!["env".into(), "AGE=new".into()]);
+    cluster.add("new", &[]).await.unwrap();
+    wait_until("the node is ready", TIMEOUT, async || {
+        cluster.admin("new", "/readyz").await.is_ok_and(|response| response.status == 200)
+    })
+    .await;
+}

@@ -1,6 +1,6 @@
 //! Tests that a caller keeps one process, whichever clients come and go.
 
-use cluster_tests::real::{Plan, Route, Session, http, mcp, upstream};
+use cluster_tests::real::{Plan, Route, Session, http, mcp, places, upstream};
 use serde_json::{Value, json};
 
 use crate::prepare::api_keys;
@@ -18,6 +18,8 @@ async fn process_serves_both_eras_and_outlives_sessions() {
     let ([key], file) = api_keys(["ann"]).await;
     let route = Route::command(&upstream::fixture_stdio().await.unwrap()).text("state", "caller");
     let route = route.table("auth", &[("api_keys", &file)]).toml("sandbox", "false");
+    let token = places::scratch_file("token", "first").unwrap();
+    let route = route.env(&[("TOKEN", &format!("${{file:{}}}", token.display()))]);
     let cluster = Plan::nodes(2).routes(&[route]).start().await.unwrap();
     let whoami_in_new_session = async |url: &str| {
         let session = Session::open_as(http::Client::with_token(&key), url).await.unwrap();
@@ -41,4 +43,7 @@ async fn process_serves_both_eras_and_outlives_sessions() {
         processes.dedup();
         assert_eq!(processes.len(), process_count, "{processes:?}");
     }
+
+    std::fs::write(token, "rotated").unwrap();
+    assert!(!processes.contains(&whoami_in_new_session(&cluster.url("a")).await));
 }

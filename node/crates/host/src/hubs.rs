@@ -124,14 +124,17 @@ impl Hubs {
             if join.is_passive || join.is_for_listener { Priority::Listener } else { Priority::Call };
         let launch =
             LaunchSpec { route, command, env: join.profile.env.clone(), caller: Some(owner), priority };
-        let mut policy = Policy { scope, profile: join.profile.clone(), ..self.launcher.policy(&launch) };
+        let resolved =
+            launch.command.launch(Some(""), &launch.env).ok().map(|found| (found.arguments, found.env));
+        let mut policy =
+            Policy { scope, resolved, profile: join.profile.clone(), ..self.launcher.policy(&launch) };
 
         let id = caller_state_id(&launch.route, owner);
         let slot = self.slot((RouteId::from_path(&launch.route), id));
         let arrived = Instant::now();
         let SlotState { latest, refusal } = &mut *slot.lock().await;
         if let Some((actor, began)) = &*latest {
-            let is_compatible = actor.update(|machine| machine.admit(&mut policy, join.can_translate));
+            let is_compatible = actor.update(|machine| machine.admit(&mut policy, &join));
             if is_compatible && let Some(attachment) = actor.attach(join.caller) {
                 return Ok(self.with_start_failure(attachment, launch, *began));
             }

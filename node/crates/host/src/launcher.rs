@@ -1,7 +1,7 @@
 //! Starts a process with its permit, its state and its actor.
 
 use super::actor::{Actor, Attachment};
-use super::machine::{Policy, Saving};
+use super::machine::{EraSupport, Policy, Saving};
 use super::permits::{Permit, Permits};
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
 use super::remote;
@@ -13,7 +13,6 @@ use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
 use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -67,8 +66,7 @@ impl From<Started> for Server {
 #[derive(Debug, Default)]
 struct RouteEntry {
     command: watch::Sender<Arc<ChildCommand>>,
-    /// See [`Policy::lacks_discover`].
-    lacks_discover: Arc<AtomicBool>,
+    support: Arc<EraSupport>,
 }
 
 #[derive(Debug)]
@@ -124,9 +122,9 @@ impl Launcher {
 
     /// Returns the policy of a session's own process.
     pub(super) fn policy(&self, LaunchSpec { route, command, .. }: &LaunchSpec) -> Policy {
-        let lacks_discover = self.commands.locked().get(route).map(|entry| entry.lacks_discover.clone());
-        let lacks_discover = lacks_discover.unwrap_or_default();
-        Policy { route: route.clone(), command: command.clone(), lacks_discover, ..Policy::default() }
+        let support = self.commands.locked().get(route).map(|entry| entry.support.clone());
+        let support = support.unwrap_or_default();
+        Policy { route: route.clone(), command: command.clone(), support, ..Policy::default() }
     }
 
     fn watch_command(&self, launch: &LaunchSpec) -> watch::Receiver<Arc<ChildCommand>> {

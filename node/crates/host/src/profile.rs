@@ -26,6 +26,10 @@ impl Profile {
         self.capabilities = request.get(&["params", "capabilities"]).unwrap_or_default();
     }
 
+    pub(super) fn declares(&self, capability: &str) -> bool {
+        !self.capabilities[capability].is_null()
+    }
+
     pub(super) fn has_session(&self) -> bool {
         self.revision.is_some()
     }

@@ -25,6 +25,7 @@ pub(super) enum Origin {
 pub(super) enum Purpose {
     Handshake,
     Discovery,
+    Setting,
     /// Saves or loads the state that the server exports as text.
     State,
     /// Polls the task that the call with this number has started.

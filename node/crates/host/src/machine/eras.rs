@@ -3,17 +3,20 @@
 //! Many servers accept only the protocol style of their first message. If the process has a session, the machine
 //! converts the requests of sessionless clients. Otherwise it refuses `initialize`, and sessions are translated.
 //!
-//! Conversion can't ask a client for input or notify it. A caller's process restarts once without a session for a
-//! client that needs more. It never switches back, since translation has no such limit.
+//! Neither is complete: a tool may be able to ask for input in only one era. A caller's process therefore restarts in
+//! the era of a client that can be asked for input, unless the server is known to lack that era.
 
 use super::calls::{Call, Class, Purpose, Stage};
 use super::{CLIENT_CAPABILITIES, Leave, Machine, Policy, Scope, SessionNumber};
+use crate::link::JoinRequest;
+use crate::profile::Profile;
 use proto::wire::{Reason, StateFailure};
 use ringway_mcp::{
     self as mcp, FIRST_MODERN_REVISION, METHOD_NOT_FOUND, Message, Method, RawObject, UNSUPPORTED_VERSION,
 };
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 const REVISION: &str = "io.modelcontextprotocol/protocolVersion";
@@ -24,6 +27,19 @@ const NEEDS_SESSION: &str = "Method not found; send initialize, or set `sessionl
 const SET_SESSIONLESS: &str =
     "The Ringway route has `sessionless = true`, so its server must speak MCP 2026-07-28";
 const RUNS_SESSIONLESS: &str = "The server's process speaks MCP 2026-07-28 to another client of this caller";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequiredEra {
+    Session,
+    Sessionless,
+}
+
+/// What a command's latest processes on this node have refused. It only prevents futile restarts.
+#[derive(Debug, Default)]
+pub(crate) struct EraSupport {
+    pub(super) lacks_discover: AtomicBool,
+    lacks_sessions: AtomicBool,
+}
 
 #[derive(Default)]
 enum Handshake {
@@ -96,19 +112,55 @@ impl Machine {
 
     /// Returns whether the process can serve a new client, whose needs `next` describes. Completes `next` as the policy
     /// of a process that would replace this one.
-    pub(crate) fn admit(&mut self, next: &mut Policy, can_translate: bool) -> bool {
-        let needs_session = next.profile.has_session() && !can_translate;
-        next.avoids_session = self.era.is_outgrown && !needs_session;
-        next.profile = self.policy.profile.merged_with(&next.profile);
-        let is_compatible = if self.era.has_session() || matches!(self.era.handshake, Handshake::Sent) {
-            next.profile == self.policy.profile
+    pub(crate) fn admit(&mut self, next: &mut Policy, join: &JoinRequest) -> bool {
+        let Policy { profile, command, support, .. } = &self.policy;
+        let declares =
+            |profile: &Profile, name| profile.declares(name) && !(name == "roots" && command.withholds_roots);
+        let can_be_asked = |profile| CLIENT_CAPABILITIES.into_iter().any(|name| declares(profile, name));
+        let client = &join.profile;
+        let needs_session = client.has_session()
+            && (!join.can_translate || (can_be_asked(client) && !support.lacks_sessions.load(Relaxed)));
+        let outgrown = self.era.is_outgrown.then_some(RequiredEra::Sessionless);
+        next.required_era = needs_session.then_some(RequiredEra::Session).or(outgrown);
+
+        // A process that has outlived its sessions must not pass on old settings, or roots that nobody would replace.
+        let has_sessions = self.sessions.keys().any(|session| !self.is_sessionless(*session));
+        let has_old_settings =
+            next.command != *command || (next.resolved.is_some() && next.resolved != self.policy.resolved);
+        let has_old_roots = client.has_session()
+            && self.era.is_initialized
+            && declares(profile, "roots")
+            && !declares(client, "roots");
+        if (has_old_settings || has_old_roots) && !has_sessions && !join.is_passive {
+            return false;
+        }
+
+        next.profile = profile.merged_with(client);
+        let is_compatible = if self.era.has_session()
+            || matches!(self.era.handshake, Handshake::Sent)
+            || self.awaits_initialize()
+        {
+            // A renewed subscription would take the process from the session that has just needed it.
+            let would_displace = join.is_passive
+                && !client.has_session()
+                && can_be_asked(profile)
+                && !support.lacks_discover.load(Relaxed);
+            next.profile == *profile && !would_displace
         } else {
-            next.profile.env == self.policy.profile.env && !(needs_session && self.era.revision.is_some())
+            let is_sessionless = self.era.revision.is_some() && !support.lacks_discover.load(Relaxed);
+            next.profile.env == profile.env && !(needs_session && is_sessionless)
         };
         if is_compatible {
             self.policy.profile = next.profile.clone();
         }
         is_compatible
+    }
+
+    /// Returns whether the process was started for a session, whose `initialize` must be the first message.
+    pub(super) fn awaits_initialize(&self) -> bool {
+        self.policy.required_era == Some(RequiredEra::Session)
+            && self.life.first_request.is_none()
+            && self.sessions.contains_key(&1)
     }
 
     /// Makes `server/discover` the first message, before a session's `initialize` can be.
@@ -157,12 +209,14 @@ impl Machine {
             self.leave(Leave::Retired); // the next process may work
         }
         self.era.handshake = if !response.is_error() {
+            self.policy.support.lacks_sessions.store(false, Relaxed);
             Handshake::Accepted(response.detached())
         } else if self.is_shared() {
             Handshake::Refused(response.detached())
-        } else if self.era.has_sessionless_calls {
+        } else if self.era.has_sessionless_calls || self.calls.iter().any(|call| !call.is_queued()) {
             Handshake::Skipped(RUNS_SESSIONLESS)
         } else {
+            self.policy.support.lacks_sessions.store(true, Relaxed);
             // The client may be at fault, so the next client gets its own attempt.
             if let Some(call) = self.calls.take(|call| call.method == Method::Initialize) {
                 self.respond(&call, response.with_id(&call.client_id));
@@ -189,7 +243,7 @@ impl Machine {
         let versions: Vec<String> =
             versions.or_else(|| response.get(&["error", "data", "supported"])).unwrap_or_default();
         let can_translate = versions.contains(&FIRST_MODERN_REVISION.into());
-        self.policy.lacks_discover.store(!can_translate, Relaxed);
+        self.policy.support.lacks_discover.store(!can_translate, Relaxed);
         if matches!(self.era.handshake, Handshake::NotSent | Handshake::Discovering) {
             self.era.handshake =
                 if can_translate { Handshake::Skipped(RUNS_SESSIONLESS) } else { Handshake::NotSent };
@@ -200,7 +254,7 @@ impl Machine {
         call.needs_own_era
             && call.is_queued()
             && self.era.converts()
-            && !self.policy.lacks_discover.load(Relaxed)
+            && !self.policy.support.lacks_discover.load(Relaxed)
     }
 
     /// Fails the calls that have waited too long for another client's work to end.
@@ -231,7 +285,8 @@ impl Machine {
             return Ok(request);
         };
         if matches!(call.method, Method::Discover | Method::Listen) {
-            let is_served = self.policy.scope == Scope::Caller && !self.policy.lacks_discover.load(Relaxed);
+            let is_served =
+                self.policy.scope == Scope::Caller && !self.policy.support.lacks_discover.load(Relaxed);
             let text = if self.is_shared() { NEEDS_SESSION } else { "Method not found" };
             return Err(if is_served && call.method == Method::Discover {
                 discover_response(&call.client_id, greeting)

@@ -1,6 +1,6 @@
 //! Passes the sessions' messages to the server, which sees a single client.
 
-use super::calls::{Call, Class, Origin, Stage};
+use super::calls::{Call, Class, Origin, Purpose, Stage};
 use super::owners::Owner;
 use super::{CLIENT_CAPABILITIES, Machine, Scope, SessionNumber, eras, log_level_at};
 use proto::wire::Reason;
@@ -46,6 +46,10 @@ impl Machine {
         // The process may still have the roots of a session that has ended.
         if !self.complete_handshake() && has_only_roots {
             self.to_server.push_back(Message::signal(Method::RootsChanged));
+        }
+        // The same holds for the log level.
+        if self.log_level_setter.take_if(|setter| !self.sessions.contains_key(setter)).is_some() {
+            self.send_own_request(Purpose::Setting, Method::SetLevel, r#"{"level":"debug"}"#);
         }
     }
 
@@ -109,6 +113,8 @@ impl Machine {
             } else if let Some(response) = self.cached_response_while_busy(&request) {
                 return Err(response);
             }
+        } else if call.method == Method::SetLevel {
+            self.log_level_setter = Some(owner.session);
         }
         if self.is_sessionless(owner.session) {
             request = self.convert_request(call, request)?;

@@ -48,6 +48,7 @@ impl Machine {
             Origin::Client(owner) => owner,
             Origin::Host(Purpose::Handshake) => return self.finish_handshake(&response),
             Origin::Host(Purpose::Discovery) => return self.record_discovery(&response),
+            Origin::Host(Purpose::Setting) => return,
             Origin::Host(Purpose::State) => return self.gate.state_response = Some(response),
             Origin::Host(Purpose::Poll(number)) => return self.finish_poll(number, &response),
             Origin::Host(Purpose::List(method)) => return self.lists.store(method, &response),

@@ -106,6 +106,7 @@ impl Machine {
         !self.gate.is_open_for_calls()
             && !self.life.is_ending()
             && !self.era.is_handshaking()
+            && !self.awaits_initialize()
             && self.calls.iter().any(|call| self.waits_for_load(call))
     }
 

@@ -108,6 +108,17 @@ impl Machine {
     }
 
     pub(crate) fn leave(&mut self, why: Leave) {
+        if why == Leave::Displaced
+            && self.life.leaving.is_none()
+            && self.gate.is_used
+            && !self.life.is_ending()
+        {
+            tracing::warn!(
+                route = self.policy.route,
+                "restarting a caller's server, because a client needs another revision, capability or setting; \
+                 the server's unsaved memory is lost"
+            );
+        }
         if self.life.leaving.is_none_or(|(earlier, _)| earlier != why && why == Leave::Retired) {
             self.life.leaving = Some((why, self.timers.now));
         }
@@ -162,7 +173,7 @@ impl Machine {
         if has_failed_start
             && self.calls.iter().any(|call| call.method == Method::Discover && call.is_running())
         {
-            self.policy.lacks_discover.store(true, Relaxed); // some servers exit or hang unless `initialize` comes first
+            self.policy.support.lacks_discover.store(true, Relaxed); // some servers exit or hang unless `initialize` comes first
         }
         let is_repeatable = |call: &Call| is_planned && call.class != Class::Work;
         for session in std::mem::take(&mut self.sessions).into_keys() {

@@ -22,6 +22,7 @@ mod tests;
 pub(crate) mod timers;
 mod turns;
 
+pub(crate) use eras::EraSupport;
 pub(crate) use gate::Saving;
 pub(crate) use lifecycle::{Ending, Leave};
 
@@ -35,7 +36,6 @@ use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 use timers::Timers;
 use tokio::time::Instant;
@@ -62,10 +62,11 @@ pub(crate) struct Policy {
     pub(crate) command: Arc<ChildCommand>,
     pub(crate) scope: Scope,
     pub(crate) profile: Profile,
-    /// Whether a caller's process runs without a session if the server can.
-    pub(crate) avoids_session: bool,
-    /// Whether the command's latest response to `server/discover` on this node was a refusal.
-    pub(crate) lacks_discover: Arc<AtomicBool>,
+    /// A hub's arguments and environment, with the current values of their references.
+    pub(crate) resolved: Option<(Vec<String>, BTreeMap<String, String>)>,
+    /// The era that a client needs of a caller's process. Otherwise the first message decides.
+    pub(crate) required_era: Option<eras::RequiredEra>,
+    pub(crate) support: Arc<EraSupport>,
 }
 
 pub(crate) type SessionNumber = u64;
@@ -104,6 +105,8 @@ pub(crate) struct Machine {
     pub(crate) to_sessions: VecDeque<(SessionNumber, Output)>,
     sessions: BTreeMap<SessionNumber, Session>,
     last_session: SessionNumber,
+    /// The session whose log level a caller's process has.
+    log_level_setter: Option<SessionNumber>,
     era: eras::Era,
     questions: Vec<questions::Question>,
     work: WorkLedger,
@@ -123,6 +126,7 @@ impl Machine {
             to_sessions: VecDeque::new(),
             sessions: BTreeMap::new(),
             last_session: 0,
+            log_level_setter: None,
             era: Default::default(),
             questions: Vec::new(),
             work: WorkLedger::default(),
@@ -133,7 +137,7 @@ impl Machine {
         };
         if machine.is_shared() {
             machine.open_shared_session();
-        } else if machine.policy.avoids_session {
+        } else if machine.policy.required_era == Some(eras::RequiredEra::Sessionless) {
             machine.discover();
         }
         machine
@@ -169,7 +173,9 @@ impl Machine {
         // A session's own process gets the client's ids, which a number could collide with.
         let id = match purpose {
             Purpose::Handshake | Purpose::Discovery => number.to_string(),
-            Purpose::State | Purpose::Poll(_) | Purpose::List(_) => format!(r#""ringway-host-{number}""#),
+            Purpose::State | Purpose::Setting | Purpose::Poll(_) | Purpose::List(_) => {
+                format!(r#""ringway-host-{number}""#)
+            }
         };
         let request = self.era.mark_own_request(Message::request(id, method, params));
         let call = Call::new(number, Origin::Host(purpose), &request, &self.timers);

@@ -38,6 +38,7 @@ impl Machine {
             call.is_queued()
                 && (is_gate_open || call.class == Class::Handshake)
                 && !must_wait
+                && (call.method == Method::Initialize || !self.awaits_initialize())
                 && !self.needs_other_process(call)
         })
     }

@@ -19,6 +19,14 @@ async fn start_hub() -> ([FrameLink; 3], Arc<Actor>) {
     ([server, one, two], hub)
 }
 
+/// Returns whether the process suits a new session, and the policy of its successor.
+fn admit(hub: &Actor, capabilities: Value) -> (bool, Policy) {
+    let profile = json!({ "revision": "2025-11-25", "capabilities": capabilities, "env": {} });
+    let join = json!({ "caller": Principal::ANYONE, "profile": profile, "is_passive": false, "can_translate": true });
+    let (join, mut next) = (serde_json::from_value(join).expect("valid"), policy(Scope::Caller, |_| {}));
+    (hub.update(|machine| machine.admit(&mut next, &join)), next)
+}
+
 #[tokio::test(start_paused = true)]
 async fn draining_hub_reopens_for_a_task_and_closes_after_it() {
     let ([mut server, mut one, mut two], hub) = start_hub().await;
@@ -210,8 +218,7 @@ async fn process_with_a_session_serves_both_eras_until_a_client_needs_more() {
 
     send(&client, json!({ "id": 2, "method": "subscriptions/listen" })).await;
     assert_eq!([one.from.recv().await, client.from.recv().await], [Some(Bytes::new()), Some(Bytes::new())]);
-    let mut successor = policy(Scope::Caller, |_| {});
-    hub.update(|machine| machine.admit(&mut successor, true));
+    let (_, successor) = admit(&hub, json!({}));
     let (mut server, hub) = spawn_hub(successor);
     let mut session = join(&hub, 1);
     let id = request(&session, &mut server, "initialize", json!({})).await;
@@ -221,6 +228,15 @@ async fn process_with_a_session_serves_both_eras_until_a_client_needs_more() {
         mcp::UNSUPPORTED_VERSION,
         "the session is translated"
     );
+
+    assert!(admit(&hub, json!({})).0);
+    let (is_admitted, successor) = admit(&hub, json!({ "elicitation": {} }));
+    assert!(!is_admitted, "a tool may be unable to ask a translated session");
+    let (mut server, hub) = spawn_hub(successor);
+    let [session, client] = [join(&hub, 1), join(&hub, 1)];
+    assert_eq!(call(&client, &mut server).await, Value::Null);
+    send(&session, initialize()).await;
+    assert_eq!(next(&mut server).await["method"], "initialize");
 }
 
 #[tokio::test(start_paused = true)]
@@ -261,4 +277,32 @@ async fn open_question_reaches_the_session_and_bounds_the_wait_for_a_restart() {
     send(&client, json!({ "id": 2, "method": "subscriptions/listen" })).await;
     sleep(Duration::from_secs(60)).await;
     assert_eq!(next(&mut client).await["error"]["data"]["mayHaveRun"], false);
+}
+
+#[tokio::test(start_paused = true)]
+async fn roots_and_log_level_end_with_their_session() {
+    let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+    for expected in [
+        ["initialize", "notifications/initialized"],
+        ["notifications/roots/list_changed", "logging/setLevel"],
+    ] {
+        assert!(admit(&hub, json!({ "roots": {} })).0);
+        let mut session = join(&hub, 1);
+        send(&session, initialize()).await;
+        for method in expected {
+            if !next(&mut session).await.is_null() {
+                send(&session, json!({ "method": "notifications/initialized" })).await;
+            }
+            let received = next(&mut server).await;
+            assert_eq!(received["method"], method);
+            send(&server, json!({ "id": received["id"], "result": {} })).await;
+        }
+        send(&session, json!({ "id": 1, "method": "logging/setLevel" })).await;
+        respond_to_next(&mut server).await;
+        next(&mut session).await;
+        assert!(admit(&hub, json!({})).0);
+        drop(session);
+        sleep(Duration::from_secs(1)).await;
+        assert!(!admit(&hub, json!({})).0);
+    }
 }
