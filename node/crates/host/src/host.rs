@@ -120,7 +120,7 @@ impl Host {
             if self.children.health(&launch.route, &launch.command).recent_start_failure().await.is_some() {
                 return Err(UNREACHABLE);
             }
-            if !self.permits().has_spare_room(route.id) {
+            if self.probes.is_checked(route) && !self.permits().has_spare_room(route.id) {
                 return Err(Refusal::not_run(Reason::Overloaded));
             }
         }

@@ -31,7 +31,7 @@ impl Machine {
             let owner = text_at(task, "taskId").and_then(|id| self.owners.get(IdKind::Task, &id));
             owner.is_some_and(|owner| owner.caller == reader.caller)
         });
-        response.edit("result", |result| result.with("tasks", format_args!("[{}]", tasks.join(","))))
+        mcp::edit::replace(response.clone(), &["result", "tasks"], |_| format!("[{}]", tasks.join(",")))
     }
 
     /// Returns the code and the text of an error if the server must not get the request.
