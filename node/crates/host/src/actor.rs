@@ -16,8 +16,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::PollSender;
 
-/// The capacities of an attachment's channels. Few messages wait for the session, since a response may be 64 MiB.
+/// Messages queued for a server before the sender blocks: at most 32 MiB with requests of 4 MiB.
 pub(crate) const INPUT_CAPACITY: usize = 8;
+/// Messages queued from a server before it blocks. Few, since a response may be 64 MiB.
 pub(crate) const OUTPUT_CAPACITY: usize = 2;
 /// Sessions that share a process are not read while this many messages wait for the server.
 const OUTBOX_MAX: usize = 1_024;
@@ -50,12 +51,8 @@ struct SessionPort {
 impl Actor {
     pub(crate) fn new(policy: Policy, saving: Saving) -> Arc<Self> {
         let machine = Machine::new(policy, saving, Instant::now());
-        Arc::new(Self(Mutex::new(Shared {
-            machine,
-            ports: BTreeMap::new(),
-            task: Waker::noop().clone(),
-            on_ending: None,
-        })))
+        let shared = Shared { machine, ports: BTreeMap::new(), task: Waker::noop().clone(), on_ending: None };
+        Arc::new(Self(Mutex::new(shared)))
     }
 
     /// Returns `None` if the process is stopping.
@@ -168,31 +165,30 @@ impl Driver {
     fn write_sessions(&mut self, cx: &mut Context<'_>, Shared { machine, ports, .. }: &mut Shared) -> bool {
         while let Some((session, output)) = machine.to_sessions.pop_front() {
             let blocked_since = self.blocked_since.take();
-            match (output, ports.get_mut(&session)) {
-                (_, None) => {}
-                (Output::End(ending), Some(_)) => {
-                    _ = ports.remove(&session).map(|port| port.ending.send(ending))
+            let message = match output {
+                Output::Message(message) => message,
+                Output::End(ending) => {
+                    _ = ports.remove(&session).map(|port| port.ending.send(ending));
+                    continue;
                 }
-                (Output::Message(message), Some(port)) => {
-                    let reserved = port.output.poll_reserve(cx);
-                    if let Poll::Ready(Ok(())) = reserved {
-                        let _ = port.output.send_item(message);
-                        continue;
-                    }
-
-                    let since = blocked_since.unwrap_or_else(Instant::now);
-                    let is_alone = machine.policy.scope == Scope::Session;
-                    if reserved.is_pending() && (is_alone || !machine.timers.has_passed(since, SEND_TIMEOUT))
-                    {
-                        self.blocked_since = Some(since);
-                        machine.to_sessions.push_front((session, Output::Message(message)));
-                        return false;
-                    }
-                    ports.remove(&session);
-                    machine.handle(now(), |machine| machine.detach(session));
-                    return true;
-                }
+            };
+            let Some(port) = ports.get_mut(&session) else { continue };
+            let reserved = port.output.poll_reserve(cx);
+            if let Poll::Ready(Ok(())) = reserved {
+                let _ = port.output.send_item(message);
+                continue;
             }
+
+            let since = blocked_since.unwrap_or_else(Instant::now);
+            let is_alone = machine.policy.scope == Scope::Session;
+            if reserved.is_pending() && (is_alone || !machine.timers.has_passed(since, SEND_TIMEOUT)) {
+                self.blocked_since = Some(since);
+                machine.to_sessions.push_front((session, Output::Message(message)));
+                return false;
+            }
+            ports.remove(&session);
+            machine.handle(now(), |machine| machine.detach(session));
+            return true;
         }
         false
     }

@@ -214,22 +214,16 @@ impl Hubs {
     }
 
     /// Adds the cause to the ending of an attachment whose server did not start.
-    fn with_start_failure(
-        &self,
-        Attachment { channel, ending }: Attachment,
-        launch: LaunchSpec,
-        began: Instant,
-    ) -> Attachment {
+    fn with_start_failure(&self, attachment: Attachment, launch: LaunchSpec, began: Instant) -> Attachment {
         let spawner = self.launcher.spawner.clone();
         let ending = boxed(async move {
-            match ending.await {
-                Ending::NotStarted(_) => {
-                    Ending::NotStarted(spawner.start_failure_since(&launch, began).await)
-                }
-                ending @ (Ending::Released | Ending::Broken) => ending,
+            let mut ending = attachment.ending.await;
+            if let Ending::NotStarted(cause) = &mut ending {
+                *cause = spawner.start_failure_since(&launch, began).await;
             }
+            ending
         });
-        Attachment { channel, ending }
+        Attachment { channel: attachment.channel, ending }
     }
 
     /// Retires a process for a drain or a reload. Holds its slot until the sessions have had time to join again.
@@ -256,13 +250,10 @@ impl Hubs {
             let Ok(slot) = slot.try_lock() else { return true };
             slot.latest.as_ref().is_some_and(|(actor, _)| !actor.read(|machine| machine.life.is_ending()))
         };
-        while self.launcher.has_remote_calls()
-            || self
-                .slots
-                .locked()
-                .iter()
-                .any(|((_, id), slot)| slot.upgrade().is_some_and(is_serving) && self.heir(*id).is_some())
-        {
+        let is_awaited = |((_, id), slot): (&(RouteId, StateId), &Weak<Slot>)| {
+            slot.upgrade().is_some_and(is_serving) && self.heir(*id).is_some()
+        };
+        while self.launcher.has_remote_calls() || self.slots.locked().iter().any(is_awaited) {
             sleep(DRAIN_POLL).await;
         }
     }

@@ -133,10 +133,8 @@ impl Launcher {
     }
 
     pub(super) async fn permit(&self, launch: &LaunchSpec) -> Result<Permit> {
-        self.permits
-            .acquire(RouteId::from_path(&launch.route), launch.priority)
-            .await
-            .map_err(StartError::NoRoom)
+        let route = RouteId::from_path(&launch.route);
+        self.permits.acquire(route, launch.priority).await.map_err(StartError::NoRoom)
     }
 
     /// Starts the first process of a session.
@@ -154,7 +152,7 @@ impl Launcher {
     pub async fn resume(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
         match self.resume_locally(launch, state).await {
             Err(error @ StartError::State(StateError::DiskDown)) => {
-                remote::resume(self, launch, state).await.ok_or(error)
+                remote::resume(&self.states, launch, state).await.ok_or(error)
             }
             resumed => Ok(resumed?.into()),
         }
@@ -245,7 +243,6 @@ impl Launcher {
         }));
     }
 
-    /// Kills the shared servers, and waits for their processes to exit. Returns whether any was running.
     pub(super) async fn kill_shared_servers(&self) -> bool {
         let has_servers = !self.shared_servers.is_empty();
         self.kills_shared_servers.cancel();

@@ -1,7 +1,7 @@
 //! The frames between a session's node and the node that runs its server. Their bytes are part of the wire format.
 
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
-use crate::machine::Ending;
+use crate::machine::{Ending, Output};
 use crate::process::StartError;
 use crate::profile::Profile;
 use crate::remote::RemoteRequest;
@@ -13,6 +13,7 @@ use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::boxed;
 use ringway_state::{FrameLink, StateError};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::ops::Not;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -93,24 +94,17 @@ impl From<StartError> for JoinError {
     }
 }
 
-/// A frame that follows the opening and its reply.
-enum Frame {
-    Message(Message),
-    End(Ending),
-}
-
-impl Frame {
+/// The frames that follow the opening and its reply.
+impl Output {
     /// Returns `None` for text that is not JSON-RPC.
     fn decode(frame: Bytes) -> Option<Self> {
         if frame.is_empty() {
             return Some(Self::End(Ending::Released));
         }
-        match frame.strip_prefix(NOT_STARTED.as_bytes()) {
-            Some(cause) => {
-                Some(Self::End(Ending::NotStarted(serde_json::from_slice(cause).unwrap_or_default())))
-            }
-            None => Message::parse(frame).ok().map(Self::Message),
-        }
+        let Some(cause) = frame.strip_prefix(NOT_STARTED.as_bytes()) else {
+            return Message::parse(frame).ok().map(Self::Message);
+        };
+        Some(Self::End(Ending::NotStarted(serde_json::from_slice(cause).unwrap_or_default())))
     }
 
     /// A broken attachment has no frame: its link just closes.
@@ -118,9 +112,7 @@ impl Frame {
         match self {
             Self::Message(message) => Some(message.into_bytes()),
             Self::End(Ending::Released) => Some(Bytes::new()),
-            Self::End(Ending::NotStarted(cause)) => {
-                Some(format!("{NOT_STARTED}{}", serde_json::json!(cause)).into())
-            }
+            Self::End(Ending::NotStarted(cause)) => Some(format!("{NOT_STARTED}{}", json!(cause)).into()),
             Self::End(Ending::Broken) => None,
         }
     }
@@ -164,20 +156,18 @@ pub(crate) fn attach(FrameLink { to: frames, from: mut replies }: FrameLink) -> 
             ending = receive(&mut replies, &output) => ending,
         }
     });
-    Attachment {
-        channel: Channel { to, from },
-        ending: boxed(async { ending.await.unwrap_or(Ending::Broken) }),
-    }
+    let ending = boxed(async { ending.await.unwrap_or(Ending::Broken) });
+    Attachment { channel: Channel { to, from }, ending }
 }
 
 /// Forwards messages until the attachment ends or the link closes.
 pub(crate) async fn serve(mut link: FrameLink, Attachment { mut channel, ending }: Attachment) {
-    let send = async |frame: Frame| link.to.send(frame.encode()?).await.ok();
+    let send = async |frame: Output| link.to.send(frame.encode()?).await.ok();
     let sending = async {
         while let Some(message) = channel.from.recv().await {
-            send(Frame::Message(message)).await?;
+            send(Output::Message(message)).await?;
         }
-        send(Frame::End(ending.await)).await
+        send(Output::End(ending.await)).await
     };
     tokio::select! {
         _ = sending => {}
@@ -188,10 +178,10 @@ pub(crate) async fn serve(mut link: FrameLink, Attachment { mut channel, ending 
 
 async fn receive<T: From<Message>>(frames: &mut mpsc::Receiver<Bytes>, to: &mpsc::Sender<T>) -> Ending {
     while let Some(frame) = frames.recv().await {
-        match Frame::decode(frame) {
+        match Output::decode(frame) {
             // If the receiver has closed, the other direction still has to report why.
-            Some(Frame::Message(message)) => _ = to.send(message.into()).await,
-            Some(Frame::End(ending)) => return ending,
+            Some(Output::Message(message)) => _ = to.send(message.into()).await,
+            Some(Output::End(ending)) => return ending,
             None => {}
         }
     }
@@ -209,8 +199,8 @@ mod tests {
             (Ending::NotStarted(None), "not started: null"),
             (Ending::NotStarted(Some(StartFailure::Exited(3))), r#"not started: {"Exited":3}"#),
         ] {
-            assert_eq!(Frame::End(ending).encode(), Some(bytes.into()));
-            assert!(matches!(Frame::decode(bytes.into()), Some(Frame::End(decoded)) if decoded == ending));
+            assert_eq!(Output::End(ending).encode(), Some(bytes.into()));
+            assert!(matches!(Output::decode(bytes.into()), Some(Output::End(decoded)) if decoded == ending));
         }
     }
 

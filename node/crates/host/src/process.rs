@@ -8,7 +8,7 @@ use ringway_mcp::channel::Channel;
 use ringway_runtime::BoxFuture;
 use ringway_state::{Processes, StateError};
 use std::collections::BTreeMap;
-use std::fmt::{self, Debug};
+use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -71,26 +71,17 @@ impl LaunchSpec {
 }
 
 /// Why a server was not started.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    #[error("the {}'s {} leaves no room for it", .0.scope(), .0.setting())]
     NoRoom(Limit),
     /// The state can't be opened, or the process can't be created.
+    #[error("{0}")]
     State(StateError),
 }
 
 impl<E: Into<StateError>> From<E> for StartError {
     fn from(error: E) -> Self {
         Self::State(error.into())
-    }
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoRoom(limit) => {
-                write!(f, "the {}'s {} leaves no room for it", limit.scope(), limit.setting())
-            }
-            Self::State(error) => write!(f, "{error}"),
-        }
     }
 }

@@ -229,9 +229,8 @@ impl Relay {
     /// Forwards messages in both directions until the attachment ends. Returns `None` if the session ends first.
     async fn forward(&mut self, Attachment { mut channel, ending }: Attachment) -> Option<Ending> {
         // A request that was cancelled during the wait for the process must not run.
-        let early = Vec::from_iter(
-            std::iter::from_fn(|| Some(self.input.try_recv().ok()?.message)).take(INPUT_CAPACITY),
-        );
+        let waiting = std::iter::from_fn(|| Some(self.input.try_recv().ok()?.message));
+        let early = Vec::from_iter(waiting.take(INPUT_CAPACITY));
         for cancellation in early.iter().filter(|message| message.method() == Method::Cancelled) {
             self.record_for_replay(cancellation);
         }
@@ -266,10 +265,8 @@ impl Relay {
     async fn announce_possible_updates(&self) -> Option<()> {
         for setting in self.settings.keys() {
             if let ReplayedSetting::Subscription(uri) = setting {
-                self.output
-                    .send(Message::notification(Method::ResourceUpdated, json!({ "uri": uri })))
-                    .await
-                    .ok()?;
+                let update = Message::notification(Method::ResourceUpdated, json!({ "uri": uri }));
+                self.output.send(update).await.ok()?;
             }
         }
         Some(())
@@ -376,10 +373,8 @@ impl Relay {
                 if let Some(cause) = cause {
                     data["stateFailure"] = json!(cause);
                 }
-                (
-                    Reason::StateUnavailable(StateFailure::Other),
-                    format!("the server's state is unavailable: {text}"),
-                )
+                let reason = Reason::StateUnavailable(StateFailure::Other);
+                (reason, format!("the server's state is unavailable: {text}"))
             }
         };
         data["reason"] = reason.word().into();

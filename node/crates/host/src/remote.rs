@@ -73,9 +73,9 @@ pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
 }
 
 /// Starts the server at the first peer that can run it.
-pub(super) async fn resume(launcher: &Launcher, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
-    for peer in &candidates(&launcher.states, state.id) {
-        if let Some(server) = resume_at(launcher, peer, launch, state).await {
+pub(super) async fn resume(states: &States, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
+    for peer in &candidates(states, state.id) {
+        if let Some(server) = resume_at(states, peer, launch, state).await {
             return Some(server);
         }
     }
@@ -83,13 +83,13 @@ pub(super) async fn resume(launcher: &Launcher, launch: &LaunchSpec, state: &Sta
 }
 
 async fn resume_at(
-    launcher: &Launcher,
+    states: &States,
     peer: &StatePeer,
     launch: &LaunchSpec,
     state: &StateRef,
 ) -> Option<Server> {
     let stream = StateStream::Server(RouteId::from_path(&launch.route));
-    let network = launcher.states.network();
+    let network = states.network();
     let mut link = network.connect(peer.node, stream);
     let request = ResumeRequest {
         state: state.clone(),
@@ -99,9 +99,8 @@ async fn resume_at(
         is_for_listener: launch.priority == Priority::Listener,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
-    let reply = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), link.from.recv())
-        .await
-        .ok()??;
+    let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
+    let reply = timeout(time_max, link.from.recv()).await.ok()??;
     let content = match serde_json::from_slice(&reply).ok()? {
         ResumeReply::Started(content) => content,
         ResumeReply::Failed(error) => {
@@ -130,23 +129,16 @@ pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteReq
 /// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
 async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
     let Some(command) = launcher.command(&route) else { return };
-    let launch = LaunchSpec {
-        route,
-        command,
-        env: request.env,
-        caller: request.caller,
-        priority: if request.is_for_listener { Priority::Listener } else { Priority::Call },
-    };
-    let (actor, channel, content) = match launcher.resume_locally(&launch, &request.state).await {
-        Ok(Started { actor, attachment, state: ServerState::Durable(_, content) }) => {
-            (actor, attachment.channel, content)
-        }
-        Ok(_) => return,
+    let priority = if request.is_for_listener { Priority::Listener } else { Priority::Call };
+    let launch = LaunchSpec { route, command, env: request.env, caller: request.caller, priority };
+    let Started { actor, attachment, state } = match launcher.resume_locally(&launch, &request.state).await {
+        Ok(started) => started,
         Err(error) => {
             let _ = link.send_json(&ResumeReply::Failed(error.to_string())).await;
             return;
         }
     };
+    let ServerState::Durable(_, content) = state else { return };
 
     let owner_ended = async {
         while !launcher.states.network().is_gone(request.session_owner) {
@@ -156,7 +148,7 @@ async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, 
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
         launcher.track_remote(&actor);
         // The session's node knows no other ending than a closed link.
-        let attachment = Attachment { channel, ending: boxed(async { Ending::Broken }) };
+        let attachment = Attachment { ending: boxed(async { Ending::Broken }), ..attachment };
         tokio::select! {
             () = link::serve(link, attachment) => {}
             () = owner_ended => {}

@@ -3,7 +3,7 @@
 
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
-use super::disk::chunks::{self, CompleteVersion, VersionLookup};
+use super::disk::chunks::CompleteVersion;
 use super::error::{Result, StateError};
 use super::holder::Holder;
 use super::network::FrameLink;
@@ -32,10 +32,8 @@ pub(super) async fn serve(
     }
 
     if items.iter().all(|item| matches!(item.step, Step::Check | Step::Confirm | Step::Announce(_))) {
-        return Ok(items
-            .into_iter()
-            .map(|item| apply(holder, &holder.copy(item.id), item).unwrap_or(false))
-            .collect());
+        let run = |item: BatchItem| apply(holder, &holder.copy(item.id), item).unwrap_or(false);
+        return Ok(items.into_iter().map(run).collect());
     }
 
     let items = items.into_iter().map(|item| (item.id, item)).collect();
@@ -128,11 +126,8 @@ fn apply(holder: &Holder, copy: &LocalCopy, item: BatchItem) -> Result<bool> {
             Ok(tenure.is_some()
                 && copy.read_status(|status| {
                     let is_held = status.stored.has_data && status.current_in == tenure;
-                    status
-                        .stored
-                        .head
-                        .as_ref()
-                        .is_some_and(|own| own.version >= version && (is_held || own.root.is_none()))
+                    let own = status.stored.head.as_ref();
+                    own.is_some_and(|own| own.version >= version && (is_held || own.root.is_none()))
                 }))
         }
     }
@@ -140,8 +135,5 @@ fn apply(holder: &Holder, copy: &LocalCopy, item: BatchItem) -> Result<bool> {
 
 fn load(copy: &LocalCopy, head: &StateHead) -> Result<CompleteVersion> {
     let root = head.root.ok_or(StateError::NotFound)?;
-    match copy.with_pack(|pack| chunks::load_version(pack, root))? {
-        VersionLookup::Complete(content) => Ok(content),
-        VersionLookup::Missing(_) => Err(StateError::Damaged),
-    }
+    copy.with_pack(|pack| CompleteVersion::load(pack, root))
 }

@@ -109,6 +109,7 @@ impl Checkout {
             states.holder().count_outcome("carried");
         }
         volume.ownership.folder_len.store(len, Relaxed);
+        let files_len = len.saturating_sub(text_len(manifest.text.as_deref()));
         Ok(Self {
             folder,
             states: states.clone(),
@@ -117,12 +118,7 @@ impl Checkout {
             route: label.route,
             is_incomplete,
             is_replaced,
-            snapshot: Snapshot::from_files(
-                manifest.files,
-                len.saturating_sub(text_len(manifest.text.as_deref())),
-                excluded,
-            )
-            .into(),
+            snapshot: Snapshot::from_files(manifest.files, files_len, excluded).into(),
             watch: Arc::default(),
             text: manifest.text,
             initial_len: len,
@@ -191,11 +187,8 @@ impl Checkout {
     }
 
     pub async fn begin_save(&mut self) -> PendingSave<'_> {
-        PendingSave {
-            draft: self.volume.owned_draft().await,
-            snapshot: self.snapshot.clone(),
-            checkout: self,
-        }
+        let draft = self.volume.owned_draft().await;
+        PendingSave { draft, snapshot: self.snapshot.clone(), checkout: self }
     }
 
     /// Replaces lost backups and resets the retention timer.
@@ -336,11 +329,8 @@ impl PendingSave<'_> {
         self.draft.recorder.is_replacing = false;
         self.draft.recorder.window = self.checkout.policy().history;
         self.checkout.name_lookup.complete(&self.checkout.states, &mut self.draft.head.label).await;
-        let manifest = Manifest {
-            files: self.snapshot.files.clone(),
-            text: text.clone(),
-            ..self.draft.manifest().await?
-        };
+        let files = self.snapshot.files.clone();
+        let manifest = Manifest { files, text: text.clone(), ..self.draft.manifest().await? };
 
         let saved = self.draft.save(manifest).await;
         let checkout = self.checkout;
@@ -372,14 +362,12 @@ async fn restore_folder(
     let store = states.store().clone();
     let copy = draft.copy.clone();
     let files = manifest.files.clone();
-    states
-        .store()
-        .run(move || {
-            remove_previous(&store, copy.id)?;
-            let mut folder = WorkingFolder::create(&store)?;
-            restore(&files, folder.path(), &mut |hash| copy.with_pack(|pack| pack.read(hash)))?;
-            folder.publish(&store, copy.id)?;
-            Ok(Some(Arc::new(folder)))
-        })
-        .await
+    let create = move || {
+        remove_previous(&store, copy.id)?;
+        let mut folder = WorkingFolder::create(&store)?;
+        restore(&files, folder.path(), &mut |hash| copy.with_pack(|pack| pack.read(hash)))?;
+        folder.publish(&store, copy.id)?;
+        Ok(Some(Arc::new(folder)))
+    };
+    states.store().run(create).await
 }

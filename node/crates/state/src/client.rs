@@ -93,9 +93,8 @@ impl HolderClient {
     pub(super) async fn list(&self, peer: &StatePeer) -> Result<Reports> {
         let mut reports = Reports::new();
         loop {
-            let page = self
-                .request_reports(peer, &StoreRequest::List { after: reports.last().map(|(id, _)| *id) })
-                .await?;
+            let after = reports.last().map(|(id, _)| *id);
+            let page = self.request_reports(peer, &StoreRequest::List { after }).await?;
             let is_last = page.len() < PAGE_SIZE;
             reports.extend(page);
             if is_last {
@@ -195,14 +194,9 @@ impl HolderClient {
             new_chunks = copy.run(move |copy| transfer::read_version(copy, root)).await?;
         }
 
-        let request = StoreRequest::Put {
-            id: copy.id,
-            head,
-            is_holder,
-            holder_nodes,
-            is_provisional,
-            chunks: new_chunks.len(),
-        };
+        let chunks = new_chunks.len();
+        let request =
+            StoreRequest::Put { id: copy.id, head, is_holder, holder_nodes, is_provisional, chunks };
         let mut link = self.start_request(peer, &request).await?;
         transfer::send_all(&link, new_chunks).await;
         transfer::serve_chunks(&mut link, copy).await

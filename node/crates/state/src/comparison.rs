@@ -57,18 +57,11 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         let page =
             ListPage { by: me.node, after, is_last: copies.len() < PAGE_SIZE, entries: entries.clone() };
 
-        let differences = match client.request(peer, &StoreRequest::Compare(page)).await? {
-            Reply::Differences(differences) => differences,
-            Reply::Failed(_) => return read_list(client, peer, tenure).await,
-            Reply::Reports(_)
-            | Reply::Census(_)
-            | Reply::Outcomes(_)
-            | Reply::Need
-            | Reply::Done
-            | Reply::Fenced => {
-                return Err(StateError::Fenced);
-            }
-        };
+        let reply = client.request(peer, &StoreRequest::Compare(page)).await?;
+        if let Reply::Failed(_) = reply {
+            return read_list(client, peer, tenure).await;
+        }
+        let Reply::Differences(differences) = reply else { return Err(StateError::Fenced) };
 
         holder.clocks.record(&peer.name, differences.now_s);
         for (id, head) in differences.newer {
@@ -79,9 +72,8 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
         }
 
         for id in differences.same {
-            let index = entries
-                .binary_search_by_key(&id, |entry| entry.id)
-                .map_err(|_| io::Error::other("unknown id"))?;
+            let found = entries.binary_search_by_key(&id, |entry| entry.id);
+            let index = found.map_err(|_| io::Error::other("unknown id"))?;
             copies[index].record_agreement(peer.node, entries[index].version, tenure, &nodes);
         }
 
@@ -143,10 +135,9 @@ pub(super) fn compare_page(holder: &Holder, page: ListPage) -> Result<Difference
         if is_wanted && status.settled_head().is_some_and(is_same) && holder.ownership(copy.id).is_none() {
             copy.add_holder_node(requester.node);
             differences.same.push(copy.id);
-        } else if let Some(head) = status
-            .later_head()
-            .or(status.known_metadata().head)
-            .filter(|head| head.version > version && needs_pointers(head))
+        } else if let Some(head) = status.later_head().or(status.known_metadata().head)
+            && head.version > version
+            && needs_pointers(&head)
         {
             differences.newer.push((copy.id, head));
         }

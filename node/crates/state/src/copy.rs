@@ -95,13 +95,8 @@ pub(super) struct Confirmation {
 
 impl LocalCopy {
     pub(super) fn new(id: StateId, store: &Arc<Store>) -> Self {
-        Self {
-            id,
-            store: store.clone(),
-            pack: Mutex::default(),
-            status: Mutex::default(),
-            is_listed: false.into(),
-        }
+        let store = store.clone();
+        Self { id, store, pack: Mutex::default(), status: Mutex::default(), is_listed: false.into() }
     }
 
     pub(super) fn load(id: StateId, store: &Arc<Store>, path: &Path) -> Self {
@@ -114,8 +109,10 @@ impl LocalCopy {
     }
 
     /// Creates a temporary copy outside the store, for an export.
-    pub(super) fn new_temporary(id: StateId, store: &Arc<Store>) -> Result<Self> {
-        Ok(Self::detached(id, store, Pack::new_temporary(store.scratch_pack()?)))
+    pub(super) async fn new_temporary(id: StateId, store: &Arc<Store>) -> Result<Arc<Self>> {
+        let owner = store.clone();
+        let file = store.run(move || Ok(owner.scratch_pack()?)).await?;
+        Ok(Arc::new(Self::detached(id, store, Pack::new_temporary(file))))
     }
 
     /// Wraps a pack that the store neither writes nor closes.
@@ -172,10 +169,8 @@ impl LocalCopy {
         if let Some(head) = known.head.filter(|head| status.stored.head.as_ref() != Some(head)) {
             self.replace_with_pointer(head, &status.stored)?;
         }
-        self.status
-            .locked()
-            .pointer
-            .take_if(|pointer| !status.stored.has_data && Some(&*pointer) == status.pointer.as_ref());
+        let pointer = &mut self.status.locked().pointer;
+        pointer.take_if(|pointer| !status.stored.has_data && Some(&*pointer) == status.pointer.as_ref());
         Ok(())
     }
 
@@ -197,11 +192,8 @@ impl LocalCopy {
         live_nodes: &[StatePeer],
     ) {
         let mut status = self.status.locked();
-        let Some(holders) =
-            status.settled_head().filter(|head| head.version == version).map(|head| head.holders.clone())
-        else {
-            return;
-        };
+        let Some(head) = status.settled_head().filter(|head| head.version == version) else { return };
+        let holders = head.holders.clone();
 
         let me = live_nodes[0].node;
         if status.agreement.tenure != tenure {
@@ -405,12 +397,9 @@ impl LocalCopy {
                 pack.clear(stored.clone())?;
                 self.store.histories.erase(self.id);
                 let mut status = self.status.locked();
-                *status = CopyStatus {
-                    stored,
-                    is_damaged: false,
-                    current_in: None,
-                    ..std::mem::take(&mut *status)
-                };
+                status.stored = stored;
+                status.is_damaged = false;
+                status.current_in = None;
             }
             Ok(())
         })

@@ -2,44 +2,60 @@
 
 use proto::id::NodeName;
 use proto::wire::{GoneReason, Reason, Refusal, StateFailure};
-use std::{fmt, io};
+use ringway_text::join_list;
+use std::io;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StateError {
+    #[error("node {0} is using the state")]
     OwnedBy(NodeName),
-    /// These absent nodes may have a newer version.
+    #[error("absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good", join_list(.0))]
     AwaitingNodes(Vec<NodeName>),
-    /// The live nodes have no saved state, and have not reached all their seeds.
+    #[error(
+        "the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"
+    )]
     MissingSeeds,
     /// These holders have not heard of this node's incarnation.
+    #[error("holders have not heard of this node yet: {}", join_list(.0))]
     UnknownTo(Vec<NodeName>),
+    #[error("this node is stopping, or is cut off from the others")]
     NoLease,
-    /// Another node has claimed the state.
+    #[error("another node has taken the state over")]
     Fenced,
+    #[error("there is no such state")]
     NotFound,
-    /// The state's session was deleted by its client.
+    #[error("the client has deleted the session")]
     SessionDeleted,
+    #[error("no reachable copy is intact; `ringway state import` or `delete` replaces the state")]
     Damaged,
     /// The working folder was removed or replaced.
+    #[error("the folder itself was removed, or state_dir was emptied")]
     FolderGone,
-    /// The state exceeds this many bytes.
+    #[error("the state exceeds {0} bytes (max_state_bytes)")]
     TooLarge(u64),
-    /// The total size of this node's folders exceeds its limit.
+    #[error("the folders on this node together exceed its max_state_bytes")]
     NodeFull,
-    /// No other node has stored the version.
+    #[error("no second node has stored it ({0})")]
     Unconfirmed(String),
-    /// This node's disk hangs or refuses all writes.
+    #[error("this node's disk hangs or fails")]
     DiskDown,
     /// An export may lack acknowledged changes, for this reason.
+    #[error("the reachable copy may be old ({0}); --force exports it anyway")]
     MayBeOld(String),
     /// No version of the requested time or earlier is kept.
+    #[error("no version of that time is kept; see `ringway state history`, and the route's state_history")]
     NoVersion,
     /// The requested version is damaged on all holders, or their lists of versions are.
+    #[error(
+        "the history of that time is damaged on all reachable nodes; try another time, or `ringway backup restore`"
+    )]
     HistoryDamaged,
-    /// The target of a move has data of its own.
+    #[error("the target has data of its own; --replace overwrites it, and keeps it in the history")]
     TargetHasData,
     /// A version does not fit in the history's share of the disk.
+    #[error("this node's state_dir has no room for the state's history")]
     NoRoomForHistory,
+    #[error("{0}")]
     Io(io::Error),
 }
 
@@ -94,43 +110,13 @@ impl StateError {
     }
 
     pub fn is_disk_full(&self) -> bool {
-        use io::ErrorKind::{QuotaExceeded, StorageFull};
-        matches!(self, Self::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
+        matches!(self, Self::Io(error) if is_disk_full(error))
     }
 }
 
-impl fmt::Display for StateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OwnedBy(node) => write!(f, "node {node} is using the state"),
-            Self::AwaitingNodes(nodes) => write!(
-                f,
-                "absent nodes may have a newer copy: {}; start them, or run `ringway forget NAME` if they are gone for good",
-                nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
-            ),
-            Self::MissingSeeds => f.write_str("the running nodes have no saved state, and their missing seeds may have some; start those nodes, remove the seeds, or run `ringway forget NAME` for each"),
-            Self::UnknownTo(nodes) => write!(f, "holders have not heard of this node yet: {}", ringway_text::join_list(nodes)),
-            Self::SessionDeleted => f.write_str("the client has deleted the session"),
-            Self::NoLease => f.write_str("this node is stopping, or is cut off from the others"),
-            Self::Fenced => f.write_str("another node has taken the state over"),
-            Self::NotFound => f.write_str("there is no such state"),
-            Self::Damaged => f.write_str("no reachable copy is intact; `ringway state import` or `delete` replaces the state"),
-            Self::FolderGone => f.write_str("the folder itself was removed, or state_dir was emptied"),
-            Self::TooLarge(limit) => write!(f, "the state exceeds {limit} bytes (max_state_bytes)"),
-            Self::NodeFull => f.write_str("the folders on this node together exceed its max_state_bytes"),
-            Self::Unconfirmed(reason) => write!(f, "no second node has stored it ({reason})"),
-            Self::DiskDown => f.write_str("this node's disk hangs or fails"),
-            Self::MayBeOld(reason) => write!(f, "the reachable copy may be old ({reason}); --force exports it anyway"),
-            Self::NoVersion => f.write_str("no version of that time is kept; see `ringway state history`, and the route's state_history"),
-            Self::HistoryDamaged => f.write_str("the history of that time is damaged on all reachable nodes; try another time, or `ringway backup restore`"),
-            Self::TargetHasData => f.write_str("the target has data of its own; --replace overwrites it, and keeps it in the history"),
-            Self::NoRoomForHistory => f.write_str("this node's state_dir has no room for the state's history"),
-            Self::Io(error) => error.fmt(f),
-        }
-    }
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
-
-impl std::error::Error for StateError {}
 
 impl From<io::Error> for StateError {
     fn from(error: io::Error) -> Self {

@@ -276,9 +276,8 @@ impl Holder {
 
     async fn notify_owner_of_loss(&self, id: StateId, head: &StateHead) -> io::Result<()> {
         self.record_loss(id);
-        if let Some(owner) =
-            self.network.others().iter().find(|peer| head.holders.first() == Some(&peer.name))
-        {
+        let peers = self.network.others();
+        if let Some(owner) = peers.iter().find(|peer| head.holders.first() == Some(&peer.name)) {
             let mut link = self.network.connect(owner.node, StateStream::Store);
             link.send_json(&StoreRequest::Lost(id)).await?;
             link.receive().await?;
@@ -300,11 +299,8 @@ impl Holder {
         let (is_blank, is_informed) = (standing.has_never_joined(), standing.knows_all_states());
         // Includes live peers whose lists this node has not read, because the requester may not know those peers yet.
         let awaited: Vec<_> = standing.awaited_nodes().into_iter().map(|(name, _)| name).collect();
-        let drained = if is_informed && standing.dead_nodes().is_empty() {
-            standing.drained_nodes()
-        } else {
-            Vec::new()
-        };
+        let is_cluster_whole = is_informed && standing.dead_nodes().is_empty();
+        let drained = if is_cluster_whole { standing.drained_nodes() } else { Vec::new() };
         let may_miss_states = standing.may_miss_states();
         let is_pristine = !standing.has_lost_peer();
         drop(standing);
@@ -344,10 +340,8 @@ impl Holder {
 
     /// Marks `copy` as current, now that all holders have stored `version`.
     pub(super) fn confirm(&self, copy: &LocalCopy, version: StateVersion) {
-        let status = copy.status();
-        if let Some(tenure) =
-            status.stored.head.and_then(|head| self.tenure_as_holder(&head, &status.holder_nodes))
-        {
+        let CopyStatus { stored, holder_nodes, .. } = copy.status();
+        if let Some(tenure) = stored.head.and_then(|head| self.tenure_as_holder(&head, &holder_nodes)) {
             copy.become_current(version, tenure);
         }
     }
@@ -368,11 +362,7 @@ impl Holder {
     }
 
     pub(super) fn find_by_session(&self, nonce: Nonce) -> Vec<StateId> {
-        self.copies
-            .locked()
-            .values()
-            .filter(|copy| copy.session().is_some_and(|(own, _)| own == nonce))
-            .map(|copy| copy.id)
-            .collect()
+        let is_of_session = |copy: &&Arc<LocalCopy>| copy.session().is_some_and(|(own, _)| own == nonce);
+        self.copies.locked().values().filter(is_of_session).map(|copy| copy.id).collect()
     }
 }

@@ -222,11 +222,8 @@ impl Maintenance {
         let is_current = status.current_in == Some(self.tenure);
         let may_act =
             |peer: &StatePeer| peer.is_active && (!is_current || status.holder_nodes.contains(&peer.node));
-        let living = head
-            .holders
-            .iter()
-            .filter(|name| self.nodes.iter().any(|peer| peer.name == **name && may_act(peer)));
-        living.take_while(|name| **name != self.nodes[0].name).count() as u32
+        let is_living = |name: &&NodeName| self.nodes.iter().any(|peer| peer.name == **name && may_act(peer));
+        head.holders.iter().filter(is_living).take_while(|name| **name != self.nodes[0].name).count() as u32
     }
 
     fn needs_maintenance(

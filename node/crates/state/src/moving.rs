@@ -118,9 +118,8 @@ async fn copy_content(
             head.label.content = label.content;
         }
     };
-    Ok(operations::replace_content(states, target, NewContent::Version(Box::new(export)), adjust)
-        .await?
-        .kept_ms)
+    let content = NewContent::Version(Box::new(export));
+    Ok(operations::replace_content(states, target, content, adjust).await?.kept_ms)
 }
 
 /// Returns the history entry that a draft's version would get if it were replaced now, if any.

@@ -2,7 +2,7 @@
 
 use super::copy::LocalCopy;
 use super::decide::survey::{StartingPoint, StateSurvey, StoredMetadata};
-use super::disk::chunks::{self, VersionLookup};
+use super::disk::chunks::CompleteVersion;
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
 use super::operations::{Export, NewContent, Undo, replace_content};
@@ -43,14 +43,12 @@ pub(super) fn resumed_head(states: &States, survey: &StateSurvey) -> Option<Stat
     let head = survey.newest().filter(|head| predates_start(states, head) && has_content(head))?;
     let has_copy =
         |stored: &StoredMetadata| stored.has_data || (stored.head.is_some() && head.root.is_none());
-    let has_all_holders = head
-        .holders
-        .iter()
-        .all(|name| survey.reports.iter().any(|report| report.node == *name && has_copy(&report.stored)));
+    let is_holder =
+        |name| survey.reports.iter().any(|report| &report.node == name && has_copy(&report.stored));
     let is_unclaimed = survey.latest_claim().is_none_or(|claim| {
         claim.term == head.version.term || head.holders.iter().all(|name| *name == claim.by)
     });
-    (has_all_holders && is_unclaimed).then(|| head.clone())
+    (head.holders.iter().all(is_holder) && is_unclaimed).then(|| head.clone())
 }
 
 pub fn confirm_deletion(states: &States, id: StateId) {
@@ -108,10 +106,8 @@ impl StoredVersion {
                 Some(path) => Arc::new(LocalCopy::detached(id, &store, Pack::read_only(&path)?)),
                 None => live,
             };
-            match copy.with_pack(|pack| chunks::load_version(pack, root))? {
-                VersionLookup::Complete(version) => Ok(Self { head, chunks: version.chunks, copy }),
-                VersionLookup::Missing(_) => Err(StateError::Damaged),
-            }
+            let chunks = copy.with_pack(|pack| CompleteVersion::load(pack, root))?.chunks;
+            Ok(Self { head, chunks, copy })
         };
         states.store().run(open).await
     }
@@ -137,8 +133,7 @@ pub struct DownloadedVersion<'a> {
 
 impl Download {
     pub async fn new(states: &States, id: StateId) -> Result<Self> {
-        let store = states.store().clone();
-        Ok(Self(states.store().run(move || LocalCopy::new_temporary(id, &store)).await?.into()))
+        LocalCopy::new_temporary(id, states.store()).await.map(Self)
     }
 
     pub async fn add(&self, chunks: Vec<Vec<u8>>) -> Result<()> {

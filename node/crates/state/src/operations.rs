@@ -2,7 +2,7 @@
 
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
-use super::disk::chunks::{self, CompleteVersion, VersionLookup};
+use super::disk::chunks::CompleteVersion;
 use super::disk::device::FileSystem;
 use super::disk::pack::{Pack, PackPath};
 use super::error::{Result, StateError, run_blocking};
@@ -119,11 +119,7 @@ impl Export {
 
             let copy = match &fetched {
                 Some(copy) => copy.clone(),
-                None => {
-                    let store = states.store().clone();
-                    let copy = states.store().run(move || LocalCopy::new_temporary(id, &store)).await?;
-                    fetched.insert(Arc::new(copy)).clone()
-                }
+                None => fetched.insert(LocalCopy::new_temporary(id, states.store()).await?).clone(),
             };
             match states.client.fetch(&copy, root).await {
                 Err(StateError::Damaged) => continue,
@@ -147,20 +143,14 @@ impl Export {
     /// can't be reported once the download has begun.
     pub(super) fn from_pack(mut pack: Pack, head: StateHead) -> Result<Self> {
         let root = head.root.ok_or(StateError::NotFound)?;
-        let VersionLookup::Complete(CompleteVersion { manifest, .. }) =
-            chunks::load_version(&mut pack, root)?
-        else {
-            return Err(StateError::Damaged);
-        };
+        let CompleteVersion { manifest, .. } = CompleteVersion::load(&mut pack, root)?;
         for hash in manifest.files.iter().flat_map(|entry| entry.chunks()) {
             pack.read(&hash)?;
         }
 
-        let metadata = Some(ExportMetadata {
-            saved_ms: head.saved_ms(),
-            label: Some(head.label),
-            text: manifest.text.clone(),
-        });
+        let saved_ms = head.saved_ms();
+        let metadata =
+            Some(ExportMetadata { saved_ms, label: Some(head.label), text: manifest.text.clone() });
         Ok(Self { pack, files: manifest.files.clone(), len: head.len, metadata })
     }
 

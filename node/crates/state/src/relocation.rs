@@ -46,21 +46,18 @@ impl Move {
 
     fn claim_step(&self, node: NodeRef) -> Option<BatchItem> {
         let claim = OwnershipClaim::of_holder(self.after.version.term, self.after.holders[0].clone());
-        self.from[1..]
-            .contains(&node)
-            .then(|| self.item(Step::Claim { claim, is_released: !self.to.contains(&node) }))
+        let is_released = !self.to.contains(&node);
+        self.from[1..].contains(&node).then(|| self.item(Step::Claim { claim, is_released }))
     }
 
     fn store_step(&self, node: NodeRef) -> Option<BatchItem> {
-        self.to
-            .contains(&node)
-            .then(|| self.item(Step::Store { head: self.after.clone(), holder_nodes: self.to.clone() }))
+        let is_holder = self.to.contains(&node);
+        is_holder.then(|| self.item(Step::Store { head: self.after.clone(), holder_nodes: self.to.clone() }))
     }
 
     fn confirm_step(&self, node: NodeRef) -> Option<BatchItem> {
-        self.to[1..]
-            .contains(&node)
-            .then(|| BatchItem { version: self.after.version, ..self.item(Step::Confirm) })
+        let is_backup = self.to[1..].contains(&node);
+        is_backup.then(|| BatchItem { version: self.after.version, ..self.item(Step::Confirm) })
     }
 
     fn announce_step(&self, node: NodeRef) -> Option<BatchItem> {
@@ -190,10 +187,8 @@ impl<'a> Relocation<'a> {
             let unanswered = self.unanswered.entry(node).or_default();
             *unanswered = if reply.is_some() { 0 } else { *unanswered + 1 };
             for (index, id) in ids.into_iter().enumerate() {
-                outcomes
-                    .entry(id)
-                    .or_default()
-                    .push((node, reply.as_ref().is_some_and(|reply| reply[index])));
+                let has_succeeded = reply.as_ref().is_some_and(|reply| reply[index]);
+                outcomes.entry(id).or_default().push((node, has_succeeded));
             }
         }
         outcomes

@@ -39,10 +39,8 @@ pub(super) async fn maintain_due(states: &Arc<States>, mut due: Vec<DueCopy>) {
     // A state that another holder has changed meanwhile is left to the next pass.
     let me = states.network().me().name;
     let has_changed = |copy: &DueCopy| {
-        states
-            .holder()
-            .head(copy.id)
-            .is_some_and(|stored| stored.version > copy.head.version && stored.holders.first() != Some(&me))
+        let stored = states.holder().head(copy.id);
+        stored.is_some_and(|stored| stored.version > copy.head.version && stored.holders.first() != Some(&me))
     };
     due.retain(|copy| !moved.contains(&copy.id) && !has_changed(copy));
 

@@ -158,12 +158,8 @@ impl Replication {
     /// Returns the peers whose absence forbids saving `head` with one copy. Empty if one copy is enough.
     fn required_peers(&self, head: &StateHead) -> Vec<NodeName> {
         // One copy of a session's record is enough. Otherwise a lone node could not even open sessions that only read.
-        let is_exempt = head.label.content == StateContent::RecordOnly;
-        if is_exempt || !Rule::TwoCopies.is_enabled() {
-            Vec::new()
-        } else {
-            self.client.holder.required_peers()
-        }
+        let is_exempt = head.label.content == StateContent::RecordOnly || !Rule::TwoCopies.is_enabled();
+        if is_exempt { Vec::new() } else { self.client.holder.required_peers() }
     }
 
     async fn save_with_retries(&mut self, head: &mut StateHead, content: &VersionContent) -> Result<()> {
@@ -220,11 +216,8 @@ impl Replication {
 
         let own_zone = self.client.network().me().zone;
         let active = self.healthy_backups().filter(|peer| peer.is_active);
-        let staying = zones::pick_across_zones(
-            own_zone.as_ref(),
-            active.map(|peer| (peer.clone(), peer.zone.as_ref())),
-            BACKUPS,
-        );
+        let active = active.map(|peer| (peer.clone(), peer.zone.as_ref()));
+        let staying = zones::pick_across_zones(own_zone.as_ref(), active, BACKUPS);
         let filling: Vec<_> = others.iter().filter(|peer| self.is_filling_backup(peer)).cloned().collect();
         let has_backup = self.healthy_backups().next().is_some();
         if !staying.is_empty() {
@@ -268,8 +261,7 @@ impl Replication {
         }
     }
 
-    fn handle_new_backup_outcome(&mut self, outcome: PutOutcome) {
-        let PutOutcome { peer, result } = outcome;
+    fn handle_new_backup_outcome(&mut self, PutOutcome { peer, result }: PutOutcome) {
         self.filling.retain(|node| *node != peer.node);
         self.record_result(&peer, &result);
         if result.is_ok() {
@@ -300,10 +292,8 @@ impl Replication {
     }
 
     fn holders(&self) -> Vec<NodeName> {
-        [self.client.network().me().name]
-            .into_iter()
-            .chain(self.backups.iter().map(|peer| peer.name.clone()))
-            .collect()
+        let backups = self.backups.iter().map(|peer| peer.name.clone());
+        [self.client.network().me().name].into_iter().chain(backups).collect()
     }
 
     /// Sends one version to all holders; returns whether all have stored it.
@@ -360,9 +350,8 @@ impl Replication {
         self.current.clone_from(&backup_nodes);
         self.written_to = backup_nodes;
         self.copy.become_current(head.version, self.claimed_in);
-        self.client
-            .call_all(new_holders, &StoreRequest::Confirm { id: self.copy.id, version: head.version })
-            .await;
+        let confirmation = StoreRequest::Confirm { id: self.copy.id, version: head.version };
+        self.client.call_all(new_holders, &confirmation).await;
         Ok(true)
     }
 

@@ -36,10 +36,8 @@ impl Holder {
         let request = link.receive_json().await?;
         if let StoreRequest::Claim { claim, .. } = &request {
             self.save_returned_nodes(Some(&claim.by)).await?;
-        } else if matches!(
-            request,
-            StoreRequest::Compare(_) | StoreRequest::Put { .. } | StoreRequest::Batch(_)
-        ) {
+        } else if let StoreRequest::Compare(_) | StoreRequest::Put { .. } | StoreRequest::Batch(_) = &request
+        {
             self.save_returned_nodes(None).await?;
         }
         match request {

@@ -78,12 +78,8 @@ pub struct StateLimits {
 }
 
 impl From<&StateFolders> for StateLimits {
-    fn from(config: &StateFolders) -> Self {
-        Self {
-            len_max: config.len_max,
-            history_len_max: config.len_max,
-            allows_one_copy: config.copies_min == 1,
-        }
+    fn from(&StateFolders { len_max, copies_min, .. }: &StateFolders) -> Self {
+        Self { len_max, history_len_max: len_max, allows_one_copy: copies_min == 1 }
     }
 }
 
@@ -220,11 +216,8 @@ impl States {
 
     /// Waits until this node no longer owns the state.
     pub async fn wait_closed(&self, id: StateId) {
-        let Some(mut evictions) =
-            self.holder().ownership(id).map(|ownership| ownership.evictions.subscribe())
-        else {
-            return;
-        };
+        let evictions = self.holder().ownership(id).map(|ownership| ownership.evictions.subscribe());
+        let Some(mut evictions) = evictions else { return };
         while evictions.changed().await.is_ok() {}
     }
 
@@ -413,14 +406,12 @@ impl States {
 
     fn empty_head(&self, label: &StateLabel) -> StateHead {
         let now_s = self.holder().latest_time_s();
+        let retention = self.policy(&label.route).and_then(|policy| policy.retention);
         StateHead {
             label: label.clone(),
             saved_s: now_s,
             used_s: now_s,
-            retention_s: self
-                .policy(&label.route)
-                .and_then(|policy| policy.retention)
-                .map(|retention| retention.as_secs()),
+            retention_s: retention.map(|retention| retention.as_secs()),
             has_strays: label.caller.is_some() && label.session.is_none(), // per-caller states are announced to all nodes
             ..StateHead::default()
         }

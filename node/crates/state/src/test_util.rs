@@ -83,13 +83,9 @@ impl Network for FakeNetwork {
         let state = self.state.locked();
         let others = state.running.iter().filter(|(_, node)| node.peer.name != self.me.name);
         let is_active = |name| !state.draining.contains(name) || state.unannounced.contains(name);
-        others
-            .map(|(name, node)| StatePeer {
-                is_active: is_active(*name),
-                is_draining: !is_active(*name),
-                ..node.peer.clone()
-            })
-            .collect()
+        let view =
+            |peer: &StatePeer, is_active| StatePeer { is_active, is_draining: !is_active, ..peer.clone() };
+        others.map(|(name, node)| view(&node.peer, is_active(*name))).collect()
     }
 
     fn is_leased(&self) -> bool {
@@ -130,10 +126,8 @@ impl Network for FakeNetwork {
         let (ours, FrameLink { to: back, mut from }) = FrameLink::pair();
         let mut state = self.state.locked();
         state.requests += 1;
-        let target = state
-            .running
-            .iter()
-            .find(|(name, running)| running.peer.node == to && !state.silent.contains(**name));
+        let target = state.running.iter().find(|(_, running)| running.peer.node == to);
+        let target = target.filter(|(name, _)| !state.silent.contains(**name));
         let me = self.me.name.as_str().chars().next().expect("a letter");
         if let (StateStream::Server(route), Some((name, _)), Some(links)) =
             (stream, target, &state.server_links)

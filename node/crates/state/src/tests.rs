@@ -28,8 +28,10 @@ async fn write(checkout: &mut Checkout, content: impl AsRef<[u8]>) -> Result<()>
 }
 
 impl Cluster {
-    async fn write(&self, node: char, content: &str) {
-        write(&mut self.check_out(node).await.expect("open"), content).await.expect("saved");
+    async fn write(&self, node: char, content: impl AsRef<[u8]>) -> Checkout {
+        let mut checkout = self.check_out(node).await.expect("open");
+        write(&mut checkout, content).await.expect("saved");
+        checkout
     }
 
     async fn export(&self, node: char) -> Vec<u8> {
@@ -162,11 +164,9 @@ async fn damage_in_an_idle_state_is_repaired() {
     let offset =
         fs::read(cluster.pack('b')).expect("a file").windows(8).position(|bytes| bytes == b"precious");
     file.write_all_at(b"x", offset.expect("the chunk") as u64).expect("written");
-    let both = ['a', 'b'].map(|node| tokio::spawn(Maintenance::run(cluster.node(node).clone())));
+    let both = ['a', 'b'].map(|node| cluster.spawn_maintenance(node));
     tokio::time::sleep(Duration::from_secs(60)).await;
-    for task in &both {
-        task.abort();
-    }
+    drop(both);
     cluster.kill("a").await;
     assert_eq!(cluster.read('b').await, "precious");
 }
@@ -217,8 +217,7 @@ async fn returning_forgotten_node_sets_its_copy_aside() {
 #[tokio::test(start_paused = true)]
 async fn former_owner_is_fenced() {
     let mut cluster = Cluster::new("abc");
-    let mut former = cluster.check_out('a').await.expect("open");
-    write(&mut former, "one").await.expect("saved");
+    let mut former = cluster.write('a', "one").await;
     assert!(cluster.read('b').await.starts_with("OwnedBy"));
     cluster.kill("a").await; // `a` keeps running, but the others consider it dead
     let next = cluster.check_out('b').await.expect("open");
@@ -255,8 +254,7 @@ async fn rejected_claim_does_not_fence_the_owner() {
 #[tokio::test(start_paused = true)]
 async fn save_needs_a_backup_and_drops_a_failing_one() {
     let mut cluster = Cluster::new("abc");
-    let mut checkout = cluster.check_out('a').await.expect("open");
-    write(&mut checkout, "one").await.expect("saved");
+    let mut checkout = cluster.write('a', "one").await;
     cluster.network_state().silent = "bc".into();
     assert!(matches!(write(&mut checkout, "two").await, Err(StateError::Unconfirmed(_))));
     assert!(cluster.node('a').holder().copy(id()).status().is_unconfirmed);
@@ -294,8 +292,7 @@ async fn state_never_starts_empty_while_holders_are_down() {
 #[tokio::test(start_paused = true)]
 async fn emptied_state_dir_is_not_saved_as_a_change() {
     let cluster = Cluster::new("ab");
-    let mut checkout = cluster.check_out('a').await.expect("open");
-    write(&mut checkout, "one").await.expect("saved");
+    let mut checkout = cluster.write('a', "one").await;
     fs::remove_file(cluster.pack('a')).expect("a file");
     assert!(matches!(write(&mut checkout, "").await, Err(StateError::FolderGone)));
     drop(checkout);
@@ -372,8 +369,7 @@ async fn own_zone_holds_the_backup_while_other_zones_fail() {
     for zone in ["ab", "m", "x"] {
         start_zone(&mut cluster, zone);
     }
-    let mut checkout = cluster.check_out('a').await.expect("open");
-    write(&mut checkout, "one").await.expect("saved");
+    let mut checkout = cluster.write('a', "one").await;
     cluster.network_state().refusing = "mx".into();
     write(&mut checkout, "two").await.expect("saved");
     assert_eq!(cluster.holders("b"), "b");
@@ -466,8 +462,7 @@ async fn old_versions_are_compacted_away() {
 #[tokio::test(start_paused = true)]
 async fn lowered_size_limit_applies_only_after_state_shrinks() {
     let cluster = Cluster::new("a");
-    let mut checkout = cluster.check_out('a').await.expect("open");
-    write(&mut checkout, noise(50_000, 0)).await.expect("saved");
+    let mut checkout = cluster.write('a', noise(50_000, 0)).await;
     cluster.node('a').set_policy(ROUTE, StatePolicy { len_max: 10_000, ..StatePolicy::default() });
     write(&mut checkout, noise(60_000, 0)).await.expect("saved");
     write(&mut checkout, "small").await.expect("saved");

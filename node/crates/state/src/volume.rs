@@ -105,15 +105,8 @@ impl Draft {
         head: StateHead,
         replication: Replication,
     ) -> Self {
-        Self {
-            recorder: Recorder::new(&head),
-            head,
-            client: client.clone(),
-            copy,
-            replication,
-            content: None,
-            saved: None,
-        }
+        let recorder = Recorder::new(&head);
+        Self { recorder, head, client: client.clone(), copy, replication, content: None, saved: None }
     }
 
     /// Returns whether the state belongs to a session or caller. A spare server's state does not, and is not saved.
@@ -141,15 +134,14 @@ impl Draft {
     /// Replaces damaged chunks with copies from other nodes.
     pub(super) async fn repair_chunks(&mut self) -> Result<()> {
         if let Some(content) = self.content.take() {
-            self.copy
-                .run(move |copy| {
-                    // Reading a damaged chunk removes it from the pack's index.
-                    for hash in content.chunks.iter() {
-                        transfer::read_chunks(copy, &[*hash])?;
-                    }
-                    Ok(())
-                })
-                .await?;
+            let read_all = move |copy: &LocalCopy| {
+                // Reading a damaged chunk removes it from the pack's index.
+                for hash in content.chunks.iter() {
+                    transfer::read_chunks(copy, &[*hash])?;
+                }
+                Ok(())
+            };
+            self.copy.run(read_all).await?;
         }
         self.manifest().await.map(drop)
     }
@@ -172,10 +164,8 @@ impl Draft {
                 let known = former.map(|former| former.chunks.clone()).unwrap_or_default();
                 let new: Vec<_> =
                     presence::added_chunks(&complete.chunks, &known).take(INLINE_CHUNKS_MAX).collect();
-                Ok(VersionContent {
-                    new_chunks: transfer::read_chunks(copy, &new)?,
-                    complete: Some(complete.into()),
-                })
+                let new_chunks = transfer::read_chunks(copy, &new)?;
+                Ok(VersionContent { new_chunks, complete: Some(complete.into()) })
             };
             let content = self.copy.run(write).await?;
 
@@ -264,9 +254,8 @@ impl Draft {
     }
 
     fn is_saved(&self) -> bool {
-        self.saved
-            .as_ref()
-            .is_some_and(|saved| StateHead { version: saved.version, ..self.head.clone() } == *saved)
+        let Some(saved) = &self.saved else { return false };
+        StateHead { version: saved.version, ..self.head.clone() } == *saved
     }
 
     async fn commit(&mut self, content: VersionContent) -> Result<()> {

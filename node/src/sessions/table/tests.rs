@@ -93,11 +93,8 @@ fn isolated_expiry_only_forgets_the_session() {
     let (table, guard) = table(Duration::ZERO);
     drop(guard);
     assert_eq!(table.expire(None, true).0.len(), 1);
-    assert_eq!(
-        (table.holding(nonce(1)), count(&table)),
-        (SessionHolding::Unknown, 0),
-        "it may be served again"
-    );
+    assert_eq!(table.holding(nonce(1)), SessionHolding::Unknown, "it may be served again");
+    assert_eq!(count(&table), 0);
 }
 
 #[tokio::test]
@@ -301,11 +298,8 @@ fn idle_check_is_scheduled_only_when_due() {
 
     let live = sessions.get(nonce(1)).expect("a live session").clone();
     sessions.reschedule(&live, true, 0);
-    assert!(
-        (sessions.len(), sessions.idle()) == (1, 1)
-            && !due_at(sessions, 599_000)
-            && due_at(sessions, 600_000)
-    );
+    assert_eq!((sessions.len(), sessions.idle()), (1, 1));
+    assert!(!due_at(sessions, 599_000) && due_at(sessions, 600_000));
 
     sessions.mark_active(nonce(1), || 100_000);
     assert!(sessions.idle() == 0 && !due_at(sessions, 159_000) && due_at(sessions, 160_000));
@@ -339,10 +333,8 @@ fn reinitialization_keeps_id_and_updates_record() {
     assert_eq!(renewed.expect("a current session").renewals, 1);
     assert_eq!(table.record(nonce(1)).map(|record| (record.renewals, record.rev > 0)), Some((1, true)));
     table.end(nonce(1), GoneReason::Deleted);
-    assert!(
-        table.replace_upstream(&guard.live, upstream_session(), None, |_| {}).is_none(),
-        "it has ended meanwhile"
-    );
+    let renewed = table.replace_upstream(&guard.live, upstream_session(), None, |_| {});
+    assert!(renewed.is_none(), "it has ended meanwhile");
     assert_eq!(table.holding(nonce(1)), SessionHolding::Ended(GoneReason::Deleted));
 }
 

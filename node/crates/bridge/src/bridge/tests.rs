@@ -3,11 +3,13 @@ mod harness;
 
 use super::*;
 use bytes::Bytes;
-use harness::{EventReader, TestClient, initialize, pipe, start_options, text};
+use harness::{EventReader, FakeServer, TestClient, initialize, pipe, start_options, text};
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::{Value, json};
 use std::future::{pending, ready};
+use std::pin::{Pin, pin};
+use std::task::{Context, Waker};
 
 const NEWEST: &str = "2025-11-25";
 const UNREACHABLE: Refusal =
@@ -18,18 +20,17 @@ fn rpc_response(id: impl Into<Value>) -> Value {
 }
 
 /// Polls a future once, and asserts that it is pending.
-macro_rules! begin {
-    ($future:expr) => {
-        assert!(poll_once(&mut $future).await.is_none(), "the future must be pending")
-    };
+fn begin(future: Pin<&mut impl Future>) {
+    assert!(future.poll(&mut Context::from_waker(Waker::noop())).is_pending());
 }
 
-async fn poll_once<T>(future: &mut std::pin::Pin<&mut impl Future<Output = T>>) -> Option<T> {
-    std::future::poll_fn(|cx| match future.as_mut().poll(cx) {
-        std::task::Poll::Ready(done) => std::task::Poll::Ready(Some(done)),
-        std::task::Poll::Pending => std::task::Poll::Ready(None),
-    })
-    .await
+/// Opens a session, and makes a call with the id 1, which the server has received.
+async fn start_call() -> (TestClient, FakeServer, EventReader) {
+    let (client, mut server) = TestClient::initialized(NEWEST, 8).await;
+    let mut call = client.call(json!(1)).await;
+    call.expect_priming().await;
+    server.recv().await;
+    (client, server, call)
 }
 
 #[tokio::test]
@@ -100,10 +101,7 @@ async fn failed_start_leaves_no_server_or_session() {
     assert!(text(response).await.contains("-32602"));
 
     let (left, mut server) = pipe(8);
-    {
-        let mut opening = std::pin::pin!(client.open(left));
-        begin!(opening);
-    }
+    begin(pin!(client.open(left)));
 
     server.recv().await;
     server.assert_ended().await;
@@ -161,10 +159,8 @@ async fn negotiates_response_format_and_rejects_bad_requests() {
     assert_eq!(without_session.get().await.status(), StatusCode::BAD_REQUEST);
 
     let put = client.send(Method::PUT, Bytes::new(), pending()).await.expect("a response");
-    assert_eq!(
-        (put.status(), put.headers()["allow"].to_str()),
-        (StatusCode::METHOD_NOT_ALLOWED, Ok("GET, POST, DELETE"))
-    );
+    assert_eq!(put.status(), StatusCode::METHOD_NOT_ALLOWED);
+    assert_eq!(put.headers()["allow"].to_str(), Ok("GET, POST, DELETE"));
 
     for body in ["{", "[]", "7"] {
         assert_eq!(client.post(body).await.expect("a response").status(), StatusCode::BAD_REQUEST, "{body}");
@@ -210,10 +206,7 @@ async fn concurrent_calls_get_only_their_own_messages() {
 
 #[tokio::test]
 async fn client_responds_to_server_request_by_post() {
-    let (client, mut server) = TestClient::initialized(NEWEST, 8).await;
-    let mut call = client.call(json!(1)).await;
-    call.expect_priming().await;
-    server.recv().await;
+    let (client, mut server, mut call) = start_call().await;
     let request = json!({"jsonrpc": "2.0", "id": 1, "method": "elicitation/create", "params": {}});
     server.send(request.to_string()).await;
     assert_eq!(call.data().await, request);
@@ -229,10 +222,8 @@ async fn client_responds_to_server_request_by_post() {
     }
 
     let notification = json!({"jsonrpc": "2.0", "method": "notifications/roots/list_changed"});
-    assert_eq!(
-        client.post(notification.to_string()).await.expect("a response").status(),
-        StatusCode::ACCEPTED
-    );
+    let accepted = client.post(notification.to_string()).await.expect("a response");
+    assert_eq!(accepted.status(), StatusCode::ACCEPTED);
     assert_eq!(server.recv().await, notification.to_string(), "nothing else came between");
 }
 
@@ -302,10 +293,7 @@ async fn call_survives_disconnect_and_can_be_resumed() {
 
 #[tokio::test(start_paused = true)]
 async fn cancellation_is_forwarded_and_ends_call() {
-    let (client, mut server) = TestClient::initialized(NEWEST, 8).await;
-    let mut call = client.call(json!(1)).await;
-    call.expect_priming().await;
-    server.recv().await;
+    let (client, mut server, mut call) = start_call().await;
     let cancelled =
         json!({"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": 1}});
     assert_eq!(client.post(cancelled.to_string()).await.expect("a response").status(), StatusCode::ACCEPTED);
@@ -316,13 +304,10 @@ async fn cancellation_is_forwarded_and_ends_call() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_call_gets_keep_alive_comments() {
-    let (client, mut server) = TestClient::initialized(NEWEST, 8).await;
-    let mut call = client.call(json!(1)).await;
-    call.expect_priming().await;
+    let (_client, server, mut call) = start_call().await;
     for _ in 0..3 {
         assert_eq!(call.data().await, ": ");
     }
-    server.recv().await;
     server.respond(json!(1)).await;
     assert_eq!(call.data().await, rpc_response(1));
     call.assert_ended().await;
@@ -371,8 +356,8 @@ async fn blocked_server_stalls_only_its_own_session() {
     assert_eq!(refused, Refusal::not_run(Reason::Overloaded));
 
     let call = client.post(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#);
-    let mut call = std::pin::pin!(call);
-    begin!(call);
+    let mut call = pin!(call);
+    begin(call.as_mut());
     let (pipe, _other) = pipe(1);
     let other = TestClient { bridges: client.bridges.clone(), ..TestClient::new() };
     assert_eq!(other.open(pipe).await.expect_err("the other start times out on its own"), UNREACHABLE);
@@ -387,8 +372,8 @@ async fn blocked_server_stalls_only_its_own_session() {
 async fn queued_call_gets_404_when_session_ends() {
     let (client, server) = TestClient::initialized(NEWEST, 1).await;
     client.post(r#"{"jsonrpc":"2.0","method":"a"}"#).await.expect("there is room for one");
-    let mut call = std::pin::pin!(client.post(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#));
-    begin!(call);
+    let mut call = pin!(client.post(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#));
+    begin(call.as_mut());
     client.bridges.end(client.headers[SESSION_ID].to_str().expect("text"));
     assert_eq!(call.await.expect("a response").status(), StatusCode::NOT_FOUND);
     server.output.closed().await;
@@ -454,19 +439,15 @@ async fn queued_call_stream_gets_no_earlier_messages() {
     let (client, server) = TestClient::initialized("2025-06-18", 1).await;
     // This message fills the pipe, and the server does not read it.
     client.post(r#"{"jsonrpc":"2.0","method":"notifications/initialized"}"#).await.expect("a response");
-    let waiting = client.call(json!(1));
-    tokio::pin!(waiting);
-    begin!(waiting);
+    let mut waiting = pin!(client.call(json!(1)));
+    begin(waiting.as_mut());
     server.send(r#"{"jsonrpc":"2.0","id":9,"method":"sampling/createMessage"}"#).await;
     assert_eq!(client.listen().await.data().await["id"], 9);
 }
 
 #[tokio::test]
 async fn malformed_response_fails_its_call() {
-    let (client, mut server) = TestClient::initialized(NEWEST, 8).await;
-    let mut call = client.call(json!(1)).await;
-    call.expect_priming().await;
-    server.recv().await;
+    let (_client, server, mut call) = start_call().await;
     server.send(r#"{"id":1,"result":{}}"#).await;
     let error = call.data().await;
     assert_eq!((&error["id"], &error["error"]["data"]["reason"]), (&json!(1), &json!("upstream_invalid")));
@@ -484,8 +465,8 @@ async fn retry_picks_up_abandoned_start() {
         client.send_with_start(Method::POST, body.into(), start)
     };
     {
-        let mut first = std::pin::pin!(attempt(1, Some(pipe)));
-        begin!(first);
+        let mut first = pin!(attempt(1, Some(pipe)));
+        begin(first.as_mut());
         server.recv().await;
     }
 
@@ -506,8 +487,8 @@ async fn server_is_stopped_if_no_client_retries_its_initialize() {
         let (pipe, mut server) = pipe(8);
         let start = start_options(ready(Ok(pipe)), true);
         {
-            let mut first = std::pin::pin!(client.send_with_start(Method::POST, initialize().into(), start));
-            begin!(first);
+            let mut first = pin!(client.send_with_start(Method::POST, initialize().into(), start));
+            begin(first.as_mut());
             server.recv().await;
         }
         server.send(r#"{"jsonrpc":"2.0","id":0,"result":{"protocolVersion":"2025-06-18"}}"#).await;
@@ -521,10 +502,7 @@ async fn server_is_stopped_if_no_client_retries_its_initialize() {
 
 #[tokio::test]
 async fn messages_that_are_not_json_rpc_are_ignored() {
-    let (client, mut server) = TestClient::initialized(NEWEST, 8).await;
-    let mut call = client.call(json!(1)).await;
-    call.expect_priming().await;
-    server.recv().await;
+    let (_client, server, mut call) = start_call().await;
     for noise in
         [r#""Server listening""#, "", "{}", "[]", r#"{"jsonrpc":"2.0","id":null,"error":{"code":1}}"#]
     {

@@ -86,10 +86,8 @@ impl FakeSseServer {
         let mut server = Self::start(first).await;
         let pipe = server.open().await.expect("a session");
         let request = server.next_request().await;
-        assert_eq!(
-            (request.path.as_str(), request.headers[header::ACCEPT].to_value()),
-            ("GET /api/sse", EVENT_STREAM)
-        );
+        assert_eq!(request.path, "GET /api/sse");
+        assert_eq!(request.headers[header::ACCEPT].to_value(), EVENT_STREAM);
         (server, pipe)
     }
 
@@ -105,14 +103,11 @@ async fn answer(
 ) -> Result<Response<BodyStream>, BodyError> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.expect("a request").to_bytes();
-    let method = head.method.clone();
     let path = format!("{} {}", head.method, head.uri);
     let (respond, status) = oneshot::channel();
-    request_tx
-        .send(ReceivedRequest { path, headers: head.headers.into(), body, respond })
-        .await
-        .expect("the test reads");
-    if method == Method::GET {
+    let request = ReceivedRequest { path, headers: head.headers.into(), body, respond };
+    request_tx.send(request).await.expect("the test reads");
+    if head.method == Method::GET {
         let mut response = Response::new(match stream.lock().expect("no panic").take() {
             Some(events) => channel_body(events),
             None => full(""),
@@ -149,10 +144,8 @@ async fn messages_go_both_ways() {
     for message in [r#"{"jsonrpc":"2.0","id":1,"method":"a"}"#, r#"{"jsonrpc":"2.0","method":"b"}"#] {
         send(&pipe, message).await;
         let request = server.next_request().await;
-        assert_eq!(
-            (request.path.as_str(), &*request.body),
-            ("POST /api/messages?sessionId=7", message.as_bytes())
-        );
+        assert_eq!(request.path, "POST /api/messages?sessionId=7");
+        assert_eq!(request.body, message);
         assert_eq!(request.headers[header::AUTHORIZATION], "Bearer x");
         assert_eq!(request.headers[header::COOKIE], "node=7", "the balancer's cookie is returned");
         assert!(!request.headers.contains_key(SESSION_ID) && request.headers[header::CONTENT_TYPE] == JSON);

@@ -257,10 +257,8 @@ async fn failed_or_unknown_outcome_is_an_error() {
         assert_eq!(client.next().await["error"]["code"], code, "{status}");
     }
     let (mut client, _server) = call(json!({"resultType": "odd"})).await;
-    assert_eq!(
-        client.next().await["error"]["data"],
-        json!({"reason": "upstream_invalid", "mayHaveRun": true})
-    );
+    let expected = json!({"reason": "upstream_invalid", "mayHaveRun": true});
+    assert_eq!(client.next().await["error"]["data"], expected);
 }
 
 #[tokio::test(start_paused = true)]
@@ -309,13 +307,8 @@ fn structured_output_becomes_an_object() {
             r#"{"tools":[{},{"outputSchema":{"type":"object"}}]}"#,
         ),
     ] {
-        assert_eq!(
-            results::downgrade_result(
-                ringway_mcp::Method::from_name(method),
-                RawObject::parse(result).expect("an object")
-            ),
-            expected
-        );
+        let result = RawObject::parse(result).expect("an object");
+        assert_eq!(results::downgrade_result(ringway_mcp::Method::from_name(method), result), expected);
     }
 }
 

@@ -123,7 +123,7 @@ impl Machine {
         let outgrown = self.era.is_outgrown.then_some(RequiredEra::Sessionless);
         next.required_era = needs_session.then_some(RequiredEra::Session).or(outgrown);
 
-        // A process that has outlived its sessions must not pass on old settings, or roots that nobody would replace.
+        // A process that has outlived its sessions must not pass on old settings, old roots or a hang.
         let has_sessions = self.sessions.keys().any(|session| !self.is_sessionless(*session));
         let has_old_settings =
             next.command != *command || (next.resolved.is_some() && next.resolved != self.policy.resolved);
@@ -131,7 +131,8 @@ impl Machine {
             && self.era.is_initialized
             && declares(profile, "roots")
             && !declares(client, "roots");
-        if (has_old_settings || has_old_roots) && !has_sessions && !join.is_passive {
+        let may_be_hung = self.life.may_be_hung && client.has_session();
+        if (has_old_settings || has_old_roots || may_be_hung) && !has_sessions && !join.is_passive {
             return false;
         }
 
@@ -260,22 +261,14 @@ impl Machine {
     /// Fails the calls that have waited too long for another client's work to end.
     pub(super) fn fail_overdue_for_other_process(&mut self) {
         let timeout = self.policy.command.start_timeout;
-        while let Some(position) = self
-            .calls
-            .iter()
-            .position(|call| self.needs_other_process(call) && self.timers.has_passed(call.since, timeout))
-        {
+        loop {
+            let is_overdue =
+                |call: &Call| self.needs_other_process(call) && self.timers.has_passed(call.since, timeout);
+            let Some(position) = self.calls.iter().position(is_overdue) else { return };
             let call = self.calls.remove(position);
             let text = "The request was not run, because another client of this caller keeps the server busy";
-            self.respond(
-                &call,
-                Message::not_served(
-                    &call.client_id,
-                    text,
-                    Reason::StateUnavailable(StateFailure::Other),
-                    false,
-                ),
-            );
+            let reason = Reason::StateUnavailable(StateFailure::Other);
+            self.respond(&call, Message::not_served(&call.client_id, text, reason, false));
         }
     }
 

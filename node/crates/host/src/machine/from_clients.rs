@@ -144,20 +144,18 @@ impl Machine {
 
     /// Records a session's log level. A shared server sends all levels, which the machine filters for each session.
     fn take_log_level(&mut self, session: SessionNumber, request: Message) -> Message {
-        let path: &[_] = match request.method() == Method::SetLevel {
-            true => &["params", "level"],
-            false if self.era.converts() && self.is_sessionless(session) => {
-                &["params", "_meta", "io.modelcontextprotocol/logLevel"]
-            }
-            false => return request,
+        let is_setting = request.method() == Method::SetLevel;
+        let path: &[_] = if is_setting {
+            &["params", "level"]
+        } else if self.era.converts() && self.is_sessionless(session) {
+            &["params", "_meta", "io.modelcontextprotocol/logLevel"]
+        } else {
+            return request;
         };
         let Some((level, session)) = log_level_at(&request, path).zip(self.sessions.get_mut(&session)) else {
             return request;
         };
         session.settings.log_level = level;
-        if request.method() != Method::SetLevel {
-            return request;
-        }
-        request.edit("params", |params| params.with("level", r#""debug""#))
+        if is_setting { request.edit("params", |params| params.with("level", r#""debug""#)) } else { request }
     }
 }

@@ -80,7 +80,7 @@ impl Machine {
         if self.era.converts() && self.is_sessionless(owner.session) {
             response = eras::to_sessionless_response(call, &response);
         }
-        self.life.last_used = self.timers.now;
+        self.last_used = self.timers.now;
         self.send_to_session(owner.session, response);
     }
 

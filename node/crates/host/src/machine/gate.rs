@@ -135,10 +135,8 @@ impl Machine {
     pub(super) fn fail(&mut self, call: &Call, explanation: &str, response: Option<&Message>) {
         if call.method != Method::CallTool || call.expects_task {
             let reason = Reason::StateUnavailable(StateFailure::Other);
-            return self.respond(
-                call,
-                Message::not_served(&call.client_id, explanation, reason, response.is_some()),
-            );
+            let error = Message::not_served(&call.client_id, explanation, reason, response.is_some());
+            return self.respond(call, error);
         }
 
         let mut content = vec![json!({ "type": "text", "text": explanation })];

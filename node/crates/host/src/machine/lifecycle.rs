@@ -30,11 +30,11 @@ pub(crate) enum Leave {
     Retired,
 }
 
+#[derive(Default)]
 pub(crate) struct Lifecycle {
     pub(super) first_request: Option<Instant>,
     /// The end of the start.
     pub(super) first_response: Option<Instant>,
-    pub(super) last_used: Instant,
     pub(super) last_task_end: Option<Instant>,
     /// Whether a client has given up on a call, and the server has not responded to anything since.
     pub(super) may_be_hung: bool,
@@ -51,22 +51,6 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(super) fn new(now: Instant) -> Self {
-        Self {
-            first_request: None,
-            first_response: None,
-            last_used: now,
-            last_task_end: None,
-            may_be_hung: false,
-            leaving: None,
-            is_closing: false,
-            stopping_since: None,
-            is_interrupted: false,
-            is_input_closed: false,
-            has_ended: false,
-        }
-    }
-
     pub(crate) fn is_ending(&self) -> bool {
         self.stopping_since.is_some() || self.is_input_closed || self.has_ended
     }
@@ -99,7 +83,7 @@ impl Machine {
         self.fail_questions(|question| question.session == session);
         self.cancel(|call| call.is_from(session));
         if self.policy.command.sleep_after.is_none() {
-            self.life.last_used = self.timers.now;
+            self.last_used = self.timers.now;
         }
     }
 
@@ -108,11 +92,8 @@ impl Machine {
     }
 
     pub(crate) fn leave(&mut self, why: Leave) {
-        if why == Leave::Displaced
-            && self.life.leaving.is_none()
-            && self.gate.is_used
-            && !self.life.is_ending()
-        {
+        let is_newly_displaced = why == Leave::Displaced && self.life.leaving.is_none();
+        if is_newly_displaced && self.gate.is_used && !self.life.is_ending() {
             tracing::warn!(
                 route = self.policy.route,
                 "restarting a caller's server, because a client needs another revision, capability or setting; \
@@ -141,17 +122,13 @@ impl Machine {
             |call: &Call| call.class == Class::Stream || call.is_cancelled() || call.owner().is_none();
         let is_idle = self.calls.iter().all(is_over) && !self.has_open_work(now);
         (is_idle && !is_needed && self.gate.is_saved() && !self.life.is_ending())
-            .then(|| now - self.life.last_used)
+            .then(|| now - self.last_used)
     }
 
     /// Stops the process, and leaves the sessions to the next one.
     pub(crate) fn sleep(&mut self) {
         self.stop();
-        for (capability, changed) in [
-            ("tools", Method::ToolsChanged),
-            ("prompts", Method::PromptsChanged),
-            ("resources", Method::ResourcesChanged),
-        ] {
+        for (capability, changed) in Method::LIST_CHANGES {
             // The next process may run another command. An idle one says nothing, or its clients would wake it.
             if self.is_shared() && self.life.leaving.is_some() && self.era.offers(capability) {
                 self.broadcast(&Message::signal(changed));
@@ -170,9 +147,8 @@ impl Machine {
     pub(crate) fn end_sessions(&mut self) {
         let is_planned = self.life.stopping_since.is_some();
         let has_failed_start = self.is_starting() && (!is_planned || self.is_start_overdue());
-        if has_failed_start
-            && self.calls.iter().any(|call| call.method == Method::Discover && call.is_running())
-        {
+        let is_discovering = |call: &Call| call.method == Method::Discover && call.is_running();
+        if has_failed_start && self.calls.iter().any(is_discovering) {
             self.policy.support.lacks_discover.store(true, Relaxed); // some servers exit or hang unless `initialize` comes first
         }
         let is_repeatable = |call: &Call| is_planned && call.class != Class::Work;
@@ -206,7 +182,7 @@ impl Machine {
     }
 
     fn should_close(&self) -> bool {
-        let Lifecycle { leaving, first_request, first_response, last_used, .. } = self.life;
+        let Lifecycle { leaving, first_request, first_response, .. } = self.life;
         if leaving.is_none() && (self.has_sessions() || self.is_lingering()) {
             return false;
         }
@@ -219,7 +195,7 @@ impl Machine {
         let hurried = leaving.filter(|(why, _)| *why == Leave::Retired || first_request.is_none());
         match first_response.or(hurried.map(|(_, since)| since)) {
             Some(since) => self.timers.has_passed(since, SERVE_TIME_MIN) && !self.needs_load(),
-            None => self.timers.has_passed(last_used, self.policy.command.start_timeout),
+            None => self.timers.has_passed(self.last_used, self.policy.command.start_timeout),
         }
     }
 
@@ -231,7 +207,7 @@ impl Machine {
             command.sleep_after.unwrap_or(LINGER).min(command.state.retention.unwrap_or(Duration::MAX));
         (self.gate.is_used || self.era.has_session())
             && !self.life.may_be_hung
-            && !self.timers.has_passed(self.life.last_used, linger)
+            && !self.timers.has_passed(self.last_used, linger)
     }
 
     /// Returns whether stopping the process would lose work that a client still wants.
@@ -252,13 +228,12 @@ impl Machine {
 
     /// Returns whether the process must stop to end abandoned work, and logs the reason if so.
     fn check_restart(&mut self) -> bool {
-        let mut exclusive =
-            self.calls.iter().filter(|call| call.is_exclusive && call.held_response().is_none());
-        let Some(call) = exclusive.find(|call| {
-            matches!(call.interest, Interest::Abandoned(since) if self.timers.has_passed(since, RESTART_DELAY))
-        }) else {
-            return false;
+        let is_overdue = |call: &&Call| {
+            call.is_exclusive
+                && call.held_response().is_none()
+                && matches!(call.interest, Interest::Abandoned(since) if self.timers.has_passed(since, RESTART_DELAY))
         };
+        let Some(call) = self.calls.iter().find(is_overdue) else { return false };
         tracing::warn!(
             route = self.policy.route,
             call = format!("{:.100}", call.subject.as_deref().unwrap_or(call.method.name())),

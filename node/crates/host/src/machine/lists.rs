@@ -3,8 +3,9 @@
 //!
 //! The machine asks for the lists itself, so that they hold nothing of any caller's request.
 
+use super::Machine;
 use super::calls::{Call, Class, Origin, Purpose};
-use super::{Machine, elements_at, text_at};
+use ringway_mcp::edit::{elements, string_at};
 use ringway_mcp::{self as mcp, Message, Method};
 use std::collections::BTreeMap;
 
@@ -29,8 +30,8 @@ impl KnownLists {
             return false;
         }
         let (Some(_), Some(list)) = (&call.subject, self.0.get(&Method::ListTools)) else { return true };
-        !elements_at(list, &["result", "tools"]).into_iter().any(|tool| {
-            text_at(tool, "name") == call.subject
+        !elements(list, &["result", "tools"]).into_iter().any(|tool| {
+            string_at(tool.as_bytes(), &["name"]) == call.subject
                 && mcp::value_at(tool.as_bytes(), &["annotations", "readOnlyHint"]) == Some("true")
         })
     }

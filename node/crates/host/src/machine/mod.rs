@@ -32,7 +32,6 @@ use proto::id::Principal;
 use ringway_config::ChildCommand;
 use ringway_mcp::work_ledger::WorkLedger;
 use ringway_mcp::{Id, LOG_LEVELS, Message};
-use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -41,7 +40,6 @@ use timers::Timers;
 use tokio::time::Instant;
 
 const CLIENT_CAPABILITIES: [&str; 3] = ["sampling", "elicitation", "roots"];
-const PROGRESS_TOKEN: [&str; 3] = ["params", "_meta", "progressToken"];
 const RELATED_TASK: [&str; 4] = ["params", "_meta", "io.modelcontextprotocol/related-task", "taskId"];
 
 /// Whom a process serves.
@@ -105,6 +103,7 @@ pub(crate) struct Machine {
     pub(crate) to_sessions: VecDeque<(SessionNumber, Output)>,
     sessions: BTreeMap<SessionNumber, Session>,
     last_session: SessionNumber,
+    last_used: Instant,
     /// The session whose log level a caller's process has.
     log_level_setter: Option<SessionNumber>,
     era: eras::Era,
@@ -120,12 +119,13 @@ impl Machine {
         let mut machine = Self {
             calls: CallTable::default(),
             gate: gate::Gate { saving, is_serial: policy.command.state.is_serial, ..Default::default() },
-            life: lifecycle::Lifecycle::new(now),
+            life: Default::default(),
             timers: Timers::new(now),
             to_server: VecDeque::new(),
             to_sessions: VecDeque::new(),
             sessions: BTreeMap::new(),
             last_session: 0,
+            last_used: now,
             log_level_setter: None,
             era: Default::default(),
             questions: Vec::new(),
@@ -191,15 +191,6 @@ impl Machine {
         self.calls.push(call);
         self.to_server.push_back(request);
     }
-}
-
-fn elements_at<'a>(message: &'a Message, path: &[&str]) -> Vec<&'a str> {
-    let elements = message.raw(path).and_then(|json| serde_json::from_str::<Vec<&RawValue>>(json).ok());
-    elements.into_iter().flatten().map(RawValue::get).collect()
-}
-
-fn text_at(object: &str, key: &str) -> Option<String> {
-    serde_json::from_str(ringway_mcp::value_at(object.as_bytes(), &[key])?).ok()
 }
 
 fn log_level_at(message: &Message, path: &[&str]) -> Option<usize> {

@@ -89,9 +89,8 @@ impl Machine {
 
     /// Returns the requests that a session has received, and not answered.
     pub(super) fn questions_to(&self, session: SessionNumber) -> impl Iterator<Item = &Question> {
-        self.questions
-            .iter()
-            .filter(move |question| question.session == session && question.deferred.is_none())
+        let asked = self.questions.iter().filter(|question| question.deferred.is_none());
+        asked.filter(move |question| question.session == session)
     }
 
     /// Fails the overdue requests that keep another session's call waiting, or the process from closing.

@@ -2,7 +2,8 @@
 
 use super::calls::Call;
 use super::owners::{IdKind, Owner};
-use super::{Machine, PROGRESS_TOKEN, RELATED_TASK, SessionNumber, elements_at, text_at};
+use super::{Machine, RELATED_TASK, SessionNumber};
+use ringway_mcp::edit::{REQUEST_TOKEN, elements, string_at};
 use ringway_mcp::{self as mcp, Id, Json, Kind, Message, Method, NotificationTarget, possible_values_at};
 
 impl Machine {
@@ -26,9 +27,10 @@ impl Machine {
         if !self.is_shared() || call.method != Method::ListTasks {
             return response;
         }
-        let mut tasks = elements_at(&response, &["result", "tasks"]);
+        let mut tasks = elements(&response, &["result", "tasks"]);
         tasks.retain(|task| {
-            let owner = text_at(task, "taskId").and_then(|id| self.owners.get(IdKind::Task, &id));
+            let id = string_at(task.as_bytes(), &["taskId"]);
+            let owner = id.and_then(|id| self.owners.get(IdKind::Task, &id));
             owner.is_some_and(|owner| owner.caller == reader.caller)
         });
         mcp::edit::replace(response.clone(), &["result", "tasks"], |_| format!("[{}]", tasks.join(",")))
@@ -44,11 +46,8 @@ impl Machine {
         // A lenient server may list all tasks for another spelling of the method.
         let is_lookalike = Method::from_name(&method.trim().to_ascii_lowercase()) == Method::ListTasks
             && request.method() != Method::ListTasks;
-        if count_ids_and_methods(request) != 2
-            || is_lookalike
-            || method.contains('\0')
-            || !can_renumber_token(request)
-        {
+        let is_method_ambiguous = is_lookalike || method.contains('\0');
+        if count_ids_and_methods(request) != 2 || is_method_ambiguous || !can_renumber_token(request) {
             return Err((mcp::INVALID_REQUEST, "The request's id, method or progress token is ambiguous"));
         }
         if method.starts_with("notifications/") {
@@ -81,14 +80,13 @@ fn count_ids_and_methods(message: &[u8]) -> usize {
 
 /// Returns `false` if a progress token would reach the server unchanged, where it could match another caller's call.
 fn can_renumber_token(request: &Message) -> bool {
-    if possible_values_at(Json::valid(request), &PROGRESS_TOKEN).is_empty() {
+    if possible_values_at(Json::valid(request), REQUEST_TOKEN).is_empty() {
         return true;
     }
     // Renumber with 0 as a trial, since no real call has that number.
     let Some((renumbered, _)) = request.renumber(0) else { return false };
-    possible_values_at(Json::valid(&renumbered), &PROGRESS_TOKEN)
-        .into_iter()
-        .all(|token| matches!(token, "0" | "null"))
+    let tokens = possible_values_at(Json::valid(&renumbered), REQUEST_TOKEN);
+    tokens.into_iter().all(|token| matches!(token, "0" | "null"))
 }
 
 /// Returns all tasks that a server might read from a request, or `None` if an id is missing or malformed.

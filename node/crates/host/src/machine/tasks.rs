@@ -1,9 +1,10 @@
 //! Follows the tasks of a shared server to their end, whether or not their clients poll them.
 
+use super::Machine;
 use super::calls::{Call, Class, Interest, Origin, Purpose, Stage};
 use super::owners::{IdKind, Owner};
 use super::timers::{INPUT_TIMEOUT, RESULT_WAIT, TASK_POLL_DEFAULT, TASK_POLL_MAX, TASK_POLL_MIN};
-use super::{Machine, elements_at, text_at};
+use ringway_mcp::edit::{elements, string_at};
 use ringway_mcp::work::WorkReport;
 use ringway_mcp::{self as mcp, INVALID_PARAMS, Json, METHOD_NOT_FOUND, Message, Method};
 use serde_json::json;
@@ -60,8 +61,8 @@ impl Machine {
             return self.record_task_status(response, &["result"]);
         }
 
-        let elicitations = elements_at(response, &["error", "data", "elicitations"]);
-        for id in elicitations.into_iter().filter_map(|elicitation| text_at(elicitation, "elicitationId")) {
+        let elicitations = elements(response, &["error", "data", "elicitations"]);
+        for id in elicitations.into_iter().filter_map(|json| string_at(json.as_bytes(), &["elicitationId"])) {
             self.owners.insert(IdKind::Elicitation, &id, owner);
         }
         match WorkReport::read(response) {
@@ -87,9 +88,9 @@ impl Machine {
     /// Records the status of the task that the object at `path` describes.
     pub(super) fn record_task_status(&mut self, message: &Message, path: &[&str]) {
         let (Some(report), now) = (message.raw(path), self.timers.now) else { return };
-        let Some(call) = self.task_call(&text_at(report, "taskId")) else { return };
+        let Some(call) = self.task_call(&string_at(report.as_bytes(), &["taskId"])) else { return };
         let number = call.number;
-        match (text_at(report, "status").as_deref(), &mut call.stage) {
+        match (string_at(report.as_bytes(), &["status"]).as_deref(), &mut call.stage) {
             (Some("completed" | "failed"), _) => {
                 self.calls.retain(|call| call.number != number);
                 self.life.last_task_end = Some(now);
@@ -123,10 +124,8 @@ impl Machine {
                 task.last_poll = Some(now);
                 self.timers.wake_after(task.poll_interval);
                 polls.push((Purpose::Poll(call.number), json!({ "taskId": task.id })));
-                if call.is_exclusive
-                    && do_calls_wait
-                    && (task.is_stalled(now) || self.work.open(now).tasks == 0)
-                {
+                let blocks_calls = call.is_exclusive && do_calls_wait;
+                if blocks_calls && (task.is_stalled(now) || self.work.open(now).tasks == 0) {
                     abandon(call, now);
                 }
             }

@@ -52,12 +52,8 @@ impl Machine {
             } else {
                 self.calls.writing().any(|call| call.method == Method::CallTool)
             };
-        move |call| {
-            is_taken
-                && call.is_queued()
-                && call.class == Class::Work
-                && (is_shared || call.method == Method::CallTool)
-        }
+        let needs_turn = move |call: &Call| is_shared || call.method == Method::CallTool;
+        move |call| is_taken && call.is_queued() && call.class == Class::Work && needs_turn(call)
     }
 
     /// Handles calls that their clients no longer wait for.

@@ -179,9 +179,8 @@ impl Permits {
         let candidates = holders.iter().flat_map(|holder| {
             routes.iter().filter_map(move |route| Some((holder.idlest(*route)?, holder, *route)))
         });
-        let Some((_, holder, route)) = candidates.max_by_key(|(idle_time, ..)| *idle_time) else {
-            return false;
-        };
+        let idlest = candidates.max_by_key(|(idle_time, ..)| *idle_time);
+        let Some((_, holder, route)) = idlest else { return false };
         self.expect_exit(route);
         holder.stop_idlest(route);
         true

@@ -93,15 +93,14 @@ impl SavedProcess {
         label: StateLabel,
     ) -> BoxFuture<'static, ()> {
         boxed(async move {
-            self.actor
-                .wait_until(|machine| machine.gate.saving != Saving::Off || machine.life.is_ending())
-                .await;
-            if self.actor.read(|machine| machine.gate.saving == Saving::Off) {
+            let is_off = |machine: &Machine| machine.gate.saving == Saving::Off;
+            self.actor.wait_until(|machine| !is_off(machine) || machine.life.is_ending()).await;
+            if self.actor.read(is_off) {
                 return;
             }
-            match boxed(async { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await })
-                .await
-            {
+            let opening =
+                async { Checkout::new(&states, states.open(id, OpenMode::New(&label)).await?).await };
+            match boxed(opening).await {
                 Ok(checkout) => self.save(checkout).await,
                 Err(error) => {
                     tracing::warn!(%error, "can't open the state of a server");
@@ -115,10 +114,8 @@ impl SavedProcess {
 /// Resolves [`STOP_TIMEOUT`] after the server was requested to stop.
 async fn wait_stop_timeout(actor: &Actor) {
     actor.wait_until(|machine| machine.life.stopping_since.is_some()).await;
-    sleep_until(
-        actor.read(|machine| machine.life.stopping_since).unwrap_or_else(Instant::now) + STOP_TIMEOUT,
-    )
-    .await;
+    let since = actor.read(|machine| machine.life.stopping_since);
+    sleep_until(since.unwrap_or_else(Instant::now) + STOP_TIMEOUT).await;
 }
 
 struct Saver<'a> {
@@ -188,11 +185,8 @@ impl Saver<'_> {
 
     async fn schedule_poll_and_maintain(&mut self, last_save: Duration) {
         let policy = self.checkout.policy();
-        let pause = if self.failing_since.is_some() {
-            POLL_INTERVAL
-        } else {
-            (last_save * 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)
-        };
+        let pause_max = if self.failing_since.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_MAX };
+        let pause = (last_save * 10).clamp(POLL_INTERVAL, pause_max);
 
         self.actor.update(|machine| {
             machine.gate.is_serial = policy.is_serial;
@@ -209,9 +203,8 @@ impl Saver<'_> {
         let actor = self.actor;
         let began = Instant::now();
         let lagging_since = actor.update(|machine| machine.gate.lagging_since.take());
-        actor.update(|machine| {
-            machine.gate.is_loss_unreported |= self.checkout.volume.take_lost_changes_flag()
-        });
+        let has_lost_changes = self.checkout.volume.take_lost_changes_flag();
+        actor.update(|machine| machine.gate.is_loss_unreported |= has_lost_changes);
         let mut covered = actor.read(|machine| machine.calls.held().count());
         let has_results = covered > 0 || lagging_since.is_some();
         self.checkout
@@ -270,10 +263,8 @@ impl Saver<'_> {
             machine.gate.is_paused = false;
             machine.gate.may_lag_until.take_if(|_| !may_lag);
             self.torn_at.take_if(|torn_at| machine.calls.writing().all(|call| call.since > *torn_at));
-            may_lag
-                || machine.gate.is_loss_unreported
-                || machine.gate.lagging_since.is_some()
-                || self.torn_at.is_some()
+            let is_lagging = may_lag || machine.gate.lagging_since.is_some();
+            is_lagging || machine.gate.is_loss_unreported || self.torn_at.is_some()
         });
 
         if !actor.read(|machine| machine.gate.is_replacement_unreported) {

@@ -3,8 +3,7 @@
 //! The disk may have room again by the time of the save. An error's text is no evidence: it may concern another host.
 
 use crate::actor::Actor;
-use ringway_state::DiskSpace;
-use ringway_state::run_blocking;
+use ringway_state::{DiskSpace, run_blocking};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
@@ -62,9 +61,8 @@ impl SpaceMonitor<'_> {
 
     /// Tries a write beside the folder. Free space shows neither an exhausted quota nor a lack of inodes.
     async fn refuses_writes(&self) -> bool {
-        let Some(path) = self.folder.as_ref().map(|folder| folder.with_extension("probe")) else {
-            return false;
-        };
+        let Some(folder) = &self.folder else { return false };
+        let path = folder.with_extension("probe");
         let written = run_blocking(move || {
             let mut file = File::create(&path)?;
             fs::remove_file(&path)?;

@@ -11,8 +11,6 @@ use ringway_state::test_util::{Cluster, ROUTE, ThisProcess, file};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -359,7 +357,6 @@ async fn call_that_expects_a_task_gets_a_notice_as_an_error() {
     let mut harness = GateHarness::start(&cluster, false).await;
     let call = Message::request(1, "tools/call", json!({ "task": {} }));
     harness.client.to.send(call.into()).await.expect("a gate");
-    let response: Value =
-        serde_json::from_slice(&harness.client.from.recv().await.expect("a response")).expect("JSON");
-    assert!(response["error"]["message"].as_str().expect("an error").contains("may be missing"));
+    let response = harness.client.from.recv().await.expect("a response");
+    assert!(response.raw(&["error", "message"]).expect("an error").contains("may be missing"));
 }

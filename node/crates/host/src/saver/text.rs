@@ -8,7 +8,6 @@ use ringway_config::{ChildCommand, SAVED_PLACEHOLDER, STATE_PLACEHOLDER, StateTo
 use ringway_mcp::{Message, Method, RawObject, SESSION_STATE};
 use ringway_state::Checkout;
 use serde_json::{Value, json};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -19,34 +18,25 @@ use tokio::time::timeout;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a server failed to export its state as text, or to load that text.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum TextStateError {
+    #[error("its response has no state")]
     MissingState,
+    #[error("it has neither load_state nor the capability")]
     LoadUnsupported,
+    #[error("{0}")]
     InvalidResponse(serde_json::Error),
+    #[error("{tool} says: {text:.200}")]
     ToolFailed { tool: String, text: String },
+    #[error("{method} failed: {error:.200}")]
     RequestFailed { method: String, error: String },
+    #[error("no response to {method} within {RESPONSE_TIMEOUT:?}")]
     TimedOut { method: String },
+    #[error("the server has exited")]
     ServerExited,
+    #[error("the server is being stopped")]
     ServerStopping,
 }
-
-impl fmt::Display for TextStateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::MissingState => f.write_str("its response has no state"),
-            Self::LoadUnsupported => f.write_str("it has neither load_state nor the capability"),
-            Self::InvalidResponse(error) => error.fmt(f),
-            Self::ToolFailed { tool, text } => write!(f, "{tool} says: {text:.200}"),
-            Self::RequestFailed { method, error } => write!(f, "{method} failed: {error:.200}"),
-            Self::TimedOut { method } => write!(f, "no response to {method} within {RESPONSE_TIMEOUT:?}"),
-            Self::ServerExited => f.write_str("the server has exited"),
-            Self::ServerStopping => f.write_str("the server is being stopped"),
-        }
-    }
-}
-
-impl std::error::Error for TextStateError {}
 
 pub(super) struct TextState<'a> {
     actor: &'a Actor,
@@ -78,7 +68,8 @@ impl<'a> TextState<'a> {
     pub(super) async fn load_on_demand(&self) {
         loop {
             self.actor.wait_until(Machine::needs_load).await;
-            let Err(why) = self.load().await else { break };
+            let Err(why) = self.load().await.map_err(|error| error.to_string()) else { break };
+            tracing::warn!(route = self.route, why, "a server failed to load its saved state");
             let is_outdated = *self.configured.borrow() != self.command;
             self.actor.update(|machine| {
                 machine.fail_load(&format!(
@@ -120,40 +111,31 @@ impl<'a> TextState<'a> {
 
     /// Loads the previous server's text into this server.
     async fn load(&self) -> Result<(), TextStateError> {
+        let offers_state = || self.actor.read(|machine| machine.gate.offers_state);
         if self.command.state_tools.is_none()
-            && self.actor.read(|machine| machine.speaks_sessionless() && !machine.gate.offers_state)
+            && self.actor.read(Machine::speaks_sessionless)
+            && !offers_state()
         {
             // Send `server/discover`, so that the gate can read the capability from the response. Some servers
             // advertise the capability only in `initialize`, so also try a save.
             let is_unknown = self.request(Method::Discover.name(), RawObject::default()).await.is_err()
                 || self.inherited.is_some();
-            if is_unknown
-                && !self.actor.read(|machine| machine.gate.offers_state)
-                && self.save().await.is_ok()
-            {
+            if is_unknown && !offers_state() && self.save().await.is_ok() {
                 self.actor.update(|machine| machine.gate.offers_state = true);
             }
         }
 
         let Some(saved) = &self.inherited else { return Ok(()) };
         let is_json = || serde_json::from_str::<serde::de::IgnoredAny>(saved).is_ok();
-        let loaded = match self.state_tools() {
+        match self.state_tools() {
             Some(tools) => self.call_tool(&tools.load, saved).await.map(drop),
-            None if self.actor.read(|machine| machine.gate.offers_state) && is_json() => self
-                .request(&format!("{SESSION_STATE}/load"), RawObject::default().with("state", saved))
-                .await
-                .map(drop),
+            None if offers_state() && is_json() => {
+                let params = RawObject::default().with("state", saved);
+                self.request(&format!("{SESSION_STATE}/load"), params).await.map(drop)
+            }
             None if saved.is_empty() => Ok(()), // the previous save tool wrote to the folder
             None => Err(TextStateError::LoadUnsupported),
-        };
-
-        loaded.inspect_err(|error| {
-            tracing::warn!(
-                route = self.route,
-                why = error.to_string(),
-                "a server failed to load its saved state"
-            )
-        })
+        }
     }
 
     /// Calls a save or load tool, and returns the text of its result.
@@ -178,11 +160,9 @@ impl<'a> TextState<'a> {
         self.actor.update(|machine| machine.request_state(method, &params));
         loop {
             let was_busy = self.actor.read(|machine| machine.calls.is_writing());
-            let answered = self
-                .actor
-                .wait_until(|machine| machine.gate.state_response.is_some() || machine.life.has_ended);
+            let is_over = |machine: &Machine| machine.gate.state_response.is_some() || machine.life.has_ended;
             tokio::select! {
-                answer = timeout(RESPONSE_TIMEOUT, answered) => match answer {
+                answer = timeout(RESPONSE_TIMEOUT, self.actor.wait_until(is_over)) => match answer {
                     Ok(()) => break,
                     Err(_) if was_busy => {}
                     Err(_) => return Err(TextStateError::TimedOut { method: method.to_owned() }),
@@ -190,10 +170,8 @@ impl<'a> TextState<'a> {
                 () = wait_stop_timeout(self.actor) => return Err(TextStateError::ServerStopping),
             }
         }
-        let response = self
-            .actor
-            .update(|machine| machine.gate.state_response.take())
-            .ok_or(TextStateError::ServerExited)?;
+        let response = self.actor.update(|machine| machine.gate.state_response.take());
+        let response = response.ok_or(TextStateError::ServerExited)?;
         if response.raw(&["result"]).is_none() {
             let error = response.raw(&["error"]).unwrap_or_default().to_owned();
             return Err(TextStateError::RequestFailed { method: method.to_owned(), error });

@@ -142,11 +142,8 @@ async fn read_stdout(
     signals: &ShutdownSignals,
 ) {
     let mut lines = LineSplitter::new(LINE_LEN_MAX);
-    let mut sink = MessageSink {
-        output_tx: Some(output_tx),
-        monitor,
-        invalid_output: InvalidOutputLogger::new(label, &monitor.secrets),
-    };
+    let invalid_output = InvalidOutputLogger::new(label, &monitor.secrets);
+    let mut sink = MessageSink { output_tx: Some(output_tx), monitor, invalid_output };
 
     loop {
         loop {

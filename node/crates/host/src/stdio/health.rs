@@ -257,10 +257,8 @@ impl ChildMonitor {
     }
 
     fn report_if_silent(&self, waited: Duration) {
-        if self.is_starting.load(Relaxed)
-            && self.got_request.is_cancelled()
-            && !self.has_written.load(Relaxed)
-        {
+        let is_silent = self.got_request.is_cancelled() && !self.has_written.load(Relaxed);
+        if self.is_starting.load(Relaxed) && is_silent {
             let cause = StartFailure::Silent { seconds: waited.as_secs_f64().round() as u32 };
             self.record_failure(Some(cause), cause.to_string());
         }

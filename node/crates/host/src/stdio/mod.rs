@@ -36,6 +36,7 @@ mod recent_stderr;
 mod roots;
 mod secrets;
 
+use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::{ChildControl, Cpu, LaunchSpec, Permit, Spawner};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
@@ -55,11 +56,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// Messages queued for the child before the sender blocks: at most 32 MiB with requests of 4 MiB.
-const INPUT_CAPACITY: usize = 8;
-/// Messages queued from the child before it blocks. Few, since a response may be 64 MiB.
-const OUTPUT_CAPACITY: usize = 2;
 
 /// The child processes of this node.
 #[derive(Debug)]
@@ -104,7 +100,7 @@ impl Spawner for Children {
 }
 
 impl Children {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let running = TaskTracker::new();
         running.close(); // required for `wait` to return; new tasks can still be added
         Self {

@@ -57,6 +57,7 @@ struct Findings {
     support: SessionSupport,
     is_probing: bool,
     is_checked: bool,
+    has_passed: bool,
 }
 
 impl Probes {
@@ -84,6 +85,11 @@ impl Probes {
     /// Returns false until the first check of the route's command has ended.
     pub fn is_checked(&self, route: &Route) -> bool {
         route.command().is_none_or(|command| self.findings(&route.path, command).borrow().is_checked)
+    }
+
+    /// Returns whether a probe has ever succeeded. A server that needs files of its state fails every probe.
+    pub fn has_passed(&self, route: &Route) -> bool {
+        route.command().is_some_and(|command| self.findings(&route.path, command).borrow().has_passed)
     }
 
     /// Returns why the last start of the route's command has failed. The text contains no secrets.
@@ -139,7 +145,8 @@ impl Probes {
                     }
                     findings.send_modify(|findings| {
                         let support = found.unwrap_or(findings.support);
-                        *findings = Findings { support, is_probing: false, is_checked: true };
+                        let has_passed = findings.has_passed || found.is_some();
+                        *findings = Findings { support, is_probing: false, is_checked: true, has_passed };
                     });
                 })));
             }
@@ -204,9 +211,8 @@ async fn create_folder(store: Arc<Store>, command: &ChildCommand) -> io::Result<
         return Ok(None);
     }
     let created = tokio::task::spawn_blocking(move || WorkingFolder::create(&store)).await?;
-    created
-        .map(Some)
-        .map_err(|error| io::Error::other(format!("can't create a folder in state_dir: {error}")))
+    let with_context = |error| io::Error::other(format!("can't create a folder in state_dir: {error}"));
+    created.map(Some).map_err(with_context)
 }
 
 async fn initialize(Channel { to, mut from }: Channel) -> Option<Message> {

@@ -29,10 +29,8 @@ pub(super) fn withhold(message: Message) -> Option<Message> {
     for (path, replacement) in PLACES {
         edited = replace_roots(edited.as_ref().unwrap_or(&original), path, replacement).or(edited);
     }
-    edited.map_or_else(
-        || Some(message.clone()),
-        |edited| Message::parse(BUDGET.count_copy(edited.to_string().into())).ok(),
-    )
+    let Some(edited) = edited else { return Some(message.clone()) };
+    Message::parse(BUDGET.count_copy(edited.to_string().into())).ok()
 }
 
 /// Returns `None` if there are no roots at `path`.

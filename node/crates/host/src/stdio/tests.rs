@@ -169,9 +169,8 @@ async fn malformed_response_is_repaired_or_fails_call(children: Children) {
 
 on_each_system!(start_error_names_program);
 async fn start_error_names_program(children: Children) {
-    let failure = |program: &'static str| {
-        let children = &children;
-        async move { children.start(ROUTE, &command(program, &[]), "none", None).await.expect_err("no child") }
+    let failure = async |program| {
+        children.start(ROUTE, &command(program, &[]), "none", None).await.expect_err("no child")
     };
     let missing = failure("/no-such-program").await;
     assert_eq!(missing.kind(), io::ErrorKind::NotFound);
@@ -221,14 +220,8 @@ async fn spares_are_used_once_and_replaced(children: Children) {
     let launcher = Arc::new(Launcher::new(children.clone(), ringway_state::test_util::dummy_states()));
     let spares = Spares::default();
     let wanted = |spare| Arc::new(ChildCommand { spare, ..sh("printf $RESULT $$; cat") });
-    let wait_for_count = async |count: usize| {
-        let waiting = async {
-            while children.count() != count {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("{count} children"));
-    };
+    let wait_for_count =
+        async |count| wait_until(&format!("{count} run"), || children.count() == count).await;
 
     let two = wanted(2);
     spares.configure(&launcher, vec![(ROUTE.to_owned(), two.clone())]);

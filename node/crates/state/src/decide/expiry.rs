@@ -82,12 +82,8 @@ mod tests {
         let retention = Some(Duration::from_secs(7 * DAY_S));
         let policy = StatePolicy { scope: Some(StateScope::Caller), retention, ..StatePolicy::default() };
         let clocks_s: Vec<_> = clocks_days.iter().map(|days| days * DAY_S).collect();
-        is_expired(
-            &StateHead::default(),
-            Some(policy),
-            &clocks_s,
-            Duration::from_secs(observed_hours * 3_600),
-        )
+        let unused_for = Duration::from_secs(observed_hours * 3_600);
+        is_expired(&StateHead::default(), Some(policy), &clocks_s, unused_for)
     }
 
     #[test]

@@ -29,10 +29,7 @@ pub(crate) fn next_holders<'a>(
         holders.extend(candidates.next());
     }
     let zone = holders[holders.len() - 1].zone.as_ref();
-    holders.extend(zones::pick_across_zones(
-        zone,
-        candidates.map(|peer| (peer, peer.zone.as_ref())),
-        BACKUPS,
-    ));
+    let candidates = candidates.map(|peer| (peer, peer.zone.as_ref()));
+    holders.extend(zones::pick_across_zones(zone, candidates, BACKUPS));
     holders
 }

@@ -264,10 +264,8 @@ impl StateSurvey {
     }
 
     fn heads(&self, include: fn(&StoredMetadata) -> bool) -> impl Iterator<Item = &StateHead> {
-        self.reports
-            .iter()
-            .filter(move |report| include(&report.stored))
-            .flat_map(|report| &report.stored.head)
+        let included = self.reports.iter().filter(move |report| include(&report.stored));
+        included.flat_map(|report| &report.stored.head)
     }
 
     fn later_heads(&self) -> impl Iterator<Item = &StateHead> {
@@ -291,11 +289,8 @@ impl StateSurvey {
     /// Returns the nodes that may know of states or versions that no reporting node knows of.
     fn awaited_nodes(&self) -> impl Iterator<Item = &NodeName> {
         let is_informed = self.reports.iter().any(|report| report.is_informed);
-        self.reports
-            .iter()
-            .flat_map(|report| &report.awaited)
-            .filter(move |_| !is_informed)
-            .chain(&self.silent)
+        let awaited = self.reports.iter().flat_map(|report| &report.awaited);
+        awaited.filter(move |_| !is_informed).chain(&self.silent)
     }
 
     /// Returns whether the `active` nodes hold fewer copies of the state than they should, and can make more.
@@ -342,12 +337,10 @@ impl StateSurvey {
             Some(_) if is_certain => claimant.into_iter().filter(|name| self.silent.contains(name)).collect(),
             // Wait for all holders and the claimant. If a holder has lost its copy, also wait for all awaited nodes,
             // since that holder may have transferred the state to any of them.
-            Some(newest) => newest
-                .holders
-                .iter()
-                .chain(claimant)
-                .chain(self.awaited_nodes().filter(|_| has_empty_holder))
-                .collect(),
+            Some(newest) => {
+                let awaited = self.awaited_nodes().filter(|_| has_empty_holder);
+                newest.holders.iter().chain(claimant).chain(awaited).collect()
+            }
             None => self.awaited_nodes().chain(expected.filter(|_| self.newest().is_none())).collect(),
         };
         absent.retain(|name| self.report_of(name).is_none() && !self.has_handed_over(name));

@@ -43,6 +43,14 @@ pub(crate) enum VersionLookup {
 }
 
 impl CompleteVersion {
+    /// Like [`load_version`], but a missing chunk counts as damage.
+    pub(crate) fn load(pack: &mut Pack, root: ChunkHash) -> Result<Self> {
+        match load_version(pack, root)? {
+            VersionLookup::Complete(version) => Ok(version),
+            VersionLookup::Missing(_) => Err(StateError::Damaged),
+        }
+    }
+
     fn new(root: ChunkHash, pages: &[Arc<Page>], manifest: LazyManifest) -> Self {
         let mut lists = vec![std::slice::from_ref(&root)];
         lists.extend(pages.iter().map(|page| &page.parts[..]));

@@ -143,10 +143,7 @@ impl Manifest {
     /// Decodes all of `bytes` as a manifest without files.
     pub(super) fn decode_trailer(mut bytes: &[u8]) -> Option<Self> {
         let (text, record): (Option<&str>, Option<&[u8]>) = read(&mut bytes)?;
-        bytes.is_empty().then(|| Self {
-            files: Arc::default(),
-            text: text.map(Arc::from),
-            record: record.map(Arc::from),
-        })
+        let (text, record) = (text.map(Arc::from), record.map(Arc::from));
+        bytes.is_empty().then(|| Self { files: Arc::default(), text, record })
     }
 }

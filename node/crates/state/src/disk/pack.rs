@@ -132,13 +132,8 @@ struct OpenPack {
 
 impl OpenPack {
     fn new(file: Box<dyn DiskFile>) -> Self {
-        Self {
-            file,
-            index: HashMap::default(),
-            presence: PresenceCache::default(),
-            end: CHUNKS_START,
-            is_synced: false,
-        }
+        let index = HashMap::default();
+        Self { file, index, presence: PresenceCache::default(), end: CHUNKS_START, is_synced: false }
     }
 
     /// Indexes the chunks up to offset `end`, stopping early if the file is damaged.

@@ -105,11 +105,9 @@ impl Store {
         }
 
         if let Some((path, identity)) = stores.iter().find(|(_, identity)| identity.name == *name) {
+            let dir = path.display();
             let in_use = |error| {
-                io::Error::other(format!(
-                    "can't lock {}: {error}; is another node named {name} running?",
-                    path.display()
-                ))
+                io::Error::other(format!("can't lock {dir}: {error}; is another node named {name} running?"))
             };
             let lock = lock_with_timeout(path, LOCK_TIMEOUT).map_err(in_use)?;
             return Ok(store.adopt(path, Some(lock), identity.clone()));
@@ -126,12 +124,8 @@ impl Store {
 
         // Stopped nodes have state here, so no state may start empty before they return.
         for (_, other) in stores.into_iter().filter(|(path, _)| has_states(path) && lock(path).is_ok()) {
-            let last = other
-                .roster
-                .ended
-                .into_iter()
-                .filter(|node| node.tag == Tag::from_name(cluster, &other.name))
-                .max();
+            let tag = Tag::from_name(cluster, &other.name);
+            let last = other.roster.ended.into_iter().filter(|node| node.tag == tag).max();
             store.former_roster.peers.extend(last.map(|node| (other.name, node)));
         }
         Ok(store)
@@ -266,10 +260,8 @@ impl Store {
     /// Returns the store's directory, creating it if needed.
     pub fn dir(&self) -> io::Result<&Path> {
         if self.is_volatile {
-            return Err(io::Error::other(format!(
-                "state_dir {} was not usable when this node started",
-                self.root.display()
-            )));
+            let root = self.root.display();
+            return Err(io::Error::other(format!("state_dir {root} was not usable when this node started")));
         }
         if let Some(dir) = self.dir.get() {
             return Ok(&dir.path);
@@ -426,13 +418,8 @@ fn list_stores(root: &Path) -> io::Result<Vec<(PathBuf, StoreIdentity)>> {
             Ok(identity) => stores.push((entry.path(), identity)),
             Err(error) if error.kind() == io::ErrorKind::NotFound && !has_states(&entry.path()) => {} // being created
             Err(error) => {
-                return Err(io::Error::new(
-                    error.kind(),
-                    format!(
-                        "{}: {error}; restore it, or move its directory out of state_dir",
-                        file.display()
-                    ),
-                ));
+                let remedy = "restore it, or move its directory out of state_dir";
+                return Err(io::Error::new(error.kind(), format!("{}: {error}; {remedy}", file.display())));
             }
         }
     }
@@ -448,10 +435,8 @@ fn has_states(dir: &Path) -> bool {
 fn read_identity(file: &Path) -> io::Result<StoreIdentity> {
     let json: serde_json::Value = serde_json::from_slice(&fs::read(file)?)?;
     if json["format"] != FORMAT {
-        return Err(io::Error::other(format!(
-            "it has format {}, and this version of Ringway reads {FORMAT}",
-            json["format"]
-        )));
+        let text = format!("it has format {}, and this version of Ringway reads {FORMAT}", json["format"]);
+        return Err(io::Error::other(text));
     }
     Ok(serde_json::from_value(json)?)
 }

@@ -61,22 +61,16 @@ pub(crate) fn write(
             }
             FileKind::File(extents) => {
                 let mut header = header(EntryType::Regular, extents.iter().map(|extent| extent.len).sum());
-                archive.append_data(
-                    &mut header,
-                    path,
-                    FileReader { extents, current: Box::new(io::empty()), source },
-                )
+                let reader = FileReader { extents, current: Box::new(io::empty()), source };
+                archive.append_data(&mut header, path, reader)
             }
         }?;
     }
 
     if let Some(metadata) = metadata {
         let json = serde_json::to_vec(metadata).map_err(io::Error::from)?;
-        archive.append_data(
-            &mut header(EntryType::Regular, 0o600, 1, json.len() as u64),
-            METADATA_FILE,
-            &json[..],
-        )?;
+        let mut header = header(EntryType::Regular, 0o600, 1, json.len() as u64);
+        archive.append_data(&mut header, METADATA_FILE, &json[..])?;
     }
     Ok(archive.into_inner()?.flush()?)
 }

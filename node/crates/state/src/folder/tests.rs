@@ -65,10 +65,8 @@ fn excluded_files_are_neither_saved_nor_restored() -> TestResult {
     assert_eq!(fs::read_to_string(to.path().join("two"))?, "linked");
 
     let empty = Snapshot::from_files(Default::default(), 0, excluded);
-    assert!(
-        empty.rescan(&File::open(from.path())?, u64::MAX, &|chunk| pack.borrow_mut().add(chunk))?.files
-            == kept
-    );
+    let scanned = empty.rescan(&File::open(from.path())?, u64::MAX, &|chunk| pack.borrow_mut().add(chunk))?;
+    assert!(scanned.files == kept);
     Ok(())
 }
 
@@ -111,10 +109,8 @@ fn archive_writes_nothing_through_a_link() -> TestResult {
         link.set_entry_type(tar::EntryType::Symlink);
         archive.append_link(&mut link, "link", outside.path().join(target))?;
         archive.append_data(&mut header, entry, std::io::empty())?;
-        assert_eq!(
-            unpack(&archive.into_inner()?[..], tempfile::tempdir()?.path(), u64::MAX).is_ok(),
-            is_valid
-        );
+        let unpacked = unpack(&archive.into_inner()?[..], tempfile::tempdir()?.path(), u64::MAX);
+        assert_eq!(unpacked.is_ok(), is_valid);
         assert_eq!(fs::read_to_string(outside.path().join("file"))?, "outside");
     }
     Ok(())

@@ -241,12 +241,8 @@ impl<'a> FolderWalk<'a> {
         let visited = match former.filter(|former| is_same_inode && self.is_current(*former)) {
             Some(same) => {
                 let found_in = self.current.map_or(0, |current| current.epoch);
-                self.add_entry(
-                    dir,
-                    Cow::Borrowed(same.entry),
-                    ScannedEntry { found_in, ..*same.scanned },
-                    former,
-                )
+                let scanned = ScannedEntry { found_in, ..*same.scanned };
+                self.add_entry(dir, Cow::Borrowed(same.entry), scanned, former)
             }
             None => self.read_entry(dir, name, former).and_then(|read| match read {
                 Some((entry, scanned)) => self.add_entry(dir, Cow::Owned(entry.into()), scanned, former),
@@ -381,11 +377,10 @@ impl<'a> FolderWalk<'a> {
         self.push(&entry, ScannedEntry { is_racy: true, descendants: 0, ..scanned })?;
         let handle = dir.handle.child(&path[scanned.name_offset.into()..], scanned.stamp.inode);
         let former = former.filter(|former| matches!(former.entry.kind, FileKind::Directory));
-        let scanned = self.visit_dir(
-            &Directory { handle, path: &path, depth: dir.depth + 1 },
-            scanned,
-            former.map(|former| FormerDir { first_child: former.index + 1, scanned: former.scanned }),
-        )?;
+        let former =
+            former.map(|former| FormerDir { first_child: former.index + 1, scanned: former.scanned });
+        let scanned =
+            self.visit_dir(&Directory { handle, path: &path, depth: dir.depth + 1 }, scanned, former)?;
         if self.sink.is_some() {
             self.scanned[index] = scanned;
         }

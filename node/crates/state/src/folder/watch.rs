@@ -140,13 +140,8 @@ impl Drop for FolderWatch {
 
 impl Watches {
     fn new(watcher: Box<dyn FileWatcher>) -> Self {
-        Self {
-            watcher,
-            inodes: Default::default(),
-            current: CurrentStamps::new(),
-            added: 0,
-            refused: Default::default(),
-        }
+        let current = CurrentStamps::new();
+        Self { watcher, inodes: Default::default(), current, added: 0, refused: Default::default() }
     }
 
     fn remove_fired_watches(&mut self) -> io::Result<()> {

@@ -156,11 +156,9 @@ pub(super) async fn run(holder: &Holder) {
             reviewed_at = Instant::now();
             histories.forget_empty();
             let time = aging_time(holder);
-            let due = histories
-                .all()
-                .into_iter()
-                .filter(|file| file.needs_pruning(&histories.aging(&file.route, time)));
-            active.extend(due.map(|file| file.id));
+            let mut due = histories.all();
+            due.retain(|file| file.needs_pruning(&histories.aging(&file.route, time)));
+            active.extend(due.into_iter().map(|file| file.id));
         }
 
         let mut lacks_space = false;

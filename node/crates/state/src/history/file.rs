@@ -4,7 +4,7 @@
 mod tests;
 
 use crate::decide::aging::{Aging, VERSIONS_MAX};
-use crate::disk::chunks::{self, VersionLookup};
+use crate::disk::chunks::CompleteVersion;
 use crate::disk::pack::{CHUNKS_START, PREFIX_LEN, Pack, PackPath};
 use crate::transfer::ChunkFile;
 use crate::{Result, StateError, Store};
@@ -67,9 +67,8 @@ impl Summary {
     fn add_segment(&mut self, pack: &mut Pack, versions: Vec<PastVersion>) -> Result<ChunkHash> {
         for version in &versions {
             self.count += 1;
-            self.digest = self
-                .digest
-                .wrapping_add(xxhash_rust::xxh3::xxh3_64_with_seed(&version.root, version.saved_ms));
+            let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&version.root, version.saved_ms);
+            self.digest = self.digest.wrapping_add(hash);
             self.last_saved_ms = self.last_saved_ms.max(version.saved_ms);
             let oldest = &mut self.oldest[usize::from(version.is_replaced)];
             if oldest.is_none_or(|oldest| version.ages_from_ms < oldest.ages_from_ms) {
@@ -337,9 +336,7 @@ impl Selection {
 
     /// Adds a version, unless it would exceed `len_max`.
     fn add_if_fitting(&mut self, pack: &mut Pack, version: PastVersion, len_max: u64) -> Result<()> {
-        let VersionLookup::Complete(content) = chunks::load_version(pack, version.root)? else {
-            return Err(StateError::Damaged);
-        };
+        let content = CompleteVersion::load(pack, version.root)?;
         let mut seen = HashSet::default();
         let is_new = |hash: &ChunkHash| !self.known.contains(hash) && seen.insert(*hash);
         let added: Vec<_> = content.chunks.iter().copied().filter(is_new).collect();

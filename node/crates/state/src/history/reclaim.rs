@@ -2,6 +2,7 @@
 
 use super::files::HistoryFiles;
 use crate::disk::device::{Access, Disk, DiskFile, DiskSpace};
+use crate::error::is_disk_full;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,23 +19,18 @@ impl HistoryFiles {
     fn retry_while_full<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let mut candidates = None;
         loop {
-            match write() {
-                Err(error)
-                    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-                {
-                    let Some(file) =
-                        candidates.get_or_insert_with(|| self.largest_first().into_iter()).next()
-                    else {
-                        let id = self.first_unloaded().ok_or(error)?;
-                        self.remove_unloaded(id, None);
-                        tracing::warn!(state = %id, "the disk is full; dropped an unreadable history");
-                        continue;
-                    };
-                    if self.erase_file(&file) {
-                        tracing::warn!(state = %file.id, "the disk is full; dropped this node's history of a state");
-                    }
-                }
+            let error = match write() {
+                Err(error) if is_disk_full(&error) => error,
                 result => return result,
+            };
+            let Some(file) = candidates.get_or_insert_with(|| self.largest_first().into_iter()).next() else {
+                let id = self.first_unloaded().ok_or(error)?;
+                self.remove_unloaded(id, None);
+                tracing::warn!(state = %id, "the disk is full; dropped an unreadable history");
+                continue;
+            };
+            if self.erase_file(&file) {
+                tracing::warn!(state = %file.id, "the disk is full; dropped this node's history of a state");
             }
         }
     }

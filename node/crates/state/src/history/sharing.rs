@@ -135,13 +135,12 @@ pub(super) async fn run(client: &HolderClient) {
         periodic::sleep(if is_draining { TICK / 5 } else { TICK }).await;
         let mut files: Vec<_> =
             histories.take_unshared().into_iter().filter_map(|id| histories.get(id)).collect();
-        let mut is_review = false;
-        if is_draining {
-            files = histories.all();
-        } else if reviewed_at.elapsed() >= REVIEW_INTERVAL {
+        let is_review = !is_draining && reviewed_at.elapsed() >= REVIEW_INTERVAL;
+        if is_review {
             reviewed_at = Instant::now();
+        }
+        if is_draining || is_review {
             files = histories.all();
-            is_review = true;
         }
 
         let mut offers = JoinSet::new();
@@ -175,11 +174,8 @@ fn due_peers(holder: &Holder, file: &HistoryFile, nodes: &[NodeRef], is_review: 
         let is_due = share.digest.is_none() || (is_draining && share.digest != digest);
         let is_awaited =
             share.failures.is_none_or(|failures| !failures.is_lasting || failures.is_draining != is_draining);
-        peer.is_active
-            && nodes.contains(&peer.node)
-            && is_due
-            && (is_awaited || is_review)
-            && !status.is_empty()
+        let is_recipient = peer.is_active && nodes.contains(&peer.node);
+        is_recipient && is_due && (is_awaited || is_review) && !status.is_empty()
     });
     peers
 }
@@ -236,10 +232,8 @@ async fn share(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer)
             share.failures.take_if(|failures| failures.is_draining != is_draining);
             let failures = share.failures.get_or_insert(first);
             failures.count += 1;
-            if !failures.is_lasting
-                && failures.count >= ATTEMPTS_AWAITED
-                && failures.since.elapsed() >= WAIT_MAX
-            {
+            let is_lasting = failures.count >= ATTEMPTS_AWAITED && failures.since.elapsed() >= WAIT_MAX;
+            if is_lasting && !failures.is_lasting {
                 failures.is_lasting = true;
                 let outlook = if is_draining { "the drain continues" } else { "trying again every minute" };
                 tracing::warn!(state = %file.id, peer = %peer.name, %error, "can't send the history of a state; {outlook}");
@@ -257,11 +251,8 @@ async fn offer(client: &HolderClient, file: &Arc<HistoryFile>, peer: &StatePeer)
     drop(writer);
     let Some(digest) = file.digest() else { return Ok(None) };
 
-    let request = StoreRequest::History {
-        id: file.id,
-        timeline: file.timeline,
-        request: HistoryRequest::Offer { digest },
-    };
+    let offer = HistoryRequest::Offer { digest };
+    let request = StoreRequest::History { id: file.id, timeline: file.timeline, request: offer };
     let mut link = client.start_request(peer, &request).await?;
     let reply: Reply = link.receive_json().await?;
     if let Reply::Need = reply {

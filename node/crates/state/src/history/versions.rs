@@ -10,7 +10,6 @@ use crate::{FrameLink, OpenMode, Result, StateError, StatePeer, States};
 use proto::id::NodeName;
 use proto::wire::{PastVersion, StateHead, StateId, TimelineId};
 use std::cmp::Reverse;
-use std::sync::Arc;
 
 /// The versions of one state in the whole cluster.
 #[derive(Debug)]
@@ -93,17 +92,12 @@ impl Versions {
     }
 
     async fn export(&self, states: &States, version: PastVersion) -> Result<Export> {
-        let (id, store) = (self.id, states.store().clone());
-        let copy = Arc::new(states.store().run(move || LocalCopy::new_temporary(id, &store)).await?);
+        let copy = LocalCopy::new_temporary(self.id, states.store()).await?;
         let mut failure = StateError::HistoryDamaged;
         for (peer, _) in self.by_holder.iter().filter(|(_, list)| !list.is_empty()) {
             let pulling = async {
-                transfer::pull(
-                    &mut self.connect(states, peer, HistoryRequest::Fetch).await?,
-                    &copy,
-                    version.root,
-                )
-                .await
+                let mut link = self.connect(states, peer, HistoryRequest::Fetch).await?;
+                transfer::pull(&mut link, &copy, version.root).await
             };
             match pulling.await {
                 Ok(_) => {
@@ -162,15 +156,12 @@ pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool)
         versions => versions?,
     };
     let chosen = versions.at(time_ms)?;
-    if is_exact && chosen.map_or(versions.current.saved_ms(), |version| version.saved_ms) != time_ms {
+    let saved_ms = chosen.map_or(versions.current.saved_ms(), |version| version.saved_ms);
+    if is_exact && saved_ms != time_ms {
         return Err(StateError::NoVersion);
     }
     let Some(version) = chosen else {
-        return Ok(Restored {
-            saved_ms: versions.current.saved_ms(),
-            has_changed: false,
-            undo: Undo::default(),
-        });
+        return Ok(Restored { saved_ms, has_changed: false, undo: Undo::default() });
     };
     let export = versions.export(states, version).await?;
 
@@ -182,5 +173,5 @@ pub async fn restore(states: &States, id: StateId, time_ms: u64, is_exact: bool)
     }
     let content = NewContent::Version(Box::new(export));
     let undo = operations::replace_content(states, &mut draft, content, |_| {}).await?;
-    Ok(Restored { saved_ms: version.saved_ms, has_changed: true, undo })
+    Ok(Restored { saved_ms, has_changed: true, undo })
 }

@@ -38,10 +38,8 @@ pub(super) async fn visit(host: &Host, states: &Arc<States>, state: usize, write
 
     let numbers = parse(checkout.text.as_deref());
     world.trace(format_args!("n{machine} reads s{state}: {numbers:?} told={is_loss_reported}"));
-    world
-        .ledger
-        .locked()
-        .check(&world.machines(), &Read { machine, state, began, numbers, is_loss_reported });
+    let read = Read { machine, state, began, numbers, is_loss_reported };
+    world.ledger.locked().check(&world.machines(), &read);
 
     let mut evicted = Box::pin(checkout.evicted());
     for _ in 0..writes {
@@ -118,10 +116,8 @@ pub(super) async fn export(host: &Host, states: &States, state: usize) {
     };
     if host.mount.is_alive() {
         world.trace(format_args!("n{machine} exports s{state}: {numbers:?}"));
-        world.ledger.locked().check_export(
-            &world.machines(),
-            &Read { machine, state, began, numbers, is_loss_reported: true },
-        );
+        let read = Read { machine, state, began, numbers, is_loss_reported: true };
+        world.ledger.locked().check_export(&world.machines(), &read);
     }
 }
 
@@ -165,10 +161,9 @@ pub(super) async fn read_all(world: &Arc<World>) {
                 Ok(()) => break,
                 Err(StateError::Damaged) if world.ledger.locked().was_damaged(state) => break,
                 Err(error) if attempt == 5 => {
-                    return world.ledger.locked().fail(format!(
-                        "unavailable: s{state} at n{} after all repairs: {error}",
-                        host.machine
-                    ));
+                    let failure =
+                        format!("unavailable: s{state} at n{} after all repairs: {error}", host.machine);
+                    return world.ledger.locked().fail(failure);
                 }
                 Err(_) => faults::forget_retired(world),
             }

@@ -85,12 +85,8 @@ pub(super) async fn inject(world: &Arc<World>) {
     kinds.extend([Start, Heal, Crash]);
     if world.rng.percent(40) {
         world.machines().cuts_after_claim = world.rng.percent(30);
-        kinds.extend([
-            Ambush,
-            Ambush,
-            StartAll,
-            world.rng.pick(&[Isolate, CutOneWay, Grow]).expect("a kind"),
-        ]);
+        let companion = world.rng.pick(&[Isolate, CutOneWay, Grow]).expect("a kind");
+        kinds.extend([Ambush, Ambush, StartAll, companion]);
     }
 
     let mut drains = JoinSet::new();

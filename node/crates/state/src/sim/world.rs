@@ -105,19 +105,12 @@ impl World {
         };
 
         let host = Host { world: self.clone(), machine: index, mount: Mount::new(&drive, &self.rng) };
-        let store = Store::simulated(
-            Arc::new(host.mount.clone()),
-            Arc::new(host.clone()),
-            &name,
-            identity.as_deref(),
-        );
+        let disk = Arc::new(host.mount.clone());
+        let store = Store::simulated(disk, Arc::new(host.clone()), &name, identity.as_deref());
         let history = self.machines().history;
-        let states = States::new(
-            store.expect("a store"),
-            crate::StateLimits { history_len_max: history.map_or(0, |_| u64::MAX), ..Default::default() },
-            Arc::new(host.clone()),
-            &METRICS,
-        );
+        let history_len_max = history.map_or(0, |_| u64::MAX);
+        let limits = crate::StateLimits { history_len_max, ..Default::default() };
+        let states = States::new(store.expect("a store"), limits, Arc::new(host.clone()), &METRICS);
         let states = states.expect("a readable store");
 
         let policy = StatePolicy {

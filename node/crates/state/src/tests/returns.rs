@@ -117,8 +117,7 @@ async fn unacknowledged_creation_does_not_overwrite_existing_state() {
 #[tokio::test(start_paused = true)]
 async fn former_owner_without_its_chunks_is_fenced() {
     let cluster = Cluster::new("a");
-    let mut checkout = cluster.check_out('a').await.expect("open");
-    write(&mut checkout, "old").await.expect("saved");
+    let checkout = cluster.write('a', "old").await;
     let mut draft = checkout.volume.draft().await;
     let mut deletion = StateHead { root: None, ..draft.head.clone() };
     deletion.version.term += 1;
@@ -130,8 +129,7 @@ async fn former_owner_without_its_chunks_is_fenced() {
 #[tokio::test(start_paused = true)]
 async fn holders_of_an_idle_server_become_current_again() {
     let mut cluster = Cluster::new("abc");
-    let mut checkout = cluster.check_out('a').await.expect("open");
-    write(&mut checkout, "one").await.expect("saved");
+    let checkout = cluster.write('a', "one").await;
     checkout.maintain(false).await.expect("saved");
 
     cluster.network_state().lapsed.push_str("bc");

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 impl Cluster {
-    fn spawn_maintenance(&self, node: char) -> AbortOnDropHandle<()> {
+    pub(super) fn spawn_maintenance(&self, node: char) -> AbortOnDropHandle<()> {
         AbortOnDropHandle::new(tokio::spawn(Maintenance::run(self.node(node).clone())))
     }
 
@@ -135,8 +135,7 @@ async fn draining_nodes_do_not_confirm_each_other() {
 #[tokio::test(start_paused = true)]
 async fn another_owners_writes_do_not_prolong_a_drain() {
     let cluster = Cluster::new("ab");
-    let mut checkout = cluster.check_out('b').await.expect("open");
-    super::write(&mut checkout, "one").await.expect("saved");
+    let mut checkout = cluster.write('b', "one").await;
     assert_eq!(cluster.drain('a').await, 0);
     super::write(&mut checkout, "two").await.expect("saved");
     assert_eq!(handover::count_unconfirmed(cluster.node('a')), 0);
@@ -222,10 +221,8 @@ async fn silent_peer_delays_readiness_for_a_limited_time() {
     let cluster = Cluster::new("abc");
     cluster.network_state().silent.push('a');
     let began = Instant::now();
-    Restoration::watch(cluster.node('c'))
-        .wait_for(|progress| *progress == Restoration::Ended)
-        .await
-        .expect("an end");
+    let mut restoration = Restoration::watch(cluster.node('c'));
+    restoration.wait_for(|progress| *progress == Restoration::Ended).await.expect("an end");
     assert!((STALL_TIMEOUT..STALL_TIMEOUT * 2).contains(&began.elapsed()));
 }
 

@@ -193,10 +193,8 @@ async fn unresumable_stream_ends_at_deadline() {
         let mut client = Client::new(Calls::None, scripted_body(&[EVENT], LOST), &[scripted]);
         let (text, reset) = client.read_for(LONG).await;
         assert_eq!((text.replace(": \n\n", ""), reset), (format!("{EVENT}{RECONNECT_HINT}"), false));
-        assert!(
-            since.elapsed() <= STANDALONE_OUTAGE_MAX
-                && since.elapsed() > STANDALONE_OUTAGE_MAX - PAUSE_MAX * 2
-        );
+        assert!(since.elapsed() <= STANDALONE_OUTAGE_MAX);
+        assert!(since.elapsed() > STANDALONE_OUTAGE_MAX - PAUSE_MAX * 2);
         assert_eq!(client.outcome_count("given_up"), 1);
     }
 }
@@ -245,11 +243,8 @@ async fn call_outlasting_drain_resumes_or_gets_error() {
     ] {
         let mut client = Client::new(calls(), scripted_body(&[first], StreamEnd::Open), &[]);
         client.start_drain();
-        assert_eq!(
-            client.read_for(SHORT).await,
-            (expected_first.to_owned(), false),
-            "before the last moment"
-        );
+        let early = client.read_for(SHORT).await;
+        assert_eq!(early, (expected_first.to_owned(), false), "before the last moment");
         client.drain_signal.abort_requests();
         let (last, reset) = client.read_for(SHORT).await;
         assert!(!reset && last.starts_with(&expected_last) && client.has_ended(), "{last}");

@@ -76,14 +76,8 @@ impl Client {
     fn start(filter: Value, replicas: Option<watch::Receiver<Vec<ReplicaLocation>>>) -> (Self, Stream) {
         let (to, attempts) = mpsc::unbounded_channel();
         let (first, body) = Stream::acknowledging(&filter);
-        (
-            Self {
-                body: merged_stream(Arc::new(Scripted { replicas, attempts: to }), body),
-                filter,
-                attempts,
-            },
-            first,
-        )
+        let body = merged_stream(Arc::new(Scripted { replicas, attempts: to }), body);
+        (Self { body, filter, attempts }, first)
     }
 
     /// Subscribes to the tool list and a resource, with one source.

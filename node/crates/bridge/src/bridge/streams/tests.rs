@@ -109,6 +109,10 @@ fn server_request(id: &str) -> String {
     format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"roots/list"}}"#)
 }
 
+fn large_request(id: impl std::fmt::Display, len: usize) -> String {
+    format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"a","params":"{}"}}"#, "x".repeat(len))
+}
+
 fn progress(token: &str) -> String {
     format!(
         r#"{{"jsonrpc":"2.0","method":"notifications/progress","params":{{"progressToken":{token},"progress":1}}}}"#
@@ -317,21 +321,15 @@ fn full_queue_drops_notifications_before_requests() {
     assert_eq!(harness.read(standalone), expected);
     harness.detach(standalone);
 
-    let too_long =
-        format!(r#"{{"jsonrpc":"2.0","id":3,"method":"a","params":"{}"}}"#, "x".repeat(QUEUE_LEN_MAX));
-    harness.server_sends(&too_long);
+    harness.server_sends(&large_request(3, QUEUE_LEN_MAX));
     assert_eq!(harness.failed_request_ids(), ["3"]);
-    let request =
-        |id| format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"a","params":"{}"}}"#, "x".repeat(400_000));
 
     for id in 4..8 {
-        harness.server_sends(&request(id));
+        harness.server_sends(&large_request(id, 400_000));
     }
     assert_eq!(harness.failed_request_ids(), ["6", "7"], "requests are not dropped for one another");
-    assert!(
-        !harness.streams.complete_server_request(raw("6"))
-            && harness.streams.complete_server_request(raw("4"))
-    );
+    assert!(!harness.streams.complete_server_request(raw("6")));
+    assert!(harness.streams.complete_server_request(raw("4")));
 }
 
 #[test]
@@ -350,11 +348,8 @@ fn new_listener_replaces_old_one_and_gets_unread_events() {
     assert_eq!(harness.read(again), [TOOLS, LOG, "Nothing"], "replay starts after the given event");
     for foreign in ["no id of ours", "cd-0-7", "rw1.ab-0-7"] {
         let listener = harness.listen(Some(foreign));
-        assert_eq!(
-            (listener.stream, harness.read(listener)),
-            (STANDALONE, vec!["Nothing".into()]),
-            "{foreign}"
-        );
+        assert_eq!(listener.stream, STANDALONE, "{foreign}");
+        assert_eq!(harness.read(listener), ["Nothing"], "{foreign}");
     }
     let outcome = harness.streams.listen(Some(b"cd-1-0"), harness.now);
     assert_eq!(outcome, ListenOutcome::Over, "the call belongs to an earlier session");
@@ -462,11 +457,9 @@ fn evicted_server_requests_are_failed() {
     let mut harness = Harness::new();
     let client = harness.call("1", None, ResponseFormat::Events);
     harness.detach(client);
-    let request =
-        |id| format!(r#"{{"jsonrpc":"2.0","id":{id},"method":"a","params":"{}"}}"#, "x".repeat(1_000_000));
 
     for id in 1..=5 {
-        harness.server_sends(&request(id));
+        harness.server_sends(&large_request(id, 1_000_000));
     }
     assert_eq!(harness.failed_request_ids(), ["1", "2", "3", "4", "5"]);
     assert!(harness.is_usage_consistent());
@@ -575,10 +568,8 @@ fn limits_in_flight_calls_and_server_requests() {
     for id in 0..IN_FLIGHT_MAX {
         harness.streams.add_call(attachment.stream, raw(&id.to_string()), None).expect("room");
     }
-    assert_eq!(
-        harness.streams.add_call(attachment.stream, raw("\"one more\""), None),
-        Err(AddCallError::TooMany)
-    );
+    let added = harness.streams.add_call(attachment.stream, raw("\"one more\""), None);
+    assert_eq!(added, Err(AddCallError::TooMany));
 
     for id in 0..=IN_FLIGHT_MAX {
         harness.server_sends(&server_request(&id.to_string()));
@@ -622,9 +613,7 @@ fn random_operations_respect_limits_and_accounting() {
                 2 | 3 => {
                     harness.server_sends(&format!(r#"{{"jsonrpc":"2.0","id":{id},"result":"{padding}"}}"#))
                 }
-                4 => harness.server_sends(&format!(
-                    r#"{{"jsonrpc":"2.0","id":{id},"method":"a","params":"{padding}"}}"#
-                )),
+                4 => harness.server_sends(&large_request(&id, padding.len())),
                 5 => {
                     harness.server_sends(&format!(r#"{{"jsonrpc":"2.0","method":"a","params":"{padding}"}}"#))
                 }

@@ -1,16 +1,16 @@
 //! Tests for sessionless requests (2026-07-28), with one server per caller.
 
-use super::harness::{EventReader, FakeServer, START_TIMEOUT, pipe, route, text};
+use super::harness::{EventReader, FakeServer, START_TIMEOUT, TestClient, pipe, route, text};
 use crate::bridge::CallerServers;
 use crate::pipe::Pipe;
 use bytes::Bytes;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal};
 use ringway_config::{ChildCommand, Route, StateScope, Upstream};
 use ringway_http::body::BodyError;
-use ringway_http::headers::{Headers, PROTOCOL_VERSION};
+use ringway_http::headers::PROTOCOL_VERSION;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_upstream::request::UpstreamRequest;
@@ -20,8 +20,7 @@ use std::future::ready;
 const METHOD: HeaderName = HeaderName::from_static("mcp-method");
 const NAME: HeaderName = HeaderName::from_static("mcp-name");
 
-fn call(id: Value, name: &str, meta: Value) -> Value {
-    let mut meta = meta;
+fn call(id: Value, name: &str, mut meta: Value) -> Value {
     meta["io.modelcontextprotocol/protocolVersion"] = json!("2026-07-28");
     meta["io.modelcontextprotocol/clientCapabilities"] = json!({});
     json!({"jsonrpc": "2.0", "id": id, "method": "tools/call", "params": {"name": name, "_meta": meta}})
@@ -39,9 +38,7 @@ async fn post_as(
     server: Option<Pipe>,
     message: &Value,
 ) -> Result<Response, Refusal> {
-    let mut headers = Headers::new();
-    headers.insert(ACCEPT, HeaderValue::from_static("application/json, text/event-stream"));
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    let mut headers = TestClient::new().headers;
     headers.insert(PROTOCOL_VERSION, HeaderValue::from_static("2026-07-28"));
     headers.insert(METHOD, HeaderValue::from_str(message["method"].as_str().expect("text")).expect("text"));
     if let Some(name) = message["params"]["name"].as_str() {
@@ -67,6 +64,16 @@ async fn post_as(
 
 async fn read(server: &mut FakeServer) -> Value {
     serde_json::from_str(&server.recv().await).expect("JSON")
+}
+
+/// Makes a call that starts `server`, and asserts that its response arrives.
+async fn complete_call(callers: &CallerServers, pipe: Pipe, server: &mut FakeServer, call: &Value) {
+    let serving = async {
+        let id = read(server).await["id"].take();
+        server.respond(id).await;
+    };
+    let (response, ()) = tokio::join!(post(callers, Some(pipe), call), serving);
+    assert_eq!(EventReader::new(response.expect("a response")).data().await["id"], 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -244,26 +251,14 @@ async fn server_exit_fails_calls_and_next_call_restarts_it() {
     reading.data().await;
     assert_eq!(reading.next().await, Some(Err(BodyError::Upstream)));
     let (second, mut server) = pipe(4);
-    let serving = async {
-        let request = read(&mut server).await;
-        server.respond(request["id"].clone()).await;
-        server
-    };
-    let (response, _server) = tokio::join!(post(&callers, Some(second), &call), serving);
-    assert_eq!(EventReader::new(response.expect("a response")).data().await["id"], 1);
+    complete_call(&callers, second, &mut server, &call).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_server_is_stopped() {
     let (callers, (pipe, mut server)) = (CallerServers::default(), pipe(4));
     let call = call(json!(1), "a", json!({}));
-    let serving = async {
-        let request = read(&mut server).await;
-        server.respond(request["id"].clone()).await;
-        server
-    };
-    let (response, mut server) = tokio::join!(post(&callers, Some(pipe), &call), serving);
-    EventReader::new(response.expect("a response")).data().await;
+    complete_call(&callers, pipe, &mut server, &call).await;
     server.assert_ended().await;
 }
 
@@ -274,12 +269,7 @@ async fn only_idle_server_without_tool_calls_is_evictable() {
         let mut call = call(json!(1), "a", json!({}));
         call["method"] = json!(method);
         post(&callers, None, &call).await.expect_err("no server");
-        let serving = async {
-            let request = read(&mut server).await;
-            server.respond(request["id"].clone()).await;
-        };
-        let (response, ()) = tokio::join!(post(&callers, Some(pipe), &call), serving);
-        assert_eq!(EventReader::new(response.expect("a response")).data().await["id"], 1);
+        complete_call(&callers, pipe, &mut server, &call).await;
 
         assert_eq!(callers.idlest(route().id), None);
         tokio::time::sleep(ringway_config::EVICTABLE_AFTER).await;

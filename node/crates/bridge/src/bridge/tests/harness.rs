@@ -111,7 +111,7 @@ impl TestClient {
     }
 
     pub(super) async fn post(&self, message: impl Into<Bytes>) -> Result<Response, Refusal> {
-        self.send(Method::POST, message.into(), async { panic!("no server may be started") }).await
+        self.send(Method::POST, message.into(), no_server()).await
     }
 
     pub(super) async fn call(&self, id: Value) -> EventReader {
@@ -121,9 +121,7 @@ impl TestClient {
     }
 
     pub(super) async fn get(&self) -> Response {
-        self.send(Method::GET, Bytes::new(), async { panic!("no server may be started") })
-            .await
-            .expect("a response")
+        self.send(Method::GET, Bytes::new(), no_server()).await.expect("a response")
     }
 
     pub(super) async fn listen(&self) -> EventReader {
@@ -135,9 +133,7 @@ impl TestClient {
     }
 
     pub(super) async fn delete(&self) -> Response {
-        self.send(Method::DELETE, Bytes::new(), async { panic!("no server may be started") })
-            .await
-            .expect("a response")
+        self.send(Method::DELETE, Bytes::new(), no_server()).await.expect("a response")
     }
 
     pub(super) async fn send(
@@ -228,6 +224,10 @@ impl EventReader {
     pub(super) async fn assert_ended(&mut self) {
         assert_eq!(self.next().await, None);
     }
+}
+
+async fn no_server() -> Result<Pipe, Refusal> {
+    panic!("no server may be started")
 }
 
 pub(super) fn start_options<F>(open: F, outlives_client: bool) -> StartOptions<F> {

@@ -93,19 +93,15 @@ impl Guardian {
                 self.reap_wardens();
             }
 
-            if wakeup.is_readable
-                && let Some(node) = &self.node
-            {
-                match wire::recv_descriptors(node)? {
-                    Some((control, pipes, denied_port)) => {
-                        if denied_port != 0 {
-                            sys::current().prepare_sandbox(denied_port);
-                        }
-                        self.fork_warden(control, pipes);
-                    }
-                    None => self.node = None,
-                }
+            let Some(node) = self.node.as_ref().filter(|_| wakeup.is_readable) else { continue };
+            let Some((control, pipes, denied_port)) = wire::recv_descriptors(node)? else {
+                self.node = None;
+                continue;
+            };
+            if denied_port != 0 {
+                sys::current().prepare_sandbox(denied_port);
             }
+            self.fork_warden(control, pipes);
         }
         Ok(())
     }

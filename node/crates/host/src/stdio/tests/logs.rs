@@ -2,50 +2,30 @@
 
 use super::*;
 use crate::stdio::log::{LOG_LINE_LEN_MAX, LOG_LINES_PER_SECOND};
-use std::io::Write;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use tracing::subscriber::DefaultGuard;
 use tracing::{Dispatch, Level};
-use tracing_subscriber::fmt::MakeWriter;
 
 /// Captures this thread's log output while the guard lives.
-#[derive(Clone, Default)]
-struct CapturedLog(Arc<Mutex<Vec<u8>>>);
+struct CapturedLog(tempfile::NamedTempFile);
 
 impl CapturedLog {
     fn capture() -> (Self, DefaultGuard) {
         // While only one subscriber exists, tracing disables a call site that a thread without one reaches first.
         static SECOND: OnceLock<Dispatch> = OnceLock::new();
         SECOND.get_or_init(|| Dispatch::new(tracing_subscriber::registry()));
-        let log = Self::default();
+        let log = Self(tempfile::NamedTempFile::new().expect("a file"));
+        let file = log.0.reopen().expect("a file");
         let subscriber =
-            tracing_subscriber::fmt().json().with_max_level(Level::INFO).with_writer(log.clone()).finish();
+            tracing_subscriber::fmt().json().with_max_level(Level::INFO).with_writer(file).finish();
         (log, tracing::subscriber::set_default(subscriber))
     }
 
     /// The logged lines about children.
     fn lines(&self) -> Vec<serde_json::Value> {
-        let text = String::from_utf8(self.0.lock().expect("no panic").clone()).expect("UTF-8");
+        let text = fs::read_to_string(&self.0).expect("UTF-8");
         let lines = text.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
         lines.filter(|line| line["target"] == "ringway::child").collect()
-    }
-}
-
-impl Write for CapturedLog {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("no panic").write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl<'a> MakeWriter<'a> for CapturedLog {
-    type Writer = Self;
-
-    fn make_writer(&'a self) -> Self {
-        self.clone()
     }
 }
 

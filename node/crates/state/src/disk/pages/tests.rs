@@ -1,5 +1,5 @@
 use super::*;
-use crate::disk::chunks::{VersionLookup, load_version, parse_hashes, write_manifest};
+use crate::disk::chunks::{CompleteVersion, parse_hashes, write_manifest};
 use crate::disk::manifest::{Extent, FileKind, FileTime};
 use crate::disk::pack::{Pack, hash};
 use proptest::prelude::*;
@@ -19,19 +19,14 @@ fn new_pack() -> Pack {
 
 fn parts(pack: &mut Pack, manifest: &Manifest) -> Vec<Vec<u8>> {
     let root = write_manifest(pack, manifest.clone()).expect("written").root;
-    parse_hashes(&pack.read(&root).expect("a root"))
-        .iter()
-        .map(|hash| pack.read(hash).expect("a part"))
-        .collect()
+    let list = pack.read(&root).expect("a root");
+    parse_hashes(&list).iter().map(|hash| pack.read(hash).expect("a part")).collect()
 }
 
 fn load(pack: &mut Pack, parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Manifest> {
     let list: Vec<_> = parts.into_iter().flat_map(|part| pack.add(part.as_ref()).expect("added")).collect();
     let root = pack.add(&list).expect("added");
-    match load_version(pack, root).ok()? {
-        VersionLookup::Complete(version) => Some(version.manifest.clone()),
-        VersionLookup::Missing(_) => None,
-    }
+    Some(CompleteVersion::load(pack, root).ok()?.manifest.clone())
 }
 
 #[test]
@@ -85,11 +80,8 @@ fn one_change_encodes_and_reads_three_pages() {
         written.insert(hash(bytes), bytes.to_vec());
         Ok(vec![hash(bytes)])
     };
-    let parts: Vec<_> = encode(&manifest(&files), &former, store)
-        .expect("encoded")
-        .iter()
-        .map(|page| page.parts[0])
-        .collect();
+    let pages = encode(&manifest(&files), &former, store).expect("encoded");
+    let parts: Vec<_> = pages.iter().map(|page| page.parts[0]).collect();
     assert_eq!(written.len(), 3);
     let (pages, _) = decode(&read_segments(&parts, &former, |hash| Ok(written[hash].clone())).expect("read"))
         .expect("valid");

@@ -2,7 +2,7 @@
 
 use super::{ExportMetadata, METADATA_FILE};
 use crate::disk::device::DiskSpace;
-use crate::error::{Result, StateError};
+use crate::error::{Result, StateError, is_disk_full};
 use crate::folder::walk::ENTRY_OVERHEAD;
 use std::cell::Cell;
 use std::error::Error;
@@ -59,9 +59,8 @@ pub(crate) fn unpack(archive: impl Read, dir: &Path, len_max: u64) -> Result<Exp
         } else if kind.is_file() {
             destination.write_file(entry, &path)?;
         } else if kind != EntryType::XGlobalHeader {
-            destination.add_len(
-                ENTRY_OVERHEAD.saturating_add(entry.header().entry_size().map_err(|_| incomplete_archive())?),
-            )?;
+            let len = entry.header().entry_size().map_err(|_| incomplete_archive())?;
+            destination.add_len(ENTRY_OVERHEAD.saturating_add(len))?;
             destination.unpack_other(entry)?;
         }
         allowance.set(HEADERS_LEN_MAX);
@@ -94,9 +93,8 @@ impl Destination<'_> {
         self.writes += 1;
         let is_check_due = self.writes.is_multiple_of(DISK_CHECK_INTERVAL) || len > COPY_LEN;
         if is_check_due && self.lacks_disk_space() {
-            return Err(
-                io::Error::new(io::ErrorKind::StorageFull, "state_dir has too little free space").into()
-            );
+            let text = "state_dir has too little free space";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text).into());
         }
         Ok(())
     }
@@ -140,9 +138,8 @@ impl Destination<'_> {
         file.set_len(offset)?;
 
         let header = entry.header();
-        if let Some(modified) =
-            header.mtime().ok().and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)))
-        {
+        let mtime = header.mtime().ok().map(Duration::from_secs);
+        if let Some(modified) = mtime.and_then(|mtime| UNIX_EPOCH.checked_add(mtime)) {
             file.set_modified(modified)?;
         }
         if let Ok(mode) = header.mode() {
@@ -177,7 +174,7 @@ impl Destination<'_> {
     /// Unpacks a directory, a link or a sparse file.
     fn unpack_other(&self, mut entry: Entry<'_, impl Read>) -> Result<()> {
         let Err(error) = entry.unpack_in(self.dir) else { return Ok(()) };
-        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        if is_disk_full(&error) {
             return Err(io::Error::from(error.kind()).into());
         }
         let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());

@@ -41,9 +41,7 @@ fn reads_format_1() {
     versions.sort_by_key(|version| version.saved_ms);
     let mut found = Vec::new();
     for version in versions {
-        let Ok(VersionLookup::Complete(content)) = chunks::load_version(&mut pack, version.root) else {
-            panic!("{version:?} is incomplete");
-        };
+        let content = CompleteVersion::load(&mut pack, version.root).expect("a complete version");
         found.push((content.manifest.text.as_deref().unwrap_or_default().to_owned(), version.is_replaced));
     }
     let expected = [(1, false), (2, false), (3, true)];

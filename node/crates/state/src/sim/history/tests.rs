@@ -239,12 +239,8 @@ async fn replaced_version_stays_for_a_week_without_state_history() {
     script.write(ANN, &["one", "two"]).await;
     let mut archive = UnpackedArchive::default();
     archive.metadata.text = Some("wrong".into());
-    let kept_ms = operations::replace(&node, id, &label(ANN), archive)
-        .await
-        .expect("no fault")
-        .undo
-        .kept_ms
-        .expect("present");
+    let replaced = operations::replace(&node, id, &label(ANN), archive).await.expect("no fault");
+    let kept_ms = replaced.undo.kept_ms.expect("present");
     assert!(script.check_out(ANN).await.is_replaced);
 
     advance(DAY * 6).await;
