@@ -7,7 +7,7 @@
 use super::calls::{Call, Class, Interest};
 use super::owners::{IdKind, Owner};
 use super::timers::{DEFER_TIMEOUT, PROBATION, WARNING_INTERVAL};
-use super::{Machine, RELATED_TASK, Session, SessionNumber, log_level_at};
+use super::{Machine, RELATED_TASK, SessionNumber, log_level_at};
 use proto::id::Principal;
 use ringway_mcp::{Message, Method, NOT_SERVED};
 use serde_json::json;
@@ -80,8 +80,8 @@ impl Machine {
     /// Delivers a notification whose caller is certain. A client that misses log messages is told so once.
     pub(super) fn notify_caller(&mut self, message: &Message) {
         let Some(cause) = self.attribute(message) else { return self.report_withheld(message) };
-        let Some(Session { settings, .. }) = self.sessions.get_mut(&cause.session) else { return };
-        if log_level_at(message, &["params", "level"]).is_some_and(|level| level < settings.log_level) {
+        let Some(session) = self.sessions.get_mut(&cause.session) else { return };
+        if log_level_at(message, &["params", "level"]).is_some_and(|level| level < session.log_level) {
             return;
         }
 
@@ -89,7 +89,7 @@ impl Machine {
             self.send_to_session(cause.session, message.clone());
         } else if message.method() != Method::Log {
             self.report_withheld(message);
-        } else if !std::mem::replace(&mut settings.has_log_notice, true) {
+        } else if !std::mem::replace(&mut session.has_log_notice, true) {
             self.report_withheld(message);
             let params = json!({ "level": "warning", "logger": "ringway", "data": LOG_NOTICE });
             self.send_to_session(cause.session, Message::notification(Method::Log, params));

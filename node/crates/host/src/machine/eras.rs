@@ -107,7 +107,7 @@ impl Machine {
     }
 
     pub(super) fn is_sessionless(&self, session: SessionNumber) -> bool {
-        self.sessions.get(&session).is_some_and(|session| session.settings.capabilities.is_none())
+        self.sessions.get(&session).is_some_and(|session| session.capabilities.is_none())
     }
 
     /// Returns whether the process can serve a new client, whose needs `next` describes. Completes `next` as the policy

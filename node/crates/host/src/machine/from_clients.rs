@@ -40,7 +40,7 @@ impl Machine {
 
     fn handle_initialized(&mut self, session: SessionNumber) {
         let with_roots = self.sessions.iter().filter(|(_, session)| {
-            session.settings.capabilities.as_ref().is_some_and(|declared| declared.contains(&"roots"))
+            session.capabilities.as_ref().is_some_and(|declared| declared.contains(&"roots"))
         });
         let has_only_roots = with_roots.map(|(number, _)| *number).eq([session]);
         // The process may still have the roots of a session that has ended.
@@ -57,9 +57,8 @@ impl Machine {
         let Some(client) = self.sessions.get_mut(&session) else { return };
         if request.method() == Method::Initialize {
             let is_declared = |name: &&str| request.raw(&["params", "capabilities", name]).is_some();
-            client.settings.capabilities =
-                Some(CLIENT_CAPABILITIES.into_iter().filter(is_declared).collect());
-            client.settings.supports_url_elicitation =
+            client.capabilities = Some(CLIENT_CAPABILITIES.into_iter().filter(is_declared).collect());
+            client.supports_url_elicitation =
                 request.raw(&["params", "capabilities", "elicitation", "url"]).is_some();
         }
 
@@ -155,7 +154,7 @@ impl Machine {
         let Some((level, session)) = log_level_at(&request, path).zip(self.sessions.get_mut(&session)) else {
             return request;
         };
-        session.settings.log_level = level;
+        session.log_level = level;
         if is_setting { request.edit("params", |params| params.with("level", r#""debug""#)) } else { request }
     }
 }

@@ -68,8 +68,7 @@ impl Machine {
         }
         self.last_session += 1;
         self.life.is_closing &= self.life.leaving.is_some();
-        let session = Session { caller, subscriptions: Default::default(), settings: Default::default() };
-        self.sessions.insert(self.last_session, session);
+        self.sessions.insert(self.last_session, Session { caller, ..Session::default() });
         Some(self.last_session)
     }
 

@@ -70,15 +70,10 @@ pub(crate) struct Policy {
 pub(crate) type SessionNumber = u64;
 
 /// An attached session, or the connection of one caller's sessionless clients.
+#[derive(Default)]
 struct Session {
     caller: Principal,
     subscriptions: BTreeSet<String>,
-    settings: ClientSettings,
-}
-
-/// The settings of a session that the machine applies in place of the server.
-#[derive(Default)]
-struct ClientSettings {
     /// The kinds of server request that the client supports. `None` if the client has not sent `initialize`.
     capabilities: Option<Vec<&'static str>>,
     supports_url_elicitation: bool,

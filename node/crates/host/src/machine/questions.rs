@@ -4,7 +4,7 @@ use super::attribution::Attribution;
 use super::calls::{Call, Stage};
 use super::owners::{IdKind, Owner};
 use super::timers::QUESTION_TIMEOUT;
-use super::{CLIENT_CAPABILITIES, Machine, Session, SessionNumber};
+use super::{CLIENT_CAPABILITIES, Machine, SessionNumber};
 use ringway_mcp::{INVALID_PARAMS, Id, METHOD_NOT_FOUND, Message, Method, NOT_SERVED};
 use tokio::time::Instant;
 
@@ -47,22 +47,22 @@ impl Machine {
 
     /// Passes a shared server's request to a client, unless the client does not support it.
     pub(super) fn ask_if_supported(&mut self, session: SessionNumber, request: Message) {
-        let Some(Session { caller, settings, .. }) = self.sessions.get(&session) else {
+        let Some(client) = self.sessions.get(&session) else {
             return self.reject(&request, NOT_SERVED, "The client has disconnected");
         };
         let method = request.method_name();
         let capability = CLIENT_CAPABILITIES.iter().find(|name| method.split('/').next() == Some(**name));
-        let declared = settings.capabilities.as_ref();
+        let declared = client.capabilities.as_ref();
         if !declared.is_some_and(|declared| capability.is_none_or(|name| declared.contains(name))) {
             return self.reject(&request, METHOD_NOT_FOUND, &format!("The client does not support {method}"));
         }
         let has_url = request.get::<String>(&["params", "mode"]).is_some_and(|mode| mode == "url");
-        if request.method() == Method::Elicit && has_url && !settings.supports_url_elicitation {
+        if request.method() == Method::Elicit && has_url && !client.supports_url_elicitation {
             return self.reject(&request, INVALID_PARAMS, "The client does not support URL elicitation");
         }
 
         if let Some(id) = request.get::<String>(&["params", "elicitationId"]) {
-            self.owners.insert(IdKind::Elicitation, &id, Owner { caller: *caller, session });
+            self.owners.insert(IdKind::Elicitation, &id, Owner { caller: client.caller, session });
         }
         for call in self.calls.iter_mut().filter(|call| call.is_from(session)) {
             if let Stage::Task(task) = &mut call.stage {

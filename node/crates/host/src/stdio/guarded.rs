@@ -164,7 +164,7 @@ impl GuardedChild {
 
         loop {
             match self.reports.next().await {
-                Some(WardenReport::Forked(pid)) => self.reports.processes.set_warden(pid),
+                Some(WardenReport::Forked(pid)) => self.reports.processes.warden = Some(Pid::from_raw(pid)),
                 Some(WardenReport::Started(pid)) => {
                     self.pid = pid;
                     self.reports.processes.set_child(Some(pid));

@@ -16,17 +16,13 @@ const POLL_MIN: Duration = Duration::from_micros(20);
 pub(crate) struct ProcessTree {
     /// 0 while there is no child.
     child: Arc<AtomicI32>,
-    warden: Option<Pid>,
+    pub(super) warden: Option<Pid>,
     pub(super) system: &'static dyn System,
 }
 
 impl ProcessTree {
     pub(super) fn new(system: &'static dyn System) -> Self {
         Self { child: Arc::default(), warden: None, system }
-    }
-
-    pub(super) fn set_warden(&mut self, pid: i32) {
-        self.warden = Some(Pid::from_raw(pid));
     }
 
     pub(super) fn set_child(&self, pid: Option<i32>) {
