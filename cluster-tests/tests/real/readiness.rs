@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_tests::real::http::Client;
 use cluster_tests::real::{
     Cluster, Plan, Route, Session, binaries, places, prepared, process, wait_for, wait_until,
 };
@@ -202,4 +203,15 @@ async fn command_that_no_peer_serves_keeps_no_node_out() {
         cluster.admin("new", "/readyz").await.is_ok_and(|response| response.status == 200)
     })
     .await;
+}
+
+#[tokio::test]
+async fn server_that_fails_every_probe_keeps_no_node_out() {
+    let ([key], file) = super::prepare::api_keys(["ann"]).await;
+    let route = Markers::new().route("[ $RINGWAY_SESSION = probe ] && exit 1").await.text("state", "caller");
+    let route = route.table("auth", &[("api_keys", &file)]).toml("sandbox", "false");
+    let mut cluster = Plan::nodes(1).routes(&[route]).start().await.unwrap();
+    Session::open_as(Client::with_token(&key), &cluster.url("a")).await.unwrap();
+    cluster.join("new").await.unwrap();
+    assert_eq!(cluster.admin("new", "/readyz").await.unwrap().status, 200);
 }

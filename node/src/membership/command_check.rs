@@ -195,7 +195,7 @@ impl CommandCheck {
                     let is_in_use =
                         self.backends.probes().running(&route) > usize::from(!route.keeps_state());
                     if report.state == ReplicaState::Failing
-                        && !is_in_use
+                        && !(is_in_use && self.backends.probes().has_passed(&route))
                         && rechecked.insert((newcomer.node, route.id))
                     {
                         self.check(&route).await;

@@ -157,7 +157,9 @@ impl Relay {
             tokio::select! {
                 biased;
                 input = self.input.recv() => match input?.message {
-                    ping if ping.method() == Method::Ping => self.output.send(Message::result(ping.id(), "{}")).await.ok()?,
+                    ping if matches!((ping.method(), ping.kind()), (Method::Ping, Kind::Request { .. })) => {
+                        self.output.send(Message::result(ping.id(), "{}")).await.ok()?;
+                    }
                     message => self.record_for_replay(&message),
                 },
                 () = sleep(listener_delay), if is_listener => {
@@ -228,18 +230,19 @@ impl Relay {
 
     /// Forwards messages in both directions until the attachment ends. Returns `None` if the session ends first.
     async fn forward(&mut self, Attachment { mut channel, ending }: Attachment) -> Option<Ending> {
-        // A request that was cancelled during the wait for the process must not run.
-        let waiting = std::iter::from_fn(|| Some(self.input.try_recv().ok()?.message));
-        let early = Vec::from_iter(waiting.take(INPUT_CAPACITY));
-        for cancellation in early.iter().filter(|message| message.method() == Method::Cancelled) {
-            self.record_for_replay(cancellation);
-        }
         let renumber = |(setting, id): (&Message, u64)| {
             setting.renumber(id).map_or(setting.clone(), |(request, _)| request)
         };
         let mut outbox: VecDeque<_> = self.settings.values().zip(REPLAY_ID..).map(renumber).collect();
+        // Read the waiting input first, because a request that it cancels must not run.
+        for _ in 0..self.input.len() {
+            let message = self.input.recv().await?.message;
+            self.record_for_replay(&message);
+            if !matches!(message.kind(), Kind::Request { .. }) {
+                outbox.push_back(message);
+            }
+        }
         outbox.extend(self.pending.iter().map(|(_, request)| request.clone()));
-        outbox.extend(early.into_iter().inspect(|message| self.record_for_replay(message)));
         if self.successor_work.is_some() {
             self.announce_possible_updates().await?;
         }

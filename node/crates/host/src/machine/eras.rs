@@ -27,6 +27,8 @@ const NEEDS_SESSION: &str = "Method not found; send initialize, or set `sessionl
 const SET_SESSIONLESS: &str =
     "The Ringway route has `sessionless = true`, so its server must speak MCP 2026-07-28";
 const RUNS_SESSIONLESS: &str = "The server's process speaks MCP 2026-07-28 to another client of this caller";
+const TRANSLATION_WARNING: &str = "translating a session, because a client without one uses the caller's server; the \
+    server can keep no data for the session";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequiredEra {
@@ -118,8 +120,14 @@ impl Machine {
             |profile: &Profile, name| profile.declares(name) && !(name == "roots" && command.withholds_roots);
         let can_be_asked = |profile| CLIENT_CAPABILITIES.into_iter().any(|name| declares(profile, name));
         let client = &join.profile;
-        let needs_session = client.has_session()
-            && (!join.can_translate || (can_be_asked(client) && !support.lacks_sessions.load(Relaxed)));
+        // A server may keep data by session, so translation is the second choice while a restart loses nothing.
+        let is_only_discovered = matches!(self.era.handshake, Handshake::Skipped(_))
+            && self.policy.required_era.is_none()
+            && !self.gate.is_used
+            && self.calls.iter().all(|call| call.class != Class::Stream);
+        let prefers_session =
+            (is_only_discovered || can_be_asked(client)) && !support.lacks_sessions.load(Relaxed);
+        let needs_session = client.has_session() && (prefers_session || !join.can_translate);
         let outgrown = self.era.is_outgrown.then_some(RequiredEra::Sessionless);
         next.required_era = needs_session.then_some(RequiredEra::Session).or(outgrown);
 
@@ -192,6 +200,9 @@ impl Machine {
                 self.respond(&call, response.with_id(&call.client_id));
             }
             Handshake::Skipped(text) => {
+                if !self.is_shared() && !self.policy.support.lacks_sessions.load(Relaxed) {
+                    tracing::warn!(route = self.policy.route, "{TRANSLATION_WARNING}");
+                }
                 let data = json!({ "supported": [FIRST_MODERN_REVISION] });
                 self.respond(&call, Message::error(&call.client_id, UNSUPPORTED_VERSION, text, Some(&data)));
             }

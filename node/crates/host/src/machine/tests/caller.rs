@@ -5,6 +5,7 @@ use super::*;
 /// Starts a hub, and returns the links of its server and of two initialized sessions.
 async fn start_hub() -> ([FrameLink; 3], Arc<Actor>) {
     let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+    assert!(admit(&hub, json!({})).0);
     let [mut one, mut two] = [join(&hub, 1), join(&hub, 1)];
     send(&one, json!({ "id": "one", "method": "initialize" })).await;
     send(&two, json!({ "id": "two", "method": "initialize" })).await;
@@ -257,10 +258,13 @@ async fn server_that_refuses_discovery_is_never_restarted_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn process_that_may_be_hung_ends_with_its_last_session() {
-    let ([mut server, one, two], _hub) = start_hub().await;
+    let ([mut server, one, two], hub) = start_hub().await;
+    let sessionless = join(&hub, 1);
     call(&one, &mut server).await;
     drop((one, two));
     assert_eq!(next(&mut server).await["method"], "notifications/cancelled");
+    assert!(!admit(&hub, json!({})).0);
+    drop(sessionless);
     assert_eq!(timeout(Duration::from_secs(1), server.from.recv()).await, Ok(None));
 }
 
@@ -304,5 +308,18 @@ async fn roots_and_log_level_end_with_their_session() {
         drop(session);
         sleep(Duration::from_secs(1)).await;
         assert!(!admit(&hub, json!({})).0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_replaces_a_sessionless_process_only_before_its_first_call() {
+    let (mut server, hub) = spawn_hub(policy(Scope::Caller, |_| {}));
+    let mut client = join(&hub, 1);
+    let params = json!({ "_meta": { "io.modelcontextprotocol/protocolVersion": "2026-07-28" } });
+    for (method, is_kept) in [("server/discover", false), ("tools/call", true)] {
+        let id = request(&client, &mut server, method, params.clone()).await;
+        send(&server, json!({ "id": id, "result": { "supportedVersions": ["2026-07-28"] } })).await;
+        next(&mut client).await;
+        assert_eq!(admit(&hub, json!({})).0, is_kept);
     }
 }
