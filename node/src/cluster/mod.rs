@@ -22,6 +22,7 @@ use ringway_decisions::routing::{self, Hop, RoutingContext, RoutingDecision, Rou
 use ringway_decisions::seeds::SILENT_SEED_TIMEOUT;
 use ringway_decisions::succession::Succession;
 use ringway_decisions::view::View;
+use ringway_gossip::Rooms;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use ringway_runtime::out_of_line;
@@ -75,6 +76,9 @@ pub(crate) struct Cluster {
     join_status: watch::Sender<Arc<JoinStatus>>,
     /// The number of sessions that this node owns.
     sessions: Arc<AtomicU32>,
+    own_room: Mutex<Option<Arc<str>>>,
+    /// Kept apart from the topology, because rooms change far more often.
+    peer_rooms: ArcSwap<Rooms>,
     started: Instant,
     /// Whether unknown nodes can be treated as permanently gone.
     unknown_is_gone: AtomicBool,
@@ -105,6 +109,8 @@ impl Cluster {
             seeds_known: AtomicBool::new(false),
             join_status: watch::Sender::default(),
             sessions: Arc::default(),
+            own_room: Mutex::default(),
+            peer_rooms: ArcSwap::default(),
             started: Instant::now(),
             unknown_is_gone: AtomicBool::new(false),
             forgotten: ForgottenNodes::new(lease),
@@ -220,6 +226,23 @@ impl Cluster {
 
     pub(crate) fn sessions(&self) -> &Arc<AtomicU32> {
         &self.sessions
+    }
+
+    /// Sets the description of this node's room for servers, which gossip carries to the other nodes.
+    pub(crate) fn set_room(&self, room: String) {
+        *self.own_room.locked() = Some(room.into());
+    }
+
+    /// Returns the latest known room of a node, which may be this one. `None` if the node has announced none.
+    pub(crate) fn room(&self, node: NodeRef) -> Option<Arc<str>> {
+        if node.tag == self.tag {
+            return self.own_room.locked().clone();
+        }
+        self.peer_rooms.load().get(&node).cloned()
+    }
+
+    pub(crate) fn set_peer_rooms(&self, rooms: Rooms) {
+        self.peer_rooms.store(Arc::new(rooms));
     }
 
     pub(crate) fn topology(&self) -> Arc<Topology> {

@@ -26,7 +26,7 @@ pub(crate) async fn run_membership(name_check: Arc<NameCheck>, me: NodeInfo) -> 
     name_check.claim().await?;
     let cluster = &name_check.runner.cluster;
     name_check.gossip.announce(&NodeInfo { node: cluster.me(), phase: cluster.phase(), ..me }).await;
-    tokio::try_join!(follow_gossip(&name_check), publish_own_state(&name_check.gossip, cluster))?;
+    tokio::try_join!(follow_gossip(&name_check), exchange_state(&name_check.gossip, cluster))?;
     Ok(())
 }
 
@@ -47,8 +47,8 @@ async fn follow_gossip(name_check: &Arc<NameCheck>) -> anyhow::Result<()> {
     }
 }
 
-/// Announces this node's phase, incarnation and load.
-async fn publish_own_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()> {
+/// Announces this node's phase, incarnation, load and room, and reads the other nodes' rooms.
+async fn exchange_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()> {
     let mut phases = cluster.watch_phase();
     let mut joined_at = None;
     loop {
@@ -61,6 +61,10 @@ async fn publish_own_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result
         gossip.announce_phase(phase).await;
         gossip.announce_incarnation(cluster.me().inc).await;
         gossip.announce_sessions(cluster.sessions().load(Ordering::Relaxed)).await;
+        if let Some(room) = cluster.room(cluster.me()) {
+            gossip.announce_room(&room).await;
+        }
+        cluster.set_peer_rooms(gossip.rooms().await);
         let _ = periodic::timeout(LOAD_INTERVAL, phases.changed()).await;
     }
 }

@@ -11,6 +11,7 @@ mod liveness;
 pub mod nodes;
 mod reach;
 mod retired;
+mod rooms;
 mod seeds;
 
 use crate::nodes::Census;
@@ -19,6 +20,7 @@ pub use fingerprints::Fingerprints;
 pub use nodes::client_address;
 pub use reach::NodeReachability;
 pub use retired::{RETIRED_LEN_MAX, Retirements};
+pub use rooms::Rooms;
 pub use seeds::{SeedResolution, SeedResolver};
 
 use carrier::GossipTransport;
@@ -148,6 +150,15 @@ impl Gossip {
         self.handle
             .with_chitchat(|chitchat| nodes::announce_sessions(chitchat.self_node_state(), sessions))
             .await;
+    }
+
+    pub async fn announce_room(&self, room: &str) {
+        self.handle.with_chitchat(|chitchat| rooms::announce(chitchat.self_node_state(), room)).await;
+    }
+
+    /// Returns the latest room of all processes that announce one, including dead ones.
+    pub async fn rooms(&self) -> Rooms {
+        self.handle.with_chitchat(|chitchat| rooms::collect_all(chitchat, &self.cluster)).await
     }
 
     /// Announces this node's client addresses. Call this before [`announce`](Self::announce).
