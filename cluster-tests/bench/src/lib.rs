@@ -2,7 +2,7 @@
 //!
 //! Each entry of `CASES` is a module that gets a `Bench`, starts its own processes and adds results to the `Report`.
 //! `stage` starts the compared products, `load` generates requests, and `rounds` measures the products alternately.
-//! `hold`, `instructions` and `steady` are separate subcommands.
+//! `crowd`, `hold`, `instructions` and `steady` are separate subcommands.
 //!
 //! Wall time on a shared machine is noisy, so most goals are ratios of CPU time per request, which also determines how
 //! many nodes a load needs.
@@ -16,6 +16,7 @@ mod children;
 mod churn;
 mod context;
 mod cores;
+pub mod crowd;
 mod flood;
 pub mod hold;
 mod idle;

@@ -1,5 +1,5 @@
 //! Compares Ringway with the installed proxies: `cargo run --profile dist -p bench`. Prints a Markdown report, and saves it
-//! with JSON. Exits with 0 whatever the figures are.
+//! with JSON. Exits with 0 whatever the figures are, unless `crowd` finds a broken invariant.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -64,6 +64,14 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         save: Option<PathBuf>,
     },
+    /// Serve 10,000 users with saved state on three small nodes, through restarts, a kill and scaling
+    Crowd {
+        #[command(flatten)]
+        options: bench::crowd::Options,
+        /// Directory for bench.json and bench.md [default: target/bench-crowd]
+        #[arg(long, value_name = "DIR")]
+        save: Option<PathBuf>,
+    },
     /// Count the instructions and allocations of a local and a forwarded call; needs valgrind
     Instructions {
         /// Directory for bench.json, bench.md and the callgrind profiles [default: target/bench-instructions]
@@ -85,6 +93,9 @@ enum Command {
     /// Run the benchmark's stdio server
     #[command(hide = true)]
     StdioBackend { shape: usize },
+    /// Run the stdio server of `crowd`
+    #[command(hide = true)]
+    CrowdServer,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -127,6 +138,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             let time = Duration::from_secs(60) * minutes as u32;
             current_thread()?.block_on(bench::steady::run(workload, time, &dir))
         }
+        Command::Crowd { options, save } => {
+            let dir = save.unwrap_or_else(|| places::target().join("bench-crowd"));
+            current_thread()?.block_on(bench::crowd::run(&options, &dir))
+        }
+        Command::CrowdServer => bench::crowd::server::run_stand_in(),
         Command::Instructions { save } => {
             let dir = save.unwrap_or_else(|| places::target().join("bench-instructions"));
             current_thread()?.block_on(bench::instructions::run(&dir))

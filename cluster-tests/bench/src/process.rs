@@ -30,6 +30,11 @@ pub(super) fn resident(pid: libc::pid_t) -> anyhow::Result<u64> {
     status_bytes(pid, "VmRSS:")
 }
 
+/// Returns the highest resident memory so far (`VmHWM`) in bytes.
+pub(super) fn peak_resident(pid: libc::pid_t) -> anyhow::Result<u64> {
+    status_bytes(pid, "VmHWM:")
+}
+
 /// Returns the resident memory without the pages of files, such as the program (`RssAnon`), in bytes.
 pub(super) fn anonymous(pid: libc::pid_t) -> anyhow::Result<u64> {
     status_bytes(pid, "RssAnon:")

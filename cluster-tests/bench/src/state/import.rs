@@ -15,12 +15,21 @@ pub(super) async fn import(
     paths: impl IntoIterator<Item = String>,
 ) -> anyhow::Result<()> {
     let mut rng = SeededRng::new(1);
+    let with_data = |path| (path, (0..FILE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect());
+    import_files(node, name, paths.into_iter().map(with_data)).await
+}
+
+/// Like [`import`], with the given paths and contents.
+pub(crate) async fn import_files(
+    node: &Node,
+    name: &str,
+    files: impl IntoIterator<Item = (String, Vec<u8>)>,
+) -> anyhow::Result<()> {
     let mut archive = tar::Builder::new(Vec::new());
-    for path in paths {
+    for (path, data) in files {
         let mut header = tar::Header::new_gnu();
-        header.set_size(FILE_BYTES as u64);
+        header.set_size(data.len() as u64);
         header.set_mode(0o600);
-        let data: Vec<u8> = (0..FILE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
         archive.append_data(&mut header, path, &data[..])?;
     }
     let url = node.admin_url(&format!("/v1/state/{name}"));

@@ -2,7 +2,7 @@
 
 mod backup;
 pub(super) mod idle;
-mod import;
+pub(crate) mod import;
 pub(super) mod many_files;
 
 use std::time::Instant;
