@@ -1,6 +1,7 @@
 //! Validates the Helm chart and the plain YAML rendered from it. `RINGWAY_WRITE_KUBERNETES=1` regenerates that file.
 
 mod api_server;
+mod memory;
 mod state;
 mod upgrades;
 
@@ -78,10 +79,6 @@ async fn chart_is_valid_and_matches_plain_yaml() {
     assert!(monitoring.contains("kind: ServiceMonitor"));
     assert!(monitoring.contains(r#"job="ringway-peers"} == 0"#), "{monitoring}");
 
-    for (request, limit) in [("2Gi", "2Gi"), ("1.1G", "1.1G"), ("1050M", "1024Mi")] {
-        let yaml = render(&format!("resources.requests.memory={request}")).await;
-        assert!(yaml.contains(&format!("limits:\n              memory: {limit}\n")), "{yaml}");
-    }
     assert!(plain.contains("RINGWAY_LOG_FORMAT"));
     assert!(!render("config=log_format=\"text\"").await.contains("RINGWAY_LOG_FORMAT"));
     let inverted = ["--set", "autoscaling.enabled=true,autoscaling.min=5,autoscaling.max=2"];

@@ -73,10 +73,10 @@ zone: ""
 # Nodes, and needs `serviceAccount.create` or `serviceAccount.name`.
 zoneLookup: false
 
+# `auto` allows 64Mi for each stdio server of `config`: docs/kubernetes.md#memory. Without stdio routes, or in edition
+# 2026, the `auto` request is 64Mi.
 resources:
-  requests: { cpu: 250m, memory: 64Mi }
-  # `auto` is 512Mi, plus four times max_buffered_bytes, plus 64Mi for each stdio server that `config` allows.
-  # It is at least the request.
+  requests: { cpu: 250m, memory: auto }
   limits: { memory: auto }
 
 # For the node's container. A variable replaces the chart's variable of the same name.
@@ -129,6 +129,7 @@ autoscaling:
   min: 3
   max: 10
   cpuPercent: 70
+  memoryPercent: 0        # of the memory request, such as 60; 0 scales by CPU alone
 
 nameOverride: ""
 fullnameOverride: ""

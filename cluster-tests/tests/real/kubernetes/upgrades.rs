@@ -150,6 +150,22 @@ async fn autoscaling_keeps_the_live_count() {
     assert_eq!(release.spec().await["replicas"], 3);
 }
 
+#[tokio::test]
+#[ignore = "needs Helm and Kubernetes"]
+async fn upgrades_keep_the_memory_request_of_0_4_0() {
+    let server = ApiServer::start().await;
+    let values = json!({ "config": "route = [{ path = '/a', command = ['a'] }]" });
+    for (age, first_chart, request) in [("old", chart_0_4_0().await, "64Mi"), ("new", chart(), "1Gi")] {
+        let release = server.release(age).await;
+        stdout_of(release.try_upgrade(&first_chart, "", &values).await);
+        for flag in ["--reuse-values", "--reset-values"] {
+            release.upgrade(flag, values.clone()).await;
+            let node = &release.spec().await["template"]["spec"]["containers"][0];
+            assert_eq!(node["resources"]["requests"]["memory"], request, "{age} {flag}");
+        }
+    }
+}
+
 async fn has_edition(release: &Release<'_>) -> bool {
     let maps = release.get("configmaps").await;
     let config = maps["items"][0]["data"]["node.toml"].as_str().unwrap();

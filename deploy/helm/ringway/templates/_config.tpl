@@ -85,30 +85,6 @@ finds the setting in TOML that Helm can't parse.
 {{- if hasKey $settings "Error" }}{{ include "ringway.configFile" . | sha256sum }}{{ else }}{{ toJson $fixed | sha256sum }}{{ end }}
 {{- end }}
 
-{{/* The MiB that a node needs at its limits. An idle Node.js server takes 42 MiB. */}}
-{{- define "ringway.memoryMi" -}}
-{{- $settings := include "ringway.settings" . | fromJson }}
-{{- $sessions := 0 }}
-{{- $spares := 0 }}
-{{- $buffered := 134217728 }}
-{{- range $settings.route }}
-  {{- $buffered = max $buffered (mul 4 (.max_body_bytes | default 0)) }}
-  {{- if .command }}
-    {{- $sessions = add $sessions (.max_sessions | default 200) }}
-    {{- $spares = add $spares (.spare | default 0) }}
-  {{- end }}
-{{- end }}
-{{- $processes := add $spares (min $sessions ($settings.max_sessions | default $sessions)) }}
-{{- add 512 (div ($settings.max_buffered_bytes | default $buffered) 262144) (mul 64 $processes) }}
-{{- end }}
-
-{{/* The `auto` memory limit. Kubernetes refuses a limit below the request. */}}
-{{- define "ringway.memoryLimit" -}}
-{{- $needed := include "ringway.memoryMi" . }}
-{{- $request := (.Values.resources.requests).memory | default 0 | include "ringway.string" }}
-{{- gt (include "ringway.quantity" (list "resources.requests.memory" $request) | float64) (mulf $needed 0x1p20) | ternary $request (printf "%sMi" $needed) }}
-{{- end }}
-
 {{- define "ringway.serversSelector" -}}
 {{- include "ringway.stringMap" .Values.servers.selector }}
 {{- end }}

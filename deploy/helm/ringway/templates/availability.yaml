@@ -30,6 +30,14 @@ spec:
       resource:
         name: cpu
         target: { type: Utilization, averageUtilization: {{ .Values.autoscaling.cpuPercent }} }
+    {{- with .Values.autoscaling.memoryPercent }}
+    {{- include "ringway.validateMemoryTarget" $ }}
+    - type: ContainerResource
+      containerResource:
+        name: memory
+        container: ringway
+        target: { type: Utilization, averageUtilization: {{ . }} }
+    {{- end }}
   behavior:
     scaleDown:
       policies: [{ type: Pods, value: 1, periodSeconds: 60 }]

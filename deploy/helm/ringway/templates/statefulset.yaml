@@ -9,10 +9,6 @@
 {{- if $hasNativeSidecars }}
   {{- range .Values.sidecars }}{{ $initContainers = append $initContainers (merge (dict "restartPolicy" "Always") .) }}{{ end }}
 {{- end }}
-{{- $resources := .Values.resources | default dict | deepCopy }}
-{{- if eq (toString ($resources.limits).memory) "auto" }}
-  {{- $_ := set $resources.limits "memory" (include "ringway.memoryLimit" .) }}
-{{- end }}
 {{- /* A proxy that accepts connections for a dead pod hides its death. */}}
 {{- $annotations := dict "traffic.sidecar.istio.io/excludeInboundPorts" "7400" "traffic.sidecar.istio.io/excludeOutboundPorts" "7400"
       "checksum/config" (include "ringway.restartChecksum" .) -}}
@@ -62,7 +58,7 @@ spec:
           {{- else }}
           exec: { command: [ringway, drain, --deadline, "{{ int $drain.deadline }}"] }
           {{- end }}
-      resources: {{- toYaml $resources | nindent 8 }}
+      resources: {{- include "ringway.resources" . | nindent 8 }}
       {{- include "ringway.securityContext" . | nindent 6 }}
     {{- if and .Values.sidecars (not $hasNativeSidecars) }}
     {{- include "ringway.yaml" .Values.sidecars | nindent 4 }}
