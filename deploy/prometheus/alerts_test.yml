@@ -326,3 +326,38 @@ tests:
             exp_annotations:
               summary: "a serves states that don't continue the data in the backup"
               description: "Compare the generations in ringway backup. Then restore the other data, or discard it with ringway backup delete."
+
+  - name: A full node evicts idle servers, refuses a burst, and later refuses for good
+    interval: 1m
+    input_series:
+      - { series: 'ringway_memory_limit_bytes{job="ringway",instance="a",cluster="c"}', values: "1000x60" }
+      - { series: 'ringway_memory_used_bytes{job="ringway",instance="a",cluster="c"}', values: "850x60" }
+      - { series: 'ringway_server_evictions_total{job="ringway",instance="a",cluster="c"}', values: "0+500x60" }
+      - { series: 'ringway_server_refusals_total{job="ringway",instance="a",cluster="c"}', values: "0x30 9x10 9+2x20" }
+    promql_expr_test:
+      - { eval_time: 30m, expr: ALERTS, exp_samples: [] }
+    alert_rule_test:
+      - { eval_time: 33m, alertname: RingwayServersRefused, exp_alerts: [] }
+      - eval_time: 55m
+        alertname: RingwayServersRefused
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, cluster: c }
+            exp_annotations:
+              summary: "The nodes have no room for more stdio servers"
+              description: "Clients get overloaded. ringway top shows what uses the memory. Add nodes or memory, or raise max_sessions if memory is free."
+
+  - name: A server is stopped for its memory, and later another
+    interval: 1m
+    input_series:
+      - { series: 'ringway_server_stops_total{job="ringway",instance="a",cluster="c",route="/mcp",cause="node_memory"}', values: "_x20 1x30 2x10" }
+    promql_expr_test:
+      - { eval_time: 55m, expr: 'count(ALERTS{alertname="RingwayServerStopped"})', exp_samples: [{ value: 1 }] }
+    alert_rule_test:
+      - eval_time: 22m
+        alertname: RingwayServerStopped
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c, route: /mcp, cause: node_memory }
+            exp_annotations:
+              summary: "a stopped a server of /mcp at a limit (node_memory)"
+              description: "Its running calls failed, and its unsaved state is lost. The node's log names the server, and ringway top lists the largest ones."
+      - { eval_time: 45m, alertname: RingwayServerStopped, exp_alerts: [] }

@@ -4,6 +4,7 @@
 pub(crate) mod groups;
 mod service;
 pub(crate) mod upstreams;
+pub(crate) mod usage;
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;

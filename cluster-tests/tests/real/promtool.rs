@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_tests::real::prometheus::{Prometheus, promtool};
-use cluster_tests::real::{Cluster, Cost, Session, http, places, wait_for};
+use cluster_tests::real::upstream::fixture_stdio;
+use cluster_tests::real::{Cluster, Cost, Plan, Route, Session, Upstream, http, places, wait_for};
 use serde_json::Value;
 
 use super::prepare::{HttpSetup, counting_cluster};
@@ -13,7 +14,8 @@ use super::prepare::{HttpSetup, counting_cluster};
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Metrics that have no samples in a healthy cluster.
-const MAY_BE_EMPTY: [&str; 6] = [
+const MAY_BE_EMPTY: [&str; 7] = [
+    "ringway_server_stops_total",
     "ringway_spans_",
     "ringway_upstream_errors_total",
     "ringway_upstream_failures_total",
@@ -28,7 +30,7 @@ async fn promtool_accepts_rules_tests_and_example_config() {
     let _cpu = Cost::HalfCore.reserve().await;
     let dir = places::workspace().join("deploy/prometheus");
     for (arguments, output) in [
-        (["check", "rules", "alerts.yml"], "22 rules found"),
+        (["check", "rules", "alerts.yml"], "24 rules found"),
         (["check", "config", "prometheus.yml"], "is valid prometheus config"),
         (["test", "rules", "alerts_test.yml"], "SUCCESS"),
     ] {
@@ -47,7 +49,9 @@ async fn promtool_accepts_rules_tests_and_example_config() {
 #[ignore = "needs Prometheus"]
 async fn every_grafana_query_finds_scraped_data() {
     let _cpu = Cost::HalfCore.reserve().await;
-    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let server = Upstream::fixture().await.unwrap();
+    let routes = [Route::upstream(&server.url), Route::command(&fixture_stdio().await.unwrap()).at("/stdio")];
+    let mut cluster = Plan::nodes(3).routes(&routes).start().await.unwrap();
     let mut sessions = Vec::new();
     for url in cluster.urls().iter().cycle().take(9) {
         sessions.push((Session::open(url).await.unwrap(), 0));
@@ -86,7 +90,7 @@ async fn every_grafana_query_finds_scraped_data() {
     }
     let rules = prometheus.get("rules").await.unwrap();
     let rules = rules["groups"][0]["rules"].as_array().unwrap().clone();
-    assert!(rules.len() == 22 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
+    assert!(rules.len() == 24 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
 }
 
 #[tokio::test]

@@ -91,6 +91,7 @@ async fn cli_shows_routes_and_sessions_of_other_nodes() {
     let team = Team::start().await;
     assert_routes(&team).await;
     assert_grouped_sessions(&team).await;
+    assert_top(&team).await;
     team.output(&["state"], |text| text.contains("caller ann") && text.contains(BOB)).await;
 
     let stderr = team.output(&["stderr", "notes"], |text| text.matches("<i>ready</i>").count() >= 2).await;
@@ -123,6 +124,28 @@ async fn assert_routes(team: &Team) {
         expected.iter().all(|part| text.contains(part))
     };
     team.output(&["routes"], has_all).await;
+}
+
+async fn assert_top(team: &Team) {
+    wait_for("both callers' servers are measured", TIMEOUT, async || {
+        let mut listing: Value = serde_json::from_str(&team.output(&["top", "--json"], |_| true).await)?;
+        let servers: [Value; 2] = serde_json::from_value(listing["servers"].take())?;
+        let sizes = servers.each_ref().map(|server| server["memory_bytes"].as_f64().unwrap());
+        anyhow::ensure!(sizes[0] >= sizes[1] && sizes[1] > 0.0, "{servers:?}");
+        let total = team.cluster.metric_total("ringway_server_memory_bytes", &[("route", "/notes")]).await?;
+        anyhow::ensure!(total == sizes[0] + sizes[1], "{total}: {servers:?}");
+
+        let nodes: [Value; 3] = serde_json::from_value(listing["nodes"].take())?;
+        for node in nodes {
+            let count = servers.iter().filter(|server| server["node"] == node["name"]).count();
+            assert_eq!(node["servers"], count);
+            assert!(node["memory_used_bytes"].as_u64() < node["memory_limit_bytes"].as_u64(), "{node}");
+        }
+        Ok(())
+    })
+    .await;
+    team.output(&["top"], |text| text.contains("/notes  ann") && text.contains(BOB)).await;
+    team.output(&["top", "--sort", "cpu", "--limit", "1"], |text| text.contains("1 of 2 servers")).await;
 }
 
 async fn assert_grouped_sessions(team: &Team) {

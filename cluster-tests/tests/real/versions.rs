@@ -116,6 +116,18 @@ async fn takeovers_work_with_0_4_0() {
     take_over_both_ways(&["0.4.0"]).await;
 }
 
+#[tokio::test]
+#[ignore = "needs other versions of Ringway"]
+async fn top_names_nodes_of_0_4_0() {
+    let mut cluster = Plan::nodes(1).start().await.unwrap();
+    cluster.set_program(prepared::ringway("0.4.0").unwrap());
+    cluster.add("b", &[]).await.unwrap();
+    cluster.settled().await.unwrap();
+
+    let top = cluster.run_cli("a", &["top"]).await.assert_code(1);
+    assert!(top.stdout.contains("\na ") && top.stderr.contains("did not answer: b"), "{top:?}");
+}
+
 async fn take_over_both_ways(releases: &[&str]) {
     let _cpu = Cost::HalfCore.reserve().await;
     let current = ringway().await.unwrap();

@@ -3,7 +3,7 @@
 use super::respond::{denied_response, error_response, json_response, text_response};
 use super::routes::Resource;
 use super::{Admin, backup, drain, events, forget, health, history, lookup, membership, page};
-use super::{callers, retired, service, sessions, state, stderr, traffic, upstreams};
+use super::{callers, retired, servers, service, sessions, state, stderr, traffic, upstreams};
 use hyper::{Method, StatusCode};
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -36,7 +36,10 @@ impl Admin {
         match resource {
             Resource::Livez => text_response(StatusCode::OK, "text/plain", "ok\n"),
             Resource::Readyz => health::readiness_response(self),
-            Resource::Metrics => health::render_metrics(self, &request.headers),
+            Resource::Metrics => {
+                servers::update_metrics(self);
+                health::render_metrics(self, &request.headers)
+            }
             Resource::Members => json_response(StatusCode::OK, &membership::membership_json(self).await),
             Resource::Ring => json_response(StatusCode::OK, &membership::ring_json(self, query)),
             Resource::Lookup => match lookup::lookup_query(query) {
@@ -56,6 +59,10 @@ impl Admin {
             Resource::Forget => forget::forget(self, request.body).await,
             Resource::Backups | Resource::Backup => backup::handle(self, method, rest, query).await,
             Resource::Routes => json_response(StatusCode::OK, &service::list_routes(self).await),
+            Resource::Servers => match servers::list_query(query) {
+                Ok(query) => json_response(StatusCode::OK, &servers::list_servers(self, &query).await),
+                Err(error) => error_response(StatusCode::BAD_REQUEST, &error.to_string()),
+            },
             Resource::Stderr => stderr::recent_stderr(self, query).await,
             Resource::Upstreams => match upstreams::is_cluster_scope(query) {
                 Ok(is_cluster_scope) => {

@@ -17,6 +17,7 @@ mod query;
 mod respond;
 pub(crate) mod retired;
 mod routes;
+mod servers;
 mod service;
 pub(crate) mod sessions;
 mod silence;

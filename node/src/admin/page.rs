@@ -37,6 +37,7 @@ const FILES: &[(&str, &str, &str)] = &[
     file!(JAVASCRIPT, "members.js"),
     file!(JAVASCRIPT, "ring.js"),
     file!(JAVASCRIPT, "routes.js"),
+    file!(JAVASCRIPT, "servers.js"),
     file!(JAVASCRIPT, "sessions.js"),
     file!(JAVASCRIPT, "source.js"),
     file!(JAVASCRIPT, "states.js"),

@@ -25,6 +25,8 @@ pub(super) enum Resource {
     /// The backup of one state; its name follows the path.
     Backup,
     Routes,
+    /// The running stdio servers.
+    Servers,
     Stderr,
     Upstreams,
     /// The upstreams that operators have taken out of service.
@@ -39,7 +41,7 @@ pub(super) enum Resource {
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 22] = [
+    pub(super) const ALL: [Self; 23] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -54,6 +56,7 @@ impl Resource {
         Self::Backups,
         Self::Backup,
         Self::Routes,
+        Self::Servers,
         Self::Stderr,
         Self::Upstreams,
         Self::Retired,
@@ -81,6 +84,7 @@ impl Resource {
             Self::Backups => "/v1/backup",
             Self::Backup => "/v1/backup/",
             Self::Routes => "/v1/routes",
+            Self::Servers => "/v1/servers",
             Self::Stderr => "/v1/stderr",
             Self::Upstreams => "/v1/upstreams",
             Self::Retired => "/v1/retired",
@@ -104,6 +108,7 @@ impl Resource {
             | Self::Events
             | Self::Backups
             | Self::Routes
+            | Self::Servers
             | Self::Stderr
             | Self::Upstreams
             | Self::States

@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::events::Events;
 use crate::membership::departures::DepartureTracker;
+use crate::membership::past_verdicts;
 use crate::router::{RouteError, Router};
 use crate::sessions::Sessions;
 use crate::{known_lists, newer_version};
@@ -98,7 +99,14 @@ impl PeerRequests {
             }
             FrameKind::GetRouteCalls => writer.write_message(&self.queries.local_calls(frame.read()?)).await,
             FrameKind::GetStderr => writer.write_message(&self.queries.local_stderr(frame.read()?)).await,
+            FrameKind::GetUsage => writer.write_message(&self.queries.local_usage(frame.read()?)).await,
             FrameKind::GetCallerNames => writer.write_message(&self.queries.local_names(frame.read()?)).await,
+            FrameKind::FetchVerdicts => {
+                writer.write_message(&past_verdicts::page(&self.cluster, frame.read()?)).await
+            }
+            FrameKind::FindUnusedRoutes => {
+                writer.write_message(&self.sessions.find_unused_routes(&frame.read()?)).await
+            }
             FrameKind::Hello
             | FrameKind::HelloAck
             | FrameKind::Gossip
@@ -122,6 +130,9 @@ impl PeerRequests {
             | FrameKind::RouteCallsListed
             | FrameKind::StderrListed
             | FrameKind::CallerNamesListed
+            | FrameKind::UsageReport
+            | FrameKind::VerdictsFetched
+            | FrameKind::UnusedRoutes
             | FrameKind::FetchFolder
             | FrameKind::FolderFetched
             | FrameKind::StateStream

@@ -2,13 +2,13 @@
 
 use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, CodecError, EndSession,
-    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FolderFetched,
-    ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames, GetHistory, GetLoad,
-    GetRouteCalls, GetStderr, HandOverSession, Hello, HelloAck, History, LeaseMessage, ListReplicas,
-    ListSessions, ListUpstreams, ListsStored, LoadReport, NotHere, RecordFetched, RecordsStored, Refusal,
-    ReplicasListed, RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StateStream,
-    StderrListed, StoreCallCounts, StoreLists, StoreRecords, UpstreamsListed, WireMessage, WireVersion,
-    codec,
+    EndSessionResponse, EventNotice, ExplainSession, FRAME_HEAD_LEN, FetchFolder, FetchRecord, FetchVerdicts,
+    FindUnusedRoutes, FolderFetched, ForwardHead, ForwardResponseHead, FrameHead, FrameKind, GetCallerNames,
+    GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage, HandOverSession, Hello, HelloAck, History,
+    LeaseMessage, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport, NotHere, RecordFetched,
+    RecordsStored, Refusal, ReplicasListed, RouteCallsListed, SessionAccepted, SessionExplained,
+    SessionsListed, StateStream, StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes,
+    UpstreamsListed, UsageReport, VerdictsFetched, WireMessage, WireVersion, codec,
 };
 
 pub(super) const TOKENS: &[&str] = &[
@@ -94,6 +94,12 @@ fn assert_round_trip(kind: FrameKind, payload: &[u8]) {
         FrameKind::StderrListed => check!(StderrListed, payload),
         FrameKind::GetCallerNames => check!(GetCallerNames, payload),
         FrameKind::CallerNamesListed => check!(CallerNamesListed, payload),
+        FrameKind::GetUsage => check!(GetUsage, payload),
+        FrameKind::UsageReport => check!(UsageReport, payload),
+        FrameKind::FetchVerdicts => check!(FetchVerdicts, payload),
+        FrameKind::VerdictsFetched => check!(VerdictsFetched, payload),
+        FrameKind::FindUnusedRoutes => check!(FindUnusedRoutes, payload),
+        FrameKind::UnusedRoutes => check!(UnusedRoutes, payload),
         FrameKind::StoreLists => check!(StoreLists, payload),
         FrameKind::ListsStored => check!(ListsStored, payload),
         FrameKind::ListUpstreams => check!(ListUpstreams, payload),

@@ -52,10 +52,16 @@ pub enum FrameKind {
     CallerNamesListed = 44,
     StoreLists = 45,
     ListsStored = 46,
+    GetUsage = 47,
+    UsageReport = 48,
+    FetchVerdicts = 49,
+    VerdictsFetched = 50,
+    FindUnusedRoutes = 51,
+    UnusedRoutes = 52,
 }
 
 impl FrameKind {
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 50] = [
         Self::Hello,
         Self::HelloAck,
         Self::Gossip,
@@ -100,6 +106,12 @@ impl FrameKind {
         Self::CallerNamesListed,
         Self::StoreLists,
         Self::ListsStored,
+        Self::GetUsage,
+        Self::UsageReport,
+        Self::FetchVerdicts,
+        Self::VerdictsFetched,
+        Self::FindUnusedRoutes,
+        Self::UnusedRoutes,
     ];
 
     pub fn from_number(number: u8) -> Option<Self> {

@@ -25,10 +25,13 @@ mod refusal;
 #[cfg(test)]
 mod released;
 mod replicas;
+mod routes;
 mod saved;
 mod service;
 mod state;
 mod upstreams;
+mod usage;
+mod verdicts;
 mod version;
 
 pub use crate::encoding::{ExtensionFields, Field};
@@ -57,6 +60,7 @@ pub use record::{
 };
 pub use refusal::{CommandFailure, GoneReason, Limit, Reason, Refusal, StartFailure, StateFailure};
 pub use replicas::{ListReplicas, ListedReplica, ReplicasListed};
+pub use routes::{FindUnusedRoutes, UnusedRoutes};
 pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
 pub use service::{
     CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed, StderrLine,
@@ -67,4 +71,6 @@ pub use state::{
     StateTimeline, StateVersion, TimelineId,
 };
 pub use upstreams::{ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, UpstreamsListed};
+pub use usage::{ChildUsage, GetUsage, MemoryUsage, NodeUsage, UsageOrder, UsageReport};
+pub use verdicts::{FetchVerdicts, VerdictsFetched};
 pub use version::WireVersion;

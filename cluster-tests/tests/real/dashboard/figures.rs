@@ -176,14 +176,27 @@ fn check_sessions(page: &Value, api_data: &Value, with_ages: bool) -> anyhow::Re
 /// Rates and ages change with time, so these tables are only compared with the responses that the page rendered.
 fn check_service(page: &Value) -> anyhow::Result<usize> {
     let mut compared = 0;
-    for (table, keys) in [
-        ("routes", ["path", "calls", "errors", "refused", "p50_ms", "p99_ms"]),
-        ("states", ["id", "route", "session", "bytes", "saved_s_ago", "owner"]),
+    let last = &page["last"];
+    let node_keys = [
+        "name",
+        "memory_used_bytes",
+        "memory_limit_bytes",
+        "servers",
+        "servers_memory_bytes",
+        "servers_cpu_cores",
+    ];
+    let server_keys = ["pid", "route", "node", "memory_bytes", "cpu_cores", "disk_bytes"];
+    for (table, items, keys) in [
+        ("routes", &last["routes"]["routes"], ["path", "calls", "errors", "refused", "p50_ms", "p99_ms"]),
+        ("states", &last["states"]["states"], ["id", "route", "session", "bytes", "saved_s_ago", "owner"]),
+        ("memory", &last["servers"]["nodes"], node_keys),
+        ("servers", &last["servers"]["servers"], server_keys),
     ] {
-        let (shown, expected) = (list(&page[table]), list(&page["last"][table][table]));
+        let (shown, expected) = (list(&page[table]), list(items));
         ensure!(shown.len() == expected.len(), "{} {table}, the JSON has {}", shown.len(), expected.len());
         for item in expected {
-            let row = shown.iter().find(|row| row[keys[0]]["value"] == item[keys[0]]);
+            let row =
+                shown.iter().find(|row| check_value(table, keys[0], &row[keys[0]], &item[keys[0]]).is_ok());
             let row = row.with_context(|| format!("no row for {item}"))?;
             for key in keys {
                 check_value(table, key, &row[key], item.get(key).unwrap_or(&item["last_minute"][key]))?;

@@ -44,6 +44,8 @@ async fn assert_service_view(browser: &mut Browser) {
         ("#routes", "deny whoami for ann"),
         ("#sessions", BOB),
         ("#sessions", "2 members"),
+        ("#memory", "MiB"),
+        ("#servers", BOB),
         ("#states", BOB),
         ("#states [data-figure=copies]", ", "),
         ("#stderr", "<i>ready</i>"),

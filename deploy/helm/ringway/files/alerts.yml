@@ -175,6 +175,25 @@ groups:
           summary: "Clients connect faster than {{ $labels.instance }} serves them"
           description: "New connections take seconds or time out. Add nodes or cores."
 
+      # A node that is full of idle, saved servers is healthy, so no alert watches the memory itself.
+      - alert: RingwayServersRefused
+        expr: sum by (cluster, job) (increase(ringway_server_refusals_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The nodes have no room for more stdio servers"
+          description: "Clients get overloaded. ringway top shows what uses the memory. Add nodes or memory, or raise max_sessions if memory is free."
+
+      - alert: RingwayServerStopped
+        # The series first appears with the first stop, which increase() misses.
+        expr: >
+          increase(ringway_server_stops_total[15m]) > 0
+          or (ringway_server_stops_total > 0 unless ringway_server_stops_total offset 15m)
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} stopped a server of {{ $labels.route }} at a limit ({{ $labels.cause }})"
+          description: "Its running calls failed, and its unsaved state is lost. The node's log names the server, and ringway top lists the largest ones."
+
       - alert: RingwayFilesRunOut
         expr: process_open_fds{job=~"ringway|.*ringway-peers"} > 0.8 * process_max_fds{job=~"ringway|.*ringway-peers"}
         for: 5m

@@ -31,6 +31,7 @@ mod stderr;
 mod survey;
 mod table;
 mod tool_call;
+mod top;
 mod upstreams;
 
 pub use args::NodeArgs;
@@ -153,6 +154,8 @@ enum Command {
     },
     /// List the routes, with their auth, tool rules, and the last minute's calls, errors and latency
     Routes(AdminArgs),
+    /// List the nodes' memory, and the stdio servers that use the most memory, CPU or disk
+    Top(top::TopArgs),
     /// Show the recent stderr of a route's stdio servers on all nodes
     Stderr {
         /// The route's path, such as /mcp
@@ -241,6 +244,7 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Events { session: Some(id), admin } => events::print_history(&admin, &id),
         Command::Forget { name, yes, admin } => forget::run(&admin, &name, yes),
         Command::Routes(args) => routes::run(&args),
+        Command::Top(args) => top::run(&args),
         Command::Stderr { route, admin } => stderr::run(&admin, &route),
         Command::Upstreams(args) => upstreams::run(&args),
         Command::Retire(args) => retire::run(&args),

@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 63] = [
+pub(super) const CATALOG: [MetricInfo; 72] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -121,6 +121,27 @@ pub(super) const CATALOG: [MetricInfo; 63] = [
         "Event streams of clients whose session's owner was lost, by outcome",
     ),
     gauge("ringway_children", "", "Child processes of stdio servers"),
+    gauge(
+        "ringway_memory_limit_bytes",
+        "",
+        "Memory that this node and its stdio servers may use; absent if it is not measured",
+    ),
+    gauge("ringway_memory_used_bytes", "", "Memory that counts towards the limit of this node"),
+    gauge("ringway_servers", "route", "Stdio servers that run on this node"),
+    gauge("ringway_server_memory_bytes", "route", "Private memory of stdio servers and their descendants"),
+    gauge("ringway_server_cpu_cores", "route", "Recent CPU load of stdio servers and their descendants"),
+    counter(
+        "ringway_server_stops_total",
+        "route, cause = route_memory, node_memory, route_disk, node_disk",
+        "Stdio servers stopped because they exceeded their route's limit, or to protect the node",
+    ),
+    counter("ringway_server_evictions_total", "", "Idle stdio servers put to sleep to make room"),
+    counter(
+        "ringway_server_moves_total",
+        "",
+        "Stdio servers stopped so that they continue on a node with more room",
+    ),
+    counter("ringway_server_refusals_total", "", "Starts of stdio servers refused for lack of room"),
     gauge(
         "ringway_sessions_asleep",
         "",

@@ -29,6 +29,7 @@ labels! {
     TakeoverLabels { how: &'static str, outcome: &'static str }
     MemberLabels { route: String, member: String, event: &'static str }
     LossLabels { route: String, evidence: &'static str }
+    StopLabels { route: String, cause: &'static str }
     OutcomeLabels { outcome: &'static str }
     ListenerLabels { mouth: &'static str }
     EventLabels { kind: &'static str }

@@ -11,6 +11,8 @@ mod peers;
 mod process;
 mod recent_calls;
 mod requests;
+mod route_family;
+mod servers;
 mod text;
 mod tool_calls;
 
@@ -22,5 +24,6 @@ pub use prometheus_client::metrics::gauge::Gauge;
 pub use prometheus_client::metrics::histogram::Histogram;
 pub use recent_calls::RecentCalls;
 pub use requests::{ANSWERED, RequestCounters, ServedBy};
+pub use servers::{RouteUsage, ServerMetrics, ServerTotals};
 pub use text::MetricsFormat;
 pub use tool_calls::CallOutcome;

@@ -6,6 +6,8 @@ use super::deaths::RecentDeaths;
 use super::histograms::{Histograms, coarse_histogram, fine_histogram};
 use super::peers::PeerMetrics;
 use super::process::ProcessCollector;
+use super::route_family::RouteFamily;
+use super::servers::ServerMetrics;
 use super::text::MetricsFormat;
 use super::tool_calls::ToolCalls;
 use crate::labels::{
@@ -31,7 +33,7 @@ pub(crate) type Seconds = Gauge<f64, AtomicU64>;
 /// All metrics of a node.
 pub struct Metrics {
     registry: Registry,
-    pub(super) requests: Family<RequestLabels, Counter>,
+    pub(super) requests: RouteFamily<RequestLabels>,
     /// The sum of `requests`, which `Family` does not provide.
     pub(super) requests_all: AtomicU64,
     pub(super) request_seconds: Histograms<WayLabels>,
@@ -47,12 +49,13 @@ pub struct Metrics {
     pub reborn: Counter,
     pub sessions: Family<StateLabels, Gauge>,
     pub session_backups: Gauge,
-    pub opened: Family<RouteLabels, Counter>,
+    pub opened: RouteFamily<RouteLabels>,
     pub open_seconds: Histogram,
     pub(crate) ended: Family<EndedLabels, Counter>,
     pub nodes: Family<PhaseLabels, Gauge>,
     pub streams: Gauge,
     pub children: Gauge,
+    pub servers: ServerMetrics,
     pub asleep: Gauge,
     pub backup_lag: Gauge,
     pub backup_unrestored: Gauge,
@@ -63,10 +66,10 @@ pub struct Metrics {
     pub state_copies_min: Gauge,
     pub state_dead_peers: Gauge,
     pub saved_states: Family<OutcomeLabels, Counter>,
-    pub member_events: Family<MemberLabels, Counter>,
-    pub state_losses: Family<LossLabels, Counter>,
+    pub member_events: RouteFamily<MemberLabels>,
+    pub state_losses: RouteFamily<LossLabels>,
     pub reattached: Family<OutcomeLabels, Counter>,
-    pub upstream_errors: Family<ErrorLabels, Counter>,
+    pub upstream_errors: RouteFamily<ErrorLabels>,
     pub upstream_failures: Family<UpstreamLabels, Counter>,
     pub upstream_seconds: Histograms<UpstreamLabels>,
     pub upstream_up: Family<UpstreamLabels, Gauge>,
@@ -103,7 +106,7 @@ impl Metrics {
     pub fn new() -> Self {
         let mut metrics = Self {
             registry: Registry::default(),
-            requests: Family::default(),
+            requests: RouteFamily::default(),
             requests_all: AtomicU64::new(0),
             request_seconds: Family::new_with_constructor(fine_histogram),
             tool_calls: ToolCalls::default(),
@@ -118,12 +121,13 @@ impl Metrics {
             reborn: Counter::default(),
             sessions: Family::default(),
             session_backups: Gauge::default(),
-            opened: Family::default(),
+            opened: RouteFamily::default(),
             open_seconds: fine_histogram(),
             ended: Family::default(),
             nodes: Family::default(),
             streams: Gauge::default(),
             children: Gauge::default(),
+            servers: ServerMetrics::default(),
             asleep: Gauge::default(),
             backup_lag: Gauge::default(),
             backup_unrestored: Gauge::default(),
@@ -134,10 +138,10 @@ impl Metrics {
             state_copies_min: Gauge::default(),
             state_dead_peers: Gauge::default(),
             saved_states: Family::default(),
-            member_events: Family::default(),
-            state_losses: Family::default(),
+            member_events: RouteFamily::default(),
+            state_losses: RouteFamily::default(),
             reattached: Family::default(),
-            upstream_errors: Family::default(),
+            upstream_errors: RouteFamily::default(),
             upstream_failures: Family::default(),
             upstream_seconds: Family::new_with_constructor(coarse_histogram),
             upstream_up: Family::default(),
@@ -161,9 +165,9 @@ impl Metrics {
     }
 
     fn register(&mut self) {
-        self.add("ringway_requests_total", self.requests.clone());
+        self.add("ringway_requests_total", self.requests.family.clone());
         self.add("ringway_request_seconds", self.request_seconds.clone());
-        self.add("ringway_tool_calls_total", self.tool_calls.calls.clone());
+        self.add("ringway_tool_calls_total", self.tool_calls.calls.family.clone());
         self.add("ringway_tool_seconds", self.tool_calls.seconds.clone());
         self.add("ringway_session_not_found_total", self.sessions_not_found.clone());
         self.add("ringway_forwards_total", self.forwards.clone());
@@ -174,7 +178,7 @@ impl Metrics {
         self.add("ringway_rebirths_total", self.reborn.clone());
         self.add("ringway_sessions", self.sessions.clone());
         self.add("ringway_session_backups", self.session_backups.clone());
-        self.add("ringway_sessions_opened_total", self.opened.clone());
+        self.add("ringway_sessions_opened_total", self.opened.family.clone());
         self.add("ringway_session_open_seconds", self.open_seconds.clone());
         self.add("ringway_sessions_ended_total", self.ended.clone());
         self.add("ringway_members", self.nodes.clone());
@@ -186,10 +190,10 @@ impl Metrics {
         self.add("ringway_state_copies_min", self.state_copies_min.clone());
         self.add("ringway_state_dead_peers", self.state_dead_peers.clone());
         self.add("ringway_saved_states_total", self.saved_states.clone());
-        self.add("ringway_member_events_total", self.member_events.clone());
-        self.add("ringway_state_losses_total", self.state_losses.clone());
+        self.add("ringway_member_events_total", self.member_events.family.clone());
+        self.add("ringway_state_losses_total", self.state_losses.family.clone());
         self.add("ringway_reattached_total", self.reattached.clone());
-        self.add("ringway_upstream_errors_total", self.upstream_errors.clone());
+        self.add("ringway_upstream_errors_total", self.upstream_errors.family.clone());
         self.add("ringway_upstream_failures_total", self.upstream_failures.clone());
         self.add("ringway_upstream_seconds", self.upstream_seconds.clone());
         self.add("ringway_upstream_up", self.upstream_up.clone());
@@ -207,6 +211,7 @@ impl Metrics {
         self.add("ringway_lease_remaining_seconds", self.lease_remaining.clone());
         self.add("ringway_parked_seconds", self.parked.clone());
         self.add("ringway_audit_lines_dropped_total", self.audit_lines_dropped.clone());
+        self.registry.register_collector(Box::new(self.servers.clone()));
         self.registry.register_collector(Box::new(ProcessCollector));
     }
 
@@ -283,8 +288,9 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RequestCounters;
     use crate::catalog::CATALOG;
+    use crate::{RequestCounters, RouteUsage, ServerTotals};
+    use proto::wire::MemoryUsage;
     use std::collections::BTreeSet;
     use std::fmt::Write as _;
     use std::path::Path;
@@ -326,6 +332,14 @@ mod tests {
         metrics.upstream_up.get_or_create(&upstream).set(1);
         metrics.upstream_sessions.get_or_create(&upstream).set(1);
         metrics.connections("clients").inc();
+        metrics.servers.set(ServerTotals {
+            memory: Some(MemoryUsage { used_bytes: 1, limit_bytes: 2, source: String::new() }),
+            routes: [(route(), RouteUsage { servers: 3, memory_bytes: 4, cores: 0.5 })].into(),
+            stops: vec![(route(), "node_memory", 6)],
+            evicted: 7,
+            moved: 8,
+            refused: 9,
+        });
         metrics.events.get_or_create(&EventLabels { kind: "joined" }).inc();
         let fingerprint = || "01234567".to_owned();
         metrics.secrets.get_or_create(&SecretLabels { fingerprint: fingerprint(), role: "used" }).set(1);
@@ -385,6 +399,27 @@ mod tests {
                     assert!(known, "{sample}: {label} is not listed as one of {expected:?}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn server_metrics_show_the_latest_totals() {
+        let metrics = populated();
+        let before = metrics.render(MetricsFormat::Plain);
+        metrics.servers.set(ServerTotals::default());
+        let after = metrics.render(MetricsFormat::Plain);
+        for sample in [
+            "ringway_memory_used_bytes 1",
+            "ringway_memory_limit_bytes 2",
+            r#"ringway_servers{route="/x"} 3"#,
+            r#"ringway_server_memory_bytes{route="/x"} 4"#,
+            r#"ringway_server_cpu_cores{route="/x"} 0.5"#,
+            r#"ringway_server_stops_total{route="/x",cause="node_memory"} 6"#,
+            "ringway_server_evictions_total 7",
+            "ringway_server_moves_total 8",
+            "ringway_server_refusals_total 9",
+        ] {
+            assert!(before.contains(sample) && !after.contains(sample), "{sample}\n{before}");
         }
     }
 

@@ -5,11 +5,12 @@ use super::link::Peers;
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
     AcquireCall, AcquireCallResponse, CallCountsStored, CallerNamesListed, EndOutcome, EndSession,
-    EndSessionResponse, ExplainSession, FetchFolder, FetchRecord, FolderCopy, FolderFetched, GetCallerNames,
-    GetHistory, GetLoad, GetRouteCalls, GetStderr, HandOverSession, History, Lane, ListReplicas,
-    ListSessions, ListUpstreams, ListsStored, LoadReport, RecordFetched, RecordsStored, ReplicasListed,
-    RouteCallsListed, SessionAccepted, SessionExplained, SessionsListed, StderrListed, StoreCallCounts,
-    StoreLists, StoreRecords, UpstreamsListed, WireMessage,
+    EndSessionResponse, ExplainSession, FetchFolder, FetchRecord, FetchVerdicts, FindUnusedRoutes,
+    FolderCopy, FolderFetched, GetCallerNames, GetHistory, GetLoad, GetRouteCalls, GetStderr, GetUsage,
+    HandOverSession, History, Lane, ListReplicas, ListSessions, ListUpstreams, ListsStored, LoadReport,
+    RecordFetched, RecordsStored, ReplicasListed, RouteCallsListed, SessionAccepted, SessionExplained,
+    SessionsListed, StderrListed, StoreCallCounts, StoreLists, StoreRecords, UnusedRoutes, UpstreamsListed,
+    UsageReport, VerdictsFetched, WireMessage,
 };
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -62,6 +63,15 @@ impl Peers {
         self.call(to, addr, query).await
     }
 
+    pub async fn fetch_usage(
+        self: &Arc<Self>,
+        to: NodeRef,
+        addr: SocketAddr,
+        query: GetUsage,
+    ) -> Option<UsageReport> {
+        self.call(to, addr, &query).await
+    }
+
     pub async fn fetch_caller_names(
         self: &Arc<Self>,
         to: NodeRef,
@@ -89,6 +99,25 @@ impl Peers {
         list: ListReplicas,
     ) -> Option<ReplicasListed> {
         self.call(to, addr, &list).await
+    }
+
+    /// Requests a page of the verdicts that a node knows.
+    pub async fn fetch_verdicts(
+        self: &Arc<Self>,
+        to: NodeRef,
+        addr: SocketAddr,
+        request: FetchVerdicts,
+    ) -> Option<VerdictsFetched> {
+        self.call(to, addr, &request).await
+    }
+
+    pub async fn find_unused_routes(
+        self: &Arc<Self>,
+        to: NodeRef,
+        addr: SocketAddr,
+        query: &FindUnusedRoutes,
+    ) -> Option<UnusedRoutes> {
+        self.call(to, addr, query).await
     }
 
     /// Asks a node to end a session.

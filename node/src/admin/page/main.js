@@ -12,6 +12,7 @@ import { listenToLookups, lookupPath, showFound, showRefusal } from './lookup.js
 import { showMembers } from './members.js';
 import { drawRing } from './ring.js';
 import { showRoutes } from './routes.js';
+import { serversPath, showMemory, showServers } from './servers.js';
 import { sessionsPath, showSessions, turnPages } from './sessions.js';
 import { Source } from './source.js';
 import { showStates } from './states.js';
@@ -22,7 +23,7 @@ import { currentView, listenToViews, openView } from './views.js';
 import { time } from './words.js';
 
 const at = (id) => document.getElementById(id);
-const last = { members: null, ring: null, traffic: null, upstreams: null, sessions: null, lookup: null, routes: null, states: null, stderr: null };
+const last = { members: null, ring: null, traffic: null, upstreams: null, sessions: null, lookup: null, routes: null, servers: null, states: null, stderr: null };
 window.ringway = { last };
 
 /** The node that is highlighted on the ring, or null. */
@@ -47,6 +48,7 @@ const sources = {
   upstreams: new Source({ path: () => '/v1/upstreams', show: showAll('upstreams'), told: toldOf('upstreams') }),
   sessions: serviceSource('sessions', sessionsPath),
   routes: serviceSource('routes', () => '/v1/routes'),
+  servers: serviceSource('servers', () => serversPath(at('servers-sort'))),
   states: serviceSource('states', () => '/v1/state', STATES_PAUSE_MS),
   stderr: serviceSource('stderr', stderrPath),
   lookup: new Source({ path: lookupPath, show: showAll('lookup'), told: toldOfLookup }),
@@ -95,6 +97,10 @@ function showAll(name) {
       case 'routes':
         showRoutes(tableParts(name), json);
         showStderrRoutes(stderrParts(), json, () => sources.stderr.now());
+        break;
+      case 'servers':
+        showMemory(tableParts('memory'), json);
+        showServers(tableParts(name), json);
         break;
       case 'states':
         showStates(tableParts(name), json);
@@ -230,6 +236,7 @@ at('token-form').addEventListener('submit', (event) => {
 });
 listenToViews(everythingNow);
 listenToLookups(at('look-form'), () => sources.lookup.now());
+at('servers-sort').addEventListener('change', () => sources.servers.now());
 turnPages(sessionsParts(), () => sources.sessions.now());
 document.addEventListener('visibilitychange', () => {
   if (document.hidden) return;
