@@ -66,6 +66,7 @@ fn build(file: Option<(&Path, &str)>, flags: Flags, checks: KeyFileChecks) -> Re
         if flags.trial.is_some() { config.name.to_string() } else { config.cluster.to_string() };
     config.private.set_home_prefix(home_prefix);
     config.warnings.extend(warnings::find(&config.routes));
+    config.warnings.extend(warnings::unenforced_memory_limit(&config));
     Ok(config)
 }
 

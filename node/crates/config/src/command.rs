@@ -1,6 +1,7 @@
 //! A route's settings for its command: where the server's state is stored, and when its processes run.
 
 use super::raw::{ConfigErrors, ConfigTable, Located, StringOrTable};
+use super::size::read_size;
 use super::state::{self, StatePolicy, StateScope};
 use super::template::STATE_PLACEHOLDER;
 use super::time::read_duration;
@@ -22,6 +23,9 @@ pub(super) struct CommandSettings {
     sandbox: Option<Located<bool>>,
     spare: Option<Located<usize>>,
     sleep_after: Option<Located<Duration>>,
+    memory_max: Option<Located<u64>>,
+    disk_max: Option<Located<u64>>,
+    rebalance: Option<Located<bool>>,
 }
 
 impl CommandSettings {
@@ -36,6 +40,9 @@ impl CommandSettings {
             sandbox: table.take_boolean("sandbox", errors),
             spare: table.take_integer("spare", errors),
             sleep_after: read_duration("sleep_after", table.take_string("sleep_after", errors), errors),
+            memory_max: read_size(table, "max_memory", errors),
+            disk_max: read_size(table, "max_disk", errors),
+            rebalance: table.take_boolean("rebalance", errors),
         }
     }
 
@@ -57,10 +64,14 @@ impl CommandSettings {
             self.sandbox.map(|setting| setting.location),
             self.spare.map(|setting| setting.location),
             self.sleep_after.map(|setting| setting.location),
+            self.memory_max.map(|setting| setting.location),
+            self.disk_max.map(|setting| setting.location),
+            self.rebalance.map(|setting| setting.location),
         ];
         if let Some(location) = locations.into_iter().flatten().next() {
             let keys = state::KEYS.join(", ")
-                + ", state_exclude, cwd, env_file, sandbox, save_state, load_state, spare and sleep_after";
+                + ", state_exclude, cwd, env_file, sandbox, save_state, load_state, max_memory, max_disk, \
+                   rebalance, spare and sleep_after";
             errors.add(location, format!("{keys} are for a command"));
         }
     }
@@ -107,6 +118,9 @@ impl CommandSettings {
             state_tools,
             spare: spare.map_or(0, |setting| setting.value),
             sleep_after: sleep_after.map(|setting| setting.value),
+            memory_max: self.memory_max.map(|setting| setting.value),
+            disk_max: self.disk_max.map(|setting| setting.value),
+            is_pinned: self.rebalance.is_some_and(|setting| !setting.value),
             ..command
         }
     }

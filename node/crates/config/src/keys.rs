@@ -51,6 +51,7 @@ pub(super) const KEYS: &[Key] = &[
     reload("send_timeout"),
     reload("keep_alive_timeout"),
     reload("max_sessions"),
+    reload("max_memory"),
     reload("new_sessions_per_second"),
     reload("max_buffered_bytes"),
     variable("secret").confidential(),

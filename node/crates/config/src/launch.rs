@@ -21,6 +21,9 @@ pub struct Launch {
     pub withheld: BTreeSet<String>,
     pub cwd: Option<PathBuf>,
     pub sandbox: Option<Sandbox>,
+    /// `state_dir`, if the child gets directories of its own there.
+    pub state_dir: Option<PathBuf>,
+    pub memory_max: Option<u64>,
 }
 
 /// A command's settings can't be expanded. The text never contains the value of a reference.
@@ -75,14 +78,18 @@ impl ChildCommand {
         let cwd = self.cwd.as_ref().map(|text| {
             self.working_dir(text, folder).map_err(|cause| LaunchError::Cwd { path: text.clone(), cause })
         });
+        let state_dir = private.state_dir.unwrap_or_default();
+        let has_directories = self.is_sandboxed || self.home.mode.is_separate() || self.disk_max.is_some();
         Ok(Launch {
             program: word(&self.program)?,
             arguments: self.arguments.iter().map(word).collect::<Result<_, _>>()?,
             env,
             withheld,
             cwd: cwd.transpose()?,
+            state_dir: has_directories.then(|| state_dir.clone()),
+            memory_max: self.memory_max,
             sandbox: self.is_sandboxed.then(|| Sandbox {
-                state_dir: private.state_dir.unwrap_or_default(),
+                state_dir,
                 files: private.files,
                 admin_port: private.admin_port,
             }),

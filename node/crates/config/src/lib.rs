@@ -41,6 +41,7 @@ mod separation;
 mod served;
 mod server_settings;
 mod shared_settings;
+mod size;
 mod state;
 mod takeover;
 mod template;

@@ -2,6 +2,7 @@
 
 use super::raw::{ConfigErrors, ConfigTable, Located};
 use super::route::Route;
+use super::size::read_size;
 use super::time::read_timeout;
 use ringway_http::budget;
 use ringway_os::sys::open_files;
@@ -62,12 +63,14 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug)]
 pub struct SessionLimits {
     pub sessions_max: Option<usize>,
+    /// The memory of the node and its stdio servers together, in bytes.
+    pub memory_max: Option<u64>,
     pub per_second: NonZeroU32,
 }
 
 impl Default for SessionLimits {
     fn default() -> Self {
-        Self { sessions_max: None, per_second: NEW_SESSIONS_DEFAULT }
+        Self { sessions_max: None, memory_max: None, per_second: NEW_SESSIONS_DEFAULT }
     }
 }
 
@@ -122,6 +125,7 @@ pub(super) fn read(table: &mut ConfigTable<'_>, errors: &mut ConfigErrors) -> (L
     };
     let mut session_limits = SessionLimits {
         sessions_max: read_positive(table, "max_sessions", errors),
+        memory_max: read_size(table, "max_memory", errors).map(|setting| setting.value),
         ..SessionLimits::default()
     };
     if let Some(rate) = table.take_integer("new_sessions_per_second", errors) {

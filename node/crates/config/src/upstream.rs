@@ -85,6 +85,12 @@ pub struct ChildCommand {
     pub sleep_after: Option<Duration>,
     /// Number of children started in advance for new sessions.
     pub spare: usize,
+    /// The memory of one server's processes together, in bytes.
+    pub memory_max: Option<u64>,
+    /// The size of one server's temporary directory and unsaved home together, in bytes.
+    pub disk_max: Option<u64>,
+    /// Whether running servers never move for balance.
+    pub is_pinned: bool,
 }
 
 /// The pair of tools that save and restore a server's state.

@@ -3,7 +3,7 @@
 use super::raw::MOVE_ABOVE_ROUTES;
 use super::rule_conflicts::find_conflicts;
 use super::template::STATE_PLACEHOLDER;
-use super::{AffinityKey, Route, Upstream};
+use super::{AffinityKey, Config, Route, Upstream};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,6 +25,15 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))
         .chain(no_routes)
+}
+
+pub(super) fn unenforced_memory_limit(config: &Config) -> Option<String> {
+    let mut commands = config.routes.iter().filter_map(|route| route.command());
+    let is_set =
+        config.new_sessions.memory_max.is_some() || commands.any(|command| command.memory_max.is_some());
+    (is_set && ringway_os::sys::current().memory().is_none()).then(|| {
+        "max_memory is not enforced, because Ringway can't measure memory on this system; use max_sessions".to_owned()
+    })
 }
 
 /// Warns if only the last route has `auth`, as happens when the line is appended to the file.

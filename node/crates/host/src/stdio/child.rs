@@ -26,6 +26,8 @@ const BLOCKED_WRITE_POLL: Duration = Duration::from_secs(1);
 const PIPE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a report of a child's exit waits for the rest of its stderr.
 const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long the end of a child's output waits for its exit status, if that may show an OOM kill.
+const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shutdown signals shared by the tasks of one child.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ struct ShutdownSignals {
     stop: CancellationToken,
     /// The session has dropped its pipe.
     session_closed: CancellationToken,
+    /// The child's exit status has been examined.
+    reaped: CancellationToken,
     /// All processes of the session have exited.
     exited: CancellationToken,
     /// The child's stderr has been read to its end.
@@ -183,6 +187,11 @@ async fn read_stdout(
     if !rest.is_empty() {
         sink.forward(rest, signals).await;
     }
+
+    // The cause must be known before the channel closes, or the running calls would be repeated.
+    if monitor.watched.may_be_oom_victim() {
+        let _ = timeout(EXIT_STATUS_TIMEOUT, signals.reaped.cancelled()).await;
+    }
 }
 
 /// Forwards a child's stdout lines to its session.
@@ -244,8 +253,14 @@ async fn wait_for_exit(
     let ChildLabel { route, session } = label;
     let status = reports.wait_exit_status(pid).await;
     let ended_by = signals.record_end(Side::Child);
+    if let Some(status) = status.filter(|_| ended_by == Side::Child) {
+        monitor.watched.explain_exit(status);
+    }
+    signals.reaped.cancel();
+
+    let is_explained = monitor.watched.server.overrun.get().is_some();
     match status {
-        Some(status) if status.success() || ended_by == Side::Node => {
+        Some(status) if status.success() || ended_by == Side::Node || is_explained => {
             tracing::info!(target: "ringway::child", route, session, pid, %status, "child process exited");
         }
         Some(status) => {

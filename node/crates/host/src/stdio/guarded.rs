@@ -116,7 +116,11 @@ impl GuardianHandle {
             stdout: pipe::Receiver::from_owned_fd(stdout.into())?,
             stderr: pipe::Receiver::from_owned_fd(stderr.into())?,
             warden_link: WardenLink(warden_link),
-            reports: WardenReports { socket: reports, processes: ProcessTree::new(self.system) },
+            reports: WardenReports {
+                socket: reports,
+                processes: ProcessTree::new(self.system),
+                temporary_ids: Vec::new(),
+            },
         };
 
         tokio::select! {
@@ -165,6 +169,7 @@ impl GuardedChild {
         loop {
             match self.reports.next().await {
                 Some(WardenReport::Forked(pid)) => self.reports.processes.warden = Some(Pid::from_raw(pid)),
+                Some(WardenReport::Temporary(id)) => self.reports.temporary_ids.push(id),
                 Some(WardenReport::Started(pid)) => {
                     self.pid = pid;
                     self.reports.processes.set_child(Some(pid));
@@ -202,6 +207,7 @@ async fn log_guardian(stderr: ChildStderr) {
 pub(super) struct WardenReports {
     socket: OwnedReadHalf,
     pub(super) processes: ProcessTree,
+    pub(super) temporary_ids: Vec<i32>,
 }
 
 impl WardenReports {

@@ -4,7 +4,8 @@
 
 use super::recent_stderr::RecentStderr;
 use super::secrets::Secrets;
-use crate::Permit;
+use super::watchdog::Registration;
+use crate::{Overrun, Permit};
 use proto::wire::{StartFailure, StderrLine};
 use ringway_config::{ChildCommand, Launch};
 use ringway_mcp::{Kind, Message, Method};
@@ -135,6 +136,7 @@ impl CommandHealth {
 /// Observes one child, and reports its start and its end.
 pub(super) struct ChildMonitor {
     health: Arc<CommandHealth>,
+    pub(super) watched: Registration,
     permit: Permit,
     spawned_at: Instant,
     start_timeout: Duration,
@@ -159,11 +161,13 @@ impl ChildMonitor {
         health: Arc<CommandHealth>,
         command: &ChildCommand,
         launch: &Launch,
+        watched: Registration,
         permit: Permit,
     ) -> Self {
         health.0.send_modify(|status| status.starting += 1);
         Self {
             health,
+            watched,
             permit,
             spawned_at: Instant::now(),
             start_timeout: command.start_timeout,
@@ -201,6 +205,7 @@ impl ChildMonitor {
         }
         match message.kind() {
             Kind::Response { .. } => {
+                self.watched.server.finish_start();
                 self.has_responded.store(true, Relaxed);
                 self.health.0.send_modify(|status| {
                     status.failure = None;
@@ -237,7 +242,11 @@ impl ChildMonitor {
 
         // After `start_timeout`, a child without a response is an unused spare, so its exit is not a start failure.
         let is_start = self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.start_timeout;
-        if is_start {
+        if let Some(overrun) = self.watched.server.overrun.get() {
+            // Only the route's memory limit would stop other users' starts too.
+            let is_start = is_start && matches!(overrun, Overrun::RouteMemory { .. });
+            self.record_failure(is_start.then_some(cause), format!("was stopped: {overrun}"));
+        } else if is_start {
             self.record_failure(Some(cause), format!("{cause} at its start"));
         } else if cause != StartFailure::Exited(0) {
             self.record_failure(None, cause.to_string());

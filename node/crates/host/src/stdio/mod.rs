@@ -35,27 +35,31 @@ mod rate_limit;
 mod recent_stderr;
 mod roots;
 mod secrets;
+mod watchdog;
 
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
-use crate::{ChildControl, Cpu, LaunchSpec, Permit, Spawner};
+use crate::{ChildControl, Cpu, LaunchSpec, Permit, Permits, Spawner};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub use health::CommandHealth;
 use log::ChildLabel;
 use proto::wire::StartFailure;
-use ringway_config::ChildCommand;
+use ringway_config::{ChildCommand, ServedRoutes};
 use ringway_mcp::channel::Channel;
 use ringway_os::sys::{self, System};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::collections::HashMap;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use watchdog::{Folders, Watchdog, WatchedServer};
+pub use watchdog::{NodeMemory, ServerUsage};
 
 /// The child processes of this node.
 #[derive(Debug)]
@@ -68,6 +72,7 @@ pub struct Children {
     last_number: AtomicU64,
     /// The health of each route's latest command.
     health: Mutex<HashMap<String, (ChildCommand, Arc<CommandHealth>)>>,
+    watchdog: Arc<Watchdog>,
 }
 
 impl Spawner for Children {
@@ -83,6 +88,11 @@ impl Spawner for Children {
 
     fn cpu(&self) -> Cpu {
         Cpu { cores: ringway_runtime::cores::count(), busy_time: || sys::current().total_cpu_time() }
+    }
+
+    fn is_failing(&self, route: &str, command: &ChildCommand) -> bool {
+        let by_route = self.health.locked();
+        by_route.get(route).is_some_and(|(known, health)| known == command && health.start_error().is_some())
     }
 
     fn start_failure_since<'a>(
@@ -109,7 +119,40 @@ impl Children {
             running,
             last_number: AtomicU64::new(0),
             health: Mutex::default(),
+            watchdog: Arc::default(),
         }
+    }
+
+    /// Starts to measure the children for `permits`, and to enforce the limits on memory and disk.
+    pub(crate) fn watch(&self, permits: &Arc<Permits>, state_dir: &Path) {
+        self.watchdog.start(self.system, permits, state_dir);
+    }
+
+    /// Limits the memory of this process and its children together.
+    pub fn set_memory_max(&self, max: Option<u64>) {
+        self.watchdog.set_memory_max(max);
+    }
+
+    /// Returns the latest measurements of each child.
+    pub fn usage(&self) -> Vec<ServerUsage> {
+        self.watchdog.servers().iter().map(|server| server.usage()).collect()
+    }
+
+    /// Returns `None` if this system can't measure memory.
+    pub fn memory(&self) -> Option<NodeMemory> {
+        self.watchdog.memory()
+    }
+
+    /// Returns the number of children that were stopped at a limit, by route and [cause](crate::Overrun::word).
+    pub fn overruns(&self) -> Vec<(String, &'static str, u64)> {
+        self.watchdog.overruns()
+    }
+
+    /// Forgets all other routes.
+    pub(crate) fn retain_routes(&self, served: &ServedRoutes) {
+        let is_served = |path: &str| served.iter().any(|route| route.path == path);
+        self.health.locked().retain(|route, _| is_served(route));
+        self.watchdog.retain_routes(is_served);
     }
 
     /// Returns the health of a route's command, which starts afresh when the command changes.
@@ -134,7 +177,7 @@ impl Children {
         folder: Option<&str>,
     ) -> io::Result<Channel> {
         let launch = LaunchSpec::anonymous(route, Arc::new(command.clone()), crate::Priority::Call);
-        let permit = crate::Permits::new(self.cpu()).acquire(proto::id::RouteId(0), launch.priority).await;
+        let permit = Permits::new(self.cpu()).acquire(proto::id::RouteId(0), launch.priority).await;
         Ok(self.spawn_named(&launch, name, folder, permit.expect("no limit")).await?.0)
     }
 
@@ -151,10 +194,19 @@ impl Children {
         let starting = async {
             let mut request = SpawnRequest::for_command(command, name, folder, env)?;
             request.home = command.home_plan(route, *caller, request.folder.as_deref());
+            let folders = Folders::new(command, &request).await;
             let child = self.start_guarded(&request).await.map_err(|error| {
                 io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
             })?;
-            io::Result::Ok((child, ChildMonitor::new(health.clone(), command, &request.launch, permit)))
+
+            let folders = folders.with_temporary(&request, &child.reports.temporary_ids);
+            let processes = child.reports.processes.clone();
+            let server = WatchedServer::new(launch, name, child.pid, processes, folders, permit.meter());
+            let watched = self.watchdog.register(server);
+            io::Result::Ok((
+                child,
+                ChildMonitor::new(health.clone(), command, &request.launch, watched, permit),
+            ))
         };
         let (child, monitor) = starting.await.inspect_err(|error| health.record_spawn_error(error))?;
 
@@ -165,7 +217,8 @@ impl Children {
         let (output_tx, from) = mpsc::channel(OUTPUT_CAPACITY);
         let name = ChildLabel { route: route.to_owned(), session: name.to_owned() };
         let processes = Arc::new(child.reports.processes.clone());
-        let control = ChildControl { processes, ended: CancellationToken::new() };
+        let overrun = monitor.watched.server.overrun.clone();
+        let control = ChildControl { processes, ended: CancellationToken::new(), overrun };
         let ended = control.ended.clone().drop_guard();
         let withholds_roots = command.withholds_roots;
         self.running.spawn(async move {

@@ -6,7 +6,7 @@
 use super::Children;
 use crate::{LaunchSpec, Launcher, Priority};
 use proto::id::RouteId;
-use ringway_config::{ChildCommand, Route};
+use ringway_config::{ChildCommand, Route, ServedRoutes};
 use ringway_mcp::channel::Channel;
 use ringway_mcp::{self as mcp, Kind, METHOD_NOT_FOUND, Message, Method, Revision, UNSUPPORTED_VERSION};
 use ringway_runtime::MutexExt;
@@ -123,6 +123,11 @@ impl Probes {
                 findings.support = SessionSupport::Unknown;
             }
         });
+    }
+
+    /// Forgets all other routes.
+    pub(crate) fn retain_routes(&self, served: &ServedRoutes) {
+        self.entries.locked().retain(|path, _| served.iter().any(|route| route.path == *path));
     }
 
     pub fn abort_all(&self) {

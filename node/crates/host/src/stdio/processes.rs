@@ -3,8 +3,9 @@
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use ringway_os::sys::System;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use ringway_runtime::MutexExt;
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long to wait for threads to stop. A thread that waits in vfork(2) for a stopped process never does.
@@ -18,11 +19,27 @@ pub(crate) struct ProcessTree {
     child: Arc<AtomicI32>,
     pub(super) warden: Option<Pid>,
     pub(super) system: &'static dyn System,
+    pauses: Arc<Mutex<Pauses>>,
+    was_killed: Arc<AtomicBool>,
+}
+
+/// The saver and the watchdog pause independently, so the processes resume when the last pause ends.
+#[derive(Debug, Default)]
+struct Pauses {
+    count: usize,
+    /// The processes that the ended pauses have stopped.
+    stopped: Vec<Pid>,
 }
 
 impl ProcessTree {
     pub(super) fn new(system: &'static dyn System) -> Self {
-        Self { child: Arc::default(), warden: None, system }
+        Self {
+            child: Arc::default(),
+            warden: None,
+            system,
+            pauses: Arc::default(),
+            was_killed: Arc::default(),
+        }
     }
 
     pub(super) fn set_child(&self, pid: Option<i32>) {
@@ -33,8 +50,25 @@ impl ProcessTree {
         Some(self.child.load(Ordering::SeqCst)).filter(|pid| *pid > 0).map(Pid::from_raw)
     }
 
-    fn list(&self) -> Vec<Pid> {
+    pub(super) fn list(&self) -> Vec<Pid> {
         self.child().and(self.warden).map(|warden| self.system.descendants(warden)).unwrap_or_default()
+    }
+
+    pub(super) fn was_killed(&self) -> bool {
+        self.was_killed.load(Ordering::SeqCst)
+    }
+
+    /// Sends SIGSTOP to all processes. Each stops at the end of its current system call.
+    pub(super) fn pause_without_waiting(&self) -> PauseGuard {
+        let mut paused = self.pause_group();
+        paused.stopped.extend(self.list().into_iter().filter(|pid| kill(*pid, Signal::SIGSTOP).is_ok()));
+        paused
+    }
+
+    fn pause_group(&self) -> PauseGuard {
+        self.pauses.locked().count += 1;
+        self.signal_group(Signal::SIGSTOP);
+        PauseGuard { processes: self.clone(), stopped: Vec::new() }
     }
 
     fn signal_group(&self, signal: Signal) {
@@ -45,12 +79,10 @@ impl ProcessTree {
 }
 
 impl ringway_state::Processes for ProcessTree {
-    /// Stops the processes with SIGSTOP. On Linux, also waits up to [`STOP_TIMEOUT`] for all their threads. Pauses of
-    /// one child must not overlap.
+    /// Stops the processes with SIGSTOP. On Linux, also waits up to [`STOP_TIMEOUT`] for all their threads.
     fn pause(&self) -> Box<dyn Send> {
-        let mut paused = PauseGuard { processes: self.clone(), stopped: Vec::new() };
+        let mut paused = self.pause_group();
         let began = Instant::now();
-        self.signal_group(Signal::SIGSTOP);
 
         // A process can fork until it has stopped, so repeat until no new one appears.
         loop {
@@ -73,6 +105,7 @@ impl ringway_state::Processes for ProcessTree {
 
     /// Sends SIGKILL, which also ends paused processes.
     fn kill(&self) {
+        self.was_killed.store(true, Ordering::SeqCst);
         let pids = self.list();
         self.signal_group(Signal::SIGKILL);
         for pid in pids {
@@ -85,17 +118,20 @@ impl ringway_state::Processes for ProcessTree {
     }
 }
 
-/// Resumes the processes when dropped.
-struct PauseGuard {
+/// Ends a pause when dropped.
+pub(super) struct PauseGuard {
     processes: ProcessTree,
     stopped: Vec<Pid>,
 }
 
 impl Drop for PauseGuard {
     fn drop(&mut self) {
-        if self.processes.child().is_some() {
-            for pid in self.stopped.iter().rev() {
-                let _ = kill(*pid, Signal::SIGCONT);
+        let mut pauses = self.processes.pauses.locked();
+        pauses.count -= 1;
+        pauses.stopped.append(&mut self.stopped);
+        if pauses.count == 0 && self.processes.child().is_some() {
+            for pid in pauses.stopped.drain(..).rev() {
+                let _ = kill(pid, Signal::SIGCONT);
             }
             self.processes.signal_group(Signal::SIGCONT);
         }

@@ -9,12 +9,14 @@ pub mod open_files;
 mod portable;
 mod reap;
 mod system;
+mod usage;
 
 #[cfg(target_os = "linux")]
 pub use linux::Linux;
 pub use portable::Portable;
 pub use reap::reap;
 pub use system::{Clock, FileBroker, FileWatcher, Sandbox, SandboxUnavailable, System, WatchId, WatchKind};
+pub use usage::{MemoryReading, MemorySource, MemorySpace, ProcessSample};
 
 use std::sync::LazyLock;
 

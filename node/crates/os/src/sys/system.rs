@@ -1,12 +1,13 @@
 //! The interface to the operating system.
 
+use super::usage::{MemoryReading, ProcessSample};
 use nix::sys::stat::FileStat;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fmt::Debug;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -137,6 +138,34 @@ pub trait System: Debug + Sync {
     fn process_usage(&self) -> Option<ProcessUsage> {
         None
     }
+
+    /// Reads the current limits and usage of this process's cgroups and of the machine.
+    fn memory(&self) -> Option<MemoryReading> {
+        None
+    }
+
+    /// Returns how many processes the kernel has killed for lack of memory in this cgroup, or else on the machine.
+    fn oom_kills(&self) -> Option<u64> {
+        None
+    }
+
+    fn sample_process(&self, _pid: Pid) -> Option<ProcessSample> {
+        None
+    }
+
+    /// Like [`ProcessSample::memory`], but divides each page among the processes that share it. Takes milliseconds for
+    /// each gigabyte, and fails for a process that forbids inspection.
+    fn proportional_memory(&self, _pid: Pid) -> Option<u64> {
+        None
+    }
+
+    /// Returns the files that a process holds open, but that have no name.
+    fn unlinked_files(&self, _pid: Pid) -> Vec<Metadata> {
+        Vec::new()
+    }
+
+    /// Asks the scheduler to run this thread soon after it wakes. The thread gets no larger share of the CPU.
+    fn prefer_low_latency(&self) {}
 
     /// Creates a watcher for the files in `folder`. Fails if it could miss changes on that file system, or if this
     /// process has too many watchers.

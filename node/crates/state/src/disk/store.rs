@@ -257,6 +257,11 @@ impl Store {
         self.dir.get().is_some()
     }
 
+    /// Returns `state_dir`, which may not exist.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
     /// Returns the store's directory, creating it if needed.
     pub fn dir(&self) -> io::Result<&Path> {
         if self.is_volatile {

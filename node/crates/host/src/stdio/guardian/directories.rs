@@ -9,6 +9,7 @@ use std::time::Duration;
 
 /// Where `npx`, `uvx` and `pipx` write below the home directory.
 const CACHES: [&str; 4] = [".cache", ".config", ".local/share", ".npm"];
+const TEMPORARY_PARENT: &str = "child-tmp";
 /// Minimum age of an unlocked temporary directory before it is removed. A younger one may be about to be locked.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
@@ -22,6 +23,8 @@ const LINK_DIRS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 pub(super) struct ChildDirectories {
     locks: Vec<Flock<File>>,
     temporary: Vec<PathBuf>,
+    /// The arguments of [`temporary_path`] for those directories.
+    pub(super) temporary_ids: Vec<i32>,
 }
 
 impl ChildDirectories {
@@ -33,9 +36,16 @@ impl ChildDirectories {
 
     /// Creates a temporary directory in `state_dir`, where other sandboxes can't see it.
     pub(super) fn create_temporary(&mut self, state_dir: &Path) -> io::Result<PathBuf> {
-        let parent = state_dir.join("child-tmp");
-        create(&parent)?;
-        let dir = nix::unistd::mkdtemp(&parent.join("XXXXXX"))?;
+        create(&state_dir.join(TEMPORARY_PARENT))?;
+        let (id, dir) = loop {
+            let id = i32::from_ne_bytes(ringway_os::random().map_err(io::Error::other)?);
+            let dir = temporary_path(state_dir, id);
+            match DirBuilder::new().mode(0o700).create(&dir) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                created => break created.map(|()| (id, dir))?,
+            }
+        };
+        self.temporary_ids.push(id);
         self.temporary.push(dir.clone());
         self.lock_shared(&dir)?;
         Ok(dir)
@@ -58,6 +68,10 @@ impl Drop for ChildDirectories {
             }
         }
     }
+}
+
+pub(in super::super) fn temporary_path(state_dir: &Path, id: i32) -> PathBuf {
+    state_dir.join(TEMPORARY_PARENT).join(format!("{id:08x}"))
 }
 
 /// Returns a path of a temporary directory that leaves room for sockets. A sandbox checks the target of a link, so the

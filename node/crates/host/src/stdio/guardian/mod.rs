@@ -16,6 +16,7 @@ mod spawn;
 mod warden;
 pub mod wire;
 
+pub(super) use directories::temporary_path;
 pub(super) use wire::{END_SESSION, SpawnRequest, WardenReport, send_descriptors};
 
 use nix::poll::PollTimeout;

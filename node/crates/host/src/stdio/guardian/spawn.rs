@@ -7,12 +7,16 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 use ringway_config::{HOME_VARIABLES, HomePlan, Launch};
-use ringway_os::sys::{self, FileBroker, Sandbox};
+use ringway_os::sys::{self, FileBroker};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// What `RLIMIT_DATA` allows beyond twice the route's `max_memory`. The kernel counts address space that is never
+/// touched, such as 8 MiB for the stack of each of 500 threads.
+const UNTOUCHED_DATA_MAX: u64 = 4 << 30;
 
 /// Starts the child in its own process group, with an empty signal mask.
 #[expect(unsafe_code, reason = "what a child does between fork and exec can't be checked by the compiler")]
@@ -25,6 +29,11 @@ pub(super) fn spawn(
     if let Some(open_files) = *open_files {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
         setrlimit(Resource::RLIMIT_NOFILE, open_files.min(hard), hard)?;
+    }
+
+    if let Some(memory_max) = launch.memory_max {
+        limit_data(memory_max)
+            .unwrap_or_else(|error| log(&format!("can't set a child's RLIMIT_DATA: {error}")));
     }
 
     if let Some(folder) = folder {
@@ -59,6 +68,14 @@ pub(super) fn spawn(
     Ok(child)
 }
 
+/// Bounds each process even while the node is stalled. The watchdog must normally act first, because the node can't
+/// see a failed allocation, and so could not name the cause.
+fn limit_data(memory_max: u64) -> nix::Result<()> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_DATA)?;
+    let limit = memory_max.saturating_mul(2).saturating_add(UNTOUCHED_DATA_MAX);
+    setrlimit(Resource::RLIMIT_DATA, limit.min(soft), hard)
+}
+
 /// Runs the broker on its own thread, so that a hung file system can't keep the warden from ending the child.
 fn start_broker(broker: FileBroker, child: Pid) -> io::Result<()> {
     let report = move |problem: &str| log(&format!("the sandboxed server with pid {child} {problem}"));
@@ -77,10 +94,7 @@ fn separate(
     dirs: &mut ChildDirectories,
 ) -> io::Result<Option<FileBroker>> {
     let SpawnRequest { launch, folder, home, .. } = request;
-    let state_dir = match (&launch.sandbox, home) {
-        (Some(Sandbox { state_dir, .. }), _) | (_, Some(HomePlan { state_dir, .. })) => state_dir,
-        (None, None) => return Ok(None),
-    };
+    let Some(state_dir) = &launch.state_dir else { return Ok(None) };
 
     let temporary = dirs.create_temporary(state_dir)?;
     let short_path = directories::short_path(&temporary).unwrap_or_else(|| {

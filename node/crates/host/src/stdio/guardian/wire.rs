@@ -65,6 +65,8 @@ impl SpawnRequest {
 pub enum WardenReport {
     /// The warden's own pid, which is its first report.
     Forked(i32),
+    /// The id of a temporary directory of the child.
+    Temporary(i32),
     /// The child's pid.
     Started(i32),
     /// The child could not be started, with the `errno`.
@@ -88,6 +90,7 @@ impl WardenReport {
             Self::Failed(errno) => (1, errno.to_be_bytes()),
             Self::Ended(status) => (2, status.into_raw().to_be_bytes()),
             Self::Forked(pid) => (3, pid.to_be_bytes()),
+            Self::Temporary(id) => (4, id.to_be_bytes()),
         };
         [tag, a, b, c, d]
     }
@@ -99,6 +102,7 @@ impl WardenReport {
             1 => Some(Self::Failed(number)),
             2 => Some(Self::Ended(ExitStatus::from_raw(number))),
             3 => Some(Self::Forked(number)),
+            4 => Some(Self::Temporary(number)),
             _ => None,
         }
     }

@@ -27,6 +27,8 @@ async fn pause_stops_all_processes(children: Children) {
     };
     let paused = child.reports.processes.pause();
     wait_until("both have stopped", || count(true) == 2).await;
+    drop(child.reports.processes.pause_without_waiting());
+    assert_eq!(count(true), 2, "the first pause still holds");
     drop(paused);
     wait_until("both run", || count(false) == 2).await;
 

@@ -1,20 +1,22 @@
 //! The Linux implementation. Errors of optional settings are ignored, because some sandboxes lack them.
 
+mod cgroup;
 mod environment;
 mod init;
 mod inotify;
 mod procfs;
 mod sandbox;
+mod usage;
 
 use super::system::{Clock, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
-use crate::sys::SandboxUnavailable;
+use crate::sys::{MemoryReading, ProcessSample, SandboxUnavailable};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use socket2::SockRef;
 use std::ffi::CStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -157,6 +159,42 @@ impl System for Linux {
 
     fn process_usage(&self) -> Option<ProcessUsage> {
         procfs::process_usage()
+    }
+
+    fn memory(&self) -> Option<MemoryReading> {
+        usage::memory()
+    }
+
+    fn oom_kills(&self) -> Option<u64> {
+        usage::oom_kills()
+    }
+
+    fn sample_process(&self, pid: Pid) -> Option<ProcessSample> {
+        usage::sample(pid)
+    }
+
+    fn proportional_memory(&self, pid: Pid) -> Option<u64> {
+        usage::proportional_memory(pid)
+    }
+
+    fn unlinked_files(&self, pid: Pid) -> Vec<Metadata> {
+        usage::unlinked_files(pid)
+    }
+
+    #[expect(unsafe_code, reason = "sched_setattr(2) has no safe wrapper")]
+    fn prefer_low_latency(&self) {
+        // Since Linux 6.12, a waking thread preempts those with a longer slice. The default is at least 0.7 ms.
+        const SLICE_NS: u64 = 500_000;
+        // SAFETY: the structure consists of integers, and the kernel accesses only its given size.
+        unsafe {
+            let mut attributes: libc::sched_attr = std::mem::zeroed();
+            if libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size_of_val(&attributes), 0)
+                == 0
+            {
+                attributes.sched_runtime = SLICE_NS;
+                libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+            }
+        }
     }
 
     fn file_watcher(&self, folder: &File) -> io::Result<Box<dyn FileWatcher>> {

@@ -65,9 +65,19 @@ fn parse_parent(stat: &[u8]) -> Option<Pid> {
 /// Returns field `number` (3 or higher) of `/proc/PID/stat` (proc(5)). Field 2 is a name in parentheses, which may
 /// itself contain spaces and parentheses.
 fn stat_field(stat: &[u8], number: usize) -> Option<&str> {
+    stat_fields(stat)?.nth(number - 3)
+}
+
+/// Returns the fields from number 3 on.
+pub(super) fn stat_fields(stat: &[u8]) -> Option<impl Iterator<Item = &str>> {
     let name_end = stat.iter().rposition(|byte| *byte == b')')?;
     let rest = std::str::from_utf8(&stat[name_end + 1..]).ok()?;
-    rest.split_ascii_whitespace().nth(number - 3)
+    Some(rest.split_ascii_whitespace())
+}
+
+/// Returns the number in the line `name number ...`.
+pub(super) fn named_value(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.split_ascii_whitespace().next()?.parse().ok())
 }
 
 /// Returns the CPU time used by this container, or else by the machine.

@@ -1,0 +1,203 @@
+//! Enforces `max_disk`, and keeps servers from filling the disk of `state_dir`.
+//!
+//! As with memory, a *reserve* should stay free, and a server's *growth* is what it has added since two reserves were.
+//! A killed server's warden removes its temporary files.
+
+use super::{INTERVAL, REST_FACTOR, Watchdog, WatchedServer, time_to_fill};
+use crate::{Overrun, Permits};
+use ringway_state::DiskSpace;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Bytes per second that a server can write to the page cache.
+const FILL_RATE: u64 = 4 << 30;
+/// The reserve is a tenth of the disk, up to this size, which leaves 125 ms to react at [`FILL_RATE`].
+const RESERVE_MAX: u64 = 512 << 20;
+const POLL_MIN: Duration = Duration::from_millis(2);
+const ROUTE_POLL_MIN: Duration = Duration::from_millis(20);
+/// A disk is full with less than a hundredth free, up to this size.
+const FULL_BELOW_MAX: u64 = 16 << 20;
+/// Long enough to stop a server and remove its files, or to undo a call.
+const FULL_AFTER: Duration = Duration::from_secs(3);
+
+pub(super) struct DiskWatch {
+    permits: Arc<Permits>,
+    state_dir: PathBuf,
+    accounts: HashMap<String, Account>,
+    /// The most free space since the last search for a writer.
+    free_max: u64,
+    next_routine_walk: Instant,
+    fullness: Fullness,
+}
+
+struct Account {
+    server: Arc<WatchedServer>,
+    walked_at: Option<Instant>,
+    /// The size above which the server counts as having grown.
+    baseline: Option<u64>,
+    /// The server's total of writes when two reserves were last free.
+    written: u64,
+}
+
+impl DiskWatch {
+    pub(super) fn new(permits: Arc<Permits>, state_dir: PathBuf) -> Self {
+        Self {
+            permits,
+            state_dir,
+            accounts: HashMap::new(),
+            free_max: 0,
+            next_routine_walk: Instant::now(),
+            fullness: Fullness::default(),
+        }
+    }
+
+    /// Returns the time until the next poll.
+    pub(super) fn poll(&mut self, watchdog: &Watchdog) -> Duration {
+        self.follow(watchdog);
+        let space = self.space();
+        self.report_fullness(space);
+        if self.accounts.is_empty() {
+            self.free_max = space.free;
+            return INTERVAL;
+        }
+
+        let reserve = reserve(space);
+        let node_room = |free: u64| free.saturating_sub(reserve).max(reserve / 8);
+        let route_room = self.accounts.values().filter_map(Account::route_room).min().unwrap_or(u64::MAX);
+        self.free_max = self.free_max.max(space.free);
+        if self.free_max - space.free > node_room(self.free_max).min(route_room) {
+            self.free_max = space.free;
+            self.find_writers(watchdog, space);
+            return POLL_MIN;
+        }
+
+        let began = Instant::now();
+        if self.next_routine_walk <= began {
+            self.walk_stalest(watchdog, space);
+            let turn = INTERVAL / self.accounts.len() as u32;
+            self.next_routine_walk = began + turn.max(began.elapsed() * REST_FACTOR);
+        }
+        let for_routes = time_to_fill(route_room, FILL_RATE).max(ROUTE_POLL_MIN);
+        let interval = time_to_fill(node_room(space.free), FILL_RATE).min(for_routes);
+        self.next_routine_walk.min(began + interval).saturating_duration_since(Instant::now()).max(POLL_MIN)
+    }
+
+    /// A file system that reports no size counts as endless.
+    fn space(&self) -> DiskSpace {
+        DiskSpace::of(&self.state_dir).unwrap_or(DiskSpace { total: u64::MAX, free: u64::MAX })
+    }
+
+    fn follow(&mut self, watchdog: &Watchdog) {
+        let mut known = std::mem::take(&mut self.accounts);
+        for server in watchdog.servers().into_iter().filter(|server| !server.folders.is_empty()) {
+            let (name, account) = known.remove_entry(&server.name).unwrap_or_else(|| {
+                (server.name.clone(), Account { server, walked_at: None, baseline: None, written: 0 })
+            });
+            self.accounts.insert(name, account);
+        }
+    }
+
+    /// Checks the servers that have written most first, because a walk may be slow.
+    fn find_writers(&mut self, watchdog: &Watchdog, space: DiskSpace) {
+        let is_short = space.free < reserve(space);
+        let mut suspects: Vec<_> =
+            self.accounts.values_mut().filter(|account| is_short || account.route_room().is_some()).collect();
+        suspects.sort_by_cached_key(|account| Reverse(account.recent_writes()));
+        for account in suspects {
+            account.check(watchdog, DiskSpace::of(&self.state_dir).unwrap_or(space));
+        }
+    }
+
+    fn walk_stalest(&mut self, watchdog: &Watchdog, space: DiskSpace) {
+        if let Some(account) = self.accounts.values_mut().min_by_key(|account| account.walked_at) {
+            account.check(watchdog, space);
+        }
+    }
+
+    fn report_fullness(&mut self, space: DiskSpace) {
+        let Some(is_full) = self.fullness.update(space, Instant::now()) else { return };
+        self.permits.set_disk_full(is_full);
+        let (dir, free) = (self.state_dir.display(), space.free);
+        if is_full {
+            tracing::warn!(%dir, free, "the disk of state_dir is full, so this node has no room for servers");
+        } else {
+            tracing::info!(%dir, free, "the disk of state_dir has room again");
+        }
+    }
+}
+
+impl Account {
+    /// Returns how much the server may add before its route's limit needs another check.
+    fn route_room(&self) -> Option<u64> {
+        let folders = &self.server.folders;
+        folders.limit().map(|(max, allowed)| allowed.saturating_sub(folders.last_size()).max(max / 16))
+    }
+
+    fn recent_writes(&self) -> u64 {
+        self.server.sample().sum(|process| process.written).saturating_sub(self.written)
+    }
+
+    /// Measures the server's folders, and kills the server if they are too large.
+    fn check(&mut self, watchdog: &Watchdog, space: DiskSpace) {
+        let WatchedServer { folders, processes, .. } = &*self.server;
+        let (reserve, writes) = (reserve(space), self.recent_writes());
+        let (temporary, home) = folders.measure(processes);
+        let size = temporary + home;
+        let baseline = self.baseline.unwrap_or(home.saturating_sub(writes)).min(size);
+        (self.baseline, self.walked_at) = (Some(baseline), Some(Instant::now()));
+
+        if let Some((max, _)) = folders.limit().filter(|(_, allowed)| size > *allowed) {
+            watchdog.kill(&self.server, Overrun::RouteDisk { max }, size);
+        } else if space.free >= 2 * reserve {
+            (self.baseline, self.written) = (Some(size), self.written + writes);
+        } else if space.free < reserve {
+            // A state may have been too large from the start, so only what the server has written counts.
+            let excess = if writes > reserve / 4 { folders.measure_state_excess().min(writes) } else { 0 };
+            let used = size + excess;
+            if used - baseline > reserve / 4 {
+                watchdog.kill(&self.server, Overrun::NodeDisk { used }, used);
+            }
+        }
+    }
+}
+
+fn reserve(space: DiskSpace) -> u64 {
+    RESERVE_MAX.min(space.total / 10)
+}
+
+/// Tells a lastingly full disk from a passing shortage.
+#[derive(Default)]
+struct Fullness {
+    low_since: Option<Instant>,
+    is_full: bool,
+}
+
+impl Fullness {
+    /// Returns whether the disk is full, if that has changed.
+    fn update(&mut self, space: DiskSpace, now: Instant) -> Option<bool> {
+        // Servers that move away free some space, which must not bring them straight back.
+        let needed = FULL_BELOW_MAX.min(space.total / 100) * if self.is_full { 4 } else { 1 };
+        self.low_since = (space.free < needed).then(|| self.low_since.unwrap_or(now));
+        let is_full = self.low_since.is_some_and(|since| now - since >= FULL_AFTER);
+        (std::mem::replace(&mut self.is_full, is_full) != is_full).then_some(is_full)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_shortage_makes_a_disk_full() {
+        let (mut fullness, start) = (Fullness::default(), Instant::now());
+        let change = |(second, free)| {
+            let now = start + Duration::from_secs(second);
+            Some((second, fullness.update(DiskSpace { total: 1000, free }, now)?))
+        };
+        let changes: Vec<_> = (0..).zip([0, 0, 10, 9, 9, 9, 9, 39, 40, 10]).filter_map(change).collect();
+        assert_eq!(changes, [(6, true), (8, false)]);
+    }
+}

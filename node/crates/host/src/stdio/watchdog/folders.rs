@@ -1,0 +1,116 @@
+//! Measures a server's directories in `state_dir`.
+
+use crate::stdio::guardian::{SpawnRequest, temporary_path};
+use crate::stdio::processes::ProcessTree;
+use ringway_config::ChildCommand;
+use ringway_state::run_blocking;
+use std::collections::HashSet;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use walkdir::WalkDir;
+
+/// The unit of `st_blocks`.
+const BLOCK_LEN: u64 = 512;
+/// What an empty file counts, since it takes an inode.
+const FILE_LEN_MIN: u64 = 4096;
+
+#[derive(Debug, Default)]
+pub(in crate::stdio) struct Folders {
+    /// Removed when the server ends.
+    temporary: Vec<PathBuf>,
+    /// A caller's home, which is not saved, but outlasts the server.
+    home: Option<PathBuf>,
+    /// The state folder, with its `max_state_bytes`.
+    state: Option<(PathBuf, u64)>,
+    /// The route's `max_disk`.
+    max: Option<u64>,
+    /// The size of `home` before the start. Measured only with `max`.
+    inherited: u64,
+    last_size: AtomicU64,
+}
+
+impl Folders {
+    /// Lists the folders that may exist before the server starts.
+    pub(in crate::stdio) async fn new(command: &ChildCommand, request: &SpawnRequest) -> Self {
+        let is_saved = |home: &Path| request.folder.as_ref().is_some_and(|folder| home.starts_with(folder));
+        let home = request.home.as_ref().and_then(|plan| plan.path.clone()).filter(|home| !is_saved(home));
+        let mut inherited = 0;
+        if let Some(home) = home.clone().filter(|_| command.disk_max.is_some()) {
+            inherited = run_blocking(move || Ok(total_size(walk(&home)))).await.unwrap_or(0);
+        }
+        let state = request.folder.clone().map(|folder| (folder, command.state.len_max));
+        Self { home, state, max: command.disk_max, inherited, ..Self::default() }
+    }
+
+    /// Adds the temporary directories that the warden has reported.
+    pub(in crate::stdio) fn with_temporary(self, request: &SpawnRequest, ids: &[i32]) -> Self {
+        let path = |id: &i32| Some(temporary_path(request.launch.state_dir.as_ref()?, *id));
+        Self { temporary: ids.iter().filter_map(path).collect(), ..self }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.temporary.is_empty() && self.state.is_none()
+    }
+
+    pub(super) fn last_size(&self) -> u64 {
+        self.last_size.load(Relaxed)
+    }
+
+    /// Returns the route's limit, and the size at which the server is stopped. A server whose home is full already gets
+    /// some room, so that its user can delete files.
+    pub(super) fn limit(&self) -> Option<(u64, u64)> {
+        self.max.map(|max| (max, max.max(self.inherited + max / 10)))
+    }
+
+    /// Returns the sizes of the temporary files and of the lasting home.
+    pub(super) fn measure(&self, processes: &ProcessTree) -> (u64, u64) {
+        let Some(Ok(root)) = self.temporary.first().map(std::fs::metadata) else { return (0, 0) };
+        // tmpfile(3) and its kin remove the name at once.
+        let unlinked = processes.list().into_iter().flat_map(|pid| processes.system.unlinked_files(pid));
+        let named = self.temporary.iter().flat_map(|dir| walk(dir));
+        let temporary = total_size(named.chain(unlinked.filter(|file| file.dev() == root.dev())));
+        let home = self.home.as_deref().map_or(0, |home| total_size(walk(home)));
+        self.last_size.store(temporary + home, Relaxed);
+        (temporary, home)
+    }
+
+    /// Returns by how much the state folder is too large to be saved.
+    pub(super) fn measure_state_excess(&self) -> u64 {
+        self.state
+            .as_ref()
+            .map_or(0, |(dir, max)| walk(dir).map(|file| file.len()).sum::<u64>().saturating_sub(*max))
+    }
+}
+
+/// Follows no links, so the shared files and caches that a home links to are left out.
+fn walk(dir: &Path) -> impl Iterator<Item = Metadata> + use<> {
+    let entries = WalkDir::new(dir).follow_root_links(false).same_file_system(true);
+    entries.into_iter().flatten().flat_map(|entry| entry.metadata())
+}
+
+fn total_size(files: impl Iterator<Item = Metadata>) -> u64 {
+    let mut seen = HashSet::new();
+    let distinct = files.filter(|file| file.nlink() == 1 || seen.insert(file.ino()));
+    distinct.map(|file| (file.blocks() * BLOCK_LEN).max(FILE_LEN_MIN)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn links_and_holes_take_no_space() -> std::io::Result<()> {
+        let (dir, cache) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let path = |name| dir.path().join(name);
+        fs::write(path("file"), vec![1; 1 << 20])?;
+        fs::hard_link(path("file"), path("same"))?;
+        fs::File::create(path("sparse"))?.set_len(1 << 30)?;
+        fs::copy(path("file"), cache.path().join("package"))?;
+        std::os::unix::fs::symlink(cache.path(), path("cache"))?;
+        assert_eq!(total_size(walk(dir.path())) >> 20, 1);
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Measures servers, and stops one before it exhausts its route's limits or the node's memory or disk.
+//!
+//! An unprivileged node can't give each server a cgroup, so it polls. Three threads do that, independently of the
+//! runtime's load:
+//!
+//! - [`memory`] must outrun an allocator. It reads cheap counters, and does what [`pressure`] decides.
+//! - The survey corrects the [`estimate`]s of servers whose processes share memory, which is slow.
+//! - [`disk`] walks directories, and may hang with its file system.
+
+mod account;
+mod disk;
+mod estimate;
+mod folders;
+mod memory;
+mod pressure;
+mod relief;
+mod server;
+
+pub(super) use folders::Folders;
+pub use server::ServerUsage;
+pub(super) use server::WatchedServer;
+
+use crate::{Overrun, Permits};
+use disk::DiskWatch;
+use memory::MemoryWatch;
+use ringway_os::sys::{MemorySpace, System};
+use ringway_runtime::MutexExt;
+use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::ExitStatus;
+use std::sync::{Arc, Mutex};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+/// The time between measurements while no limit is near.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A slow measurement is followed by a rest of this many times its duration.
+const REST_FACTOR: u32 = 20;
+
+/// The node's memory limit and usage, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeMemory {
+    pub limit: u64,
+    pub used: u64,
+    /// What sets the limit.
+    pub source: &'static str,
+}
+
+/// The state that the threads share. They exit when it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Watchdog {
+    servers: Mutex<Vec<Arc<WatchedServer>>>,
+    /// The node's `max_memory`.
+    memory_max: Mutex<Option<u64>>,
+    space: Mutex<Option<MemorySpace>>,
+    /// The kernel's count at the last two surveys, the older first.
+    oom_kills: Mutex<[Option<u64>; 2]>,
+    /// The number of stopped servers, by route and cause.
+    overruns: Mutex<BTreeMap<(String, &'static str), u64>>,
+    /// The threads whose pace depends on the servers and settings.
+    pollers: Mutex<Vec<Thread>>,
+}
+
+/// Keeps a server watched until dropped, which must be after its last process has exited.
+pub(super) struct Registration {
+    watchdog: Arc<Watchdog>,
+    pub(super) server: Arc<WatchedServer>,
+}
+
+impl Watchdog {
+    pub(super) fn start(
+        self: &Arc<Self>,
+        system: &'static dyn System,
+        permits: &Arc<Permits>,
+        state_dir: &Path,
+    ) {
+        let mut disk = DiskWatch::new(permits.clone(), state_dir.to_owned());
+        let mut pollers = vec![self.repeat("disk-watch", system, move |watchdog| disk.poll(watchdog))];
+
+        if let Some(mut memory) = MemoryWatch::new(system, permits) {
+            memory.poll(self); // before the first start is admitted
+            *self.oom_kills.locked() = [system.oom_kills(); 2];
+            pollers.push(self.repeat("memory-watch", system, move |watchdog| memory.poll(watchdog)));
+            self.repeat("memory-survey", system, move |watchdog| watchdog.survey(system));
+        }
+        *self.pollers.locked() = pollers;
+    }
+
+    pub(super) fn register(self: &Arc<Self>, server: WatchedServer) -> Registration {
+        let server = Arc::new(server);
+        self.servers.locked().push(server.clone());
+        self.wake();
+        Registration { watchdog: self.clone(), server }
+    }
+
+    pub(super) fn set_memory_max(&self, max: Option<u64>) {
+        *self.memory_max.locked() = max;
+        self.wake();
+    }
+
+    pub(super) fn servers(&self) -> Vec<Arc<WatchedServer>> {
+        self.servers.locked().clone()
+    }
+
+    pub(super) fn memory(&self) -> Option<NodeMemory> {
+        let space = (*self.space.locked())?;
+        Some(NodeMemory { limit: space.limit, used: space.used(), source: space.source.name() })
+    }
+
+    pub(super) fn overruns(&self) -> Vec<(String, &'static str, u64)> {
+        self.overruns.locked().iter().map(|((route, word), count)| (route.clone(), *word, *count)).collect()
+    }
+
+    pub(super) fn retain_routes(&self, is_served: impl Fn(&str) -> bool) {
+        self.overruns.locked().retain(|(route, _), _| is_served(route));
+    }
+
+    fn wake(&self) {
+        self.pollers.locked().iter().for_each(Thread::unpark);
+    }
+
+    /// Starts a thread that calls `step`, which returns the time until the next call.
+    fn repeat(
+        self: &Arc<Self>,
+        name: &str,
+        system: &'static dyn System,
+        mut step: impl FnMut(&Self) -> Duration + Send + 'static,
+    ) -> Thread {
+        let watchdog = Arc::downgrade(self);
+        let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            system.prefer_low_latency();
+            while let Some(delay) = watchdog.upgrade().map(|watchdog| step(&watchdog)) {
+                thread::park_timeout(delay);
+            }
+        });
+        spawned.expect("a starting node can create threads").thread().clone()
+    }
+
+    fn survey(&self, system: &dyn System) -> Duration {
+        let began = Instant::now();
+        for server in self.servers() {
+            server.correct_estimate();
+        }
+        let [_, previous] = *self.oom_kills.locked();
+        *self.oom_kills.locked() = [previous, system.oom_kills()];
+        INTERVAL.max(began.elapsed() * REST_FACTOR)
+    }
+
+    /// Kills a server that uses `bytes`, unless it has been killed for a limit already.
+    fn kill(&self, server: &WatchedServer, overrun: Overrun, bytes: u64) {
+        if server.overrun.set(overrun).is_ok() {
+            ringway_state::Processes::kill(&server.processes);
+            self.report(server, overrun, bytes, "stopped a stdio server");
+        }
+    }
+
+    fn report(&self, server: &WatchedServer, overrun: Overrun, bytes: u64, event: &str) {
+        let ServerUsage { route, caller, name, pid, .. } = server.usage();
+        let (caller, cause) = (caller.map(tracing::field::display), overrun.word());
+        tracing::warn!(target: "ringway::child", route, session = name, caller, pid, bytes, cause, "{event}: {overrun}");
+        *self.overruns.locked().entry((route, cause)).or_default() += 1;
+    }
+}
+
+impl Registration {
+    /// Returns whether the kernel has just killed some process for lack of memory, and the node has not killed this one.
+    pub(super) fn may_be_oom_victim(&self) -> bool {
+        let [earlier, _] = *self.watchdog.oom_kills.locked();
+        let processes = &self.server.processes;
+        earlier.is_some() && !processes.was_killed() && processes.system.oom_kills() > earlier
+    }
+
+    /// Names memory as the cause if the server's exit is the kernel's doing.
+    pub(super) fn explain_exit(&self, status: ExitStatus) {
+        // A shell or launcher reports its child's signal as 128 plus the signal's number.
+        let signal = status.signal().or(status.code().map(|code| code - 128));
+        let used = self.server.peak_memory();
+        let overrun = Overrun::NodeMemory { used };
+        if signal == Some(libc::SIGKILL)
+            && self.may_be_oom_victim()
+            && self.server.overrun.set(overrun).is_ok()
+        {
+            self.watchdog.report(&self.server, overrun, used, "the kernel's OOM killer ended a stdio server");
+        }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.watchdog.servers.locked().retain(|server| !Arc::ptr_eq(server, &self.server));
+    }
+}
+
+/// Returns how soon servers could use up `room` bytes, but at most [`INTERVAL`].
+fn time_to_fill(room: u64, bytes_per_second: u64) -> Duration {
+    Duration::from_secs_f64(room as f64 / bytes_per_second as f64).min(INTERVAL)
+}

@@ -1,0 +1,158 @@
+//! One watched server, and its latest measurements.
+
+use super::estimate::Estimate;
+use super::{Folders, INTERVAL};
+use crate::permits::Meter;
+use crate::stdio::processes::ProcessTree;
+use crate::{LaunchSpec, Overrun};
+use nix::unistd::Pid;
+use proto::id::Principal;
+use ringway_os::sys::ProcessSample;
+use ringway_runtime::MutexExt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+/// What a server uses, over all its processes. Sizes are in bytes.
+#[derive(Clone, Debug)]
+pub struct ServerUsage {
+    pub route: String,
+    pub caller: Option<Principal>,
+    /// The server's name in the log.
+    pub name: String,
+    pub pid: i32,
+    pub memory: u64,
+    /// The cores used in about the last second.
+    pub cpu: f64,
+    pub cpu_time: Duration,
+    /// The size of the temporary directory and the unsaved home.
+    pub disk: u64,
+    pub age: Duration,
+}
+
+#[derive(Debug)]
+pub(in crate::stdio) struct WatchedServer {
+    route: String,
+    caller: Option<Principal>,
+    /// Unique on this node.
+    pub(super) name: String,
+    pid: i32,
+    spawned_at: Instant,
+    pub(super) processes: ProcessTree,
+    pub(super) folders: Folders,
+    pub(super) memory_max: Option<u64>,
+    pub(super) meter: Meter,
+    pub(in crate::stdio) overrun: Arc<OnceLock<Overrun>>,
+    is_starting: AtomicBool,
+    estimate: Mutex<Estimate>,
+    peak_memory: AtomicU64,
+    cpu: Mutex<CpuUsage>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct CpuUsage {
+    /// The server's age at the last update.
+    age: Duration,
+    /// The CPU time of the processes that existed then.
+    sampled: Duration,
+    total: Duration,
+    cores: f64,
+}
+
+impl WatchedServer {
+    pub(in crate::stdio) fn new(
+        launch: &LaunchSpec,
+        name: &str,
+        pid: i32,
+        processes: ProcessTree,
+        folders: Folders,
+        meter: Meter,
+    ) -> Self {
+        Self {
+            route: launch.route.clone(),
+            caller: launch.caller,
+            name: name.to_owned(),
+            pid,
+            spawned_at: Instant::now(),
+            processes,
+            folders,
+            memory_max: launch.command.memory_max,
+            meter,
+            overrun: Arc::default(),
+            is_starting: AtomicBool::new(true),
+            estimate: Mutex::default(),
+            peak_memory: AtomicU64::new(0),
+            cpu: Mutex::default(),
+        }
+    }
+
+    pub(in crate::stdio) fn usage(&self) -> ServerUsage {
+        let cpu = *self.cpu.locked();
+        ServerUsage {
+            route: self.route.clone(),
+            caller: self.caller,
+            name: self.name.clone(),
+            pid: self.pid,
+            memory: self.estimate.locked().size,
+            cpu: cpu.cores,
+            cpu_time: cpu.total,
+            disk: self.folders.last_size(),
+            age: self.spawned_at.elapsed(),
+        }
+    }
+
+    /// Reports the server's size at its first response, which replaces the size that was reserved for it.
+    pub(in crate::stdio) fn finish_start(&self) {
+        self.sample();
+        self.report_size();
+        self.is_starting.store(false, Relaxed);
+    }
+
+    pub(super) fn report_size(&self) {
+        self.meter.set(self.estimate.locked().size);
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        self.is_starting.load(Relaxed)
+    }
+
+    pub(super) fn peak_memory(&self) -> u64 {
+        self.peak_memory.load(Relaxed)
+    }
+
+    /// Reads the counters of the server's processes.
+    pub(super) fn sample(&self) -> Estimate {
+        let pids = self.processes.list().into_iter();
+        let processes = pids.filter_map(|pid| self.processes.system.sample_process(pid)).collect();
+        let mut estimate = self.estimate.locked();
+        estimate.update(processes);
+        self.peak_memory.fetch_max(estimate.size, Relaxed);
+        self.cpu.locked().update(self.spawned_at.elapsed(), estimate.sum(|process| process.cpu_time));
+        estimate.clone()
+    }
+
+    /// Measures the server exactly if its estimate is rough, and returns its size.
+    pub(super) fn correct_estimate(&self) -> u64 {
+        let estimate = self.estimate.locked().clone();
+        if !estimate.is_rough {
+            return estimate.size;
+        }
+        let measured = estimate.processes.iter().filter_map(|process| self.share_of(process)).sum();
+        self.estimate.locked().correct(estimate.size, measured);
+        measured
+    }
+
+    fn share_of(&self, process: &ProcessSample) -> Option<u64> {
+        let (system, pid) = (self.processes.system, Pid::from_raw(process.pid));
+        system.proportional_memory(pid).or_else(|| Some(system.sample_process(pid)?.memory))
+    }
+}
+
+impl CpuUsage {
+    fn update(&mut self, age: Duration, sampled: Duration) {
+        let (elapsed, spent) = (age.saturating_sub(self.age), sampled.saturating_sub(self.sampled));
+        if elapsed >= INTERVAL / 2 {
+            *self = Self { age, sampled, total: self.total + spent, cores: spent.div_duration_f64(elapsed) };
+        }
+    }
+}
