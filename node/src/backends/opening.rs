@@ -27,7 +27,7 @@ use ringway_log::request_context::with_current;
 use ringway_mcp as mcp;
 use ringway_os::clock;
 use ringway_upstream::Replica;
-use ringway_upstream::request::{MergerStart, UpstreamRequest};
+use ringway_upstream::request::{StartReason, MergerStart, UpstreamRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -65,7 +65,7 @@ pub(crate) struct InitializeRequest {
     pub(crate) state: Option<StateRef>,
     pub(crate) merger: MergerStart,
     pub(crate) translation: Translation,
-    pub(crate) is_for_listener: bool,
+    pub(crate) start: StartReason,
 }
 
 impl InitializeRequest {
@@ -88,7 +88,7 @@ impl InitializeRequest {
             state: None,
             merger: MergerStart::default(),
             translation,
-            is_for_listener: false,
+            start: StartReason::Request,
         }
     }
 
@@ -352,7 +352,7 @@ impl Backends {
             caller: Some(*caller),
             state: state.as_ref(),
             merger: Some(merger),
-            is_for_listener: handshake.is_for_listener,
+            start: handshake.start,
         };
 
         let sent = if translates {

@@ -16,7 +16,7 @@ use ringway_log::request_context;
 use ringway_metrics::ErrorLabels;
 use ringway_traces::{SpanKind, TRACEPARENT};
 use ringway_upstream::Replica;
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -120,7 +120,7 @@ impl Backends {
             caller: None,
             state: None,
             merger: None,
-            is_for_listener: false,
+            start: StartReason::Request,
         };
         self.send_upstream(upstream.replica(), request).await
     }
@@ -141,7 +141,7 @@ impl Backends {
             caller: request.key_principal(),
             state: None,
             merger: None,
-            is_for_listener: false,
+            start: StartReason::Request,
         };
         self.send_upstream(replica, request).await
     }

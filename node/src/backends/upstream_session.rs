@@ -63,6 +63,10 @@ impl UpstreamSession {
         self.bridge_guard.as_ref()?.state.as_ref()
     }
 
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.bridge_guard.as_ref().is_some_and(|guard| guard.is_relayed)
+    }
+
     /// Returns whether a bridged server has a task or a pending question.
     pub(crate) fn has_open_work(&self) -> bool {
         self.bridge_guard.as_ref().is_some_and(|guard| guard.bridges.has_open_work(&guard.session))

@@ -175,7 +175,8 @@ impl Router {
                 }
             }
             Affinity::Open => {
-                RoutingTarget::Open { chosen: placement::choose_home(&self.cluster, &round.tried) }
+                let chosen = round.home.or_else(|| placement::choose_home(&self.cluster, &round.tried));
+                RoutingTarget::Open { chosen }
             }
             Affinity::Session(id) => {
                 holding = self.sessions.takeover.holding(id.nonce);

@@ -9,10 +9,11 @@ use crate::routed_request::{Affinity, RoutedRequest};
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
-use proto::wire::{GoneReason, NotHere, NotHereReason, Reason, Refusal, StateFailure};
+use proto::wire::{GoneReason, Limit, NotHere, NotHereReason, Reason, Refusal, StateFailure};
 use ringway_decisions::routing::{Hop, RoutingDecision};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
+use ringway_host::Priority;
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
 use ringway_runtime::out_of_line;
@@ -76,6 +77,9 @@ impl<'a> OwnerSearch<'a> {
         let Self { router, request, hop, .. } = self;
         let me = router.cluster.me();
         loop {
+            if tried.is_some() {
+                out_of_line(|| self.place_process()).await?;
+            }
             let decision = router.decide(request, hop, &self.round);
             match (tried, &decision) {
                 (Some(tried), RoutingDecision::Open) => tried.add(me),
@@ -135,6 +139,23 @@ impl<'a> OwnerSearch<'a> {
                 Err(refusal) => out_of_line(|| self.handle_refusal(node, refusal)).await?,
             }
         }
+    }
+
+    /// Chooses the home of a new session that has a process of its own, by processes rather than by sessions.
+    async fn place_process(&mut self) -> Result<(), RouteError> {
+        let (route, placement) = (&self.request.route, self.router.backends.host().placement());
+        self.round.home = None;
+        if route.command().is_none_or(|command| command.state.outlives_sessions()) || !placement.knows_all_peers() {
+            return Ok(());
+        }
+        let key = ringway_os::random::<8>().unwrap_or_default();
+        self.round.home = placement.choose(route.id, &key, Priority::Call, &self.round.tried).await;
+        // Each further node would wait for room before it refuses.
+        let no_memory = Refusal::not_run(Reason::Limited(Limit::Memory));
+        if self.round.home.is_none() && self.last_refusal == Some(no_memory) {
+            return Err(RouteError::Refused(no_memory));
+        }
+        Ok(())
     }
 
     fn deadline(&mut self) -> Instant {
@@ -248,6 +269,8 @@ pub(super) struct Round {
     pub(super) tried: Vec<NodeRef>,
     /// The owner suggested by the last tried node.
     pub(super) hint: Option<NodeRef>,
+    /// The node that has room for a new session's process.
+    pub(super) home: Option<NodeRef>,
     forwards: usize,
 }
 

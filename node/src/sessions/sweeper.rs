@@ -1,21 +1,23 @@
 //! Periodic work on all sessions: expiry, sleep, and detaching from retired replicas.
 
 use super::deps::SessionDeps;
-use super::recovery::should_migrate;
+use super::recovery::{SessionRecovery, should_migrate};
 use super::table::BATCH_PAUSE;
 use super::table::live::LiveSession;
 use proto::id::RouteId;
-use proto::wire::{GoneReason, NodeInfo, Phase, StateContent};
-use ringway_host::IdleServers;
+use proto::wire::{GoneReason, NodeInfo, Phase};
+use ringway_host::{Durability, IdleServers, Need};
 use ringway_log::SESSION;
 use ringway_upstream::Replica;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Visits the sessions in batches, so that requests get the table's lock in between.
 #[derive(Debug)]
 pub(crate) struct Sweeper {
     pub(super) deps: SessionDeps,
+    pub(super) recovery: Arc<SessionRecovery>,
 }
 
 impl Sweeper {
@@ -88,10 +90,10 @@ impl Sweeper {
 
     /// Puts the idlest session of one route or of all to sleep. Returns `false` if none can sleep without a loss.
     pub(super) fn make_room_for_session(&self, route: Option<RouteId>) -> bool {
-        let Some(evicted) = self.deps.table.evict_idlest(route, |live| self.is_saved(live)) else {
+        let Some((evicted, _)) = self.deps.table.evict_idlest(route, |live| self.may_evict(live, Need::Place)) else {
             return false;
         };
-        if self.frees_permit(&evicted) {
+        if holds_process(&evicted) {
             self.deps.backends.host().permits().expect_exit(evicted.route().id);
         }
         self.deps.backends.spawn_deletes(evicted.delete_request());
@@ -103,20 +105,31 @@ impl Sweeper {
         state.is_none_or(|state| !self.deps.backends.states().holder().is_unsaved(state.id))
     }
 
-    /// Returns whether a session has a process of its own, rather than a hub's, with no unsaved changes.
-    fn frees_permit(&self, live: &LiveSession) -> bool {
+    fn may_evict(&self, live: &LiveSession, need: Need) -> bool {
         let state = live.upstream.as_ref().and_then(|upstream| upstream.state());
-        state.is_none_or(|state| state.content != StateContent::RecordOnly) && self.is_saved(live)
+        let is_saved = state.is_some_and(|state| !self.deps.backends.host().has_helpers(state.id));
+        let is_changed = live.recovery().is_changed.load(Ordering::Relaxed);
+        let durability = live.route().command().map(|command| Durability::of(command, is_saved, is_changed));
+        durability.is_some_and(|durability| need.allows(durability, live.recovery().time_since_call())) && self.is_saved(live)
     }
 }
 
+/// Returns whether a session's server ends with the session's link to it, and frees room at this node.
+fn holds_process(live: &LiveSession) -> bool {
+    live.upstream.as_ref().is_some_and(|upstream| !upstream.is_relayed())
+}
+
 impl IdleServers for Sweeper {
-    fn idlest(&self, route: RouteId) -> Option<Duration> {
-        self.deps.table.longest_idle_time(route, |live| self.frees_permit(live))
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+        self.deps.table.longest_idle_time(route, |live| holds_process(live) && self.may_evict(live, need))
     }
 
-    fn stop_idlest(&self, route: RouteId) {
-        let evicted = self.deps.table.evict_idlest(Some(route), |live| self.frees_permit(live));
-        self.deps.backends.spawn_deletes(evicted.and_then(|live| live.delete_request()));
+    fn stop_idlest(&self, route: RouteId, need: Need) {
+        let may_stop = |live: &LiveSession| holds_process(live) && self.may_evict(live, need);
+        let Some((evicted, asleep)) = self.deps.table.evict_idlest(Some(route), may_stop) else { return };
+        self.deps.backends.spawn_deletes(evicted.delete_request());
+        if need == Need::Balance {
+            self.recovery.wake_after_move(asleep, evicted.client_headers());
+        }
     }
 }

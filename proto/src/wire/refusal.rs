@@ -110,6 +110,10 @@ pub enum Reason {
     CallTimeout,
     /// The session's saved state can't be opened or changed. Nodes before 0.4.0 receive `UpstreamUnreachable`.
     StateUnavailable(StateFailure),
+    /// A stdio server was stopped for its memory. Nodes before 0.5.0 receive `UpstreamInvalid`, and so don't retry.
+    OutOfMemory,
+    /// The same for the size of its temporary and home folders.
+    OutOfDisk,
 }
 
 /// Why a saved state is unavailable.
@@ -198,6 +202,8 @@ pub enum Limit {
     NewSessions {
         retry_after_ms: u32,
     },
+    /// The node has no memory for another stdio server. Nodes before 0.5.0 receive `NodeSessions`.
+    Memory,
 }
 
 impl Limit {
@@ -207,13 +213,23 @@ impl Limit {
             Self::NodeSessions | Self::RouteSessions => "max_sessions",
             Self::ClientSessions => "max_sessions_per_client",
             Self::NewSessions { .. } => "new_sessions_per_second",
+            Self::Memory => "max_memory",
+        }
+    }
+
+    /// Returns when a client should try again, if waiting is likely to help.
+    pub fn retry_after_ms(self) -> Option<u32> {
+        match self {
+            Self::NewSessions { retry_after_ms } => Some(retry_after_ms),
+            Self::Memory => Some(5_000),
+            Self::NodeSessions | Self::RouteSessions | Self::ClientSessions => None,
         }
     }
 
     /// Returns whether the limit applies to the "node" or the "route".
     pub fn scope(self) -> &'static str {
         match self {
-            Self::NodeSessions | Self::NewSessions { .. } => "node",
+            Self::NodeSessions | Self::NewSessions { .. } | Self::Memory => "node",
             Self::RouteSessions | Self::ClientSessions => "route",
         }
     }
@@ -265,25 +281,26 @@ words!(Reason {
     Self::StateUnavailable(_) => "state_unavailable",
     Self::CallTimeout => "call_timeout",
     Self::KeysUnknown => "keys_unknown",
+    Self::OutOfMemory => "out_of_memory",
+    Self::OutOfDisk => "out_of_disk",
 });
 
 impl WireMessage for Refusal {
     const KIND: FrameKind = FrameKind::Refusal;
 
     fn fallback(&self) -> Option<Self> {
-        let Self::Undelivered {
-            reason:
-                reason @ (Reason::NotStarted { .. }
-                | Reason::NoHeaders(_)
-                | Reason::CallerUnknown
-                | Reason::StateUnavailable(_)),
-            may_have_run,
-        } = *self
-        else {
-            return None;
+        let Self::Undelivered { reason, may_have_run } = *self else { return None };
+        let reason = match reason {
+            Reason::NotStarted { is_broken: true, .. } => Reason::UpstreamBroke,
+            Reason::NotStarted { .. } | Reason::NoHeaders(_) | Reason::CallerUnknown | Reason::StateUnavailable(_) => {
+                Reason::UpstreamUnreachable
+            }
+            Reason::Limited(Limit::Memory) => Reason::Limited(Limit::NodeSessions),
+            Reason::OutOfMemory | Reason::OutOfDisk => Reason::UpstreamInvalid,
+            Reason::OwnerLost | Reason::OwnerUnreachable | Reason::OwnerBroke | Reason::UpstreamUnreachable | Reason::UpstreamBroke
+            | Reason::UpstreamStatus(_) | Reason::UpstreamInvalid | Reason::Overloaded | Reason::Moved | Reason::AnswerLost
+            | Reason::NoUpstream | Reason::Limited(_) | Reason::KeysUnknown | Reason::CallTimeout => return None,
         };
-        let is_broken = matches!(reason, Reason::NotStarted { is_broken: true, .. });
-        let reason = if is_broken { Reason::UpstreamBroke } else { Reason::UpstreamUnreachable };
         Some(Self::Undelivered { reason, may_have_run })
     }
 }

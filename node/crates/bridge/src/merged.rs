@@ -55,5 +55,5 @@ fn open(client: Client, members: &[MemberSession]) -> Pipe {
             merger.handle(&message, origin);
         }
     });
-    Pipe { to, from, needs_client_info: true, state }
+    Pipe { needs_client_info: true, state, ..Pipe::new(to, from) }
 }

@@ -1,5 +1,6 @@
 //! The node's interface to its stdio servers.
 
+use crate::{Placement, remote};
 use crate::spares::Spares;
 use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
@@ -12,7 +13,7 @@ use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef
 use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes};
 use ringway_mcp as mcp;
 use ringway_state::{States, random_state_id};
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub struct Host {
 pub struct ServerPlan {
     launch: LaunchSpec,
     source: Source,
+    /// Whether the client is tied to this node, so that a peer runs a new process if this node has no room.
+    may_overflow: bool,
 }
 
 enum Source {
@@ -49,6 +52,7 @@ impl Host {
     pub fn new(states: Arc<States>, translate: Translate) -> Arc<Self> {
         let children = Arc::new(Children::new());
         let launcher = Arc::new(Launcher::new(children.clone(), states));
+        children.watch(&launcher.permits, launcher.states.store().root());
         let spares = Arc::<Spares>::default();
         launcher.permits.register(&spares);
         let hubs = Hubs::new(&launcher);
@@ -71,28 +75,41 @@ impl Host {
                 commands.push((route.path.clone(), command.clone()));
             }
         }
+        let stdio_routes = served.iter().filter(|route| route.command().is_some());
+        self.launcher.retain_routes(&Vec::from_iter(stdio_routes.map(|route| route.id)));
+        self.children.retain_routes(served);
+        self.probes.retain_routes(served);
         self.launcher.set_removed_routes(removed);
         self.spares.configure(&self.launcher, commands);
     }
 
     /// Starts the planned server. A hub's server starts with the first message instead.
-    pub async fn start(&self, ServerPlan { launch, source }: ServerPlan) -> Result<Server, Refusal> {
+    pub async fn start(&self, plan: ServerPlan) -> Result<Server, Refusal> {
+        let spare = plan.is_interchangeable().then(|| self.spares.take(&plan.launch));
+        if let Some(spare) = spare.flatten() {
+            return Ok(spare);
+        }
+
+        let ServerPlan { launch, source, may_overflow } = plan;
         let started = match source {
             Source::Hub(caller, record) => {
                 let id = record.unwrap_or_else(random_state_id);
                 let channel = relay(self.hubs.clone(), launch, caller, self.translate);
-                return Ok(Server { channel, state: ServerState::Durable(id, StateContent::RecordOnly) });
+                return Ok(Server { channel, state: ServerState::Durable(id, StateContent::RecordOnly), is_relayed: true });
             }
-            Source::Session(state) => Box::pin(self.launcher.resume(&launch, &state)).await,
-            Source::Spare => match self.spares.take(&launch.route, &launch.command) {
-                Some(spare) => Ok(spare),
-                None => Box::pin(self.launcher.start_new(&launch)).await,
-            },
-            Source::New => Box::pin(self.launcher.start_new(&launch)).await,
+            Source::Session(state) => Box::pin(remote::resume(&self.hubs, &launch, Some(&state))).await,
+            Source::Spare | Source::New if may_overflow => Box::pin(remote::resume(&self.hubs, &launch, None)).await,
+            Source::Spare | Source::New => Box::pin(self.launcher.start_new(&launch)).await,
         };
 
         started.map_err(|error| {
-            tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
+            let lacks_room = matches!(error, StartError::NoRoom(_));
+            if lacks_room && launch.priority.is_urgent() {
+                self.permits().count_refusal();
+            }
+            if !lacks_room || launch.priority.is_urgent() {
+                tracing::warn!(route = launch.route, %error, "the MCP server could not be started");
+            }
             let refusal = match error {
                 StartError::NoRoom(limit) => Refusal::not_run(Reason::Limited(limit)),
                 StartError::State(error) => error.to_refusal(),
@@ -120,7 +137,7 @@ impl Host {
             if self.children.health(&launch.route, &launch.command).recent_start_failure().await.is_some() {
                 return Err(UNREACHABLE);
             }
-            if self.probes.is_checked(route) && !self.permits().has_spare_room(route.id) {
+            if self.probes.is_checked(route) && !self.permits().has_room(route.id) {
                 return Err(Refusal::not_run(Reason::Overloaded));
             }
         }
@@ -132,8 +149,17 @@ impl Host {
         Some(self.children.health(&route.path, route.command()?))
     }
 
+    /// Returns whether the server of a state [has helpers](crate::Meter::set_has_helpers).
+    pub fn has_helpers(&self, id: StateId) -> bool {
+        self.launcher.has_helpers(id)
+    }
+
     pub fn permits(&self) -> &Permits {
         &self.launcher.permits
+    }
+
+    pub fn placement(&self) -> &Arc<Placement> {
+        &self.launcher.placement
     }
 
     pub fn states(&self) -> &Arc<States> {
@@ -159,7 +185,7 @@ impl ServerPlan {
             command: command.clone(),
             env: command.caller_env(&request.headers),
             caller: request.caller.filter(|_| !is_keyed),
-            priority: if request.is_for_listener { Priority::Listener } else { Priority::Call },
+            priority: if request.start == StartReason::Listener { Priority::Listener } else { Priority::Call },
         };
 
         let uses_hub = match request.state {
@@ -179,7 +205,8 @@ impl ServerPlan {
             (_, None) if launch.env.is_empty() => Source::Spare,
             (_, None) => Source::New,
         };
-        Self { launch, source }
+        let may_overflow = (is_modern || request.start != StartReason::Request) && command.state_content().is_none();
+        Self { launch, source, may_overflow }
     }
 
     /// Returns whether the server has no state or settings of one client, so that another client could use it.

@@ -2,17 +2,18 @@
 
 use crate::actor::{Actor, Attachment};
 use crate::launcher::Launcher;
-use crate::link::{self, JoinError, JoinRequest, Opening};
-use crate::machine::{Ending, Leave, Machine, Policy, Scope};
-use crate::permits::{IdleServers, Priority, QUEUE_TIME_MAX};
+use crate::link::{self, Cause, Explanation, JoinError, JoinRequest, Opening, RoomSearch};
+use crate::machine::{Ending, Leave, Machine, Policy, Saving, Scope};
+use crate::permits::{IdleServers, Need, Permit, Priority, QUEUE_TIME_MAX};
+use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::profile::Profile;
 use crate::remote;
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{Limit, StateId, StateLabel, StateStream};
-use ringway_config::{ChildCommand, EVICTABLE_AFTER};
+use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use ringway_state::{FrameLink, OpenMode, SHARED_CALLER, StateError, Volume, caller_state_id};
+use ringway_state::{FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, States, Volume, caller_state_id, random_state_id};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -31,15 +32,17 @@ type Slot = tokio::sync::Mutex<SlotState>;
 struct SlotState {
     /// The latest process, and the time of its start.
     latest: Option<(Arc<Actor>, Instant)>,
-    /// The latest start that found no room. The sessions that have waited behind it don't wait again.
-    refusal: Option<(Instant, Priority, Limit)>,
+    /// The latest start that was refused or passed on. The sessions that have waited behind it get the same answer.
+    refusal: Option<(Instant, Priority, JoinError)>,
 }
 
-/// The hubs that run on this node, by state.
+type SlotKey = (RouteId, StateId);
+
+/// The processes on this node that relays are attached to: hubs by state, and [adopted](Self::adopt) ones.
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
-    slots: Mutex<HashMap<(RouteId, StateId), Weak<Slot>>>,
+    slots: Mutex<HashMap<SlotKey, Weak<Slot>>>,
 }
 
 impl Hubs {
@@ -55,14 +58,13 @@ impl Hubs {
         launch: &LaunchSpec,
         join: &JoinRequest,
     ) -> Result<Attachment, JoinError> {
-        let (network, began) = (self.launcher.states.network(), Instant::now());
-        let mut owner = None;
+        let (network, mut began) = (self.launcher.states.network(), Instant::now());
+        let (mut peer, mut search, mut attempts) = (None::<StatePeer>, RoomSearch::default(), 1);
         loop {
             let is_shared = self.launcher.current(launch).command.state.is_shared();
-            let peer = network.others().into_iter().find(|peer| Some(&peer.name) == owner.as_ref());
             let joining = async {
-                let join = join.clone();
-                if let Some(peer) = peer {
+                let join = JoinRequest { search: (attempts < ATTEMPTS_MAX).then(|| search.clone()), ..join.clone() };
+                if let Some(peer) = &peer {
                     let link =
                         network.connect(peer.node, StateStream::Server(RouteId::from_path(&launch.route)));
                     let opening =
@@ -79,13 +81,29 @@ impl Hubs {
                 replied.await.ok()
             };
 
+            let asked = Instant::now();
             let joined = timeout(launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX), joining).await;
-            let may_retry = began.elapsed() <= SEARCH_TIMEOUT.max(network.takeover_time_max());
-            owner = match joined.ok().flatten().ok_or(JoinError::Failed(BUSY.into()))? {
-                Err(JoinError::Ask(node)) if may_retry => Some(node),
-                Err(JoinError::Retry(_)) if may_retry => None,
+            let may_retry = may_retry(&self.launcher.states, began);
+            let was_chosen = std::mem::take(&mut search.is_chosen);
+            match joined.ok().flatten().ok_or(JoinError::Failed(BUSY.into()))? {
+                Err(JoinError::StartAt { node, full }) => {
+                    peer = network.others().into_iter().find(|peer| peer.node == node);
+                    search.full.extend(full);
+                    (search.is_chosen, attempts) = (true, attempts + 1);
+                    began += asked.elapsed(); // the node may have waited for room
+                    continue;
+                }
+                Err(JoinError::Ask(owner)) if may_retry => {
+                    peer = network.others().into_iter().find(|peer| peer.name == owner);
+                    attempts -= usize::from(was_chosen); // the previous process may still be exiting
+                }
+                Err(JoinError::Retry(_)) if may_retry => peer = None,
+                // This node may be able to do what the chosen one can't.
+                Err(JoinError::Failed(Explanation { cause: Some(Cause::State(_)), .. })) if was_chosen && peer.is_some() => {
+                    search.full.extend(peer.take().map(|peer| peer.node));
+                }
                 joined => return joined,
-            };
+}
             sleep(self.launcher.states.retry_delay(began)).await;
         }
     }
@@ -97,7 +115,7 @@ impl Hubs {
                 Ok(Opening::Shared { shared }) => (shared, true),
                 Ok(Opening::PerCaller(join)) => (join, false),
                 Ok(Opening::Remote(request)) => {
-                    return remote::serve(&self.launcher, route, request, link).await;
+                    return remote::serve(&self, route, request, link).await;
                 }
                 Err(_) => return,
             };
@@ -143,13 +161,22 @@ impl Hubs {
             }
         }
 
-        if let Some((at, refused, limit)) = *refusal
-            && at > arrived
-            && [priority, Priority::Call].contains(&refused)
+        if let Some((at, refused, error)) = &*refusal
+            && *at > arrived
+            && [priority, Priority::Call].contains(refused)
+            && (join.search.is_some() || !matches!(error, JoinError::StartAt { .. }))
         {
-            return Err(StartError::NoRoom(limit).into());
+            return Err(error.clone());
         }
 
+        if latest.is_none() {
+            self.pass_on(&launch, id, join.search.as_ref()).await?; // saves the claim
+        }
+        if priority == Priority::Listener && latest.is_none() && !self.launcher.permits.has_spare_memory(RouteId::from_path(&launch.route)) {
+            // Thousands of streams may wait for memory, and a claim writes to several disks.
+            self.launcher.states.check_unowned(id).await.map_err(StartError::from)?;
+            return Err(StartError::NoRoom(Limit::Memory).into());
+        }
         // The claim precedes the permit, because a full node must still refer a session to the state's owner.
         let volume = self.open_state(&launch, id, owner).await?;
         let making_room = async {
@@ -158,11 +185,9 @@ impl Hubs {
             }
             let exit = timeout(launch.command.start_timeout, volume.lock_exclusive()).await;
             drop(exit.map_err(|_| JoinError::Failed(BUSY.into()))?);
-            let permit = self.launcher.permit(&launch).await;
-            if let Err(StartError::NoRoom(limit)) = permit {
-                *refusal = Some((Instant::now(), priority, limit));
-            }
-            permit.map_err(JoinError::from)
+            let permit = self.find_room(&launch, id, join.search.as_ref()).await;
+            *refusal = permit.as_ref().err().map(|error| (Instant::now(), priority, error.clone()));
+            permit
         };
         let permit = tokio::select! {
             biased;
@@ -183,7 +208,43 @@ impl Hubs {
         Ok(self.with_start_failure(started.attachment, launch, began))
     }
 
-    fn slot(&self, key: (RouteId, StateId)) -> Arc<Slot> {
+    /// Fails with the node at which the server should start, unless that is this node.
+    async fn pass_on(&self, launch: &LaunchSpec, id: StateId, search: Option<&RoomSearch>) -> Result<(), JoinError> {
+        let Some(search) = search.filter(|search| !search.is_chosen) else { return Ok(()) };
+        let Launcher { states, placement, .. } = &*self.launcher;
+        match placement.choose(RouteId::from_path(&launch.route), &id.0, launch.priority, &search.full).await {
+            Some(node) if node != states.network().me().node => Err(JoinError::StartAt { node, full: None }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Gets a permit, or else names another node that has room.
+    async fn find_room(&self, launch: &LaunchSpec, id: StateId, search: Option<&RoomSearch>) -> Result<Permit, JoinError> {
+        self.pass_on(launch, id, search).await?;
+        let permit = self.launcher.permit(launch).await;
+        if let (Err(_), Some(search)) = (&permit, search) {
+            let (me, route) = (self.launcher.states.network().me().node, RouteId::from_path(&launch.route));
+            let full = [&search.full[..], &[me]].concat();
+            if let Some(node) = self.launcher.placement.choose(route, &id.0, launch.priority, &full).await {
+                return Err(JoinError::StartAt { node, full: Some(me) });
+            }
+        }
+        Ok(permit?)
+    }
+
+    /// Takes charge of a session's own process, which the session's owner does not manage itself. A drain waits for its
+    /// calls. If the session has a relay, the process also makes room and moves as a hub does.
+    pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>, has_relay: bool) {
+        actor.update(|machine| machine.policy.has_relay = has_relay);
+        let id = random_state_id(); // no other session joins
+        let slot = Arc::new(Slot::new(SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None }));
+        let mut slots = self.slots.locked();
+        slots.retain(|_, slot| slot.strong_count() > 0);
+        slots.insert((RouteId::from_path(&launch.route), id), Arc::downgrade(&slot));
+        ringway_runtime::spawn(self.clone().watch(id, launch.clone(), actor, slot));
+    }
+
+    fn slot(&self, key: SlotKey) -> Arc<Slot> {
         let mut slots = self.slots.locked();
         slots.retain(|_, slot| slot.strong_count() > 0);
         let slot = slots.get(&key).and_then(Weak::upgrade).unwrap_or_default();
@@ -197,7 +258,7 @@ impl Hubs {
         id: StateId,
         owner: Principal,
     ) -> Result<Arc<Volume>, JoinError> {
-        if let Some(heir) = self.heir(id) {
+        if let Some(heir) = self.heir((RouteId::from_path(&launch.route), id)) {
             return Err(JoinError::Ask(heir));
         }
         let content = launch.command.state_content().unwrap_or_default();
@@ -235,7 +296,11 @@ impl Hubs {
             } else {
                 launch.command != configured || self.launcher.is_removed(&launch.route)
             };
-            if is_outdated || self.heir(id).is_some() {
+            let (scope, saving) = actor.read(|machine| (machine.policy.scope, machine.gate.saving));
+            // A process without saved state outlasts a failed disk.
+            let must_leave = (saving != Saving::Off || self.launcher.states.network().is_draining())
+                && self.heir((RouteId::from_path(&launch.route), id)).is_some();
+            if must_leave || (is_outdated && scope != Scope::Session) {
                 actor.update(|machine| machine.leave(Leave::Retired));
             }
             sleep(DRAIN_POLL).await;
@@ -246,14 +311,18 @@ impl Hubs {
     /// Waits for the calls that this node runs for other nodes, and until the calls and open work of all hubs have
     /// finished or no active node remains.
     pub async fn wait_drained(&self) {
-        let is_serving = |slot: Arc<Slot>| {
-            let Ok(slot) = slot.try_lock() else { return true };
-            slot.latest.as_ref().is_some_and(|(actor, _)| !actor.read(|machine| machine.life.is_ending()))
+        let is_awaited = |(key, slot): (&SlotKey, &Weak<Slot>)| {
+            let Some(slot) = slot.upgrade() else { return false };
+            let has_heir = self.heir(*key).is_some();
+            let Ok(slot) = slot.try_lock() else { return has_heir };
+            let is_serving = |machine: &Machine| {
+                let has_calls = machine.has_sessions() && machine.calls.awaited().next().is_some();
+                (has_calls && machine.policy.scope == Scope::Session)
+                    || (has_heir && machine.has_relays() && !machine.life.is_ending())
+            };
+            slot.latest.as_ref().is_some_and(|(actor, _)| actor.read(is_serving))
         };
-        let is_awaited = |((_, id), slot): (&(RouteId, StateId), &Weak<Slot>)| {
-            slot.upgrade().is_some_and(is_serving) && self.heir(*id).is_some()
-        };
-        while self.launcher.has_remote_calls() || self.slots.locked().iter().any(is_awaited) {
+        while self.slots.locked().iter().any(is_awaited) {
             sleep(DRAIN_POLL).await;
         }
     }
@@ -265,40 +334,54 @@ impl Hubs {
         self.launcher.kill_shared_servers().await
     }
 
-    /// Returns the node that should take over the server, if this node is draining or its disk is down.
-    fn heir(&self, id: StateId) -> Option<NodeName> {
-        let states = &self.launcher.states;
-        if states.network().me().is_active && !states.store().is_down() {
+    /// Returns the node that should take over the server, if this node is draining or its disk is down or full.
+    fn heir(&self, (route, id): SlotKey) -> Option<NodeName> {
+        let Launcher { states, permits, placement, .. } = &*self.launcher;
+        let can_serve = states.network().me().is_active && !states.store().is_down();
+        if can_serve && !permits.is_disk_full() {
             return None;
         }
-        remote::candidates(states, id).into_iter().next().map(|peer| peer.name)
+        let mut peers = remote::candidates(states, id).into_iter();
+        let able = peers.clone().find(|peer| placement.has_room_at(peer.node, route));
+        able.or_else(|| peers.next().filter(|_| !can_serve)).map(|peer| peer.name)
     }
 
-    fn find_idlest(&self, route: RouteId) -> Option<(Duration, Arc<Actor>)> {
+    fn find_idlest(&self, route: RouteId, need: Need) -> Option<(Duration, Arc<Actor>)> {
         let slots = self.slots.locked();
         let idle = slots.iter().filter(|((id, _), _)| *id == route).filter_map(|(_, slot)| {
             let (actor, _) = slot.upgrade()?.try_lock().ok()?.latest.clone()?;
-            Some((actor.read(evictable_for)?, actor))
+            Some((actor.read(|machine| evictable_for(machine, need))?, actor))
         });
         idle.max_by_key(|(idle_time, _)| *idle_time)
     }
 }
 
 impl IdleServers for Hubs {
-    fn idlest(&self, route: RouteId) -> Option<Duration> {
-        Some(self.find_idlest(route)?.0)
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+        Some(self.find_idlest(route, need)?.0)
     }
 
-    fn stop_idlest(&self, route: RouteId) {
-        if let Some((_, actor)) = self.find_idlest(route) {
-            actor.update(|machine| evictable_for(machine).map(|_| machine.sleep()));
-        }
+    fn stop_idlest(&self, route: RouteId, need: Need) {
+        let Some((_, actor)) = self.find_idlest(route, need) else { return };
+        let is_moving = need == Need::Balance && self.launcher.placement.knows_all_peers();
+        actor.update(|machine| {
+            if evictable_for(machine, need).is_some() {
+                machine.life.is_moving = is_moving;
+                machine.sleep();
+            }
+        });
     }
 }
 
-/// Returns the idle time of a process that may be stopped for its room.
-fn evictable_for(machine: &Machine) -> Option<Duration> {
-    machine.idle_time(Instant::now()).filter(|time| *time >= EVICTABLE_AFTER || !machine.has_sessions())
+/// Returns whether a search for a state's owner may go on.
+pub(crate) fn may_retry(states: &States, began: Instant) -> bool {
+    began.elapsed() <= SEARCH_TIMEOUT.max(states.network().takeover_time_max())
+}
+
+/// Returns the idle time of a process that may be stopped.
+fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
+    let time = machine.idle_time(Instant::now())?;
+    need.allows(machine.durability(), if machine.has_sessions() { time } else { Duration::MAX }).then_some(time)
 }
 
 /// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise

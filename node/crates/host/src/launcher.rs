@@ -4,7 +4,7 @@ use super::actor::{Actor, Attachment};
 use super::machine::{EraSupport, Policy, Saving};
 use super::permits::{Permit, Permits};
 use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
-use super::remote;
+use super::placement::Placement;
 use super::saver::SavedProcess;
 use proto::id::{Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef};
@@ -13,7 +13,8 @@ use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
 use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -25,6 +26,8 @@ type Result<T> = std::result::Result<T, StartError>;
 pub struct Server {
     pub channel: Channel,
     pub state: ServerState,
+    /// Whether the channel leads to a relay. The host then stops and moves the process by itself.
+    pub is_relayed: bool,
 }
 
 /// Whether and how a server's state is saved.
@@ -33,6 +36,7 @@ pub enum ServerState {
     Durable(StateId, StateContent),
     /// The state is saved only if the server's `initialize` response advertises it.
     IfOffered(StateOffer),
+    Unsaved,
 }
 
 #[derive(Debug)]
@@ -55,11 +59,13 @@ pub(super) struct Started {
     pub(super) actor: Arc<Actor>,
     pub(super) attachment: Attachment,
     pub(super) state: ServerState,
+    /// See [`ChildControl::caller`].
+    pub(super) caller: Arc<OnceLock<Principal>>,
 }
 
 impl From<Started> for Server {
     fn from(started: Started) -> Self {
-        Self { channel: started.attachment.channel, state: started.state }
+        Self { channel: started.attachment.channel, state: started.state, is_relayed: false }
     }
 }
 
@@ -74,6 +80,7 @@ pub struct Launcher {
     pub(super) spawner: Arc<dyn Spawner>,
     pub states: Arc<States>,
     pub permits: Arc<Permits>,
+    pub placement: Arc<Placement>,
     /// The current command of each route.
     commands: Mutex<HashMap<String, RouteEntry>>,
     /// The routes that are no longer configured, but may still have sessions.
@@ -81,26 +88,42 @@ pub struct Launcher {
     /// One task for each shared server, which ends with the server's last process.
     shared_servers: TaskTracker,
     kills_shared_servers: CancellationToken,
-    remote: Mutex<Vec<Weak<Actor>>>,
+    has_helpers: Mutex<HashMap<StateId, Weak<AtomicBool>>>,
 }
 
 impl Launcher {
     pub fn new(spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
+        let permits = Permits::new(spawner.cpu());
         Self {
-            permits: Permits::new(spawner.cpu()),
+            placement: Arc::new(Placement::new(permits.clone(), spawner.clone(), states.clone())),
+            permits,
             spawner,
             states,
             commands: Mutex::default(),
             removed_routes: Mutex::default(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
-            remote: Mutex::default(),
+has_helpers: Mutex::default(),
         }
     }
 
     /// Sets the command with which the route's next servers start.
     pub fn configure(&self, route: &str, command: &Arc<ChildCommand>) {
         self.commands.locked().entry(route.to_owned()).or_default().command.send_replace(command.clone());
+        self.configure_placement();
+    }
+
+    /// Forgets all other routes.
+    pub(super) fn retain_routes(&self, routes: &[RouteId]) {
+        self.commands.locked().retain(|route, _| routes.contains(&RouteId::from_path(route)));
+        self.permits.retain_routes(routes);
+        self.configure_placement();
+    }
+
+    fn configure_placement(&self) {
+        let commands = self.commands.locked();
+        let routes = commands.iter().map(|(route, entry)| (route.clone(), entry.command.borrow().clone()));
+        self.placement.configure(routes.collect());
     }
 
     pub fn set_removed_routes(&self, routes: HashSet<String>) {
@@ -108,7 +131,7 @@ impl Launcher {
     }
 
     pub(super) fn is_removed(&self, route: &str) -> bool {
-        self.removed_routes.locked().contains(route)
+        self.removed_routes.locked().contains(route) || self.command(route).is_none()
     }
 
     pub(super) fn command(&self, route: &str) -> Option<Arc<ChildCommand>> {
@@ -139,33 +162,25 @@ impl Launcher {
 
     /// Starts the first process of a session.
     pub async fn start_new(&self, launch: &LaunchSpec) -> Result<Server> {
-        let permit = self.permit(launch).await?;
-        let mut volume = None;
-        if let Some(content) = launch.command.state_content() {
-            volume =
-                Some(self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?);
-        }
-        Ok(self.start(launch, self.policy(launch), Principal::ANYONE, volume, permit).await?.into())
+        Ok(self.start_session(launch, None).await?.into())
     }
 
-    /// Starts a process that continues from a session's state. Another node runs it if this node's disk is down.
-    pub async fn resume(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Server> {
-        match self.resume_locally(launch, state).await {
-            Err(error @ StartError::State(StateError::DiskDown)) => {
-                remote::resume(&self.states, launch, state).await.ok_or(error)
-            }
-            resumed => Ok(resumed?.into()),
-        }
-    }
-
-    pub(super) async fn resume_locally(&self, launch: &LaunchSpec, state: &StateRef) -> Result<Started> {
-        if self.states.store().is_down() {
+    /// Starts a session's own process at this node, which continues from `state` if there is one.
+    pub(super) async fn start_session(&self, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Started> {
+        if state.is_some() && self.states.store().is_down() {
             return Err(StateError::DiskDown.into()); // room at this node would not help
         }
         let permit = self.permit(launch).await?;
-        let label = launch.label(state.content);
-        let volume = self.states.open(state.id, OpenMode::StoredAt(&label, &state.holder)).await?;
-        self.start(launch, self.policy(launch), Principal::ANYONE, Some(volume), permit).await
+        let volume = match (state, launch.command.state_content()) {
+            (Some(StateRef { id, content, holder, .. }), _) => {
+                Some(self.states.open(*id, OpenMode::StoredAt(&launch.label(*content), holder)).await?)
+            }
+            (None, Some(content)) => {
+                Some(self.states.try_open(random_state_id(), OpenMode::New(&launch.label(content))).await?)
+            }
+            (None, None) => None,
+        };
+        self.start(launch, self.policy(launch), Principal::ANYONE, volume, permit).await
     }
 
     /// Starts a process of any scope, and attaches its first session.
@@ -187,15 +202,20 @@ impl Launcher {
         }
         let folder = checkout.as_ref().and_then(Checkout::path);
         let content = if folder.is_some() { StateContent::Folder } else { StateContent::Text };
-        let mark_stopping = permit.stop_marker();
+        let id = checkout.as_ref().map_or_else(random_state_id, |checkout| checkout.volume.id);
+        let (mark_stopping, has_helpers) = (permit.stop_marker(), permit.has_helpers.clone());
+        self.has_helpers.locked().retain(|_, flag| flag.strong_count() > 0);
+        self.has_helpers.locked().insert(id, Arc::downgrade(&has_helpers));
         let (channel, control) = self.spawner.spawn(launch, folder, permit).await?;
 
+        let policy = Policy { overrun: control.overrun.clone(), has_helpers, ..policy };
         let actor = Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off });
         actor.on_ending(mark_stopping);
         let attachment = actor.attach(caller).expect("the process is new");
         if launch.command.state.is_shared() {
             self.track_shared_server(&launch.route, &control, actor.clone());
         }
+        let caller = control.caller.clone();
         let process = SavedProcess {
             actor: actor.clone(),
             control,
@@ -203,28 +223,19 @@ impl Launcher {
             measure: DiskSpace::of,
         };
         let (state, saver) = match checkout {
-            Some(checkout) => (ServerState::Durable(checkout.volume.id, content), process.save(checkout)),
+            Some(checkout) => (ServerState::Durable(id, content), process.save(checkout)),
             None => {
-                let offer = StateOffer { actor: Arc::downgrade(&actor), id: random_state_id() };
-                let saver = process.save_on_demand(self.states.clone(), offer.id, launch.label(content));
+                let offer = StateOffer { actor: Arc::downgrade(&actor), id };
+                let saver = process.save_on_demand(self.states.clone(), id, launch.label(content));
                 (ServerState::IfOffered(offer), saver)
             }
         };
         actor.clone().spawn(channel, saver);
-        Ok(Started { actor, attachment, state })
+        Ok(Started { actor, attachment, state, caller })
     }
 
-    /// Records a process that this node runs for [another node](remote), so that a drain waits for its calls.
-    pub(super) fn track_remote(&self, actor: &Arc<Actor>) {
-        let mut remote = self.remote.locked();
-        remote.retain(|actor| actor.strong_count() > 0);
-        remote.push(Arc::downgrade(actor));
-    }
-
-    pub(super) fn has_remote_calls(&self) -> bool {
-        let has_calls =
-            |actor: Arc<Actor>| actor.read(|machine| machine.has_sessions() && !machine.calls.is_empty());
-        self.remote.locked().iter().filter_map(Weak::upgrade).any(has_calls)
+    pub(super) fn has_helpers(&self, id: StateId) -> bool {
+        self.has_helpers.locked().get(&id).and_then(Weak::upgrade).is_some_and(|flag| flag.load(Relaxed))
     }
 
     fn track_shared_server(&self, route: &str, control: &ChildControl, actor: Arc<Actor>) {

@@ -8,8 +8,8 @@
 //!
 //! The [`launcher`] starts each child with one of the [`permits`]. An [`actor`] drives the child's [`machine`] and
 //! [`saver`]. A process with several sessions runs at the owner of its state, where [`hubs`] finds it; each session
-//! reaches it through a [`relay`](mod@relay). While a node's disk is down, its sessions' processes run at a [`remote`]
-//! node.
+//! reaches it through a [`relay`](mod@relay). [`placement`] chooses the node of each process, so a session's own
+//! process may run at a [`remote`] node too.
 
 mod actor;
 mod host;
@@ -18,7 +18,9 @@ mod launcher;
 mod link;
 mod machine;
 mod permits;
+mod placement;
 mod process;
+mod records;
 mod profile;
 mod relay;
 mod remote;
@@ -31,7 +33,8 @@ pub mod stdio;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
-pub use permits::{Cpu, IdleServers, Permit, Permits, Priority, QUEUE_TIME_MAX};
-pub use process::{ChildControl, LaunchSpec, Spawner, StartError};
+pub use permits::{Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority, QUEUE_TIME_MAX};
+pub use placement::{Neighbors, Placement};
+pub use process::{ChildControl, Overrun, LaunchSpec, Spawner, StartError};
 pub use relay::{Translate, relay};
-pub use remote::delete_session;
+pub use records::{delete_session, store_record};

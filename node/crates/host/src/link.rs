@@ -6,7 +6,7 @@ use crate::process::StartError;
 use crate::profile::Profile;
 use crate::remote::RemoteRequest;
 use bytes::Bytes;
-use proto::id::{NodeName, Principal};
+use proto::id::{NodeName, NodeRef, Principal};
 use proto::wire::{Limit, StartFailure, StateFailure};
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
@@ -23,6 +23,8 @@ use tokio::time::timeout;
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Begins the last frame of a shared server that did not start. The cause follows as JSON, and is `null` if unknown.
 const NOT_STARTED: &str = "not started: ";
+/// The last frame for [`Ending::Moved`].
+const MOVED: &str = "moved";
 
 /// The first frame of a link. Nodes before 0.4.0 can parse only `PerCaller`, and would not keep callers apart.
 #[derive(Serialize, Deserialize)]
@@ -45,10 +47,21 @@ pub(crate) struct JoinRequest {
     /// Whether the session can use a caller's process that has no session. False for nodes before 0.5.0.
     #[serde(default)]
     pub(crate) can_translate: bool,
+    /// `None` if the session's node follows no (further) [`JoinError::StartAt`], as nodes before 0.5.0 don't.
+    #[serde(default)]
+    pub(crate) search: Option<RoomSearch>,
+}
+
+/// The progress of a session's search for a node that starts its server.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct RoomSearch {
+    /// Whether another node has chosen the receiver, which then passes the start on only for lack of room.
+    pub(crate) is_chosen: bool,
+    pub(crate) full: Vec<NodeRef>,
 }
 
 /// Why a session can't attach to its server.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum JoinError {
     /// The session must join at this node instead.
     Ask(NodeName),
@@ -56,9 +69,11 @@ pub(crate) enum JoinError {
     Failed(Explanation),
     /// Sent only for a shared server.
     NotStarted(StartFailure),
+    /// The server does not run, and should start at this node. `full` is the sender, if it has no room.
+    StartAt { node: NodeRef, full: Option<NodeRef> },
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Explanation {
     pub(crate) text: String,
@@ -101,6 +116,9 @@ impl Output {
         if frame.is_empty() {
             return Some(Self::End(Ending::Released));
         }
+        if frame == MOVED {
+            return Some(Self::End(Ending::Moved));
+        }
         let Some(cause) = frame.strip_prefix(NOT_STARTED.as_bytes()) else {
             return Message::parse(frame).ok().map(Self::Message);
         };
@@ -113,6 +131,7 @@ impl Output {
             Self::Message(message) => Some(message.into_bytes()),
             Self::End(Ending::Released) => Some(Bytes::new()),
             Self::End(Ending::NotStarted(cause)) => Some(format!("{NOT_STARTED}{}", json!(cause)).into()),
+            Self::End(Ending::Moved) => Some(MOVED.into()),
             Self::End(Ending::Broken) => None,
         }
     }
@@ -137,7 +156,7 @@ pub(crate) async fn reply(link: FrameLink, joined: Result<Attachment, JoinError>
         Err(JoinError::Retry(explanation) | JoinError::Failed(explanation)) => {
             _ = link.send_json(&explanation.cause).await
         }
-        Err(JoinError::Ask(_) | JoinError::NotStarted(_)) => {}
+        Err(JoinError::Ask(_) | JoinError::NotStarted(_) | JoinError::StartAt { .. }) => {}
     }
 }
 
@@ -196,6 +215,7 @@ mod tests {
     fn endings_keep_their_released_bytes() {
         for (ending, bytes) in [
             (Ending::Released, ""),
+(Ending::Moved, "moved"),
             (Ending::NotStarted(None), "not started: null"),
             (Ending::NotStarted(Some(StartFailure::Exited(3))), r#"not started: {"Exited":3}"#),
         ] {

@@ -2,7 +2,7 @@
 
 use crate::permits::{Cpu, Permit, Priority};
 use proto::id::Principal;
-use proto::wire::{Limit, StartFailure, StateContent, StateLabel};
+use proto::wire::{Limit, Reason, StartFailure, StateContent, StateLabel};
 use ringway_config::ChildCommand;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::BoxFuture;
@@ -10,7 +10,7 @@ use ringway_state::{Processes, StateError};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +29,11 @@ pub trait Spawner: Debug + Send + Sync {
         Cpu { cores: 1, busy_time: || None }
     }
 
+    /// Returns whether the command's latest start at this node has failed.
+    fn is_failing(&self, _route: &str, _command: &ChildCommand) -> bool {
+        false
+    }
+
     /// Returns why a child has failed to start since the given time. Waits briefly for a pending exit status.
     fn start_failure_since<'a>(
         &'a self,
@@ -45,6 +50,46 @@ pub struct ChildControl {
     pub processes: Arc<dyn Processes>,
     /// Cancelled when no process is left.
     pub ended: CancellationToken,
+    /// Set before the child's output closes, if a limit has ended the child.
+    pub overrun: Arc<OnceLock<Overrun>>,
+    /// The caller that operators see. A spare gets it from the session that takes the spare.
+    pub caller: Arc<OnceLock<Principal>>,
+}
+
+/// The limit that a server has exceeded, with sizes in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Overrun {
+    #[error("it needed more memory than the route's max_memory of {} MiB", mib(*.max))]
+    RouteMemory { max: u64 },
+    #[error("it grew to {} MiB, and its node ran out of memory", mib(*.used))]
+    NodeMemory { used: u64 },
+    #[error("its temporary and home folders exceeded the route's max_disk of {} MiB", mib(*.max))]
+    RouteDisk { max: u64 },
+    #[error("its files grew to {} MiB, and its node ran out of disk space", mib(*.used))]
+    NodeDisk { used: u64 },
+}
+
+impl Overrun {
+    /// Returns the name used in logs and metrics.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::RouteMemory { .. } => "route_memory",
+            Self::NodeMemory { .. } => "node_memory",
+            Self::RouteDisk { .. } => "route_disk",
+            Self::NodeDisk { .. } => "node_disk",
+        }
+    }
+
+    pub(crate) fn reason(self) -> Reason {
+        match self {
+            Self::RouteMemory { .. } | Self::NodeMemory { .. } => Reason::OutOfMemory,
+            Self::RouteDisk { .. } | Self::NodeDisk { .. } => Reason::OutOfDisk,
+        }
+    }
+}
+
+fn mib(bytes: u64) -> u64 {
+    bytes.div_ceil(1 << 20)
 }
 
 /// The route, command and environment of a child process to start.

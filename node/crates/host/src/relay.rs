@@ -1,5 +1,5 @@
-//! A session's channel to its hub. When the process sleeps, moves or restarts, the relay attaches to the next one, and
-//! replays the handshake, the subscriptions, and the requests that have not run.
+//! A session's channel to its hub, or to its own process at another node. When the process sleeps, moves or restarts,
+//! the relay attaches to the next one, and replays the handshake, the subscriptions, and the requests that have not run.
 
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
@@ -8,9 +8,10 @@ use crate::machine::Ending;
 use crate::permits::Priority;
 use crate::process::LaunchSpec;
 use crate::profile::{Profile, downgrade_response};
+use crate::remote::{self, Placed};
 use bytes::Bytes;
 use proto::id::Principal;
-use proto::wire::{Reason, StartFailure, StateFailure};
+use proto::wire::{Reason, StartFailure, StateFailure, StateRef};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_mcp::work_ledger::WorkLedger;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
@@ -37,6 +38,20 @@ pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
 
 /// Returns a channel to the caller's server. The first request opens the connection.
 pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
+    spawn(hubs, launch, caller, Target::Hub(translate), None)
+}
+
+/// Returns a channel to a session's own server, whose `first` process runs at another node.
+pub(crate) fn relay_session(hubs: Arc<Hubs>, launch: LaunchSpec, state: Option<StateRef>, first: Attachment) -> Channel {
+    spawn(hubs, launch, Principal::ANYONE, Target::Session(state), Some(first))
+}
+
+enum Target {
+    Hub(Translate),
+    Session(Option<StateRef>),
+}
+
+fn spawn(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, target: Target, first: Option<Attachment>) -> Channel {
     let (to, input) = mpsc::channel(INPUT_CAPACITY);
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
     let join = JoinRequest {
@@ -45,11 +60,12 @@ pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: 
         is_passive: false,
         is_for_listener: launch.priority == Priority::Listener,
         can_translate: true,
+search: None,
     };
     let relay = Relay {
         hubs,
         launch: LaunchSpec { priority: Priority::Call, ..launch },
-        translate,
+        target,
         join,
         input,
         output: output.clone(),
@@ -60,7 +76,7 @@ pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: 
     };
 
     ringway_runtime::spawn(async move {
-        tokio::select! { _ = Box::pin(relay.run()) => {} () = output.closed() => {} }
+        tokio::select! { _ = Box::pin(relay.run(first)) => {} () = output.closed() => {} }
     });
     Channel { to, from }
 }
@@ -78,6 +94,8 @@ enum ConnectError {
     Refused(Explanation),
     NotStarted(Option<StartFailure>),
     InitializeRefused,
+    /// The host's own error response to `initialize`.
+    NotServed(Message),
 }
 
 impl From<JoinError> for ConnectError {
@@ -85,6 +103,7 @@ impl From<JoinError> for ConnectError {
         match error {
             JoinError::Ask(node) => Self::Refused(StateError::OwnedBy(node).to_string().as_str().into()),
             JoinError::Retry(explanation) | JoinError::Failed(explanation) => Self::Refused(explanation),
+            JoinError::StartAt { .. } => Self::NotStarted(None),
             JoinError::NotStarted(cause) => Self::NotStarted(Some(cause)),
         }
     }
@@ -93,7 +112,7 @@ impl From<JoinError> for ConnectError {
 struct Relay {
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
-    translate: Translate,
+    target: Target,
     join: JoinRequest,
     input: mpsc::Receiver<ServerBoundMessage>,
     output: mpsc::Sender<Message>,
@@ -106,21 +125,26 @@ struct Relay {
 
 impl Relay {
     /// Runs until the session ends, or until it is unknown whether a request has run.
-    async fn run(mut self) -> Option<()> {
-        let mut listener_delay = LISTENER_RETRY;
+    async fn run(mut self, mut first: Option<Attachment>) -> Option<()> {
+        let mut previous = None;
         loop {
-            self.wait_for_demand(listener_delay).await?;
+            if first.is_none() {
+                self.wait_for_demand(previous).await?;
+            }
             let began = Instant::now();
-            let ending = match self.connect().await {
+            let connected = match first.take() {
+                Some(attachment) => Ok(attachment),
+                None => Box::pin(self.connect()).await,
+            };
+            let ending = match connected {
                 Ok(attachment) => Ok(self.forward(attachment).await?),
                 Err(error) => Err(error),
             };
-            self.join.is_for_listener = false;
-            listener_delay =
-                if matches!(ending, Ok(Ending::Released)) { Duration::ZERO } else { LISTENER_RETRY };
+            previous = ending.as_ref().ok().copied();
             match ending {
-                Ok(Ending::Broken) if self.has_calls() => return None,
-                Ok(Ending::Released | Ending::Broken) => {
+                // A session's owner handles the loss of the session's own process, wherever that has run.
+                Ok(Ending::Broken) if self.has_calls() || matches!(self.target, Target::Session(_)) => return None,
+                Ok(Ending::Released | Ending::Moved | Ending::Broken) => {
                     let work = self.successor_work.insert(WorkLedger::default());
                     for (id, request) in &self.pending {
                         work.on_request(|| id.clone(), request, Instant::now());
@@ -132,6 +156,7 @@ impl Relay {
                 }
                 Err(error) => self.fail_all(error, began).await?,
             }
+            self.join.is_for_listener = false;
         }
     }
 
@@ -147,11 +172,13 @@ impl Relay {
         self.hubs.launcher.current(&self.launch).command.state.is_shared()
     }
 
-    /// Waits until a request or a subscription needs the server. Returns `None` if the session ends first.
-    async fn wait_for_demand(&mut self, listener_delay: Duration) -> Option<()> {
+    /// Waits until a request, a subscription or a move needs the server. Returns `None` if the session ends first.
+    async fn wait_for_demand(&mut self, previous: Option<Ending>) -> Option<()> {
+        let was_planned = matches!(previous, Some(Ending::Released | Ending::Moved));
+        let listener_delay = if was_planned { Duration::ZERO } else { LISTENER_RETRY };
         self.join.is_passive = false;
         let subscription_count = self.pending.len();
-        let is_listener = subscription_count > 0
+        let is_listener = subscription_count > 0 || previous == Some(Ending::Moved)
             || matches!(self.settings.last_key_value(), Some((ReplayedSetting::Subscription(_), _)));
         while !self.has_calls() && self.pending.len() <= subscription_count {
             tokio::select! {
@@ -174,13 +201,16 @@ impl Relay {
     /// Attaches to the hub, and makes the session's handshake. A process without a session is reached by a translator.
     async fn connect(&mut self) -> Result<Attachment, ConnectError> {
         loop {
-            let mut attachment = self.hubs.connect(&self.launch, &self.join).await?;
+            let mut attachment = self.attach().await?;
             let Some(initialize) = self.initialize.clone() else { return Ok(attachment) };
             let Some(mut response) = self.handshake(&mut attachment, &initialize).await? else { continue };
 
             // The bridge translates the new sessions of a shared server, since all of the route's sessions need that.
             let is_new = self.is_pending(Method::Initialize);
             let lacks_session = mcp::error_code(&response) == Some(mcp::UNSUPPORTED_VERSION);
+            if !is_new && mcp::error_code(&response) == Some(mcp::NOT_SERVED) {
+                return Err(ConnectError::NotServed(response));
+            }
             if response.is_error()
                 && (!is_new || (lacks_session && !self.is_shared()))
                 && let Some(channel) = self.open_translator(&initialize).await
@@ -198,9 +228,23 @@ impl Relay {
         }
     }
 
+    async fn attach(&self) -> Result<Attachment, JoinError> {
+        let Target::Session(state) = &self.target else { return self.hubs.connect(&self.launch, &self.join).await };
+        let priority = if self.join.is_passive { Priority::Listener } else { Priority::Call };
+        let launch = LaunchSpec { priority, ..self.hubs.launcher.current(&self.launch) };
+        Ok(match remote::place(&self.hubs, &launch, state.as_ref()).await? {
+            Placed::AtPeer(attachment, _) => attachment,
+            Placed::Here(started) => {
+                self.hubs.adopt(&launch, started.actor, true);
+                started.attachment
+            }
+        })
+    }
+
     async fn open_translator(&self, initialize: &Bytes) -> Option<Channel> {
-        let server = relay(self.hubs.clone(), self.launch.clone(), self.join.caller, self.translate);
-        timeout(self.launch.command.start_timeout, (self.translate)(initialize.clone(), server)).await.ok()?
+        let Target::Hub(translate) = self.target else { return None };
+        let server = relay(self.hubs.clone(), self.launch.clone(), self.join.caller, translate);
+        timeout(self.launch.command.start_timeout, translate(initialize.clone(), server)).await.ok()?
     }
 
     /// Returns the response to `initialize`, or `None` if the process has left the session to the next one.
@@ -222,7 +266,7 @@ impl Relay {
             }
         }
         match attachment.ending.as_mut().await {
-            Ending::Released => Ok(None),
+            Ending::Released | Ending::Moved => Ok(None),
             Ending::Broken => Err(ConnectError::NotStarted(None)),
             Ending::NotStarted(cause) => Err(ConnectError::NotStarted(cause)),
         }
@@ -349,7 +393,7 @@ impl Relay {
             }
         }
         let lacks_room =
-            matches!(error, ConnectError::Refused(Explanation { cause: Some(Cause::NoRoom { .. }), .. }));
+            matches!(error, ConnectError::NotServed(_) | ConnectError::Refused(Explanation { cause: Some(Cause::NoRoom { .. }), .. }));
         if !self.is_shared()
             && !lacks_room
             && let Some(cause) = spawner.start_failure_since(&launch, began).await
@@ -365,11 +409,19 @@ impl Relay {
             ConnectError::NotStarted(None) => {
                 (Reason::UpstreamUnreachable, "the server did not respond to initialize".into())
             }
+            ConnectError::NotServed(response) => {
+                let reason = mcp::host_reason(&response);
+                let text: String = response.get(&["error", "message"]).unwrap_or_default();
+                (reason.unwrap_or(Reason::UpstreamInvalid), format!("its server did not start. {text}"))
+            }
             ConnectError::InitializeRefused => {
                 (Reason::UpstreamInvalid, "the server has refused initialize".into())
             }
             ConnectError::Refused(Explanation { text, cause: Some(Cause::NoRoom { limit }) }) => {
-                (data["limit"], data["scope"]) = (limit.setting().into(), limit.scope().into());
+                data = mcp::not_served_data(Reason::Limited(limit), false);
+                if !self.join.is_for_listener {
+                    self.hubs.launcher.permits.count_refusal();
+                }
                 (Reason::Limited(limit), format!("its server can't start: {text}"))
             }
             ConnectError::Refused(Explanation { text, cause }) => {
@@ -382,7 +434,9 @@ impl Relay {
         };
         data["reason"] = reason.word().into();
 
+        if !(lacks_room && self.join.is_for_listener) {
         tracing::warn!(route = launch.route, caller = %self.join.caller, why, "can't reach the stdio server that holds a caller's state");
+}
         let text = format!("The request was not run, because {why}");
         for (_, request) in std::mem::take(&mut self.pending) {
             self.output.send(Message::error(request.id(), mcp::NOT_SERVED, &text, Some(&data))).await.ok()?;

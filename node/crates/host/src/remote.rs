@@ -1,21 +1,27 @@
-//! Has another node work on a session's state, while the disk of the session's owner is down.
+//! Runs the process of one session at another node than the session's owner, and serves peers' other requests.
 //!
-//! The session stays with its owner. The other node opens the state, and runs the process until the link
-//! between the two nodes closes or the session's owner ends.
+//! The other node opens the state, and runs the process until the link between the two nodes closes or the session's
+//! owner ends. A [relay](mod@crate::relay) at the owner lets that node stop the process between calls, like a hub.
 
 use crate::actor::Attachment;
-use crate::launcher::{Launcher, Server, ServerState, Started};
+use crate::hubs::Hubs;
+use crate::launcher::{Server, ServerState, Started};
 use crate::link;
 use crate::machine::Ending;
-use crate::process::LaunchSpec;
+use crate::placement::ATTEMPTS_MAX;
+use crate::process::{LaunchSpec, StartError};
+use crate::records::{self, StoreRecord};
+use crate::relay::relay_session;
 use crate::{Priority, QUEUE_TIME_MAX};
 use proto::id::{NodeRef, Principal, RouteId};
-use proto::wire::{StateContent, StateId, StateRef, StateStream};
+use proto::wire::{Limit, StateContent, StateId, StateRef, StateStream};
 use ringway_runtime::boxed;
 use ringway_state::decide::placement;
-use ringway_state::{FrameLink, Result, StateError, StatePeer, States, operations};
+use ringway_state::{FrameLink, StateError, StatePeer, States, random_state_id};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -27,22 +33,37 @@ pub(super) enum RemoteRequest {
     Resume(ResumeRequest),
     /// Answered with whether the deletion is stored.
     DeleteSession(StateId),
+    /// Answered with whether the record is stored. Since 0.5.0.
+    StoreRecord(StoreRecord),
+    /// Answered with the node's [load](crate::placement::Load). Since 0.5.0.
+    Load,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ResumeRequest {
-    state: StateRef,
+    /// Nodes before 0.5.0 need a state.
+    state: Option<StateRef>,
     session_owner: NodeRef,
     env: BTreeMap<String, String>,
     caller: Option<Principal>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_for_listener: bool,
+    /// False for nodes before 0.5.0, which know no other ending than a closed link.
+    #[serde(default)]
+    has_relay: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 enum ResumeReply {
     Started(StateContent),
     Failed(String),
+    /// Nodes before 0.5.0 can't parse this, and so try another node.
+    NoRoom(Limit),
+}
+
+pub(crate) enum Placed {
+    Here(Started),
+    AtPeer(Attachment, StateContent),
 }
 
 /// Returns the active peers. The state's holders come first, since they have the data.
@@ -54,91 +75,131 @@ pub(super) fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
     peers
 }
 
-/// Deletes the state of a session that its client has ended. Another node does so if this node's disk is down.
-pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
-    match operations::delete_session(states, id).await {
-        Err(StateError::DiskDown) => {}
-        deleted => return deleted,
-    }
-
-    for peer in candidates(states, id) {
-        // A deletion needs no route, and the session's route may have been removed.
-        let mut link = states.network().connect(peer.node, StateStream::Server(RouteId::from_path("")));
-        let _ = link.send_json(&RemoteRequest::DeleteSession(id)).await;
-        if link.receive_json().await.unwrap_or(false) {
-            return Ok(());
-        }
-    }
-    Err(StateError::DiskDown)
+/// Sends a request that needs no route, and returns the answer.
+pub(crate) async fn ask<T: DeserializeOwned>(states: &States, node: NodeRef, request: &RemoteRequest) -> Option<T> {
+    let mut link = states.network().connect(node, StateStream::Server(RouteId::from_path("")));
+    link.send_json(request).await.ok()?;
+    link.receive_json().await.ok()
 }
 
-/// Starts the server at the first peer that can run it.
-pub(super) async fn resume(states: &States, launch: &LaunchSpec, state: &StateRef) -> Option<Server> {
-    for peer in &candidates(states, state.id) {
-        if let Some(server) = resume_at(states, peer, launch, state).await {
-            return Some(server);
-        }
-    }
-    None
+/// Starts the process of a client that this node must keep serving, at a node that has room.
+pub(crate) async fn resume(hubs: &Arc<Hubs>, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Server, StartError> {
+    Ok(match place(hubs, launch, state).await? {
+        Placed::Here(started) => started.into(),
+        Placed::AtPeer(attachment, content) => Server {
+            channel: relay_session(hubs.clone(), launch.clone(), state.cloned(), attachment),
+            state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
+is_relayed: true,
+        },
+    })
 }
 
-async fn resume_at(
-    states: &States,
-    peer: &StatePeer,
-    launch: &LaunchSpec,
-    state: &StateRef,
-) -> Option<Server> {
-    let stream = StateStream::Server(RouteId::from_path(&launch.route));
+pub(crate) async fn place(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Placed, StartError> {
+    let launcher = &hubs.launcher;
+    let (me, route) = (launcher.states.network().me().node, RouteId::from_path(&launch.route));
+    let id = state.map_or_else(random_state_id, |state| state.id);
+    // At a peer, unsaved state would be lost with either of two nodes. Only a lack of room is worth that.
+    let mut prefers_here = state.is_none() && launch.command.sleep_after.is_none() && launcher.permits.has_room(route);
+
+    let (mut tried, mut local_error) = (Vec::new(), None);
+    loop {
+        let mut chosen = None;
+        if tried.len() < ATTEMPTS_MAX && (!prefers_here || local_error.is_some()) {
+            chosen = launcher.placement.choose(route, &id.0, launch.priority, &tried).await;
+        }
+        if chosen.is_none() && matches!(local_error, Some(StartError::State(StateError::DiskDown))) {
+            let mut peers = candidates(&launcher.states, id).into_iter().map(|peer| peer.node);
+            chosen = peers.find(|node| !tried.contains(node)); // including those that report no load
+        }
+
+        let node = chosen.unwrap_or(me);
+        tried.push(node);
+        if node != me {
+            match start_at(&launcher.states, node, launch, state).await {
+                Some(Ok(placed)) => return Ok(placed),
+                Some(Err(_)) => {}
+                None => prefers_here = true, // the state may be unavailable everywhere, and only this node can say why
+            }
+            continue;
+        }
+        if let Some(error) = local_error {
+            return Err(error);
+        }
+        let is_leaving = launcher.permits.is_disk_full() || launcher.states.network().is_draining();
+        if is_leaving && state.is_some() && !launch.priority.is_urgent() {
+            return Err(StartError::NoRoom(Limit::NodeSessions)); // the process would be sent away again
+        }
+        match launcher.start_session(launch, state).await {
+            Err(error @ StartError::NoRoom(_)) => local_error = Some(error),
+            Err(error @ StartError::State(StateError::DiskDown)) if state.is_some() => local_error = Some(error),
+            started => return started.map(Placed::Here),
+        }
+    }
+}
+
+/// Returns `None` if the start fails for another reason than a lack of room.
+async fn start_at(states: &States, node: NodeRef, launch: &LaunchSpec, state: Option<&StateRef>) -> Option<Result<Placed, Limit>> {
     let network = states.network();
-    let mut link = network.connect(peer.node, stream);
+    let peer = network.others().into_iter().find(|peer| peer.node == node)?.name;
+    let mut link = network.connect(node, StateStream::Server(RouteId::from_path(&launch.route)));
     let request = ResumeRequest {
-        state: state.clone(),
+        state: state.cloned(),
         session_owner: network.me().node,
         env: launch.env.clone(),
         caller: launch.caller,
         is_for_listener: launch.priority == Priority::Listener,
+        has_relay: true,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
     let reply = timeout(time_max, link.from.recv()).await.ok()??;
-    let content = match serde_json::from_slice(&reply).ok()? {
-        ResumeReply::Started(content) => content,
+    let state = state.map(|state| tracing::field::display(state.id));
+    match serde_json::from_slice(&reply).ok()? {
+        ResumeReply::Started(content) => {
+            tracing::info!(state, node = %peer, "started a session's stdio server on another node");
+            Some(Ok(Placed::AtPeer(link::attach(link), content)))
+        }
         ResumeReply::Failed(error) => {
-            tracing::warn!(state = %state.id, node = %peer.name, error, "another node can't run a session's server");
-            return None;
+            tracing::warn!(state, node = %peer, error, "another node can't run a session's server");
+            None
         }
-    };
-
-    tracing::info!(state = %state.id, node = %peer.name, "started a session's stdio server on another node");
-    Some(Server { channel: link::attach(link).channel, state: ServerState::Durable(state.id, content) })
-}
-
-pub(super) async fn serve(launcher: &Launcher, route: String, request: RemoteRequest, link: FrameLink) {
-    match request {
-        RemoteRequest::Resume(request) => run_server(launcher, route, request, link).await,
-        RemoteRequest::DeleteSession(id) => {
-            let deleted = operations::delete_session(&launcher.states, id).await;
-            if let Err(error) = &deleted {
-                tracing::warn!(state = %id, %error, "can't delete a session's state for a node whose disk is down");
-            }
-            let _ = link.send_json(&deleted.is_ok()).await;
-        }
+        ResumeReply::NoRoom(limit) => Some(Err(limit)),
     }
 }
 
+pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteRequest, link: FrameLink) {
+    let states = &hubs.launcher.states;
+    let changed = match request {
+        RemoteRequest::Resume(request) => return run_server(hubs, route, request, link).await,
+        RemoteRequest::Load => return link.send_json(&hubs.launcher.placement.report()).await.unwrap_or_default(),
+        RemoteRequest::DeleteSession(id) => ringway_state::operations::delete_session(states, id).await,
+        RemoteRequest::StoreRecord(request) => records::store_for_peer(states, request).await,
+    };
+    if let Err(error) = &changed {
+        tracing::warn!(%error, "can't change a session's state for the session's owner");
+    }
+    let _ = link.send_json(&changed.is_ok()).await;
+}
+
 /// Runs the server that a peer has requested, until the server exits, the link closes or the peer ends.
-async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, link: FrameLink) {
+async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, link: FrameLink) {
+    let launcher = &hubs.launcher;
     let Some(command) = launcher.command(&route) else { return };
     let priority = if request.is_for_listener { Priority::Listener } else { Priority::Call };
     let launch = LaunchSpec { route, command, env: request.env, caller: request.caller, priority };
-    let Started { actor, attachment, state } = match launcher.resume_locally(&launch, &request.state).await {
+    let Started { actor, mut attachment, state, .. } = match launcher.start_session(&launch, request.state.as_ref()).await {
         Ok(started) => started,
-        Err(error) => {
-            let _ = link.send_json(&ResumeReply::Failed(error.to_string())).await;
-            return;
-        }
+        Err(StartError::NoRoom(limit)) => return link.send_json(&ResumeReply::NoRoom(limit)).await.unwrap_or_default(),
+        Err(error) => return link.send_json(&ResumeReply::Failed(error.to_string())).await.unwrap_or_default(),
     };
-    let ServerState::Durable(_, content) = state else { return };
+    let content = match state {
+        ServerState::Durable(_, content) => content,
+        ServerState::IfOffered(_) | ServerState::Unsaved => StateContent::Text,
+    };
+    hubs.adopt(&launch, actor, request.has_relay);
+    if !request.has_relay {
+        attachment.ending = boxed(async { Ending::Broken });
+    }
 
     let owner_ended = async {
         while !launcher.states.network().is_gone(request.session_owner) {
@@ -146,9 +207,6 @@ async fn run_server(launcher: &Launcher, route: String, request: ResumeRequest, 
         }
     };
     if link.send_json(&ResumeReply::Started(content)).await.is_ok() {
-        launcher.track_remote(&actor);
-        // The session's node knows no other ending than a closed link.
-        let attachment = Attachment { ending: boxed(async { Ending::Broken }), ..attachment };
         tokio::select! {
             () = link::serve(link, attachment) => {}
             () = owner_ended => {}

@@ -1,12 +1,12 @@
 //! Child processes started ahead of time, so that clients don't wait for a slow program. Each serves one session and is
 //! replaced when taken.
 
-use crate::{IdleServers, LaunchSpec, Launcher, Priority, Server, StartError};
-use proto::id::RouteId;
+use crate::{IdleServers, LaunchSpec, Launcher, Need, Priority, Server, StartError};
+use proto::id::{Principal, RouteId};
 use ringway_config::ChildCommand;
 use ringway_runtime::{Backoff, MutexExt};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -27,8 +27,14 @@ type RefillTask = AbortOnDropHandle<()>;
 #[derive(Debug, Default)]
 struct SparePool {
     command: Arc<ChildCommand>,
-    ready: Mutex<Vec<Server>>,
+    ready: Mutex<Vec<Spare>>,
     taken: Notify,
+}
+
+#[derive(Debug)]
+struct Spare {
+    server: Server,
+    caller: Arc<OnceLock<Principal>>,
 }
 
 impl Spares {
@@ -50,12 +56,17 @@ impl Spares {
     }
 
     /// Takes an unused spare, if one is running.
-    pub(crate) fn take(&self, route: &str, command: &Arc<ChildCommand>) -> Option<Server> {
+    pub(crate) fn take(&self, LaunchSpec { route, command, caller, .. }: &LaunchSpec) -> Option<Server> {
         let pool = self.pool(RouteId::from_path(route)).filter(|pool| pool.command == *command)?;
         let taken =
-            pool.ready.locked().extract_if(.., |_| true).find(|spare| !spare.channel.from.is_closed());
+            pool.ready.locked().extract_if(.., |_| true).find(|spare| !spare.server.channel.from.is_closed());
         pool.taken.notify_one();
-        taken
+
+        let spare = taken?;
+        if let Some(caller) = *caller {
+            spare.caller.get_or_init(|| caller);
+        }
+        Some(spare.server)
     }
 
     pub(crate) fn end_all(&self) {
@@ -68,11 +79,11 @@ impl Spares {
 }
 
 impl IdleServers for Spares {
-    fn idlest(&self, route: RouteId) -> Option<Duration> {
-        (!self.pool(route)?.ready.locked().is_empty()).then_some(Duration::MAX)
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+        (need != Need::Balance && !self.pool(route)?.ready.locked().is_empty()).then_some(Duration::MAX)
     }
 
-    fn stop_idlest(&self, route: RouteId) {
+    fn stop_idlest(&self, route: RouteId, _: Need) {
         if let Some(pool) = self.pool(route) {
             pool.ready.locked().pop();
         }
@@ -85,7 +96,8 @@ impl SparePool {
         let launch = LaunchSpec::anonymous(&route, self.command.clone(), Priority::Spare);
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            let exited = self.ready.locked().extract_if(.., |spare| spare.channel.from.is_closed()).count();
+            let exited =
+                self.ready.locked().extract_if(.., |spare| spare.server.channel.from.is_closed()).count();
             if exited > 0 {
                 tokio::time::sleep(backoff.next_delay()).await;
             }
@@ -98,8 +110,11 @@ impl SparePool {
                 continue;
             }
 
-            match launcher.start_new(&launch).await {
-                Ok(spare) => self.ready.locked().push(spare),
+            match launcher.start_session(&launch, None).await {
+                Ok(started) => {
+                    let spare = Spare { caller: started.caller.clone(), server: started.into() };
+                    self.ready.locked().push(spare);
+                }
                 Err(StartError::NoRoom(_)) => {}
                 Err(error) => {
                     tracing::warn!(route, %error, "a spare MCP server could not be started");

@@ -4,7 +4,9 @@ use super::object::{may_have_key, value_at};
 use super::{Calls, RpcParseError};
 use bytes::Bytes;
 use memchr::memmem::Finder;
-use proto::wire::Reason;
+use hyper::header::{HeaderValue, RETRY_AFTER};
+use proto::wire::{Limit, Reason, StateFailure};
+use ringway_http::response::Response;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::sync::LazyLock;
@@ -57,7 +59,37 @@ pub fn not_served_data(reason: Reason, may_have_run: bool) -> serde_json::Value 
     if let Reason::UpstreamStatus(status) = reason {
         data["status"] = status.into();
     }
+    if let Reason::Limited(limit) = reason {
+        (data["limit"], data["scope"]) = (limit.setting().into(), limit.scope().into());
+        if let Some(time) = limit.retry_after_ms() {
+            data["retryAfterMs"] = time.into();
+        }
+    }
     data
+}
+
+/// Returns the reason of an error with which Ringway has answered in place of a stdio server.
+pub fn host_reason(response: &[u8]) -> Option<Reason> {
+    error_code(response).filter(|code| *code == NOT_SERVED)?;
+    read_host_reason(&serde_json::from_slice::<serde_json::Value>(response).ok()?["error"]["data"])
+}
+
+/// Like [`host_reason`], for the error's `data`.
+pub fn read_host_reason(data: &serde_json::Value) -> Option<Reason> {
+    let cause = serde_json::from_value(data["stateFailure"].clone()).unwrap_or(StateFailure::Other);
+    let overloaded = if data["limit"] == Limit::Memory.setting() { Reason::Limited(Limit::Memory) } else { Reason::Overloaded };
+    let reasons = [overloaded, Reason::StateUnavailable(cause), Reason::OutOfMemory, Reason::OutOfDisk];
+    reasons.into_iter().find(|reason| data["reason"] == reason.word())
+}
+
+/// Adds `Retry-After` to the response of a refused request, if the reason suggests a time.
+pub fn with_retry_after(mut response: Response, reason: Option<Reason>) -> Response {
+    if let Some(Reason::Limited(limit)) = reason
+        && let Some(time_ms) = limit.retry_after_ms()
+    {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(time_ms.div_ceil(1_000)));
+    }
+    response
 }
 
 fn respond_to_all(calls: &Calls, key: &str, outcome: &serde_json::Value) -> Bytes {

@@ -37,7 +37,7 @@ pub use called::{CallKind, ParsedCall, ParsedCalls, RequestIntent, called_tool, 
 pub use errors::{
     HEADER_MISMATCH, INTERNAL_ERROR, INVALID_PARAMS, INVALID_REQUEST, METHOD_NOT_FOUND, NOT_SERVED,
     SESSION_NOT_FOUND, UNSUPPORTED_VERSION, copy_error_for_calls, error_body, error_code, is_server_fault,
-    not_served_data, tool_errors,
+    not_served_data, read_host_reason, with_retry_after, host_reason, tool_errors,
 };
 pub use event_stage::{EventAdapter, EventOverflow, EventStage};
 pub use id_hash::IdHash;

@@ -55,8 +55,19 @@ pub struct UpstreamRequest<'a> {
     pub state: Option<&'a StateRef>,
     /// Set if the request may start a merger.
     pub merger: Option<&'a MergerStart>,
-    /// Whether a new server is only for a client's stream, and so yields to calls.
-    pub is_for_listener: bool,
+    pub start: StartReason,
+}
+
+/// What a new stdio server would be started for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StartReason {
+    /// The client's own request.
+    #[default]
+    Request,
+    /// An existing session needs another server.
+    Recovery,
+    /// Like `Recovery`, but no request waits, so the start yields to calls.
+    Listener,
 }
 
 /// What a merger needs besides the client's `initialize`.

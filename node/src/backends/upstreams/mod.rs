@@ -6,7 +6,7 @@ mod translated;
 use super::upstream_session::UpstreamSession;
 use hyper::Method;
 use hyper::header::HeaderValue;
-use proto::id::RouteId;
+use proto::id::{Principal, RouteId};
 use proto::wire::{Reason, Refusal, ReplicaState, StateRef};
 use ringway_bridge::{
     self as bridge, Bridges, CallerServers, Pipe, PipeState, StartOptions, http_sse, is_translated,
@@ -14,7 +14,7 @@ use ringway_bridge::{
 };
 use ringway_config::{ChildCommand, Route, Upstream};
 use ringway_host::stdio::probe::SessionSupport;
-use ringway_host::{Host, IdleServers, Server, ServerPlan, ServerState};
+use ringway_host::{Durability, Need, Host, IdleServers, Server, ServerPlan, ServerState};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
@@ -49,6 +49,7 @@ pub(crate) struct BridgedSessionGuard {
     pub(super) bridges: Arc<Bridges>,
     pub(super) session: Box<str>,
     pub(crate) state: Option<StateRef>,
+    pub(super) is_relayed: bool,
     /// The member sessions, if the session is merged.
     pub(crate) ledger: Option<Arc<Ledger>>,
 }
@@ -82,8 +83,8 @@ impl Upstreams {
             let session = session.to_str().unwrap_or_default();
             let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
             let state = self.bridges.state(session).map(to_ref);
-            let ledger = self.bridges.ledger(session);
-            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.into(), state, ledger }
+            let (ledger, is_relayed) = (self.bridges.ledger(session), self.bridges.is_relayed(session));
+            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.into(), state, is_relayed, ledger }
         });
         UpstreamSession::new(replica, session, cookies, guard)
     }
@@ -229,6 +230,12 @@ impl Upstreams {
         [self.bridges.open_work(), self.callers.open_work()].into_iter().sum()
     }
 
+    fn idlest_caller(&self, route: RouteId, need: Need) -> Option<(Duration, Principal)> {
+        self.callers.idlest(route, |is_changed, idle_time| {
+            need.allows(if is_changed { Durability::Unsaved } else { Durability::Unchanged }, idle_time)
+        })
+    }
+
     /// Stops all bridged servers, and waits until no child process is left.
     pub(crate) async fn close_bridged(&self) {
         self.callers.end_all();
@@ -239,17 +246,17 @@ impl Upstreams {
 
 /// Offers abandoned starts, and then the processes of callers without sessions.
 impl IdleServers for Upstreams {
-    fn idlest(&self, route: RouteId) -> Option<Duration> {
-        if self.bridges.has_abandoned_start(route) {
+    fn idlest(&self, route: RouteId, need: Need) -> Option<Duration> {
+        if need != Need::Balance && self.bridges.has_abandoned_start(route) {
             return Some(Duration::MAX);
         }
-        self.callers.idlest(route).map(|(idle_time, _)| idle_time)
+        self.idlest_caller(route, need).map(|(idle_time, _)| idle_time)
     }
 
-    fn stop_idlest(&self, route: RouteId) {
+    fn stop_idlest(&self, route: RouteId, need: Need) {
         if self.bridges.has_abandoned_start(route) {
             self.bridges.abort_abandoned_start(route);
-        } else if let Some((_, caller)) = self.callers.idlest(route) {
+        } else if let Some((_, caller)) = self.idlest_caller(route, need) {
             self.callers.end(route, caller);
         }
     }
@@ -265,6 +272,7 @@ fn into_pipe(server: Server) -> Pipe {
     let state = match server.state {
         ServerState::Durable(id, content) => PipeState::Durable(id, content),
         ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
+        ServerState::Unsaved => PipeState::None,
     };
-    Pipe { state, ..server.channel.into() }
+    Pipe { state, is_relayed: server.is_relayed, ..server.channel.into() }
 }

@@ -16,7 +16,6 @@ use ringway_mcp::{
     error_body, not_served_data,
 };
 use ringway_metrics::{Metrics, WhyLabels};
-use serde_json::json;
 
 /// Builds the response to a request that was rejected before routing.
 pub(in crate::front) fn rejection(rejection: Rejection) -> Response {
@@ -179,6 +178,7 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
             "Too many new sessions; this one was not opened. Try again later"
         }
         (Reason::Limited(Limit::ClientSessions), _) => "Session limit reached for this client",
+        (Reason::Limited(Limit::Memory), _) => "No memory is free for another server; try again later",
         (Reason::Limited(_), _) => "Session limit reached",
         (_, true) => "The request got no usable answer; it may have run",
         (_, false) => "The request could not be delivered and has not run",
@@ -188,15 +188,7 @@ pub(in crate::front) fn undelivered_body(calls: &Calls, reason: Reason, may_have
         None => message.to_owned(),
     };
 
-    let mut data = not_served_data(reason, may_have_run);
-    if let Reason::Limited(limit) = reason {
-        data["limit"] = json!(limit.setting());
-        data["scope"] = json!(limit.scope());
-        if let Limit::NewSessions { retry_after_ms } = limit {
-            data["retryAfterMs"] = json!(retry_after_ms);
-        }
-    }
-    error_body(calls, NOT_SERVED, &message, Some(&data))
+    error_body(calls, NOT_SERVED, &message, Some(&not_served_data(reason, may_have_run)))
 }
 
 /// Describes how the server has failed, without its address, command or output.
@@ -208,6 +200,8 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
         }
         Reason::CallTimeout => Some("the server did not answer within call_timeout".to_owned()),
         Reason::StateUnavailable(cause) => Some(format!("the server's state is unavailable: {cause}")),
+        Reason::OutOfMemory => Some("the server needs more memory than it can get".to_owned()),
+        Reason::OutOfDisk => Some("the server needs more disk space than it can get".to_owned()),
         Reason::NoHeaders(cause) => Some(cause.to_string()),
         Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
         Reason::UpstreamBroke => Some("the connection to the server broke".to_owned()),
@@ -226,7 +220,7 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
 }
 
 fn undelivered_response(calls: &Calls, reason: Reason, may_have_run: bool) -> Response {
-    not_served(calls, undelivered_body(calls, reason, may_have_run))
+    ringway_mcp::with_retry_after(not_served(calls, undelivered_body(calls, reason, may_have_run)), Some(reason))
 }
 
 fn not_served(calls: &Calls, error: Bytes) -> Response {

@@ -6,6 +6,7 @@ use crate::routed_request::RoutedRequest;
 use crate::sessions::recovery_state::SleepCause;
 use crate::sessions::table::live::LiveSession;
 use ringway_decisions::link::Observation;
+use ringway_http::headers::Headers;
 use ringway_runtime::{Backoff, MutexExt, cores};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,6 +35,19 @@ impl SessionRecovery {
         Some(AbortOnDropHandle::new(ringway_runtime::spawn(self.clone().wake(live.clone(), cause, prober))))
     }
 
+    /// Starts the server of a session that was put to sleep for balance, so that its next call does not wait. A server
+    /// that takes values from its client's headers starts with the next request instead.
+    pub(in crate::sessions) fn wake_after_move(self: &Arc<Self>, live: Arc<LiveSession>, headers: Headers) {
+        let (recovery, route) = (self.clone(), live.route());
+        if route.command().is_some_and(|command| command.depends_on_caller()) {
+            return;
+        }
+        let prober = Prober { is_for_listener: true, ..Prober::with_headers(&self.deps.backends, route, headers) };
+        ringway_runtime::spawn(async move {
+            Box::pin(recovery.repair(&live, &prober, Observation::Asleep, false)).await;
+        });
+    }
+
     async fn wake(self: Arc<Self>, live: Arc<LiveSession>, cause: SleepCause, mut prober: Prober) {
         let new_queue = || Arc::new(Semaphore::new(cores::count() * WAKES_PER_CORE));
         let queue = self.waking.locked().entry(prober.route.id).or_insert_with(new_queue).clone();
@@ -48,7 +62,7 @@ impl SessionRecovery {
             // A hub that already runs needs no room, which only an attempt shows.
             let has_hub = prober.route.command().is_some_and(|command| command.state.outlives_sessions());
             let may_start = (has_hub && round.is_power_of_two())
-                || self.deps.backends.host().permits().has_spare_room(prober.route.id);
+                || self.deps.backends.host().placement().has_spare_room(prober.route.id);
             // An evicted session must not take back the place that it has left to a new session.
             let pause =
                 if may_start && (cause != SleepCause::Evicted || self.admission.has_room(&prober.route)) {

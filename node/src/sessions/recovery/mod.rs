@@ -49,6 +49,10 @@ impl SessionRecovery {
         Arc::new(Self { deps, saver, admission, opening, waking: Mutex::default() })
     }
 
+    pub(super) fn retain_routes(&self, keep: impl Fn(RouteId) -> bool) {
+        self.waking.locked().retain(|route, _| keep(*route));
+    }
+
     /// Starts a repair with the credentials of `prober`, or joins the running one.
     pub(super) async fn repair(
         self: &Arc<Self>,

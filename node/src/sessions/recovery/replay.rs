@@ -10,7 +10,7 @@ use crate::backends::translation::Translation;
 use crate::backends::upstream_session::{UpstreamSession, response_cookies, was_translated};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
-use proto::wire::{Reason, Record, Refusal, StateFailure, StateRef};
+use proto::wire::{Reason, Record, Refusal, StateRef};
 use ringway_bridge::MERGED_START_TIMEOUT;
 use ringway_config::{Route, Upstream};
 use ringway_decisions::link::Observation;
@@ -18,7 +18,7 @@ use ringway_http::headers::FieldValue;
 use ringway_http::headers::{Headers, PROTOCOL_VERSION, SESSION_ID};
 use ringway_mcp::{self as mcp, Message};
 use ringway_upstream::Replica;
-use ringway_upstream::request::MergerStart;
+use ringway_upstream::request::{MergerStart, StartReason};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl<'a> HandshakeReplay<'a> {
         };
         let mut handshake = InitializeRequest::new(route, target, headers, body, record.birth.principal);
         handshake.state = state;
-        handshake.is_for_listener = *is_for_listener;
+        handshake.start = if *is_for_listener { StartReason::Listener } else { StartReason::Recovery };
         if was_translated(record) {
             handshake.translation = Translation::Again;
         }
@@ -126,7 +126,7 @@ impl<'a> HandshakeReplay<'a> {
 
         let outcome = read_result(response).await;
         if let Some(Err(error)) = &outcome
-            && let Some(reason) = relay_failure(&error["data"])
+            && let Some(reason) = mcp::read_host_reason(&error["data"])
         {
             return Err(inconclusive_failure(Refusal::not_run(reason)));
         }
@@ -175,14 +175,6 @@ impl SpareSession {
         }
         Ok(())
     }
-}
-
-/// Reads the `data` of an error that comes from Ringway's relay to a hub, and not from the server.
-fn relay_failure(data: &Value) -> Option<Reason> {
-    let cause = serde_json::from_value(data["stateFailure"].clone()).unwrap_or(StateFailure::Other);
-    [Reason::Overloaded, Reason::StateUnavailable(cause)]
-        .into_iter()
-        .find(|reason| data["reason"] == reason.word())
 }
 
 pub(super) fn inconclusive_failure(refusal: Refusal) -> OpenFailure {

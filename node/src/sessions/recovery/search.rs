@@ -45,12 +45,16 @@ pub(in crate::sessions) struct Prober {
 
 impl Prober {
     pub(crate) fn new(backends: &Arc<Backends>, route: Arc<Route>, request: &RoutedRequest) -> Self {
-        let mut headers = request.headers.clone();
+        let prober = Self::with_headers(backends, route, request.headers.clone());
+        Self { target: request.target.clone(), client_ip: request.client_ip, ..prober }
+    }
+
+    pub(super) fn with_headers(backends: &Arc<Backends>, route: Arc<Route>, mut headers: Headers) -> Self {
         headers.remove(LAST_EVENT_ID);
         headers.remove(header::CONTENT_LENGTH);
         headers.insert(header::ACCEPT, JSON_OR_EVENTS);
         headers.insert(header::CONTENT_TYPE, JSON);
-        let (target, client_ip) = (request.target.clone(), request.client_ip);
+        let (target, client_ip) = (route.path.clone(), None);
         Self { backends: backends.clone(), route, target, headers, client_ip, is_for_listener: false }
     }
 

@@ -74,25 +74,8 @@ impl StateSaver {
         state: &StateRef,
         open_mode: fn(&StateLabel) -> OpenMode<'_>,
     ) -> Result<(), StateError> {
-        let label =
-            record.label(self.backends.route_path(record.birth.route).unwrap_or_default(), state.content);
-        let volume = self.states.open(state.id, open_mode(&label)).await?;
-        let mut draft = volume.draft().await;
-        draft.head.label = StateLabel { caller_name: draft.head.label.caller_name.take(), ..label };
-        draft.touch();
-
-        let mut manifest = draft.manifest().await?;
-        // Skip the write if the stored record is equivalent. A takeover then changes nothing, so a node without peers
-        // can still serve reads.
-        let is_up_to_date = |stored: Record| {
-            stored.settings_digest() == record.settings_digest()
-                && stored.initialize == record.initialize
-                && stored.state().is_some_and(|stored| stored.content == state.content)
-        };
-        if !manifest.record.as_deref().and_then(Record::from_stored).is_some_and(is_up_to_date) {
-            manifest.record = record.to_stored(state);
-        }
-        draft.save(manifest).await
+        let route = self.backends.route_path(record.birth.route).unwrap_or_default();
+        ringway_host::store_record(&self.states, route, record, state, open_mode).await
     }
 
     /// Returns the state from which the session's next server continues.
@@ -141,7 +124,7 @@ impl StateSaver {
     async fn sync(self: &Arc<Self>) {
         self.finish_ended().await;
         if !self.backends.served_routes().iter().any(|route| route.command().is_some()) {
-            return;
+            return self.states.holder().set_in_use(Default::default());
         }
         self.legacy.drop_unneeded();
 

@@ -162,6 +162,11 @@ impl Bridges {
         self.sessions.get(session)?.durable_state.get().copied()
     }
 
+    /// Returns whether the session's pipe [is relayed](Pipe::is_relayed).
+    pub fn is_relayed(&self, session: &str) -> bool {
+        self.sessions.get(session).is_some_and(|session| session.is_relayed)
+    }
+
     /// Returns the ledger of member sessions, if the session belongs to a merged route.
     pub fn ledger(&self, session: &str) -> Option<Arc<Ledger>> {
         self.sessions.get(session)?.ledger.get().cloned()
@@ -232,7 +237,7 @@ impl Bridges {
             Err(OpenPipeError::Response(response)) => return Ok(response),
             Err(OpenPipeError::Refused(refusal)) => return Err(refusal),
         };
-        let version = mcp::negotiated_revision(&message);
+        let (version, refusal) = (mcp::negotiated_revision(&message), mcp::host_reason(&message));
         // No other message precedes the `initialize` response, so it needs no stream.
         let mut response = if match_accept_header(headers, "application/json") == AcceptMatch::Refused {
             mcp::event_stream_response(full(mcp::format_event(&message)))
@@ -244,7 +249,7 @@ impl Bridges {
             let id = HeaderValue::from_str(&started.commit()).expect("hexadecimal digits");
             response.headers_mut().insert(SESSION_ID, id);
         }
-        Ok(response)
+        Ok(mcp::with_retry_after(response, refusal))
     }
 
     async fn post(

@@ -38,6 +38,7 @@ pub(super) struct BridgedSession {
     /// The MCP revision from the server's `initialize` response.
     version: OnceLock<Box<str>>,
     needs_client_info: bool,
+    pub(super) is_relayed: bool,
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
@@ -98,8 +99,8 @@ impl BridgedSession {
     pub(super) fn start(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let streams = Streams::new(tag, Instant::now());
         let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
-        let needs_client_info = pipe.needs_client_info;
-        let session = Arc::new(Self { state: Mutex::new(state), needs_client_info, ..Self::default() });
+        let Pipe { needs_client_info, is_relayed, .. } = pipe;
+        let session = Arc::new(Self { state: Mutex::new(state), needs_client_info, is_relayed, ..Self::default() });
         (session.clone(), session.read_loop(pipe.from, pipe.state))
     }
 

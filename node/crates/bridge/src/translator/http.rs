@@ -19,7 +19,7 @@ use ringway_mcp::{
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -148,7 +148,7 @@ impl HttpLink {
                 caller: None,
                 state: None,
                 merger: None,
-                is_for_listener: false,
+                start: StartReason::Request,
             };
             match replica.http().ok_or(UNREACHABLE)?.send(request).await {
                 Ok(response) => {

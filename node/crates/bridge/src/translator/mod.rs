@@ -83,8 +83,9 @@ impl Translator {
     }
 
     pub async fn over_stdio(self, child: Pipe) -> Result<Pipe, OpenPipeError> {
-        let Pipe { to, from, state, .. } = child;
-        self.open(|output| Link::Stdio(StdioLink::new(Channel { to, from }, output)), state).await
+        let Pipe { to, from, state, is_relayed, .. } = child;
+        let link = |output| Link::Stdio(StdioLink::new(Channel { to, from }, output));
+        Ok(Pipe { is_relayed, ..self.open(link, state).await? })
     }
 
     async fn open(self, link: impl FnOnce(Output) -> Link, state: PipeState) -> Result<Pipe, OpenPipeError> {

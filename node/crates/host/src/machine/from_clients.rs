@@ -17,6 +17,9 @@ impl Machine {
             Kind::Request { .. } => return self.enqueue(session, message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => {
                 self.cancel(|call| call.is_from(session) && Id::from_raw(&call.client_id) == *id);
+                if self.policy.has_relay {
+                    self.work.on_cancel(id, self.timers.now);
+                }
                 is_own_process
             }
             Kind::Notification(_) | Kind::Response { .. } if self.is_shared() => {
@@ -89,6 +92,9 @@ impl Machine {
             // A client may reuse the id of a cancelled call.
             let has_same_id = |old: &Call| old.client_id.get() == call.client_id.get();
             self.calls.retain(|old| !(old.is_cancelled() && old.is_running() && has_same_id(old)));
+            if self.policy.has_relay {
+                self.work.on_request(|| Id::from_raw(&call.client_id), &request, self.timers.now);
+            }
         } else if call.method == Method::Initialize {
             return self.initialize(call, request);
         } else {

@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 
 impl Machine {
     pub(crate) fn handle_server_message(&mut self, message: Message) {
+        if self.policy.has_relay {
+            self.work.on_server_message(&message, self.timers.now);
+        }
         match message.kind() {
             Kind::Response { id } => self.handle_response(Some(Id::from_raw(id)), message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => self.handle_cancellation(id, &message),

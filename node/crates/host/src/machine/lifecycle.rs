@@ -2,7 +2,9 @@
 
 use super::calls::{Call, Class, Interest};
 use super::timers::{LINGER, RESTART_DELAY, SERVE_TIME_MIN, WORK_POLL};
-use super::{Machine, Output, Scope, Session, SessionNumber};
+use super::{Machine, Output, Saving, Scope, Session, SessionNumber};
+use crate::permits::Durability;
+use crate::process::Overrun;
 use proto::id::Principal;
 use proto::wire::StartFailure;
 use ringway_mcp::{Message, Method};
@@ -15,6 +17,8 @@ use tokio::time::Instant;
 pub(crate) enum Ending {
     /// The session's pending requests have not run, and can be sent to the next process.
     Released,
+    /// Like `Released`, and the next process should start now, at another node. Since 0.5.0.
+    Moved,
     /// The session's pending requests may have run.
     Broken,
     /// A shared server did not start.
@@ -41,6 +45,8 @@ pub(crate) struct Lifecycle {
     leaving: Option<(Leave, Instant)>,
     /// Whether new calls wait for the next process. A running call that creates open work ends this.
     pub(super) is_closing: bool,
+    /// Whether the process is stopped to start at another node.
+    pub(crate) is_moving: bool,
     pub(crate) stopping_since: Option<Instant>,
     /// Whether the process is stopped during work that no running call shows. Its last changes are then not saved.
     pub(crate) is_interrupted: bool,
@@ -117,11 +123,23 @@ impl Machine {
         let is_partly_saved =
             self.gate.is_used && command.state_tools.is_some() && command.sleep_after.is_none();
         let is_needed = is_partly_saved && self.sessions.keys().any(|session| !self.is_sessionless(*session));
+        let is_needed = is_needed || self.loses_state();
         let is_over =
             |call: &Call| call.class == Class::Stream || call.is_cancelled() || call.owner().is_none();
         let is_idle = self.calls.iter().all(is_over) && !self.has_open_work(now);
-        (is_idle && !is_needed && self.gate.is_saved() && !self.life.is_ending())
+        (is_idle && !is_needed && self.has_relays() && self.gate.is_saved() && !self.life.is_ending())
             .then(|| now - self.last_used)
+    }
+
+    pub(crate) fn durability(&self) -> Durability {
+        let is_saved = self.gate.saving != Saving::Off && !self.policy.has_helpers.load(Relaxed);
+        // What a process without sessions has only in memory was never promised to the next session.
+        Durability::of(&self.policy.command, is_saved, self.gate.is_used && self.has_sessions())
+    }
+
+    /// Returns whether a session's own process has state that only ends with a notice from the session's owner.
+    fn loses_state(&self) -> bool {
+        self.policy.scope == Scope::Session && self.gate.is_used && self.gate.saving == Saving::Off
     }
 
     /// Stops the process, and leaves the sessions to the next one.
@@ -138,8 +156,27 @@ impl Machine {
 
     pub(crate) fn handle_exit(&mut self) {
         self.life.has_ended = true;
+        if let Some(overrun) = self.policy.overrun.get() {
+            self.report_overrun(*overrun);
+        }
         if !self.calls.has_held() {
             self.end_sessions(); // without waiting for the last save
+        }
+    }
+
+    /// Answers the interrupted calls. A call with an answer is not repeated, and so can't exhaust another node.
+    fn report_overrun(&mut self, overrun: Overrun) {
+        let text = format!("The server was stopped, because {overrun}");
+        let has_started = self.life.first_response.is_some();
+        let is_interrupted = |call: &Call| {
+            let is_awaited = call.owner().is_some() && call.interest == Interest::Awaited;
+            is_awaited && call.class != Class::Stream && (call.is_running() || (call.is_queued() && !has_started))
+        };
+        while let Some(mut call) = self.calls.take(is_interrupted) {
+            self.respond(&call, Message::not_served(&call.client_id, &text, overrun.reason(), call.is_running()));
+            // The call stays, so that the saver discards its unfinished writes.
+            call.interest = Interest::Cancelled(self.timers.now);
+            self.calls.push(call);
         }
     }
 
@@ -158,6 +195,8 @@ impl Machine {
             let may_have_run = self.calls.awaited().any(|call| call.is_from(session) && !is_repeatable(call));
             let ending = match has_failed_start {
                 true if self.is_shared() => Ending::NotStarted(None),
+                _ if self.loses_state() => Ending::Broken,
+                _ if self.life.is_moving => Ending::Moved,
                 false if (is_planned || is_waiting) && !may_have_run => Ending::Released,
                 true | false => Ending::Broken,
             };
@@ -184,6 +223,9 @@ impl Machine {
         let Lifecycle { leaving, first_request, first_response, .. } = self.life;
         if leaving.is_none() && (self.has_sessions() || self.is_lingering()) {
             return false;
+        }
+        if self.loses_state() && self.calls.awaited().next().is_some() {
+            return false; // no next process would take the calls that wait
         }
         if (self.has_sessions() || leaving.is_none()) && self.has_open_work(self.timers.now) {
             self.timers.wake_after(WORK_POLL);

@@ -26,6 +26,7 @@ pub(crate) use eras::EraSupport;
 pub(crate) use gate::Saving;
 pub(crate) use lifecycle::{Ending, Leave};
 
+use crate::process::Overrun;
 use crate::profile::Profile;
 use calls::{Call, CallTable, Origin, Purpose};
 use proto::id::Principal;
@@ -34,7 +35,8 @@ use ringway_mcp::work_ledger::WorkLedger;
 use ringway_mcp::{Id, LOG_LEVELS, Message};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 use timers::Timers;
 use tokio::time::Instant;
@@ -65,6 +67,10 @@ pub(crate) struct Policy {
     /// The era that a client needs of a caller's process. Otherwise the first message decides.
     pub(crate) required_era: Option<eras::RequiredEra>,
     pub(crate) support: Arc<EraSupport>,
+    /// Whether a session reaches its own process through a relay.
+    pub(crate) has_relay: bool,
+    pub(crate) has_helpers: Arc<AtomicBool>,
+    pub(crate) overrun: Arc<OnceLock<Overrun>>,
 }
 
 pub(crate) type SessionNumber = u64;
@@ -149,9 +155,16 @@ impl Machine {
         if !self.life.is_ending() && self.policy.scope != Scope::Session {
             self.settle_questions();
             self.poll_tasks();
+        }
+        if !self.life.is_ending() && self.has_relays() {
             self.advance_lifecycle();
         }
         result
+    }
+
+    /// Returns whether the sessions outlast the process, so that the machine decides when the process stops.
+    pub(crate) fn has_relays(&self) -> bool {
+        self.policy.scope != Scope::Session || self.policy.has_relay
     }
 
     fn is_shared(&self) -> bool {

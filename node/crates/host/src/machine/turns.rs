@@ -90,12 +90,13 @@ impl Machine {
         let (call, now) = (&mut self.calls[position], self.timers.now);
         call.interest = Interest::Cancelled(now);
         // A session's own process gets the client's notification.
-        if call.is_running() && self.policy.scope != Scope::Session {
+        let is_running = call.is_running();
+        if is_running && self.policy.scope != Scope::Session {
             self.to_server.push_back(Message::cancellation(call.number));
             self.work.on_cancel(&numeric_id(call.number), now);
-            if self.calls.awaited().next().is_none() {
-                self.work.on_last_call_cancelled(now);
-            }
+        }
+        if is_running && self.calls.awaited().next().is_none() {
+            self.work.on_last_call_cancelled(now);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Decides which server may start, without IO or a clock.
 
 use super::Priority;
+use super::limits::{Headroom, Limits, Usage};
 use proto::id::RouteId;
 use proto::wire::Limit;
 use std::collections::{BTreeMap, HashMap};
@@ -20,6 +21,9 @@ pub(super) const SLOT_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same for a spare, which gets no request and so never shows that it has started.
 const SPARE_SLOT_TIME: Duration = Duration::from_secs(1);
 
+/// The reservation for a start while its route's size is unknown, unless that is over a third of the budget.
+const UNKNOWN_SIZE: u64 = 512 << 20;
+
 /// Identifies a permit. Tickets are issued in ascending order.
 pub(super) type Ticket = u64;
 
@@ -37,8 +41,8 @@ pub(super) enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct Decisions {
     pub(super) answers: Vec<(Ticket, Result<(), Limit>)>,
-    /// One item for each idle server to stop: its route, or `None` if any route will do.
-    pub(super) evictions: Vec<Option<RouteId>>,
+    /// One item for each idle server to stop: the route of the waiting start, and the limit that it has met.
+    pub(super) evictions: Vec<(RouteId, Limit)>,
 }
 
 #[derive(Debug, Default)]
@@ -50,12 +54,8 @@ pub(super) struct Ledger {
     last_ticket: Ticket,
     /// The servers that were told to stop, and are not yet [`Phase::Stopping`].
     expected_exits: Vec<(RouteId, Instant)>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Limits {
-    pub(super) node: Option<usize>,
-    pub(super) routes: HashMap<RouteId, usize>,
+    /// The memory of each route's latest server at its first response.
+    start_sizes: HashMap<RouteId, u64>,
 }
 
 #[derive(Debug)]
@@ -65,11 +65,19 @@ struct Entry {
     phase: Phase,
     /// When the phase began, or when a waiting start last had room in prospect.
     since: Instant,
+    /// The latest measurement, in bytes.
+    memory: u64,
 }
 
-/// A number of processes for each route.
+/// The typical memory of a server, for each route that has started one.
 #[derive(Default)]
-struct Usage(HashMap<RouteId, usize>);
+pub(super) struct Sizes(HashMap<RouteId, u64>);
+
+impl Sizes {
+    pub(super) fn of(&self, route: RouteId) -> u64 {
+        self.0.get(&route).copied().unwrap_or(0)
+    }
+}
 
 impl Ledger {
     pub(super) fn new(slots: usize) -> Self {
@@ -78,7 +86,7 @@ impl Ledger {
 
     pub(super) fn request(&mut self, route: RouteId, priority: Priority, now: Instant) -> Ticket {
         self.last_ticket += 1;
-        self.entries.insert(self.last_ticket, Entry { route, priority, phase: Phase::Waiting, since: now });
+        self.entries.insert(self.last_ticket, Entry { route, priority, phase: Phase::Waiting, since: now, memory: 0 });
         self.last_ticket
     }
 
@@ -91,7 +99,33 @@ impl Ledger {
         {
             self.expected_exits.remove(index);
         }
+        if phase == Phase::Running {
+            self.start_sizes.insert(entry.route, entry.memory);
+        }
         entry.enter(phase, now);
+    }
+
+    pub(super) fn measure(&mut self, ticket: Ticket, bytes: u64) {
+        self.entries.entry(ticket).and_modify(|entry| entry.memory = bytes);
+    }
+
+    pub(super) fn retain_routes(&mut self, routes: &[RouteId]) {
+        self.limits.routes.retain(|route, _| routes.contains(route));
+        self.start_sizes.retain(|route, _| routes.contains(route));
+    }
+
+    /// Returns the lower median of each route's running servers and its size at the start. One server that has grown
+    /// therefore keeps no newcomer out.
+    pub(super) fn typical_sizes(&self) -> Sizes {
+        let mut samples: HashMap<_, _> = self.start_sizes.iter().map(|(route, size)| (*route, vec![*size])).collect();
+        for entry in self.entries.values().filter(|entry| entry.phase == Phase::Running) {
+            samples.entry(entry.route).or_default().push(entry.memory);
+        }
+        let median = |(route, mut sizes): (RouteId, Vec<u64>)| {
+            let middle = (sizes.len() - 1) / 2;
+            (route, *sizes.select_nth_unstable(middle).1)
+        };
+        Sizes(samples.into_iter().map(median).collect())
     }
 
     pub(super) fn release(&mut self, ticket: Ticket, now: Instant) {
@@ -100,6 +134,7 @@ impl Ledger {
     }
 
     pub(super) fn expect_exit(&mut self, route: RouteId, now: Instant) {
+        self.expected_exits.retain(|(_, since)| now < *since + STOP_DELAY_MAX);
         self.expected_exits.push((route, now));
     }
 
@@ -113,35 +148,77 @@ impl Ledger {
 
     /// Returns whether another process fits after all calls have got theirs.
     pub(super) fn has_spare_room(&self, route: RouteId) -> bool {
-        let wanted = self.usage(|entry| entry.phase != Phase::Waiting || entry.priority.is_urgent());
-        self.limits.reached(&wanted, route).is_none()
-            && self.entries.values().all(|entry| entry.phase != Phase::Queued)
+        self.limit_for_another()(route, Headroom::Background).is_none() && !self.has_queue()
+    }
+
+    pub(super) fn has_queue(&self) -> bool {
+        self.entries.values().any(|entry| entry.phase == Phase::Queued)
+    }
+
+    /// Returns a function that finds the limit which another process would meet, after all calls have got theirs.
+    pub(super) fn limit_for_another(&self) -> impl Fn(RouteId, Headroom) -> Option<Limit> {
+        let sizes = self.typical_sizes();
+        let wanted = self.usage(&sizes, |entry| entry.phase != Phase::Waiting || entry.priority.is_urgent());
+        move |route, headroom| self.limits.reached(&wanted, route, sizes.of(route), headroom)
+    }
+
+    /// Counts the servers that clients use or wait for.
+    pub(super) fn servers(&self, now: Instant) -> Usage {
+        let sizes = Sizes::default();
+        let servers = self.usage(&sizes, |entry| match entry.priority {
+            Priority::Call | Priority::Listener => entry.phase != Phase::Stopping,
+            Priority::Spare => entry.phase == Phase::Running,
+            Priority::Probe => false,
+        });
+        self.without_expected_exits(servers, &sizes, now)
+    }
+
+    /// Returns whether the measured memory leaves `headroom`, once the stopping servers have exited.
+    pub(super) fn has_headroom(&self, headroom: Headroom, now: Instant) -> bool {
+        let measured = self.usage(&Sizes::default(), |entry| !entry.is_exiting(now));
+        self.limits.fits(self.without_expected_exits(measured, &self.typical_sizes(), now).bytes, headroom)
+    }
+
+    pub(super) fn awaits_exit(&self, now: Instant) -> bool {
+        self.expected_exits(now).next().is_some() || self.entries.values().any(|entry| entry.is_exiting(now))
+    }
+
+    fn expected_exits(&self, now: Instant) -> impl Iterator<Item = RouteId> {
+        self.expected_exits.iter().filter(move |(_, since)| now < *since + STOP_DELAY_MAX).map(|(route, _)| *route)
+    }
+
+    fn without_expected_exits(&self, mut usage: Usage, sizes: &Sizes, now: Instant) -> Usage {
+        self.expected_exits(now).for_each(|route| usage.remove(route, sizes.of(route)));
+        usage
     }
 
     /// Serves the waiting starts. An idle CPU allows one start beyond the slots.
     pub(super) fn decide(&mut self, now: Instant, mut is_cpu_idle: bool) -> Decisions {
-        let mut decisions = self.assign_room(now);
+        let sizes = self.typical_sizes();
+        let mut decisions = self.assign_room(&sizes, now);
 
-        let mut starting = self.usage(|entry| entry.priority.is_urgent() && entry.has_slot(now));
+        let mut starting = self.usage(&sizes, |entry| entry.priority.is_urgent() && entry.has_slot(now));
         for (ticket, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.phase == Phase::Queued) {
             if starting.of(entry.route) < self.slots || std::mem::take(&mut is_cpu_idle) {
-                starting.add(entry.route);
+                starting.add(entry.route, 0);
                 entry.enter(Phase::Starting, now);
                 decisions.answers.push((*ticket, Ok(())));
             }
         }
 
-        let mut starting = self.usage(|entry| entry.has_slot(now));
+        let mut starting = self.usage(&sizes, |entry| entry.has_slot(now));
         for ticket in [self.waiting(Priority::Listener), self.waiting(Priority::Spare)].concat() {
             let Entry { route, since, .. } = self.entries[&ticket];
             let has_slot = starting.of(route) < self.slots;
-            if (has_slot || is_cpu_idle) && self.has_spare_room(route) {
+            let limit = self.limit_for_another()(route, Headroom::Background);
+            let has_room = limit.is_none() && self.limits.fits(self.reserved(&sizes, now).bytes, Headroom::Background);
+            if (has_slot || is_cpu_idle) && has_room && !self.has_queue() {
                 is_cpu_idle = false;
-                starting.add(route);
+                starting.add(route, 0);
                 self.advance(ticket, Phase::Starting, now);
                 decisions.answers.push((ticket, Ok(())));
-            } else if now >= since + BACKGROUND_WAIT {
-                decisions.answers.push((ticket, Err(Limit::RouteSessions)));
+            } else if now >= since + BACKGROUND_WAIT || limit == Some(Limit::Memory) {
+                decisions.answers.push((ticket, Err(limit.unwrap_or(Limit::RouteSessions))));
             }
         }
 
@@ -152,45 +229,59 @@ impl Ledger {
     }
 
     /// Gives room to urgent starts in FIFO order.
-    fn assign_room(&mut self, now: Instant) -> Decisions {
-        let mut used = self.usage(|entry| entry.phase != Phase::Waiting);
-        let mut after_exits = self.usage(|entry| entry.phase != Phase::Waiting && !entry.is_exiting(now));
-        let mut lasting = self.usage(|entry| entry.phase != Phase::Waiting && !entry.yields_soon(now));
-        self.expected_exits.retain(|(_, since)| now < *since + STOP_DELAY_MAX);
-        for (route, _) in &self.expected_exits {
-            after_exits.remove(*route);
-            lasting.remove(*route);
-        }
+    fn assign_room(&mut self, sizes: &Sizes, now: Instant) -> Decisions {
+        let [mut after_exits, mut lasting] = [Entry::is_exiting, Entry::yields_soon].map(|leaves| {
+            let usage = self.usage(sizes, |entry| entry.phase != Phase::Waiting && !leaves(entry, now));
+            self.without_expected_exits(usage, sizes, now)
+        });
+        let mut used = self.reserved(sizes, now);
 
         let mut decisions = Decisions::default();
-        for (ticket, entry) in &mut self.entries {
-            if entry.phase != Phase::Waiting || !entry.priority.is_urgent() {
-                continue;
-            }
-            let route = entry.route;
-            match self.limits.reached(&lasting, route) {
-                Some(limit) if now >= entry.since + ROOM_WAIT => {
-                    decisions.answers.push((*ticket, Err(limit)));
+        let mut waiting = [self.waiting(Priority::Call), self.waiting(Priority::Probe)].concat();
+        waiting.sort_unstable();
+        for ticket in waiting {
+            let Entry { route, since, .. } = self.entries[&ticket];
+            let size = sizes.of(route);
+            match self.limits.forbids(&lasting, route, size, Headroom::Call) {
+                Some(limit) if now >= since + ROOM_WAIT => {
+                    decisions.answers.push((ticket, Err(limit)));
                     continue;
                 }
                 Some(_) => {}
                 None => {
-                    lasting.add(route);
-                    entry.since = now;
+                    lasting.add(route, size);
+                    self.entries.entry(ticket).and_modify(|entry| entry.since = now);
                 }
             }
 
-            if let Some(limit) = self.limits.reached(&after_exits, route) {
-                decisions.evictions.push((limit == Limit::RouteSessions).then_some(route));
+            if let Some(limit) = self.limits.forbids(&after_exits, route, size, Headroom::Call) {
+                decisions.evictions.push((route, limit));
                 continue;
             }
-            after_exits.add(route);
-            if self.limits.reached(&used, route).is_none() {
-                used.add(route);
-                entry.enter(Phase::Queued, now);
+            after_exits.add(route, size);
+            let guess = self.unknown_size(sizes, route);
+            let headroom = if guess > 0 { Headroom::Call } else { Headroom::Overlap };
+            if self.limits.forbids(&used, route, size, headroom).is_none() {
+                used.add(route, size + guess);
+                self.advance(ticket, Phase::Queued, now);
             }
         }
         decisions
+    }
+
+    /// Counts all processes, with a guess for starts of unknown size. A guess only delays other starts: it neither evicts
+    /// nor refuses.
+    fn reserved(&self, sizes: &Sizes, now: Instant) -> Usage {
+        let mut usage = self.usage(sizes, |entry| entry.phase != Phase::Waiting);
+        let starting = self.entries.values().filter(|entry| entry.is_growing(now));
+        usage.bytes += starting.map(|entry| self.unknown_size(sizes, entry.route)).sum::<u64>();
+        usage
+    }
+
+    /// Returns the guess for a route whose size is unknown, and otherwise 0.
+    fn unknown_size(&self, sizes: &Sizes, route: RouteId) -> u64 {
+        let memory = self.limits.memory.filter(|_| !sizes.0.contains_key(&route));
+        memory.map_or(0, |memory| UNKNOWN_SIZE.min(memory.budget / 3))
     }
 
     fn waiting(&self, priority: Priority) -> Vec<Ticket> {
@@ -198,22 +289,13 @@ impl Ledger {
         waiting.filter(|(_, entry)| entry.priority == priority).map(|(ticket, _)| *ticket).collect()
     }
 
-    fn usage(&self, counts: impl Fn(&Entry) -> bool) -> Usage {
+    /// Counts each process with at least its route's size, since some servers grow only at their first call.
+    fn usage(&self, sizes: &Sizes, counts: impl Fn(&Entry) -> bool) -> Usage {
         let mut usage = Usage::default();
         for entry in self.entries.values().filter(|entry| counts(entry)) {
-            usage.add(entry.route);
+            usage.add(entry.route, entry.memory.max(sizes.of(entry.route)));
         }
         usage
-    }
-}
-
-impl Limits {
-    /// Returns the limit that forbids another process of `route`.
-    fn reached(&self, usage: &Usage, route: RouteId) -> Option<Limit> {
-        if self.routes.get(&route).is_some_and(|max| usage.of(route) >= *max) {
-            return Some(Limit::RouteSessions);
-        }
-        self.node.filter(|max| usage.0.values().sum::<usize>() >= *max).map(|_| Limit::NodeSessions)
     }
 }
 
@@ -228,6 +310,12 @@ impl Entry {
         self.phase == Phase::Starting && now < self.since + time_max
     }
 
+    /// Returns whether the server has yet to reach its size.
+    fn is_growing(&self, now: Instant) -> bool {
+        let time_max = if self.priority == Priority::Spare { SLOT_TIME_MAX } else { STUCK_AFTER };
+        self.phase == Phase::Queued || (self.phase == Phase::Starting && now < self.since + time_max)
+    }
+
     fn is_exiting(&self, now: Instant) -> bool {
         self.phase == Phase::Stopping && now < self.since + STUCK_AFTER
     }
@@ -238,19 +326,5 @@ impl Entry {
             (_, Phase::Stopping) | (Priority::Listener, Phase::Starting) => now < self.since + STUCK_AFTER,
             (priority, _) => priority == Priority::Probe,
         }
-    }
-}
-
-impl Usage {
-    fn of(&self, route: RouteId) -> usize {
-        self.0.get(&route).copied().unwrap_or(0)
-    }
-
-    fn add(&mut self, route: RouteId) {
-        *self.0.entry(route).or_default() += 1;
-    }
-
-    fn remove(&mut self, route: RouteId) {
-        self.0.insert(route, self.of(route).saturating_sub(1));
     }
 }

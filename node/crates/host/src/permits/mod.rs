@@ -1,13 +1,22 @@
 //! One permit for every server, held from before its start until its last process has exited.
 //!
-//! A permit needs room within the route's and the node's `max_sessions`, and then a CPU slot: a start takes seconds of
-//! CPU with `npx`, so hundreds at once would all time out. The [`ledger`] decides, and this module waits and evicts.
+//! A permit needs room within the node's memory and the route's and the node's `max_sessions`, and then a CPU slot: a
+//! start takes seconds of CPU with `npx`, so hundreds at once would all time out. The [`ledger`] decides, and this
+//! module waits and evicts.
 
+mod eviction;
 mod ledger;
+mod limits;
 #[cfg(test)]
 mod tests;
 
+pub use eviction::{Durability, IdleServers, Need};
+pub use limits::Memory;
+
 use ledger::{Ledger, Phase, Ticket};
+use limits::Headroom;
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use proto::id::RouteId;
 use proto::wire::Limit;
 use ringway_runtime::MutexExt;
@@ -40,19 +49,32 @@ pub enum Priority {
 }
 
 impl Priority {
-    fn is_urgent(self) -> bool {
+    pub(crate) fn is_urgent(self) -> bool {
         matches!(self, Self::Call | Self::Probe)
     }
 }
 
-/// A holder of servers, which can stop those that lose nothing by it.
-pub trait IdleServers: Send + Sync {
-    /// Returns the longest idle time among the route's servers that may be stopped now. The holder applies any minimum
-    /// idle time. A server that no client has used reports [`Duration::MAX`].
-    fn idlest(&self, route: RouteId) -> Option<Duration>;
+/// A node's room for another server of a route, best first. The names are part of the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Room {
+    /// Enough for a server that no request waits for.
+    Ample,
+    Free,
+    /// An idle server must stop first.
+    Evictable,
+    #[serde(other)]
+    Full,
+}
 
-    /// Begins to stop that server, which `idlest` must not report again.
-    fn stop_idlest(&self, route: RouteId);
+/// Totals since the node's start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counters {
+    /// Idle servers that were stopped for their room.
+    pub evicted: u64,
+    /// Servers that were stopped to start at another node.
+    pub moved: u64,
+    /// Requests that were refused, because their server found no room.
+    pub refused: u64,
 }
 
 /// The processors that servers run on.
@@ -73,13 +95,18 @@ pub struct Permits {
     /// Held by the one waiter that runs the ledger for all.
     driver: tokio::sync::Mutex<()>,
     changed: Notify,
+    is_disk_full: AtomicBool,
+    counters: Mutex<Counters>,
 }
 
 /// The right to run one server, until dropped.
 #[derive(Debug)]
 pub struct Permit {
     permits: Arc<Permits>,
+    route: RouteId,
     ticket: Ticket,
+    /// See [`Meter::set_has_helpers`].
+    pub(crate) has_helpers: Arc<AtomicBool>,
 }
 
 impl Permits {
@@ -91,6 +118,8 @@ impl Permits {
             holders: Mutex::default(),
             driver: tokio::sync::Mutex::default(),
             changed: Notify::new(),
+is_disk_full: AtomicBool::new(false),
+counters: Mutex::default(),
         })
     }
 
@@ -100,6 +129,36 @@ impl Permits {
 
     pub fn set_route_limit(&self, route: RouteId, max: usize) {
         self.update(|ledger, _| ledger.limits.routes.insert(route, max));
+    }
+
+    /// Forgets the limits and sizes of all other routes.
+    pub(crate) fn retain_routes(&self, routes: &[RouteId]) {
+        self.ledger.locked().retain_routes(routes);
+    }
+
+    pub fn set_memory(&self, memory: Memory) {
+        self.update(|ledger, _| ledger.limits.memory = Some(memory));
+    }
+
+    pub(crate) fn memory(&self) -> Option<Memory> {
+        self.ledger.locked().limits.memory
+    }
+
+    /// While the disk is full, servers start at this node only if no other node has room.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.is_disk_full.store(is_full, Relaxed);
+    }
+
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Relaxed)
+    }
+
+    pub(crate) fn count_refusal(&self) {
+        self.counters.locked().refused += 1;
+    }
+
+    pub fn counters(&self) -> Counters {
+        *self.counters.locked()
     }
 
     /// Asks `holder` for idle servers whenever room is needed, for as long as it exists.
@@ -113,7 +172,7 @@ impl Permits {
         let permit = self.update(|ledger, now| {
             let ticket = ledger.request(route, priority, now);
             self.waiters.locked().insert(ticket, waiter);
-            Permit { permits: self.clone(), ticket }
+            Permit { permits: self.clone(), route, ticket, has_helpers: Arc::default() }
         });
         tokio::select! {
             biased;
@@ -125,6 +184,60 @@ impl Permits {
     /// Returns whether the route has room that no call is waiting for.
     pub fn has_spare_room(&self, route: RouteId) -> bool {
         self.ledger.locked().has_spare_room(route)
+    }
+
+    /// Returns whether memory is free beyond what starts must leave.
+    pub fn has_free_memory(&self) -> bool {
+        self.ledger.locked().has_headroom(Headroom::Call, Instant::now())
+    }
+
+    pub(crate) fn has_spare_memory(&self, route: RouteId) -> bool {
+        self.ledger.locked().limit_for_another()(route, Headroom::Background) != Some(Limit::Memory)
+    }
+
+    /// Returns whether a call would get room for a server now.
+    pub(crate) fn has_room(&self, route: RouteId) -> bool {
+        !self.is_disk_full() && self.occupancy([route]).iter().all(|(.., room)| *room != Room::Full)
+    }
+
+    /// Returns the number of servers and the room of each route.
+    pub(crate) fn occupancy(&self, routes: impl IntoIterator<Item = RouteId>) -> Vec<(RouteId, u32, Room)> {
+        let (servers, has_queue, limits) = {
+            let ledger = self.ledger.locked();
+            let limit = ledger.limit_for_another();
+            let limits = |route| (route, limit(route, Headroom::Background), limit(route, Headroom::Call));
+            (ledger.servers(Instant::now()), ledger.has_queue(), Vec::from_iter(routes.into_iter().map(limits)))
+        };
+
+        // A search for idle servers visits all sessions, so routes share its result where they can.
+        let mut can_evict = HashMap::new();
+        let occupancy = limits.into_iter().map(|(route, background_limit, limit)| {
+            let room = match limit {
+                None if background_limit.is_none() && !has_queue => Room::Ample,
+                None => Room::Free,
+                Some(limit) => *can_evict
+                    .entry((limit, (limit == Limit::RouteSessions).then_some(route)))
+                    .or_insert_with(|| self.victim_for(route, limit).map_or(Room::Full, |_| Room::Evictable)),
+            };
+            (route, servers.of(route) as u32, room)
+        });
+        occupancy.collect()
+    }
+
+    /// Stops idle servers while memory is short. Returns whether any server is about to exit. Needs a runtime context.
+    pub fn relieve(&self) -> bool {
+        let is_short = || !self.ledger.locked().has_headroom(Headroom::Idle, Instant::now());
+        while is_short() && self.evict(self.idlest(None, Need::Memory)) {}
+        self.ledger.locked().awaits_exit(Instant::now())
+    }
+
+    pub(crate) fn can_move(&self, route: RouteId) -> bool {
+        self.idlest(Some(route), Need::Balance).is_some()
+    }
+
+    /// Stops the route's idlest saved server, to start it at another node. Returns whether there was one.
+    pub(crate) fn move_away(&self, route: RouteId) -> bool {
+        self.evict(self.idlest(Some(route), Need::Balance))
     }
 
     /// Announces that one of the route's servers is about to be stopped, so that no second one is stopped for its room.
@@ -165,25 +278,72 @@ impl Permits {
         }
 
         let mut exhausted = Vec::new();
-        for route in decisions.evictions {
-            if !exhausted.contains(&route) && !self.evict(route) {
-                exhausted.push(route);
+        for shortage @ (route, limit) in decisions.evictions {
+            if !exhausted.contains(&shortage) && !self.evict(self.victim_for(route, limit)) {
+                exhausted.push(shortage);
             }
         }
     }
 
-    /// Stops the idlest server of one route or of all. Returns whether there was one.
-    fn evict(&self, route: Option<RouteId>) -> bool {
+    /// Finds the idlest server whose exit helps a start that has met `limit`.
+    fn victim_for(&self, route: RouteId, limit: Limit) -> Option<Victim> {
+        let need = if limit == Limit::Memory { Need::Memory } else { Need::Place };
+        self.idlest((limit == Limit::RouteSessions).then_some(route), need)
+    }
+
+    /// Finds the idlest server of one route or of all.
+    fn idlest(&self, route: Option<RouteId>, need: Need) -> Option<Victim> {
         let routes = route.map_or_else(|| self.ledger.locked().routes(), |route| vec![route]);
         let holders: Vec<_> = self.holders.locked().iter().filter_map(Weak::upgrade).collect();
         let candidates = holders.iter().flat_map(|holder| {
-            routes.iter().filter_map(move |route| Some((holder.idlest(*route)?, holder, *route)))
+            routes.iter().filter_map(move |route| Some((holder.idlest(*route, need)?, holder, *route)))
         });
-        let idlest = candidates.max_by_key(|(idle_time, ..)| *idle_time);
-        let Some((_, holder, route)) = idlest else { return false };
+        let (_, holder, route) = candidates.max_by_key(|(idle_time, ..)| *idle_time)?;
+        Some(Victim { holder: holder.clone(), route, need })
+    }
+
+    /// Returns whether there was a server to stop.
+    fn evict(&self, victim: Option<Victim>) -> bool {
+        let Some(Victim { holder, route, need }) = victim else { return false };
         self.expect_exit(route);
-        holder.stop_idlest(route);
+        holder.stop_idlest(route, need);
+        match need {
+            Need::Place | Need::Memory => self.counters.locked().evicted += 1,
+            Need::Balance => self.counters.locked().moved += 1,
+        }
         true
+    }
+}
+
+struct Victim {
+    holder: Arc<dyn IdleServers>,
+    route: RouteId,
+    need: Need,
+}
+
+/// Reports one server's memory, without holding its permit.
+#[derive(Clone, Debug)]
+pub struct Meter {
+    permits: Arc<Permits>,
+    route: RouteId,
+    ticket: Ticket,
+    has_helpers: Arc<AtomicBool>,
+}
+
+impl Meter {
+    /// Records whether the server has more processes than at its first response. A browser or a background job has
+    /// state that no folder holds.
+    pub fn set_has_helpers(&self, has_helpers: bool) {
+        self.has_helpers.store(has_helpers, Relaxed);
+    }
+
+    pub fn set(&self, bytes: u64) {
+        self.permits.ledger.locked().measure(self.ticket, bytes);
+    }
+
+    /// Returns the typical memory of the route's servers, or 0 before one has started.
+    pub fn typical(&self) -> u64 {
+        self.permits.ledger.locked().typical_sizes().of(self.route)
     }
 }
 
@@ -201,6 +361,10 @@ impl Cpu {
 }
 
 impl Permit {
+    pub fn meter(&self) -> Meter {
+        Meter { permits: self.permits.clone(), route: self.route, ticket: self.ticket, has_helpers: self.has_helpers.clone() }
+    }
+
     /// Records the server's first response, which frees its CPU slot.
     pub fn mark_started(&self) {
         self.permits.update(|ledger, now| ledger.advance(self.ticket, Phase::Running, now));

@@ -123,13 +123,14 @@ impl CallerServers {
     }
 
     /// Returns the idle time and the caller of the route's idlest process that loses nothing by stopping.
-    pub fn idlest(&self, route: RouteId) -> Option<(Duration, Principal)> {
+    /// `may_stop` gets whether a call has changed the server, and its idle time.
+    pub fn idlest(&self, route: RouteId, may_stop: impl Fn(bool, Duration) -> bool) -> Option<(Duration, Principal)> {
         let servers = self.servers.locked();
         let idle = servers.iter().filter_map(|((id, caller), server)| {
             let server = server.get().filter(|server| *id == route && server.is_evictable())?;
-            Some((server.idle_for()?, *caller))
+            Some((server.idle_for().filter(|time| may_stop(server.is_changed(), *time))?, *caller))
         });
-        idle.filter(|(time, _)| *time >= EVICTABLE_AFTER).max_by_key(|(time, _)| *time)
+        idle.max_by_key(|(time, _)| *time)
     }
 
     pub fn end(&self, route: RouteId, caller: Principal) {
@@ -168,7 +169,7 @@ impl CallerServers {
 
             if servers.len() >= RELAYS_MAX {
                 for server in servers.values().filter_map(|server| server.get()) {
-                    if server.is_relay && server.idle_for() >= Some(EVICTABLE_AFTER) {
+                    if server.is_hub && server.idle_for() >= Some(EVICTABLE_AFTER) {
                         server.end();
                     }
                 }
@@ -197,14 +198,16 @@ async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<
     {
         return Ok(mcp::json_with_status(status, error.clone().into_bytes()));
     }
+    let refusal = first.as_ref().filter(|first| first.message.is_error()).and_then(|first| mcp::host_reason(&first.message));
     if format == ResponseFormat::Events {
-        return Ok(call_events(call, first));
+        return Ok(mcp::with_retry_after(call_events(call, first), refusal));
     }
 
     let mut next = first;
     loop {
         if let Some(last) = next.filter(|next| next.message.is_response()) {
-            return Ok(mcp::json_with_status(StatusCode::OK, last.message.clone().into_bytes()));
+            let response = mcp::json_with_status(StatusCode::OK, last.message.clone().into_bytes());
+return Ok(mcp::with_retry_after(response, refusal));
         }
         next = Some(call.from.recv().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
     }

@@ -30,7 +30,8 @@ pub(super) struct CallerServer {
     state: Mutex<CallerServerState>,
     ended: CancellationToken,
     /// Whether the pipe leads to a hub, which holds the process.
-    pub(super) is_relay: bool,
+    pub(super) is_hub: bool,
+    is_relayed: bool,
     /// Whether the route has `sleep_after`, and so allows discarding the server's memory.
     may_sleep: bool,
 }
@@ -96,7 +97,8 @@ impl CallerServer {
         let server = Arc::new(Self {
             state: Mutex::new(state),
             ended: CancellationToken::new(),
-            is_relay: matches!(pipe.state, PipeState::Durable(_, StateContent::RecordOnly)),
+            is_relayed: pipe.is_relayed,
+            is_hub: matches!(pipe.state, PipeState::Durable(_, StateContent::RecordOnly)),
             may_sleep: route.sleep_after().is_some(),
         });
         ringway_runtime::spawn(server.clone().read_loop(pipe.from, route.idle_timeout));
@@ -109,7 +111,11 @@ impl CallerServer {
 
     /// Returns whether ending the server frees a process, and loses no state.
     pub(super) fn is_evictable(&self) -> bool {
-        !self.is_relay && !self.has_ended() && (self.may_sleep || !self.state.locked().is_changed)
+        !self.is_relayed && !self.has_ended() && (self.may_sleep || !self.is_changed())
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        self.state.locked().is_changed
     }
 
     /// Returns the idle time, or `None` while a request is in flight or work is open.

@@ -1,5 +1,6 @@
 //! Tests for sessionless requests (2026-07-28), with one server per caller.
 
+use ringway_config::EVICTABLE_AFTER;
 use super::harness::{EventReader, FakeServer, START_TIMEOUT, TestClient, pipe, route, text};
 use crate::bridge::CallerServers;
 use crate::pipe::Pipe;
@@ -13,7 +14,7 @@ use ringway_http::body::BodyError;
 use ringway_http::headers::PROTOCOL_VERSION;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{StartReason, UpstreamRequest};
 use serde_json::{Value, json};
 use std::future::ready;
 
@@ -54,7 +55,7 @@ async fn post_as(
         caller: Some(caller),
         state: None,
         merger: None,
-        is_for_listener: false,
+        start: StartReason::Request,
     };
 
     let open = ready(server.ok_or(Refusal::not_run(Reason::UpstreamUnreachable)));
@@ -271,9 +272,9 @@ async fn only_idle_server_without_tool_calls_is_evictable() {
         post(&callers, None, &call).await.expect_err("no server");
         complete_call(&callers, pipe, &mut server, &call).await;
 
-        assert_eq!(callers.idlest(route().id), None);
+        assert_eq!(callers.idlest(route().id, |_, time| time >= EVICTABLE_AFTER), None);
         tokio::time::sleep(ringway_config::EVICTABLE_AFTER).await;
-        assert_eq!(callers.idlest(route().id).is_some(), is_evictable);
+        assert_eq!(callers.idlest(route().id, |_, time| time >= EVICTABLE_AFTER).is_some(), is_evictable);
     }
 }
 

@@ -14,7 +14,7 @@ use ringway_http::headers::{Headers, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, Message};
-use ringway_upstream::request::UpstreamRequest;
+use ringway_upstream::request::{StartReason, UpstreamRequest};
 use serde_json::{Value, json};
 use std::future::ready;
 use std::sync::Arc;
@@ -162,7 +162,7 @@ impl TestClient {
             caller: self.caller,
             state: None,
             merger: None,
-            is_for_listener: false,
+            start: StartReason::Request,
         };
         let exchange = self.bridges.exchange(start, request);
         tokio::time::timeout(HANG_TIMEOUT, exchange).await.expect("an answer in time")

@@ -1,0 +1,91 @@
+//! Checks a set of processes against the limits on their number and their memory.
+
+use proto::id::RouteId;
+use proto::wire::Limit;
+use std::collections::HashMap;
+
+/// The least margin, unless that is over a tenth of the limit.
+const MARGIN_MIN: u64 = 64 << 20;
+
+/// A measurement of the node's memory, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Memory {
+    pub limit: u64,
+    /// What all servers together can use: the free memory, and what they use now.
+    pub budget: u64,
+}
+
+impl Memory {
+    /// Returns the unit of the memory that is kept free. It follows the budget, since other programs may use most of a
+    /// machine.
+    pub fn margin(self) -> u64 {
+        (self.budget / 10).max(MARGIN_MIN.min(self.limit / 10))
+    }
+}
+
+/// How much memory must stay free, in quarters of the [margin](Memory::margin). The gaps keep a start from causing
+/// the next stop.
+#[derive(Clone, Copy)]
+pub(super) enum Headroom {
+    /// For a start while the servers that make room for it are still exiting.
+    Overlap = 5,
+    /// For idle servers to keep running.
+    Idle = 6,
+    Call = 8,
+    /// For a start that no request waits for.
+    Background = 12,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Limits {
+    pub(super) node: Option<usize>,
+    pub(super) routes: HashMap<RouteId, usize>,
+    pub(super) memory: Option<Memory>,
+}
+
+impl Limits {
+    /// Returns the limit that forbids another process of `route`, which needs `size` bytes.
+    pub(super) fn reached(&self, usage: &Usage, route: RouteId, size: u64, headroom: Headroom) -> Option<Limit> {
+        if self.routes.get(&route).is_some_and(|max| usage.of(route) >= *max) {
+            return Some(Limit::RouteSessions);
+        }
+        let count = usage.processes.values().sum::<usize>();
+        if self.node.is_some_and(|max| count >= max) {
+            return Some(Limit::NodeSessions);
+        }
+        (!self.fits(usage.bytes + size, headroom)).then_some(Limit::Memory)
+    }
+
+    /// Like [`Self::reached`], but a node's only server is tried whatever its size.
+    pub(super) fn forbids(&self, usage: &Usage, route: RouteId, size: u64, headroom: Headroom) -> Option<Limit> {
+        let is_alone = usage.processes.values().all(|count| *count == 0);
+        self.reached(usage, route, size, headroom).filter(|limit| *limit != Limit::Memory || !is_alone)
+    }
+
+    pub(super) fn fits(&self, bytes: u64, headroom: Headroom) -> bool {
+        self.memory.is_none_or(|memory| bytes + memory.margin() / 4 * headroom as u64 <= memory.budget)
+    }
+}
+
+/// A number of processes for each route, and their total memory.
+#[derive(Default)]
+pub(super) struct Usage {
+    processes: HashMap<RouteId, usize>,
+    pub(super) bytes: u64,
+}
+
+impl Usage {
+    pub(super) fn of(&self, route: RouteId) -> usize {
+        self.processes.get(&route).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, route: RouteId, size: u64) {
+        *self.processes.entry(route).or_default() += 1;
+        self.bytes += size;
+    }
+
+    pub(super) fn remove(&mut self, route: RouteId, size: u64) {
+        self.processes.insert(route, self.of(route).saturating_sub(1));
+        self.bytes = self.bytes.saturating_sub(size);
+    }
+}

@@ -1,0 +1,212 @@
+//! Chooses the node at which a server starts. Sessions stay with their owners.
+//!
+//! Gossip only suggests a peer. Before a server goes there, the peer is asked for its present [`Load`], and its permits
+//! have the last word. [`shares`] decides, and the [`balancer`] moves running servers.
+
+mod balancer;
+mod shares;
+
+pub(crate) use shares::Load;
+
+use crate::permits::{Permits, Priority, Room};
+use crate::process::Spawner;
+use crate::remote::{self, RemoteRequest};
+use proto::id::{NodeRef, RouteId};
+use ringway_config::ChildCommand;
+use ringway_runtime::MutexExt;
+use ringway_state::States;
+use shares::Shares;
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How many nodes one start is offered to, so that it can't circle among full nodes.
+pub(crate) const ATTEMPTS_MAX: usize = 4;
+/// A peer that takes longer to report its load is no place for a server.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What placement needs from the cluster.
+pub trait Neighbors: Debug + Send + Sync {
+    /// Gossips this node's load.
+    fn announce(&self, load: String);
+
+    /// Returns what a peer has gossiped. Nodes before 0.5.0 gossip no load.
+    fn announced(&self, node: NodeRef) -> Option<Arc<str>>;
+
+    /// Returns the nodes in ring order, from the position of `key`.
+    fn successors(&self, key: &[u8]) -> Vec<NodeRef>;
+}
+
+#[derive(Debug)]
+pub struct Placement {
+    permits: Arc<Permits>,
+    spawner: Arc<dyn Spawner>,
+    states: Arc<States>,
+    neighbors: OnceLock<Arc<dyn Neighbors>>,
+    routes: Mutex<BTreeMap<String, Arc<ChildCommand>>>,
+    /// This node's latest report.
+    reported: Mutex<Load>,
+    peers: Mutex<HashMap<NodeRef, PeerLoad>>,
+}
+
+#[derive(Debug, Default)]
+struct PeerLoad {
+    load: Load,
+    /// The routes of the servers that this node has sent to the peer since that report.
+    sent: Vec<RouteId>,
+}
+
+impl Placement {
+    pub(crate) fn new(permits: Arc<Permits>, spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
+        let (neighbors, routes, reported, peers) = Default::default();
+        Self { permits, spawner, states, neighbors, routes, reported, peers }
+    }
+
+    pub(crate) fn configure(&self, routes: BTreeMap<String, Arc<ChildCommand>>) {
+        *self.routes.locked() = routes;
+    }
+
+    /// Returns the first node that has room and is within its share: this node, and then the ring from `key` on.
+    /// Returns `None` if no node but the `tried` ones is known to have room.
+    pub async fn choose(&self, route: RouteId, key: &[u8], priority: Priority, tried: &[NodeRef]) -> Option<NodeRef> {
+        let (wanted, least) =
+            if priority.is_urgent() { (Room::Free, Room::Evictable) } else { (Room::Ample, Room::Ample) };
+        let (class, mut excluded, mut asked) = (self.class(route), tried.to_vec(), Vec::new());
+        loop {
+            let (nodes, loads) = self.survey(key);
+            let is_fresh = |index: usize| index == 0 || asked.contains(&nodes[index]);
+            let best = Shares { nodes: &loads, route, class: &class }.rank(wanted).into_iter().find(|index| {
+                let has_room = loads[*index].room(route) <= Some(least);
+                // A call is not refused on hearsay.
+                let may_ask = asked.len() < ATTEMPTS_MAX && (has_room || priority.is_urgent());
+                !excluded.contains(&nodes[*index]) && if is_fresh(*index) { has_room } else { may_ask }
+            })?;
+
+            let node = nodes[best];
+            if is_fresh(best) {
+                self.peers.locked().entry(node).and_modify(|peer| peer.sent.push(route));
+                return Some(node);
+            }
+            asked.push(node);
+            if !self.refresh(node).await {
+                excluded.push(node);
+            }
+        }
+    }
+
+    /// Returns whether every peer reports its load.
+    pub fn knows_all_peers(&self) -> bool {
+        self.states.network().others().iter().all(|peer| self.knows(peer.node))
+    }
+
+    fn knows(&self, node: NodeRef) -> bool {
+        self.peers.locked().contains_key(&node)
+    }
+
+    /// Returns whether a peer seems to have room for a call's server.
+    pub(crate) fn has_room_at(&self, node: NodeRef, route: RouteId) -> bool {
+        self.peers.locked().get(&node).is_some_and(|peer| peer.load.has_room(route))
+    }
+
+    /// Returns whether some node seems to have room for a server that no request waits for.
+    pub fn has_spare_room(&self, route: RouteId) -> bool {
+        self.permits.has_spare_room(route)
+            || self.peers.locked().values().any(|peer| peer.load.room(route) == Some(Room::Ample))
+    }
+
+    /// Returns this node's load for its peers. A failing command is left out, since a node without servers would
+    /// otherwise attract every start.
+    pub(crate) fn report(&self) -> Load {
+        let mut reported = self.reported.locked();
+        let load = self.own_load(|route, command| !self.spawner.is_failing(route, command));
+        if (load.capacity, &load.routes) != (reported.capacity, &reported.routes) {
+            *reported = Load { version: reported.version + 1, ..load };
+        }
+        reported.clone()
+    }
+
+    fn own_load(&self, can_run: impl Fn(&str, &ChildCommand) -> bool) -> Load {
+        let network = self.states.network();
+        let is_serving = network.me().is_active && network.is_leased() && !self.permits.is_disk_full();
+        let mut routes = self.routes.locked().clone();
+        routes.retain(|route, command| {
+            let lacks_disk = command.state_content().is_some() && self.states.store().is_down();
+            is_serving && !lacks_disk && can_run(route, command)
+        });
+        let capacity = self.permits.memory().map_or(0, |memory| memory.limit >> 20);
+        Load {
+            version: 0,
+            capacity: capacity.try_into().unwrap_or(u32::MAX),
+            routes: self.permits.occupancy(routes.keys().map(|route| RouteId::from_path(route))),
+        }
+    }
+
+    /// Returns this node, and the peers with a known load in ring order.
+    fn survey(&self, key: &[u8]) -> (Vec<NodeRef>, Vec<Load>) {
+        let me = (self.states.network().me().node, self.own_load(|_, _| true));
+        let ring = self.neighbors.get().map(|neighbors| neighbors.successors(key)).unwrap_or_default();
+        let peers = self.peers.locked();
+        let known = ring.into_iter().filter_map(|node| {
+            let PeerLoad { load, sent } = peers.get(&node)?;
+            let mut load = load.clone();
+            sent.iter().for_each(|route| load.add(*route, 1));
+            Some((node, load))
+        });
+        [me].into_iter().chain(known).unzip()
+    }
+
+    /// Returns the routes that are as movable as `route`.
+    fn class(&self, route: RouteId) -> Vec<RouteId> {
+        let mut classes = [Vec::new(), Vec::new()];
+        for (path, command) in self.routes.locked().iter() {
+            classes[usize::from(is_movable(command))].push(RouteId::from_path(path));
+        }
+        classes.into_iter().find(|class| class.contains(&route)).unwrap_or_default()
+    }
+
+    /// Asks a peer for its load, and returns whether the peer has answered.
+    async fn refresh(&self, node: NodeRef) -> bool {
+        let load = timeout(ASK_TIMEOUT, remote::ask(&self.states, node, &RemoteRequest::Load)).await;
+        load.ok().flatten().map(|load| self.observe(node, load)).is_some()
+    }
+
+    fn observe(&self, node: NodeRef, load: Load) {
+        let mut peers = self.peers.locked();
+        let peer = peers.entry(node).or_default();
+        if load.version > peer.load.version {
+            // Whatever the report doesn't show yet is still on its way.
+            let mut accounted = std::mem::replace(&mut peer.load, load);
+            peer.sent.retain(|route| {
+                accounted.add(*route, 1);
+                accounted.servers(&[*route]) > peer.load.servers(&[*route])
+            });
+        }
+    }
+
+    /// Announces this node's load, and reads those of its peers.
+    fn exchange_loads(&self, neighbors: &dyn Neighbors) {
+        neighbors.announce(serde_json::json!(self.report()).to_string());
+        let others = self.states.network().others();
+        self.peers.locked().retain(|node, peer| {
+            peer.sent.clear(); // some starts fail, and others replace a server
+            others.iter().any(|peer| peer.node == *node)
+        });
+        for peer in others {
+            if let Some(Ok(load)) = neighbors.announced(peer.node).map(|load| serde_json::from_str(&load)) {
+                self.observe(peer.node, load);
+            }
+        }
+    }
+}
+
+/// Returns whether a route's saved servers may move for balance. Moving a shared server would interrupt every caller.
+fn may_move(command: &ChildCommand) -> bool {
+    !command.is_pinned && !command.state.is_shared()
+}
+
+/// Returns whether all of a route's servers may move, as far as its settings tell.
+fn is_movable(command: &ChildCommand) -> bool {
+    may_move(command) && command.state.scope.is_some() && command.state_tools.is_none()
+}
