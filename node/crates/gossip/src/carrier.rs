@@ -1,9 +1,10 @@
 //! Adapts chitchat's transport to the closure and the channel that carry its messages between nodes.
 
+use super::silence::SilenceCodec;
 use async_trait::async_trait;
 use bytes::Bytes;
+use chitchat::ChitchatMessage;
 use chitchat::transport::{Socket, Transport};
-use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use ringway_runtime::MutexExt;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -29,12 +30,13 @@ impl Transport for GossipTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let channel = self.0.locked().take();
         let channel = channel.ok_or_else(|| anyhow::anyhow!("the gossip channel is already in use"))?;
-        Ok(Box::new(GossipSocket { channel }))
+        Ok(Box::new(GossipSocket { channel, codec: SilenceCodec::default() }))
     }
 }
 
 struct GossipSocket {
     channel: GossipChannel,
+    codec: SilenceCodec,
 }
 
 #[async_trait]
@@ -42,7 +44,7 @@ impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         // An exchange ends with the changes that the peer lacks. Usually there are none, and no peer waits for them.
         if message != (ChitchatMessage::Ack { delta: Default::default() }) {
-            (self.channel.send)(to, Bytes::from(message.serialize_to_vec()));
+            (self.channel.send)(to, Bytes::from(self.codec.encode(message)?));
         }
         Ok(())
     }
@@ -55,7 +57,7 @@ impl Socket for GossipSocket {
                 .recv()
                 .await
                 .ok_or_else(|| anyhow::anyhow!("the peer endpoint is closed"))?;
-            match ChitchatMessage::deserialize(&mut bytes.as_ref()) {
+            match self.codec.decode(&bytes) {
                 Ok(message) => return Ok((from, message)),
                 Err(error) => tracing::warn!(%from, %error, "a gossip message can't be parsed; ignored"),
             }

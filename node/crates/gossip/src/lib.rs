@@ -13,6 +13,7 @@ mod reach;
 mod retired;
 mod rooms;
 mod seeds;
+mod silence;
 
 use crate::nodes::Census;
 pub use carrier::GossipChannel;

@@ -1,7 +1,7 @@
 //! Warns before the cluster exceeds chitchat's node limit. Each message lists all nodes in at most 65,507 bytes, of
 //! which 100 must remain for deltas; otherwise chitchat panics on every node. A node takes 41 bytes (53 with IPv6)
 //! plus its name, so the limit is between 560 nodes (64-letter names, IPv6) and 1,200 (13 letters, IPv4). Ended nodes
-//! count for another half of [`GRACE`](super::GRACE).
+//! count for another half of [`GRACE`](super::GRACE), and up to all of it at nodes that have joined since.
 
 use chitchat::{Chitchat, ChitchatId, Serializable};
 use std::collections::BTreeSet;
