@@ -98,6 +98,11 @@ impl Authenticator {
         Ok(Self { routes: by_route, methods, caller_headers, has_shared_clients, trusted_proxies, names })
     }
 
+    /// Returns an authenticator for some of this one's routes.
+    pub(crate) fn restricted_to(&self, routes: &[Arc<Route>]) -> anyhow::Result<Self> {
+        Self::new(routes, self.trusted_proxies.clone(), Some(self))
+    }
+
     /// Removes headers that only trusted proxies may set. Must be called before anything else reads the headers.
     pub(crate) fn strip_proxy_headers(&self, headers: &mut Headers, from: IpAddr) {
         let has_any = headers.contains_any(&PROXY_HEADERS)

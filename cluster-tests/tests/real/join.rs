@@ -127,3 +127,17 @@ async fn separate_nodes_merge_through_seed_hostname() {
     let counting = async || session.count(&late.url("/mcp"), 2).await;
     wait_for("the late seed serves the session", TIMEOUT, counting).await;
 }
+
+#[tokio::test]
+async fn new_node_learns_earlier_verdicts_silently() {
+    let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
+    let moved = open_owned_by(&cluster, "c", "/mcp").await;
+    cluster.kill("c").await.unwrap();
+    moved.assert_counts(&cluster.urls(), 1).await;
+
+    cluster.join("d").await.unwrap();
+    assert!(cluster.metric("d", "ringway_deaths_total", &[]).await.unwrap() >= 1.0);
+    let log = cluster.node("d").process.log();
+    assert!(log.contains("fetched the heirs") && !log.contains("verdict"), "{log}");
+    assert_eq!(moved.count(&cluster.url("d"), 9).await.unwrap(), 3);
+}

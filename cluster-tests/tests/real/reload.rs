@@ -174,3 +174,26 @@ async fn reload_rejects_empty_file_and_announces_new_tool_rules() {
     assert_eq!(notification["method"], "notifications/tools/list_changed");
     cluster.wait_for_log("a", "rule 2 never applies").await;
 }
+
+#[tokio::test]
+async fn removed_route_is_discarded_with_its_last_session() {
+    let server = Upstream::fixture().await.unwrap();
+    let routes = ["/mcp", "/preview", "/unused"].map(|path| route_to(&server).at(path));
+    let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
+    let urls = cluster.urls_at("/preview");
+    let session = Session::open(&urls[0]).await.unwrap();
+    let wait_until_discarded = async |path: &str| {
+        for name in cluster.names() {
+            let has_no_series =
+                async || !cluster.admin(&name, "/metrics").await.unwrap().text().contains(path);
+            wait_until("the route has no series", RELOAD_TIMEOUT, has_no_series).await;
+        }
+    };
+
+    reload_config(&cluster, &routes[0].to_string(), "reloaded").await;
+    wait_until_discarded("/unused").await;
+    session.assert_counts(&urls, 1).await; // also through the node that does not own it
+    session.delete(&urls[1]).await.unwrap();
+    wait_until_discarded("/preview").await;
+    assert_eq!(initialize_status(&cluster.url("a")).await, 200);
+}

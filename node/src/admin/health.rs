@@ -19,6 +19,9 @@ pub(super) fn readiness_response(admin: &Admin) -> Response {
         Phase::Active if admin.cluster.is_leased() => {
             match explain_restoration(admin).or_else(|| admin.commands.explain()) {
                 Some(why) => unready(&why),
+                None if admin.cluster.is_learning_verdicts() => unready(
+                    "joining: this node is learning which nodes have inherited the sessions of earlier ones\n",
+                ),
                 None if admin.front.load().is_preparing_lists() => {
                     unready("preparing: this node is fetching the lists of merged routes' members\n")
                 }

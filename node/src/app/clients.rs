@@ -59,7 +59,7 @@ impl ClientService {
             source,
             fixed: config.fixed_settings(),
             has_settings: config.file_has_settings,
-            advertise: peers.own_address().ip(),
+            peers: peers.clone(),
             front: front.clone(),
             cluster: cluster.clone(),
             sessions: components.sessions.clone(),

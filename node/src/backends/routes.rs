@@ -40,7 +40,7 @@ pub(crate) struct Backends {
 #[derive(Debug, Default)]
 struct Routes {
     served: Arc<ServedRoutes>,
-    /// Includes removed routes, for their sessions and for requests that began before a reload.
+    /// Includes removed routes until they are [pruned](Backends::prune).
     backends: HashMap<RouteId, Arc<Backend>>,
 }
 
@@ -70,13 +70,23 @@ impl Backends {
         self.host().configure(served);
     }
 
+    /// Drops the replicas of the routes that are no longer served.
+    pub(crate) fn prune(&self) {
+        self.routes.rcu(|routes| {
+            let mut backends = routes.backends.clone();
+            backends.retain(|id, _| routes.served.by_id(*id).is_some());
+            Routes { served: routes.served.clone(), backends }
+        });
+    }
+
     pub(crate) fn served_routes(&self) -> Arc<ServedRoutes> {
         self.routes.load().served.clone()
     }
 
     pub(crate) fn backend(&self, route: &Route) -> Arc<Backend> {
         let backend = self.routes.load().backends.get(&route.id).cloned();
-        backend.expect("routes are registered before they are served and never removed")
+        // A request may outlive its route.
+        backend.unwrap_or_else(|| Arc::new(Backend::for_route(route)))
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Backend>> {

@@ -5,6 +5,7 @@
 mod forgotten;
 pub(crate) mod heartbeats;
 pub(crate) mod join_status;
+mod neighbors;
 pub(crate) mod placement;
 mod topology;
 
@@ -62,6 +63,7 @@ pub(crate) struct Cluster {
     lapses: AtomicU64,
     /// See [`Cluster::is_stranded`].
     stranded: AtomicBool,
+    is_learning_verdicts: AtomicBool,
     /// How long this node may be silent before a takeover; changes with the configuration.
     takeover_after: Mutex<Option<Duration>>,
     /// Signals an input to the lease from another task, which may have effects or end the lease's idle state.
@@ -101,6 +103,7 @@ impl Cluster {
             serves_until: AtomicU64::new(0),
             lapses: AtomicU64::new(0),
             stranded: AtomicBool::new(false),
+            is_learning_verdicts: AtomicBool::new(false),
             takeover_after: Mutex::new(me.takeover_after),
             lease_changed: Notify::new(),
             acknowledged: Notify::new(),
@@ -167,6 +170,20 @@ impl Cluster {
 
     pub(crate) fn set_stranded(&self, stranded: bool) {
         self.stranded.store(stranded, Ordering::Relaxed);
+    }
+
+    /// Returns whether this node has just joined, and is still receiving earlier verdicts with its heartbeats.
+    pub(crate) fn is_learning_verdicts(&self) -> bool {
+        self.is_learning_verdicts.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_learning_verdicts(&self, is_learning: bool) {
+        self.is_learning_verdicts.store(is_learning, Ordering::Relaxed);
+    }
+
+    /// See [`Lease::has_synced_with`].
+    pub(crate) fn has_synced_with(&self, node: NodeRef) -> bool {
+        self.lease.locked().has_synced_with(node)
     }
 
     /// Returns whether all nodes have loopback peer addresses, and so reach the servers on this host.
@@ -585,7 +602,7 @@ fn random_bytes<const LEN: usize>() -> [u8; LEN] {
     ringway_os::random().expect("the system's random source works after start-up")
 }
 
-fn random_u64() -> u64 {
+pub(crate) fn random_u64() -> u64 {
     u64::from_le_bytes(random_bytes())
 }
 

@@ -109,13 +109,18 @@ impl Front {
         routes: Arc<ServedRoutes>,
         auth: Arc<Authenticator>,
     ) {
-        let front = Arc::new(current.load().reconfigured(config, routes.clone(), auth));
+        let before = current.load();
+        let front = Arc::new(Self {
+            hosts: before.hosts.with_names(config.allowed_hosts.clone()),
+            allowed_origins: config.allowed_origins.clone(),
+            ..before.with_routes(routes.clone(), auth)
+        });
         current.store(front.clone());
         // Notify clients only after the new `Front` is in place, so that they list their tools under the new rules.
         front.latest_routes.send_replace(routes);
     }
 
-    fn reconfigured(&self, config: &Config, routes: Arc<ServedRoutes>, auth: Arc<Authenticator>) -> Self {
+    pub(crate) fn with_routes(&self, routes: Arc<ServedRoutes>, auth: Arc<Authenticator>) -> Self {
         Self {
             queue: self.queue.clone(),
             router: self.router.clone(),
@@ -125,8 +130,8 @@ impl Front {
             latest_routes: self.latest_routes.clone(),
             routes,
             auth,
-            hosts: self.hosts.with_names(config.allowed_hosts.clone()),
-            allowed_origins: config.allowed_origins.clone(),
+            hosts: self.hosts.clone(),
+            allowed_origins: self.allowed_origins.clone(),
             audit: self.audit.clone(),
             metrics: self.metrics.clone(),
             traces: self.traces.clone(),

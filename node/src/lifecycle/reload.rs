@@ -1,6 +1,7 @@
 //! Reloads the configuration on SIGHUP and when its file changes. An invalid file changes nothing. Requests, sessions
 //! and connections continue: removed routes and upstreams still serve their existing sessions.
 
+use super::removed_routes::wait_for_unused;
 use crate::authenticator::Authenticator;
 use crate::cluster::{Cluster, seconds_since_epoch};
 use crate::drain_signal::DrainSignal;
@@ -13,6 +14,7 @@ use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, 
 use ringway_http::budget::BUDGET;
 use ringway_metrics::Metrics;
 use ringway_os::file_watch::WatchedFiles;
+use ringway_peer::Peers;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,8 +46,7 @@ pub(crate) struct Reloader {
     pub(crate) fixed: Vec<FixedSetting>,
     /// Whether the file in use sets anything.
     pub(crate) has_settings: bool,
-    /// The address that other nodes dial.
-    pub(crate) advertise: std::net::IpAddr,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) front: Arc<ArcSwap<Front>>,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) drain_signal: Arc<DrainSignal>,
@@ -71,6 +72,7 @@ impl Reloader {
         // The rejected text and its errors, to be retried.
         let mut refused: Option<(Vec<u8>, ConfigErrors)> = None;
         loop {
+            let served = self.front.load().routes().clone();
             let (text, previous_errors) = tokio::select! {
                 ended = &mut key_refresh => return ended,
                 Some(()) = self.source.hangups.recv() => match self.read_now().await {
@@ -79,6 +81,11 @@ impl Reloader {
                 },
                 text = wait_for_change(&mut self.source.file) => (text, None),
                 Some((text, previous_errors)) = next_retry(&mut refused) => (text, Some(previous_errors)),
+                remaining = wait_for_unused(served, &self.cluster, &self.peers, &self.sessions) => {
+                    self.discard_routes(Arc::new(remaining))?;
+                    key_refresh = Box::pin(self.front.load().auth().clone().refresh());
+                    continue;
+                }
             };
 
             match self.apply(&text).await {
@@ -133,7 +140,7 @@ impl Reloader {
         ringway_log::change_logging(&config.log, config.log_format).map_err(|error| config_error(&error))?;
         self.sessions.configure(&routes, &config.new_sessions);
         self.connections.set_limits(config.limits);
-        self.cluster.set_takeover_after(config.takeover_delay(self.advertise));
+        self.cluster.set_takeover_after(config.takeover_delay(self.peers.own_address().ip()));
         self.drain_signal.set_timeout(config.drain_timeout);
         BUDGET.set_limit(config.buffered_len_max);
         self.has_settings = config.file_has_settings;
@@ -144,6 +151,15 @@ impl Reloader {
         self.warn_needs_restart(&config.fixed_settings());
         Front::reload(&self.front, &config, routes, auth);
         self.sessions.sweeper.reroute().await;
+        Ok(())
+    }
+
+    /// Discards the former routes that `remaining` lacks.
+    fn discard_routes(&self, remaining: Arc<ServedRoutes>) -> anyhow::Result<()> {
+        let front = self.front.load();
+        let auth = Arc::new(front.auth().restricted_to(&remaining)?);
+        self.front.store(Arc::new(front.with_routes(remaining.clone(), auth)));
+        self.sessions.discard_routes(&remaining);
         Ok(())
     }
 

@@ -24,7 +24,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct CommandCheck {
     pub(super) cluster: Arc<Cluster>,
-    gossip: Arc<Gossip>,
+    pub(super) gossip: Arc<Gossip>,
     backends: Arc<Backends>,
     queries: Arc<ClusterQueries>,
     began: Instant,

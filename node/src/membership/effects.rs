@@ -89,18 +89,24 @@ impl EffectRunner {
 
     /// Executes the effects in order.
     pub(crate) fn execute(&self, effects: Vec<Effect>) {
+        let mut has_inherited = false;
         for effect in effects {
             match effect {
                 Effect::Send { to, body } => self.send(to, body),
                 Effect::IncarnationEnded(verdict) => {
-                    self.sessions.takeover.inherit(verdict.over, &self.cluster.topology().succession);
+                    // A new node learns thousands of verdicts at once. One pass covers all nodes that it never saw.
+                    let is_news = self.departures.has_seen(verdict.over);
+                    if is_news || !has_inherited {
+                        self.sessions.takeover.inherit(verdict.over, &self.cluster.topology().succession);
+                        has_inherited = true;
+                    }
                     if verdict.over.tag != self.cluster.me().tag {
-                        self.metrics.record_suspected_death(verdict.over);
                         self.metrics.verdicts.inc();
                     }
-                    self.report_verdict(&verdict);
+                    if is_news {
+                        self.report_verdict(&verdict);
+                    }
                     self.close_connections(verdict.over);
-                    self.spawn_takeover();
                 }
                 Effect::Gone(node) => self.report_exit(node, self.classify_exit(node)),
                 Effect::Reborn { was, heir } => {
@@ -124,6 +130,9 @@ impl EffectRunner {
                     self.endpoint.set_greeting(greeting);
                 }
             }
+        }
+        if has_inherited {
+            self.spawn_takeover();
         }
         let (heirs, _) = self.cluster.heirs();
         self.sessions.takeover.set_heirs(heirs);
@@ -216,11 +225,9 @@ impl EffectRunner {
     fn report_verdict(&self, verdict: &Verdict) {
         let over = verdict.over;
         let name = self.cluster.name_of(over);
-        // Don't report a starting node that only raises its incarnation: for operators, that node has not ended.
-        let is_raise =
-            verdict.heirs.iter().any(|heir| heir.tag == over.tag) && !self.departures.has_seen(over);
-        let is_unreported = is_raise || self.departures.is_unreported(over);
+        let is_unreported = self.departures.is_unreported(over);
         if over.tag != self.cluster.me().tag {
+            self.metrics.record_suspected_death(over);
             // Usually reported already, unless other nodes detected the departure first.
             let left = self.is_leaving(over);
             let departure =

@@ -2,7 +2,9 @@
 //! found or the seed timeout passes.
 
 use super::command_check::CommandCheck;
+use super::effects::EffectRunner;
 use super::name_check::NameCheck;
+use super::past_verdicts;
 use crate::cluster::Cluster;
 use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
@@ -75,6 +77,7 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()
 /// empty state that it created before they find it would replace the real one.
 pub(crate) async fn join(
     commands: Arc<CommandCheck>,
+    runner: Arc<EffectRunner>,
     has_seeds: bool,
     may_lack_state: bool,
 ) -> anyhow::Result<()> {
@@ -91,7 +94,7 @@ pub(crate) async fn join(
         }
     }
     commands.wait_until_able().await;
-    cluster.enter_active();
+    past_verdicts::learn_and_activate(&runner, &commands.gossip).await;
     std::future::pending().await
 }
 

@@ -14,6 +14,7 @@
 //! | [`exchange`] | serves one request |
 //! | [`http_sse`] | serves HTTP+SSE clients |
 //! | [`listing`] | lists sessions for operators |
+//! | [`route_use`] | finds the routes without sessions |
 
 mod admission;
 mod create;
@@ -30,6 +31,7 @@ mod recovery;
 mod recovery_state;
 mod replication;
 mod responses;
+mod route_use;
 mod saving;
 mod sole_reader;
 pub(crate) mod stream_readers;
@@ -98,7 +100,8 @@ impl Sessions {
         let deps = SessionDeps { cluster, metrics, table, backends, replicator: replicator.clone() };
 
         let saver = StateSaver::new(&deps, peers);
-        let sweeper = Arc::new(Sweeper { deps: deps.clone() });
+        let recovery = SessionRecovery::new(deps.clone(), admission.clone(), saver.clone());
+        let sweeper = Arc::new(Sweeper { deps: deps.clone(), recovery: recovery.clone() });
         deps.backends.host().permits().register(&sweeper);
         let creator = Arc::new(SessionCreator {
             deps: deps.clone(),
@@ -108,7 +111,7 @@ impl Sessions {
         });
         let exchange = Arc::new(Exchange {
             deps: deps.clone(),
-            recovery: SessionRecovery::new(deps.clone(), admission.clone(), saver.clone()),
+            recovery,
             record_updater: RecordUpdater::new(&deps.metrics, &deps.table),
             saver: saver.clone(),
         });

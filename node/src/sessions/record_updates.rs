@@ -33,6 +33,10 @@ impl RecordUpdater {
         Arc::new(Self { metrics: metrics.clone(), table: table.clone(), repeatable: Mutex::default() })
     }
 
+    pub(super) fn retain_routes(&self, keep: impl Fn(RouteId) -> bool) {
+        self.repeatable.locked().retain(|route, _| keep(*route));
+    }
+
     /// Updates the session's record from a response.
     pub(super) fn observe(
         self: &Arc<Self>,

@@ -74,7 +74,9 @@ impl Replicator {
             RecordMessage::Give { to, record, expected } => {
                 let Some(addr) = self.address(to) else { return };
                 let nonce = record.nonce;
-                if self.peers.hand_over(to, addr, &HandOverSession { from: me, to, record, expected }).await {
+                let idle_ms = self.table.idle_ms_at_handover(nonce, to);
+                let handover = HandOverSession { from: me, to, record, expected, idle_ms };
+                if self.peers.hand_over(to, addr, &handover).await {
                     self.table.records(|records, _| records.on_handover_ack(to, nonce));
                 }
             }

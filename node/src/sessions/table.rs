@@ -10,15 +10,15 @@ mod sleep;
 mod state;
 mod takeover;
 
-use super::table::live::{IDLE_AFTER, LiveSession, SessionGuard};
+use super::table::live::{IDLE_AFTER, LiveSession, SessionGuard, now_ms};
 use crate::backends::upstream_session::{UpstreamSession, invalidate_address};
 use ringway_runtime::MutexExt;
 
 use super::recovery_state::RecoveryState;
 use bytes::Bytes;
 use live_sessions::{CheckKey, LiveSessions};
-use proto::id::{NodeRef, Nonce};
-use proto::wire::{GoneReason, Ms, Record, RecordUpdate, SessionOrigin, StateRef};
+use proto::id::{NodeRef, Nonce, RouteId};
+use proto::wire::{GoneReason, Record, RecordUpdate, SessionOrigin, StateRef};
 use ringway_config::{Route, ServedRoutes};
 use ringway_decisions::lease::LeaseRules;
 use ringway_decisions::records::{RecordStore, SessionHolding};
@@ -63,7 +63,6 @@ pub(super) struct SessionTable {
     /// Notified when there are records to send.
     changed: Notify,
     pub(super) drain: drain::DrainState,
-    started: Ms,
     metrics: Arc<Metrics>,
 }
 
@@ -77,6 +76,8 @@ struct TableEntries {
     busy: (u64, usize),
     /// Sessions whose new calls wait for their handover.
     awaited: BTreeSet<Nonce>,
+    /// The first recipient and the idle time of each session that was unused at its handover.
+    handed_over_idle: HashMap<Nonce, (NodeRef, u64)>,
     /// The states of ended sessions, until the saver collects them.
     ended_states: Vec<(StateRef, GoneReason)>,
     ended_members: Option<mpsc::UnboundedSender<members::EndedMembers>>,
@@ -91,16 +92,11 @@ impl SessionTable {
             taken_over: HashMap::new(),
             busy: (0, 0),
             awaited: BTreeSet::new(),
+            handed_over_idle: HashMap::new(),
             ended_states: Vec::new(),
             ended_members: None,
         });
-        Self {
-            entries,
-            changed: Notify::new(),
-            drain: drain::DrainState::new(),
-            started: clock::coarse_now(),
-            metrics: metrics.clone(),
-        }
+        Self { entries, changed: Notify::new(), drain: drain::DrainState::new(), metrics: metrics.clone() }
     }
 
     pub(super) fn holding(&self, nonce: Nonce) -> SessionHolding {
@@ -112,6 +108,16 @@ impl SessionTable {
         let entries = self.entries.locked();
         let idle = entries.live.idle();
         (entries.live.len() - idle, idle)
+    }
+
+    /// Retains the routes that have no session here. Retains none unless the table reflects the verdicts with `digest`.
+    pub(super) fn retain_unused_routes(&self, routes: &mut Vec<RouteId>, digest: u64) {
+        let TableEntries { records, live, .. } = &*self.entries.locked();
+        routes.retain(|route| {
+            records.digest() == digest
+                && !live.has_route(*route)
+                && records.unclaimed().all(|record| record.birth.route != *route)
+        });
     }
 
     pub(super) fn record(&self, nonce: Nonce) -> Option<Arc<Record>> {
@@ -132,7 +138,7 @@ impl SessionTable {
         // The caller sends the first copies to the backups. Unconfirmed copies are resent after this delay.
         entries.records.insert_owned(record, clock::now() + RESEND_AFTER_MS);
         entries.live.insert(live.clone());
-        SessionGuard::new(live, false, self.started)
+        SessionGuard::new(live, false)
     }
 
     /// Adds a recovered session, unless it is already present or this node is no longer the incarnation `owner`.
@@ -162,14 +168,14 @@ impl SessionTable {
         recovery: Option<Box<RecoveryState>>,
     ) -> Arc<LiveSession> {
         let Record { nonce, renewals, .. } = *record;
-        Arc::new(LiveSession::new(nonce, renewals, origin, self.now_ms(), route, upstream, recovery))
+        Arc::new(LiveSession::new(nonce, renewals, origin, route, upstream, recovery))
     }
 
     pub(super) fn acquire(&self, nonce: Nonce, is_stream: bool) -> Option<SessionGuard> {
         // Counted under the lock, which handovers also hold.
         let mut entries = self.entries.locked();
-        let live = entries.live.mark_active(nonce, || self.now_ms())?;
-        Some(SessionGuard::new(live, is_stream, self.started))
+        let live = entries.live.mark_active(nonce, now_ms)?;
+        Some(SessionGuard::new(live, is_stream))
     }
 
     /// Switches a session to a new upstream session. Requests in flight at the old one end.
@@ -218,7 +224,7 @@ impl SessionTable {
             let before = live.route();
             if let Some(route) = served.by_id(before.id).filter(|route| !Arc::ptr_eq(route, &before)) {
                 live.route.store(route.clone());
-                self.reschedule(entries, &live, self.now_ms()); // the new idle timeout may be shorter
+                self.reschedule(entries, &live, now_ms()); // the new idle timeout may be shorter
             }
         })
         .await;
@@ -228,7 +234,7 @@ impl SessionTable {
     pub(super) async fn detach(&self, filter: impl Fn(&LiveSession) -> bool) {
         self.visit_all(|entries, live| {
             if live.calls.load(Ordering::Acquire) == 0 && filter(&live) {
-                let detached = self.successor(&live, None, live.renewals, None);
+                let detached = self.detached(&live);
                 self.replace(entries, &live, detached, |record| {
                     // Invalidate an abandoned address in the record, since the session's next owner may not know that
                     // it was abandoned.
@@ -240,6 +246,15 @@ impl SessionTable {
             }
         })
         .await;
+    }
+
+    /// Builds a copy of a session without an upstream session. Its idle time continues, unless it has an open stream.
+    fn detached(&self, live: &LiveSession) -> Arc<LiveSession> {
+        let detached = self.successor(live, None, live.renewals, None);
+        if self.is_idle(live, Duration::ZERO) {
+            detached.last_used_ms.store(live.last_used_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+        detached
     }
 
     /// Builds a copy of a session with another upstream session, for [`Self::replace`].
@@ -258,11 +273,11 @@ impl SessionTable {
 
         let LiveSession { nonce, origin, .. } = *live;
         let recovery = Some(Box::new(recovery));
-        let mut renewed =
-            LiveSession::new(nonce, renewals, origin, self.now_ms(), live.route(), upstream, recovery);
+        let mut renewed = LiveSession::new(nonce, renewals, origin, live.route(), upstream, recovery);
         renewed.protocol = live.protocol.clone();
         renewed.outbox = live.outbox.clone();
         renewed.client_permit = live.client_permit.clone();
+        renewed.may_be_relayed = live.may_be_relayed.load(Ordering::Relaxed).into();
         renewed.record_credentials(&live.client_headers());
         Arc::new(renewed)
     }
@@ -333,12 +348,12 @@ impl SessionTable {
         only_forget: bool,
     ) -> (Vec<Arc<LiveSession>>, Option<CheckKey>) {
         let mut entries = self.entries.locked();
-        let now_ms = self.now_ms();
+        let now_ms = now_ms();
         let mut expired = Vec::new();
         for _ in 0..BATCH_LEN {
             let Some((cursor, live)) = entries.live.next_due(after, now_ms) else { return (expired, None) };
             after = Some(cursor);
-            if live.origin == SessionOrigin::Given && self.drain.is_peer_draining() {
+            if self.drain.may_relay_calls_of(&live) {
                 live.last_used_ms.store(now_ms, Ordering::Relaxed);
             } else if self.is_idle(&live, live.route.load().idle_timeout) {
                 if only_forget {
@@ -348,6 +363,8 @@ impl SessionTable {
                     expired.extend(entries.end(live.nonce, GoneReason::Expired));
                 }
                 continue;
+            } else if self.is_idle(&live, IDLE_AFTER) {
+                live.may_be_relayed.store(false, Ordering::Relaxed); // later drains don't concern this session
             }
             self.reschedule(&mut entries, &live, now_ms);
         }
@@ -405,11 +422,7 @@ impl SessionTable {
 
     fn idle_for(&self, live: &LiveSession) -> Duration {
         let last_used = Duration::from_millis(live.last_used_ms.load(Ordering::Relaxed));
-        Duration::from_millis(self.now_ms()).saturating_sub(last_used)
-    }
-
-    fn now_ms(&self) -> u64 {
-        clock::coarse_now().saturating_sub(self.started)
+        Duration::from_millis(now_ms()).saturating_sub(last_used)
     }
 }
 

@@ -195,7 +195,9 @@ impl Takeover {
         }
         let has_route = self.deps.backends.route(handover.record.birth.route).is_some();
         self.deps.table.records(|records, _| records.expect_verdicts(&handover.expected));
-        self.deps.table.accept_handover(handover.to, &handover.record, &|record| self.resolve(record));
+        self.deps
+            .table
+            .accept_handover(handover.to, &handover.record, handover.idle_ms, &|record| self.resolve(record));
         has_route && handover.to == self.deps.cluster.me()
     }
 

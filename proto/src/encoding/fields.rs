@@ -44,6 +44,8 @@ pub enum Field {
     WantsTranslation = 14,
     /// In `ForwardHead`: the [values](crate::wire::CallerValueMap) that the route takes from the request.
     CallerValues = 15,
+    /// In `HandOverSession`: for how many milliseconds the session has been unused.
+    IdleTime = 16,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

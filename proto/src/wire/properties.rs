@@ -218,11 +218,11 @@ proptest! {
     ) {
         let nonce = record.nonce;
         // The estimated length decides how many records fit into a message.
-        let len = codec::encode_frame(&HandOverSession { from, to, record: record.clone(), expected: Vec::new() }, WireVersion::NEWEST).expect("short").len();
+        let len = codec::encode_frame(&HandOverSession { from, to, record: record.clone(), expected: Vec::new(), idle_ms: None }, WireVersion::NEWEST).expect("short").len();
         prop_assert!(len <= record.wire_len() + 64, "{len} bytes, {} announced", record.wire_len());
         assert_round_trip(&StoreRecords { from, to, items }, &mut Vec::new())?;
         let expected = vec![Verdict { over: from, heirs: vec![to] }];
-        assert_round_trip(&HandOverSession { from, to, record, expected }, &mut Vec::new())?;
+        assert_round_trip(&HandOverSession { from, to, record, expected, idle_ms: Some(7) }, &mut Vec::new())?;
         assert_round_trip(&FetchRecord { nonce }, &mut Vec::new())?;
         assert_round_trip(&RecordFetched { item }, &mut Vec::new())?;
         assert_round_trip(&RecordsStored {}, &mut Vec::new())?;

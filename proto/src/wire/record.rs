@@ -122,6 +122,9 @@ pub struct HandOverSession {
     /// sender is older than 0.4.0.
     #[serde(skip)]
     pub expected: Vec<Verdict>,
+    /// For how long the session has been unused. `None` if it may be in use, or if the sender is older than 0.5.0.
+    #[serde(skip)]
+    pub idle_ms: Option<u64>,
 }
 
 /// Acknowledges a [`HandOverSession`]: the recipient owns the session now.
@@ -216,12 +219,16 @@ impl WireMessage for HandOverSession {
         if !self.expected.is_empty() {
             fields.set(Field::ExpectedVerdicts, &self.expected);
         }
+        if let Some(idle_ms) = self.idle_ms {
+            fields.set(Field::IdleTime, &idle_ms);
+        }
         fields
     }
 
     fn apply_fields(&mut self, fields: &ExtensionFields) {
         apply_record_fields(fields, [Some(&mut self.record)].into_iter());
         self.expected = fields.get(Field::ExpectedVerdicts).unwrap_or_default();
+        self.idle_ms = fields.get(Field::IdleTime);
     }
 }
 
@@ -279,7 +286,13 @@ mod tests {
         );
         assert_golden(&RecordsStored {}, "010c00000000");
         assert_golden(
-            &HandOverSession { from: home, to: home, record: record.clone(), expected: Vec::new() },
+            &HandOverSession {
+                from: home,
+                to: home,
+                record: record.clone(),
+                expected: Vec::new(),
+                idle_ms: None,
+            },
             "010d0000004601020102090909090909090909090909030102040000000000000000000000000000000001017501730205010175017301027b7d0104696e666f0103613a6201046563686f3c",
         );
         assert_golden(&SessionAccepted {}, "010e00000000");

@@ -100,7 +100,13 @@ mod tests {
         let text = "\u{e4}".repeat(SAVED_TEXT_LEN_MAX / 2).into();
         record.save_text(&SavedText { at_s: 7, text });
         record.set_folder_copy(&FolderCopy { version: (1, 2), len: 3, at_s: 4 });
-        let handover = HandOverSession { from: home, to: home, record: record.into(), expected: Vec::new() };
+        let handover = HandOverSession {
+            from: home,
+            to: home,
+            record: record.into(),
+            expected: Vec::new(),
+            idle_ms: None,
+        };
         let frame = codec::encode_frame(&handover, WireVersion::FIELDS).expect("short enough");
         assert!(frame.len() < PAYLOAD_LEN_MAX - 16 * 1024, "{} bytes", frame.len());
         assert_eq!(codec::read::<HandOverSession>(&frame).expect("a message"), handover);

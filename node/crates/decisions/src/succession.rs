@@ -6,6 +6,7 @@ use proto::id::{Fingerprint, NodeRef};
 use proto::protocol::{FORWARDS_MAX, VERDICTS_MAX};
 use proto::wire::{Record, Verdict};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 /// The verdicts known to a node. Adding one never changes a session's past owners; it can only append new ones.
@@ -108,7 +109,13 @@ impl Succession {
     }
 
     pub fn verdicts(&self) -> impl Iterator<Item = Verdict> {
-        self.verdicts.iter().map(|(over, heirs)| Verdict { over: *over, heirs: heirs.listed.clone() })
+        self.verdicts_after(None)
+    }
+
+    /// Returns the verdicts on the nodes that sort after `cursor`, or all of them.
+    pub fn verdicts_after(&self, cursor: Option<NodeRef>) -> impl Iterator<Item = Verdict> {
+        let later = self.verdicts.range((cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        later.map(|(over, heirs)| Verdict { over: *over, heirs: heirs.listed.clone() })
     }
 
     pub fn len(&self) -> usize {

@@ -57,6 +57,10 @@ impl RecentCalls {
         self.0.locked().entry(RouteId::from_path(path)).or_insert_with(new_history).totals.clone()
     }
 
+    pub(crate) fn retain_routes(&self, keep: impl Fn(RouteId) -> bool) {
+        self.0.locked().retain(|route, _| keep(*route));
+    }
+
     fn sample(&self) {
         for RouteHistory { totals, samples } in self.0.locked().values_mut() {
             if samples.len() == SAMPLES_MAX {

@@ -77,7 +77,7 @@ impl RequestCounters {
         let answered = |(path, speaks_mcp): (&str, bool)| {
             let count = |hops| {
                 let labels = RequestLabels { route: path.to_owned(), outcome: ANSWERED, hops };
-                metrics.requests.get_or_create_owned(&labels)
+                metrics.requests.get_or_create(&labels)
             };
             RouteCounters {
                 path: path.to_owned(),

@@ -4,6 +4,7 @@
 use super::histograms::{Histograms, coarse_histogram};
 use super::labels::{ToolCallLabels, ToolLabels};
 use super::recent_calls::{RecentCalls, RouteTotals};
+use super::route_family::RouteFamily;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -64,7 +65,7 @@ impl CallOutcome {
 
 pub struct ToolCalls {
     pub recent: RecentCalls,
-    pub(super) calls: Family<ToolCallLabels, Counter>,
+    pub(super) calls: RouteFamily<ToolCallLabels>,
     pub(super) seconds: Histograms<ToolLabels>,
     /// The series of each tool, by route and tool name.
     series_by_route: RwLock<BTreeMap<String, BTreeMap<String, Arc<ToolSeries>>>>,
@@ -87,7 +88,7 @@ impl Default for ToolCalls {
     fn default() -> Self {
         Self {
             recent: RecentCalls::default(),
-            calls: Family::default(),
+            calls: RouteFamily::default(),
             seconds: Family::new_with_constructor(coarse_histogram),
             series_by_route: RwLock::default(),
         }
@@ -128,6 +129,18 @@ impl ToolCalls {
         }
     }
 
+    pub(super) fn retain_routes(&self, keep: impl Fn(&str) -> bool) {
+        let mut series_by_route = self.series_by_route.write().unwrap_or_else(PoisonError::into_inner);
+        for (route, tools) in series_by_route.iter().filter(|(route, _)| !keep(route)) {
+            for tool in tools.keys() {
+                let tool = escape_unprintable(tool).into_owned();
+                self.seconds.remove(&ToolLabels { route: route.clone(), tool });
+            }
+        }
+        self.calls.retain(|labels| keep(&labels.route));
+        series_by_route.retain(|route, _| keep(route));
+    }
+
     /// Calls `f` with the tool's series, and returns whether it has any.
     fn with_series(&self, route: &str, tool: &str, f: impl FnOnce(&ToolSeries)) -> bool {
         let series_by_route = self.series_by_route.read().unwrap_or_else(PoisonError::into_inner);
@@ -150,7 +163,7 @@ impl ToolCalls {
             let counter = |outcome: CallOutcome| {
                 let labels =
                     ToolCallLabels { route: route.clone(), tool: tool.clone(), outcome: outcome.as_str() };
-                self.calls.get_or_create_owned(&labels)
+                self.calls.get_or_create(&labels)
             };
             let outcomes = CallOutcome::ALL.map(counter);
             Arc::new(ToolSeries {
@@ -180,7 +193,7 @@ mod tests {
         calls.count("/x", "broken", CallOutcome::ToolError, took);
         let count = |tool: &str, outcome: CallOutcome| {
             let labels = ToolCallLabels { route: "/x".into(), tool: tool.into(), outcome: outcome.as_str() };
-            calls.calls.get(&labels).map_or(0, |counter| counter.get())
+            calls.calls.family.get(&labels).map_or(0, |counter| counter.get())
         };
         assert_eq!(count(OTHER, CallOutcome::Error), 1_000);
         assert_eq!((count("echo", CallOutcome::Success), count("echo", CallOutcome::Error)), (1, 1));
@@ -195,7 +208,7 @@ mod tests {
             calls.count("/x", tool, CallOutcome::Success, Duration::ZERO);
         }
         let labels = ToolCallLabels { route: "/x".into(), tool: "\\u{1b}".into(), outcome: "success" };
-        assert_eq!(calls.calls.get(&labels).map(|counter| counter.get()), Some(2));
+        assert_eq!(calls.calls.family.get(&labels).map(|counter| counter.get()), Some(2));
     }
 
     #[test]

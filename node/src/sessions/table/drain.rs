@@ -8,7 +8,7 @@ use super::state::is_settled;
 use super::{SessionTable, TableEntries};
 use crate::backends::subscriptions::is_local;
 use crate::sessions::table::RemainingSessions;
-use proto::id::Nonce;
+use proto::id::{NodeRef, Nonce};
 use ringway_decisions::succession::Succession;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -65,13 +65,14 @@ impl DrainState {
         self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
     }
 
-    /// Sets whether another node is draining. Meanwhile the sessions that were handed to this node do not expire.
+    /// Sets whether another node is draining. Meanwhile the sessions that were in use at their handover do not expire.
     pub(in crate::sessions) fn set_peer_draining(&self, is_draining: bool) {
         self.is_peer_draining.store(is_draining, Ordering::Relaxed);
     }
 
-    pub(super) fn is_peer_draining(&self) -> bool {
-        self.is_peer_draining.load(Ordering::Relaxed)
+    /// Returns whether a former owner may be relaying a call of the session.
+    pub(super) fn may_relay_calls_of(&self, live: &LiveSession) -> bool {
+        live.may_be_relayed.load(Ordering::Relaxed) && self.is_peer_draining.load(Ordering::Relaxed)
     }
 }
 
@@ -113,7 +114,7 @@ impl SessionTable {
         is_one_host: bool,
     ) -> RemainingSessions {
         let mut entries = self.entries.locked();
-        let TableEntries { records, live, awaited, .. } = &mut *entries;
+        let TableEntries { records, live, awaited, handed_over_idle, .. } = &mut *entries;
         let mut capacity = HANDOVERS_MAX.saturating_sub(records.unacked_handovers());
         let mut handed_over = Vec::new();
         let first = std::iter::from_fn(|| awaited.pop_first()).filter_map(|nonce| live.get(nonce));
@@ -123,10 +124,15 @@ impl SessionTable {
         while capacity > 0
             && let Some(live) = ready.next()
         {
-            if is_settled(records, live) && records.hand_over(live.nonce, succession, clock::now()).is_some()
+            if is_settled(records, live)
+                && let Some(to) = records.hand_over(live.nonce, succession, clock::now())
             {
                 capacity -= 1;
                 handed_over.push(live.nonce);
+                match self.certain_idle_ms(live) {
+                    Some(idle_ms) => handed_over_idle.insert(live.nonce, (to, idle_ms)),
+                    None => handed_over_idle.remove(&live.nonce),
+                };
             }
         }
 
@@ -136,6 +142,19 @@ impl SessionTable {
         }
         self.changed.notify_one();
         entries.remaining()
+    }
+
+    /// Returns the idle time to send with a handover. Only the first recipient gets it: if that node has ended, it may
+    /// have served the session.
+    pub(in crate::sessions) fn idle_ms_at_handover(&self, nonce: Nonce, to: NodeRef) -> Option<u64> {
+        let (first_recipient, idle_ms) = *self.entries.locked().handed_over_idle.get(&nonce)?;
+        (first_recipient == to).then_some(idle_ms)
+    }
+
+    fn certain_idle_ms(&self, live: &LiveSession) -> Option<u64> {
+        let is_unused =
+            self.is_idle(live, Duration::ZERO) && !live.has_work() && !self.drain.may_relay_calls_of(live);
+        self.idle_for(live).as_millis().try_into().ok().filter(|_| is_unused)
     }
 
     pub(in crate::sessions) fn remaining(&self) -> RemainingSessions {

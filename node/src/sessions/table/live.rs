@@ -31,6 +31,14 @@ const RESUME_TIME: Ms = 2_500;
 /// A session counts as idle after this long without a request: longer than an agent thinks between two calls.
 pub(in crate::sessions) const IDLE_AFTER: Duration = Duration::from_secs(60);
 
+/// The reading of [`now_ms`] at boot: ten years, since a session from another node may have been idle since before then.
+const CLOCK_START: Ms = 10 * 365 * 24 * 3_600 * 1_000;
+
+/// Reads the clock for idle times.
+pub(super) fn now_ms() -> Ms {
+    CLOCK_START + clock::coarse_now()
+}
+
 #[derive(Debug)]
 pub(in crate::sessions) struct LiveSession {
     pub(in crate::sessions) nonce: Nonce,
@@ -52,8 +60,10 @@ pub(in crate::sessions) struct LiveSession {
     pub(in crate::sessions) outbox: OnceLock<Arc<Outbox>>,
     /// Counts the session against its client's limit. Sessions from another node are not counted.
     pub(in crate::sessions) client_permit: OnceLock<Arc<ClientPermit>>,
-    /// Time of last use, in ms since the table was created.
+    /// Time of last use, by [`now_ms`].
     pub(in crate::sessions) last_used_ms: AtomicU64,
+    /// Whether the session was in use at its handover, so that its former owner may still relay a call.
+    pub(super) may_be_relayed: AtomicBool,
     /// Managed by the table: when to check next whether the session is idle, and the last result.
     pub(in crate::sessions) next_check_s: AtomicU32,
     pub(in crate::sessions) is_idle: AtomicBool,
@@ -74,7 +84,6 @@ impl LiveSession {
         nonce: Nonce,
         renewals: u32,
         origin: SessionOrigin,
-        now_ms: u64,
         route: Arc<Route>,
         upstream: Option<UpstreamSession>,
         recovery: Option<Box<RecoveryState>>,
@@ -90,7 +99,8 @@ impl LiveSession {
             credentials: OnceLock::new(),
             outbox: OnceLock::new(),
             client_permit: OnceLock::new(),
-            last_used_ms: AtomicU64::new(now_ms),
+            last_used_ms: AtomicU64::new(now_ms()),
+            may_be_relayed: AtomicBool::new(false),
             next_check_s: AtomicU32::new(0),
             is_idle: AtomicBool::new(false),
             calls: AtomicU32::new(0),
@@ -265,24 +275,16 @@ pub(in crate::sessions) struct SessionGuard {
     /// Whether the call's event stream is unfinished.
     is_resumable: bool,
     acquired: Ms,
-    started: Ms,
 }
 
 impl SessionGuard {
-    pub(in crate::sessions) fn new(live: Arc<LiveSession>, is_stream: bool, started: Ms) -> Self {
+    pub(in crate::sessions) fn new(live: Arc<LiveSession>, is_stream: bool) -> Self {
         let count = if is_stream { &live.streams } else { &live.calls };
         count.fetch_add(1, Ordering::Relaxed);
         if !is_stream {
             live.pinned_calls.fetch_add(1, Ordering::Relaxed);
         }
-        Self {
-            live,
-            is_stream,
-            is_pinned: !is_stream,
-            is_resumable: false,
-            acquired: clock::coarse_now(),
-            started,
-        }
+        Self { live, is_stream, is_pinned: !is_stream, is_resumable: false, acquired: clock::coarse_now() }
     }
 
     /// Declares that a call's response is an event stream, which the client may resume if it is cut short.
@@ -313,7 +315,7 @@ impl Drop for SessionGuard {
         if self.is_resumable {
             self.live.recovery().resume_by.store(now + RESUME_TIME, Ordering::Relaxed);
         }
-        self.live.last_used_ms.store(now.saturating_sub(self.started), Ordering::Relaxed);
+        self.live.last_used_ms.store(CLOCK_START + now, Ordering::Relaxed);
         if let Some(recovery) = self.live.recovery.get().filter(|_| !self.is_stream) {
             recovery.called_at.store(now, Ordering::Relaxed);
         }

@@ -1,7 +1,8 @@
 //! The live sessions, ordered by their next idle check, so that idle and expired ones are found without a full scan.
 
 use super::live::{IDLE_AFTER, LiveSession};
-use proto::id::Nonce;
+use proto::id::{Nonce, RouteId};
+use ringway_http::CountMap;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ impl Hasher for NonceHasher {
     }
 }
 
-/// A session's next check, in seconds since the table was created. Its [`LiveSession`] stores the same time.
+/// A session's next check, in seconds of [`now_ms`](super::now_ms). Its [`LiveSession`] stores the same time.
 pub(super) type CheckKey = (u32, Nonce);
 
 #[derive(Debug, Default)]
@@ -33,6 +34,7 @@ pub(super) struct LiveSessions {
     all: HashMap<Nonce, Arc<LiveSession>, BuildHasherDefault<NonceHasher>>,
     order: BTreeSet<CheckKey>,
     stdio_sessions: BTreeSet<Nonce>,
+    by_route: CountMap<RouteId>,
     idle: usize,
     /// The number of sessions, readable without the table's lock.
     count: Arc<AtomicU32>,
@@ -56,6 +58,10 @@ impl LiveSessions {
         self.stdio_sessions.iter().filter_map(|nonce| self.all.get(nonce))
     }
 
+    pub(super) fn has_route(&self, route: RouteId) -> bool {
+        self.by_route.get(&route) > 0
+    }
+
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
@@ -70,6 +76,7 @@ impl LiveSessions {
         let former = self.remove(live.nonce);
         self.schedule_at(&live, first_check_ms(&live, live.last_used_ms.load(Ordering::Relaxed)));
         self.stdio_sessions.extend(live.route.load().command().map(|_| live.nonce));
+        self.by_route.increment(live.route.load().id);
         self.all.insert(live.nonce, live);
         self.count.fetch_add(1, Ordering::Relaxed);
         former
@@ -78,6 +85,7 @@ impl LiveSessions {
     pub(super) fn remove(&mut self, nonce: Nonce) -> Option<Arc<LiveSession>> {
         let live = self.all.remove(&nonce)?;
         self.stdio_sessions.remove(&nonce);
+        self.by_route.decrement(&live.route.load().id);
         self.count.fetch_sub(1, Ordering::Relaxed);
         self.order.remove(&check_key(&live));
         self.set_idle(&live, false);

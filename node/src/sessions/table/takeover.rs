@@ -1,7 +1,7 @@
 //! Updates the table when owners change. A death may affect 100,000 sessions, so this is done in batches, and
 //! immediately for a session that a request names.
 
-use super::live::LiveSession;
+use super::live::{LiveSession, now_ms};
 use super::{SessionTable, TableEntries};
 use crate::backends::upstream_session::UpstreamSession;
 use crate::sessions::recovery_state::{RecoveryState, SleepCause};
@@ -61,8 +61,9 @@ impl SessionTable {
         TakeoverStep::TakenOver(inherited.from, entries.taken_over.remove(&inherited.from).unwrap_or(0))
     }
 
+    /// Takes a session over from its copy. The idle time restarts, since only the former owner knew of the last use.
     fn take_over(&self, entries: &mut TableEntries, from: NodeRef, record: &Record, resolve: Resolve<'_>) {
-        if self.insert_inherited(entries, record, SessionOrigin::Inherited, resolve) {
+        if self.insert_inherited(entries, record, SessionOrigin::Inherited, None, resolve) {
             *entries.taken_over.entry(from).or_default() += 1;
         }
     }
@@ -72,6 +73,7 @@ impl SessionTable {
         &self,
         to: NodeRef,
         record: &Arc<Record>,
+        idle_ms: Option<u64>,
         resolve: Resolve<'_>,
     ) -> bool {
         if resolve(record).is_none() {
@@ -79,8 +81,9 @@ impl SessionTable {
         }
         let mut entries = self.entries.locked();
         let accepted = entries.records.accept_handover(to, record, clock::now());
-        accepted
-            .is_some_and(|record| self.insert_inherited(&mut entries, &record, SessionOrigin::Given, resolve))
+        accepted.is_some_and(|record| {
+            self.insert_inherited(&mut entries, &record, SessionOrigin::Given, idle_ms, resolve)
+        })
     }
 
     fn insert_inherited(
@@ -88,10 +91,16 @@ impl SessionTable {
         entries: &mut TableEntries,
         record: &Record,
         origin: SessionOrigin,
+        idle_ms: Option<u64>,
         resolve: Resolve<'_>,
     ) -> bool {
         let Some((route, upstream)) = resolve(record) else { return false };
         let live = self.new_inherited_session(record, origin, route, upstream);
+        // If this node already serves the session, the sender may not know of its last use.
+        match idle_ms.filter(|_| entries.live.get(record.nonce).is_none()) {
+            Some(idle_ms) => live.last_used_ms.store(now_ms().saturating_sub(idle_ms), Ordering::Relaxed),
+            None => live.may_be_relayed.store(origin == SessionOrigin::Given, Ordering::Relaxed),
+        }
         let former = entries.live.insert(live);
         if let Some(former) = &former {
             former.close();

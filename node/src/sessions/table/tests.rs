@@ -211,9 +211,10 @@ async fn call_that_may_be_cut_off_waits_for_the_handover() {
 fn handed_over_session_does_not_expire_while_its_former_owner_drains() {
     let table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
     let given = Arc::new(record(1, node(2)).for_next_owner(2));
-    assert!(
-        table.accept_handover(node(1), &given, &|_| Some((route(Duration::ZERO), Some(upstream_session()))))
-    );
+    assert!(table.accept_handover(node(1), &given, None, &|_| Some((
+        route(Duration::ZERO),
+        Some(upstream_session())
+    ))));
     table.drain.set_peer_draining(true);
     assert!(expire(&table).is_empty());
     table.drain.set_peer_draining(false);
@@ -256,7 +257,7 @@ fn evicts_only_idle_server_without_unsaved_state() {
         stream.live.recovery().called_at.store(0, Ordering::Relaxed);
     }
     assert!(table.evict_idlest(Some(RouteId::from_path("/other")), |_| true).is_none());
-    assert_eq!(table.evict_idlest(Some(stdio.id), |_| true).map(|live| live.nonce), Some(nonce(3)));
+    assert_eq!(table.evict_idlest(Some(stdio.id), |_| true).map(|(live, _)| live.nonce), Some(nonce(3)));
     assert!(table.evict_idlest(None, |_| true).is_none());
     assert!(table.acquire(nonce(3), false).is_some_and(|guard| guard.live.is_asleep()));
 }
@@ -352,4 +353,75 @@ fn reborn_node_keeps_only_inherited_sessions() {
 
 fn reborn() -> NodeRef {
     NodeRef { tag: Tag(1), inc: Incarnation(2) }
+}
+
+const DAY_MS: u64 = 24 * 3_600 * 1_000;
+
+/// Returns a table with a session that arrived after `idle_days`, on a route with a timeout of 30 days.
+fn table_with_handed_over_session(idle_days: Option<u64>) -> SessionTable {
+    let table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
+    let given = Arc::new(record(1, node(1)).for_next_owner(2));
+    let resolve = |_: &Record| Some((route(Duration::from_millis(30 * DAY_MS)), Some(upstream_session())));
+    assert!(table.accept_handover(node(1), &given, idle_days.map(|days| days * DAY_MS), &resolve));
+    table.drain.set_peer_draining(true);
+    table
+}
+
+/// Hands the session over to node 2, and returns the idle time that goes with it.
+fn idle_days_at_handover(table: &SessionTable) -> Option<u64> {
+    table.records(|records, _| records.set_heirs(vec![node(2)]));
+    table.hand_over(&Succession::default(), true);
+    assert_eq!(table.holding(nonce(1)), SessionHolding::Given(node(2)));
+    table.idle_ms_at_handover(nonce(1), node(2)).map(|idle_ms| idle_ms / DAY_MS)
+}
+
+#[tokio::test]
+async fn idle_time_continues_across_handovers() {
+    assert_eq!(expire(&table_with_handed_over_session(Some(30))).len(), 1);
+    let table = table_with_handed_over_session(Some(29));
+    assert!(expire(&table).is_empty());
+    table.detach(|_| true).await;
+    assert_eq!(idle_days_at_handover(&table), Some(29));
+    assert_eq!(table.idle_ms_at_handover(nonce(1), node(3)), None, "node 2 may have served the session");
+}
+
+#[tokio::test]
+async fn session_in_use_moves_without_idle_time() {
+    let called = table_with_handed_over_session(Some(29));
+    drop(called.acquire(nonce(1), false));
+    assert_eq!(idle_days_at_handover(&called), Some(0));
+
+    let listening = table_with_handed_over_session(Some(29));
+    let _stream = listening.acquire(nonce(1), true);
+    assert_eq!(idle_days_at_handover(&listening), None);
+
+    let asleep = table_with_handed_over_session(Some(29));
+    let _stream = asleep.acquire(nonce(1), true);
+    assert_eq!(asleep.put_to_sleep(|_| Some(Duration::ZERO)).await.len(), 1);
+    assert_eq!(idle_days_at_handover(&asleep), Some(0));
+
+    let relayed = table_with_handed_over_session(None);
+    assert_eq!(idle_days_at_handover(&relayed), None);
+}
+
+#[test]
+fn route_stays_in_use_during_a_takeover() {
+    let table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
+    let copy = RecordUpdate::Live(record(1, node(2)).into());
+    table.store_item(node(2), node(1), &copy);
+    let mut succession = Succession::default();
+    succession.insert(&Verdict { over: node(2), heirs: vec![node(1)] });
+    let is_used = || {
+        let mut routes = vec![RouteId::from_path("/mcp")];
+        table.retain_unused_routes(&mut routes, succession.digest());
+        routes.is_empty()
+    };
+
+    assert!(is_used(), "before the verdict arrives");
+    table.inherit(node(2), &succession);
+    assert!(is_used(), "before the takeover");
+    assert_eq!(catch_up(&table), 1);
+    assert!(is_used());
+    table.end(nonce(1), GoneReason::Deleted);
+    assert!(!is_used());
 }

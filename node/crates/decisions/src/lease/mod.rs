@@ -339,6 +339,11 @@ impl Lease {
         Some(if self.roster.succession.has_verdict(latest) { next_incarnation(latest) } else { latest })
     }
 
+    /// Returns whether this process has ever known the same verdicts as `node`.
+    pub fn has_synced_with(&self, node: NodeRef) -> bool {
+        self.roster.peers.get(&node).is_some_and(|peer| peer.has_synced)
+    }
+
     pub fn set_verdict_limit(&mut self, count: usize) {
         self.roster.succession.set_limit(count);
     }
@@ -396,7 +401,7 @@ impl Lease {
             LeaseMessageBody::Acked { sent, stored, digest } => {
                 let lease_start = if self.rules.enforces(LeaseRule::LeaseFromSending) { *sent } else { now };
                 self.own.record_ack(from, lease_start, *stored);
-                if let Some(verdicts) = self.roster.sync_verdicts(from, *digest) {
+                for verdicts in self.roster.sync_verdicts(from, *digest) {
                     self.send(from, verdicts);
                 }
             }
@@ -450,7 +455,7 @@ impl Lease {
 
         let stored = peer.set.as_ref().map_or(0, |set| set.ver);
         self.send(from, LeaseMessageBody::Acked { sent, stored, digest: self.roster.succession.digest() });
-        if let Some(verdicts) = self.roster.sync_verdicts(from, digest) {
+        for verdicts in self.roster.sync_verdicts(from, digest) {
             self.send(from, verdicts);
         }
     }
@@ -546,7 +551,7 @@ impl Lease {
     // --- verdicts ---
 
     fn apply_verdict(&mut self, verdict: &Verdict, now: Ms) {
-        if !self.roster.succession.insert(verdict) {
+        if !self.roster.add_verdict(verdict) {
             return;
         }
         self.roster.update_latest_incarnation(verdict.over);

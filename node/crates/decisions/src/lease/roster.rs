@@ -6,14 +6,16 @@ use crate::succession::Succession;
 use crate::witness::{self, Quorum};
 use proto::id::{Incarnation, NodeRef, Tag};
 use proto::protocol::{Ms, SILENCE_TIMEOUT, WITNESSES_MAX};
-use proto::wire::{LeaseMessageBody, Phase, WitnessSet};
-use std::collections::BTreeMap;
+use proto::wire::{LeaseMessageBody, Phase, Verdict, WitnessSet};
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Limit on the processes remembered as proven dead, separate from the verdicts on them.
 const GONE_MAX: usize = 1_000;
 /// Verdicts per message: 8 with 7 heirs of 12 bytes each fit the 1,100 bytes of a datagram.
 const VERDICTS_PER_MESSAGE: usize = 8;
+/// The number of verdicts that a peer receives within a second, at one message per beat.
+const SHORT_HISTORY_MAX: usize = 10 * VERDICTS_PER_MESSAGE;
 /// The minimum time that a new process spends learning verdicts before it votes: a few gossip rounds, to find the
 /// nodes.
 const LEARNING_MIN: Ms = 300;
@@ -38,6 +40,8 @@ pub(super) struct Roster {
     started_at: Ms,
     /// The offset of the next page of verdicts to send to a peer with a different digest.
     page_offset: usize,
+    /// The nodes whose verdicts this node has learned last.
+    recently_ended: VecDeque<NodeRef>,
 }
 
 /// This node's state about another incarnation.
@@ -83,6 +87,7 @@ impl Roster {
             succession: Succession::default(),
             started_at: now,
             page_offset: 0,
+            recently_ended: VecDeque::new(),
         }
     }
 
@@ -126,22 +131,39 @@ impl Roster {
         }
     }
 
-    /// Compares a peer's digest with this node's. Returns the next page of verdicts for the peer if they differ.
-    pub(super) fn sync_verdicts(&mut self, node: NodeRef, digest: u64) -> Option<LeaseMessageBody> {
+    /// Adds a verdict, and returns whether it was new.
+    pub(super) fn add_verdict(&mut self, verdict: &Verdict) -> bool {
+        let is_new = self.succession.insert(verdict);
+        if is_new {
+            self.recently_ended.push_front(verdict.over);
+            self.recently_ended.truncate(VERDICTS_PER_MESSAGE);
+        }
+        is_new
+    }
+
+    /// Compares a peer's digest with this node's. Returns the next verdicts for the peer if they differ.
+    pub(super) fn sync_verdicts(&mut self, node: NodeRef, digest: u64) -> Vec<LeaseMessageBody> {
         if digest == self.succession.digest() {
             if let Some(peer) = self.peers.get_mut(&node) {
                 peer.has_synced = true;
             }
-            return None;
+            return Vec::new();
         }
         if self.succession.is_empty() {
-            return None;
+            return Vec::new();
         }
 
         let offset = self.page_offset % self.succession.len();
         let page: Vec<_> = self.succession.verdicts().skip(offset).take(VERDICTS_PER_MESSAGE).collect();
         self.page_offset = offset + page.len();
-        Some(LeaseMessageBody::Verdicts(page))
+        let mut messages = vec![LeaseMessageBody::Verdicts(page)];
+
+        // The peer has most likely missed a recent verdict, which must not wait for its page of a long history.
+        if self.succession.len() > SHORT_HISTORY_MAX {
+            let recent = self.recently_ended.iter().filter_map(|node| self.succession.verdict(*node));
+            messages.push(LeaseMessageBody::Verdicts(recent.collect()));
+        }
+        messages
     }
 
     /// Returns the state about `node`, and starts tracking the node if it is new.

@@ -700,3 +700,17 @@ fn idle_lease_resumes_ticking_when_peer_is_unresponsive() {
     pair.advance(UNRESPONSIVE_AFTER + 1, |_| false);
     assert!(!pair.nodes.iter().any(|node| idle::is_idle(node, pair.now)));
 }
+
+#[test]
+fn missed_verdict_does_not_wait_behind_a_long_history() {
+    let mut pair = NodePair::new();
+    let verdict = |tag| Verdict { over: node(tag), heirs: vec![node(1)] };
+    for tag in 10..5_000 {
+        for lease in &mut pair.nodes {
+            lease.apply_verdict(&verdict(tag), pair.now);
+        }
+    }
+    pair.nodes[0].apply_verdict(&verdict(5_000), pair.now);
+    pair.advance(BEAT_INTERVAL, |_| true);
+    assert_eq!(pair.nodes[1].succession().digest(), pair.nodes[0].succession().digest());
+}

@@ -132,6 +132,11 @@ impl RecordStore {
         self.copies.iter()
     }
 
+    /// Returns the copies whose owner has ended, and which their new owner may recover only on demand.
+    pub fn unclaimed(&self) -> impl Iterator<Item = &Arc<Record>> {
+        [&self.past, &self.copies].into_iter().flat_map(|copies| copies.unclaimed(timed_map::MIN_NONCE))
+    }
+
     /// Returns how many backups have the latest version of a session's record.
     pub fn backup_count(&self, nonce: Nonce) -> usize {
         self.owned.get(&nonce).map_or(0, |owned| owned.backups.acked_count())

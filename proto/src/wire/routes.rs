@@ -1,0 +1,38 @@
+//! The messages with which a node finds out whether it can discard removed routes. Since 0.5.0.
+
+use super::{FrameKind, WireMessage};
+use crate::id::RouteId;
+use serde::{Deserialize, Serialize};
+
+/// Asks which of the routes are not configured at the receiver, and have no sessions there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindUnusedRoutes {
+    pub routes: Vec<RouteId>,
+    /// The digest of the sender's verdicts. With other verdicts, sessions may be on their way between nodes.
+    pub digest: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnusedRoutes {
+    pub routes: Vec<RouteId>,
+}
+
+impl WireMessage for FindUnusedRoutes {
+    const KIND: FrameKind = FrameKind::FindUnusedRoutes;
+}
+
+impl WireMessage for UnusedRoutes {
+    const KIND: FrameKind = FrameKind::UnusedRoutes;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::codec::tests::assert_golden;
+
+    #[test]
+    fn messages_match_golden_bytes() {
+        assert_golden(&FindUnusedRoutes { routes: vec![RouteId(7)], digest: 9 }, "013300000003010709");
+        assert_golden(&UnusedRoutes { routes: vec![RouteId(7)] }, "0134000000020107");
+    }
+}
