@@ -18,6 +18,7 @@ use ringway_http::file_body::{ChunkReader, written_body};
 use ringway_http::request::IncomingBody;
 use ringway_http::response::Response;
 use ringway_state::decide::survey::{StartingPoint, StateSurvey};
+use ringway_state::listing::Listing;
 use ringway_state::names::{display_name, live_label};
 use ringway_state::operations::{Export, Replaced};
 use ringway_state::{Result, SHARED_CALLER, StateError, States, operations};
@@ -30,15 +31,19 @@ use std::time::Duration;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list_states(backends: &Backends, short_id: impl Fn(Nonce) -> String) -> Value {
-    let states = backends.states();
-    let (all, silent) = operations::list(states).await;
-    let unreachable = operations::missing_nodes(states, all.values(), silent);
-    let rows: Vec<_> =
-        all.iter().filter_map(|(id, survey)| state_json(backends, *id, survey, &short_id)).collect();
-    let problem = operations::incomplete_list_reason(states).map(|problem| problem.to_string());
-    let labels = all.values().filter_map(|survey| live_label(survey.newest()?));
-    let warnings = orphan_check(&backends.served_routes()).warnings(labels);
-    json!({ "states": rows, "warnings": warnings, "unreachable": unreachable, "problem": problem })
+    let mut listing = Listing::new(backends.states());
+    let mut rows = Vec::new();
+    let mut labels = Vec::new();
+    while let Some(page) = listing.next_page().await {
+        rows.extend(page.iter().filter_map(|(id, survey)| state_json(backends, *id, survey, &short_id)));
+        labels.extend(page.values().filter_map(|survey| live_label(survey.newest()?).cloned()));
+    }
+
+    let problem = listing.problem().map(|problem| problem.to_string());
+    let warnings = orphan_check(&backends.served_routes()).warnings(&labels);
+    let mut list = json!({ "states": [], "warnings": warnings, "unreachable": listing.missing_nodes(), "problem": problem });
+    list["states"] = rows.into(); // the macro would copy them
+    list
 }
 
 fn state_json(

@@ -5,8 +5,8 @@ use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId};
 use ringway_backup::{Listing, Progress, Repository};
 use ringway_state::names::{display_name, live_label};
-use ringway_state::{Result, StateError, States, offsite, operations};
-use std::collections::BTreeSet;
+use ringway_state::{Result, StateError, States, offsite};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -47,23 +47,28 @@ impl Coverage {
     /// Adds a problem for each state whose present version does not reach the backup in time, and names the states that
     /// only the backup has. Waits for the uploads that are due, because a busy state usually has one.
     pub(crate) async fn compare(&self, listing: &mut Listing) {
-        let (surveys, silent) = operations::list(&self.states).await;
-        let missing = operations::missing_nodes(&self.states, surveys.values(), silent);
+        let mut cluster = ringway_state::listing::Listing::new(&self.states);
+        let mut heads = BTreeMap::new();
+        while let Some(page) = cluster.next_page().await {
+            heads.extend(page.into_iter().map(|(id, survey)| (id, survey.newest().cloned())));
+        }
+
+        let missing = cluster.missing_nodes();
         let mut problems: Vec<_> =
             missing.iter().map(|name| format!("node {name} has not listed its states")).collect();
-        problems.extend(operations::incomplete_list_reason(&self.states).map(|reason| reason.to_string()));
+        problems.extend(cluster.problem().map(|reason| reason.to_string()));
         if problems.is_empty() {
             let ids: BTreeSet<_> = listing.states.iter().map(|row| &row.id).collect();
-            let is_unknown = |id: &&String| id.parse().is_ok_and(|id: StateId| !surveys.contains_key(&id));
+            let is_unknown = |id: &&String| id.parse().is_ok_and(|id: StateId| !heads.contains_key(&id));
             listing.only_in_backup = ids.into_iter().filter(is_unknown).cloned().collect();
         }
 
         let (listed_at, now) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default());
         let mut checks = Vec::new();
-        for (id, survey) in &surveys {
-            let Some(head) = survey.newest().filter(|head| live_label(head).is_some()) else { continue };
+        for (id, head) in heads {
+            let Some(head) = head.filter(|head| live_label(head).is_some()) else { continue };
             let age = now.saturating_sub(Duration::from_secs(head.saved_s));
-            checks.push(self.find_gap(*id, head.clone(), age, listed_at));
+            checks.push(self.find_gap(id, head, age, listed_at));
         }
         let gaps: Vec<_> = stream::iter(checks).buffered(READS_MAX).boxed().collect().await;
         listing.problems.extend(gaps.into_iter().flatten().chain(problems));

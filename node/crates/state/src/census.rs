@@ -1,4 +1,4 @@
-//! Counts the copies of all states from lists of ids, which cost a small part of a [listing](super::operations::list).
+//! Counts the copies of all states from lists of ids, which cost a small part of a [listing](super::listing).
 
 use super::client::HolderClient;
 use super::history::sharing;

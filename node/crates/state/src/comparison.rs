@@ -48,10 +48,11 @@ async fn compare(client: &HolderClient, peer: &StatePeer, tenure: Tenure) -> Res
     loop {
         let copies = holder.copies_after(after, PAGE_SIZE);
         let entry = |copy: &Arc<LocalCopy>| {
-            let status = copy.status();
-            let is_wanted = status.current_in != Some(tenure) && status.settled_head().is_some();
-            let version = status.known_metadata().head.map(|head| head.version).unwrap_or_default();
-            ListEntry { id: copy.id, version, is_wanted }
+            copy.read_status(|status| {
+                let is_wanted = status.current_in != Some(tenure) && status.settled_head().is_some();
+                let version = status.known_head().map(|head| head.version).unwrap_or_default();
+                ListEntry { id: copy.id, version, is_wanted }
+            })
         };
         let entries: Vec<_> = copies.iter().map(entry).collect();
         let page =

@@ -48,12 +48,13 @@ pub(super) struct CopyStatus {
 impl CopyStatus {
     /// Returns the stored metadata. If this node has no data, the head is the newest one that it has heard of.
     pub(super) fn known_metadata(&self) -> StoredMetadata {
-        let is_newer =
-            |head: &&StateHead| self.stored.head.as_ref().is_none_or(|own| own.version < head.version);
-        match self.pointer.as_ref().filter(is_newer).filter(|_| !self.stored.has_data) {
-            Some(head) => StoredMetadata { head: Some(head.clone()), ..self.stored.clone() },
-            None => self.stored.clone(),
-        }
+        let StoredMetadata { claim, has_data, .. } = &self.stored;
+        StoredMetadata { claim: claim.clone(), head: self.known_head().cloned(), has_data: *has_data }
+    }
+
+    /// Returns the head of [`Self::known_metadata`].
+    pub(super) fn known_head(&self) -> Option<&StateHead> {
+        if self.has_unstored_pointer() { self.pointer.as_ref() } else { self.stored.head.as_ref() }
     }
 
     /// Returns whether this node has heard of a version that it has not stored.

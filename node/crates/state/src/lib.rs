@@ -44,6 +44,7 @@ mod folder;
 pub mod handover;
 pub mod history;
 mod holder;
+pub mod listing;
 pub mod maintenance;
 pub mod moving;
 pub mod names;

@@ -3,7 +3,6 @@
 use super::copy::{CopyStatus, LocalCopy};
 use super::decide::expiry::{is_expired, is_outdated};
 use super::decide::standing::Tenure;
-use super::decide::survey::StoredMetadata;
 use super::error::Result;
 use super::folder::working;
 use super::handover;
@@ -14,6 +13,7 @@ use super::states::States;
 use super::{comparison, history, roster, scrub};
 use proto::id::NodeName;
 use proto::wire::{StateHead, StateId, StateVersion};
+use ringway_config::StatePolicy;
 use ringway_decisions::records::BACKUPS;
 use ringway_decisions::zones;
 use ringway_runtime::{BoxFuture, MutexExt, boxed, periodic};
@@ -58,14 +58,15 @@ struct Attempt {
 }
 
 impl CopySchedule {
-    /// Returns the schedule of a copy that now has `stored`, continuing its `previous` schedule.
-    fn updated(previous: Option<Self>, stored: &StoredMetadata) -> Self {
+    /// Returns the schedule of a copy that now has `status`, continuing its `previous` schedule.
+    fn updated(previous: Option<Self>, status: &CopyStatus) -> Self {
         let now = Instant::now();
+        let head = status.known_head();
         let mut schedule = Self {
-            term: stored.term(),
-            version: stored.head.as_ref().map(|head| head.version),
+            term: status.stored.term(),
+            version: head.map(|head| head.version),
             changed_at: now,
-            used_s: stored.head.as_ref().map_or(0, |head| head.used_s),
+            used_s: head.map_or(0, |head| head.used_s),
             unused_since: now,
             next_attempt: None,
         };
@@ -80,6 +81,13 @@ impl CopySchedule {
         schedule.next_attempt = previous.next_attempt;
         schedule
     }
+}
+
+/// What one pass reads once for all copies.
+struct Conditions {
+    now_s: u64,
+    policies: HashMap<String, StatePolicy>,
+    may_write_alone: bool,
 }
 
 pub struct Maintenance {
@@ -159,11 +167,16 @@ impl Maintenance {
     async fn maintain_all(&mut self) -> Option<Instant> {
         let states = self.states.clone();
         let mut before = std::mem::take(&mut self.schedules);
+        self.schedules.reserve(before.len());
         let mut due = Vec::new();
         // A pass over many states takes longer, so the holders' attempts must be further apart.
         let delay_per_rank = if before.len() > PAGE_SIZE { TICK * 4 } else { TICK };
         let mut idle = Vec::new();
-        let may_write_alone = states.holder().required_peers().is_empty();
+        let conditions = Conditions {
+            now_s: states.store().now_s(),
+            policies: states.policies(),
+            may_write_alone: states.holder().required_peers().is_empty(),
+        };
         let is_alone = self.nodes.len() == 1 && states.holder().standing().knows_all_states();
 
         for copy in states.holder().copies() {
@@ -175,22 +188,22 @@ impl Maintenance {
                 copy.become_current_if_sole_holder(&self.nodes[0], self.tenure);
             }
 
-            let status = copy.status();
-            let stored = status.known_metadata();
             let id = copy.id;
-            let mut schedule = CopySchedule::updated(before.remove(&id), &stored);
+            let mut schedule = copy.read_status(|status| CopySchedule::updated(before.remove(&id), status));
             let unused_for = schedule.unused_since.elapsed();
             let is_in_use = Arc::strong_count(&copy) > 2;
             if !is_in_use && schedule.changed_at.elapsed() > IDLE_TIMEOUT {
                 idle.push(id);
             }
 
-            if let Some(head) = stored.head
-                && !is_in_use
-                && self.needs_maintenance(&status, &head, unused_for, may_write_alone)
+            // Most copies need nothing, so their status is not cloned.
+            let needs_work =
+                |status: &CopyStatus| !is_in_use && self.needs_maintenance(status, unused_for, &conditions);
+            if let Some(status) = copy.read_status(|status| needs_work(status).then(|| status.clone()))
+                && let Some(head) = status.known_head()
             {
-                let (delay, backoff_max) = if stored.has_data {
-                    (delay_per_rank * self.rank(&status, &head), RETRY_MAX)
+                let (delay, backoff_max) = if status.stored.has_data {
+                    (delay_per_rank * self.rank(&status, head), RETRY_MAX)
                 } else {
                     (POINTER_DELAY, POINTER_RETRY_MAX)
                 };
@@ -200,7 +213,7 @@ impl Maintenance {
                 if attempt.due_at <= Instant::now() && states.network().is_leased() {
                     attempt.due_at = Instant::now() + attempt.backoff;
                     attempt.backoff = (attempt.backoff * 2).min(backoff_max);
-                    due.push(DueCopy { id, head, unused_for });
+                    due.push(DueCopy { id, head: head.clone(), unused_for });
                 }
             } else {
                 schedule.next_attempt = None;
@@ -226,14 +239,9 @@ impl Maintenance {
         head.holders.iter().filter(is_living).take_while(|name| **name != self.nodes[0].name).count() as u32
     }
 
-    fn needs_maintenance(
-        &self,
-        status: &CopyStatus,
-        head: &StateHead,
-        unused_for: Duration,
-        may_write_alone: bool,
-    ) -> bool {
-        let now_s = self.states.store().now_s();
+    fn needs_maintenance(&self, status: &CopyStatus, unused_for: Duration, conditions: &Conditions) -> bool {
+        let &Conditions { now_s, ref policies, may_write_alone } = conditions;
+        let Some(head) = status.known_head() else { return false };
         if !status.stored.has_data {
             return status.pointer.is_some() || is_outdated(head, now_s);
         }
@@ -255,7 +263,7 @@ impl Maintenance {
                 || status.is_unconfirmed
                 || copies < head.holders.len().max(active_count.min(BACKUPS + 1))
                 || (copies == staying.len() && self.is_confined_to_zone(status))
-                || is_expired(head, self.states.policy(&head.label.route), clocks_s, unused_for))
+                || is_expired(head, policies.get(&head.label.route).copied(), clocks_s, unused_for))
     }
 
     /// Returns whether all holders are in this node's zone, although another zone could hold a copy.
@@ -296,9 +304,9 @@ fn clean_up(states: &States, idle: Vec<StateId>) -> Result<()> {
     working::remove_abandoned(states.store());
     states.drop_unused_slots();
     for copy in idle.into_iter().map(|id| states.holder().copy(id)).filter(LocalCopy::close_unless_used) {
-        let status = copy.status();
-        if status.known_metadata().head.is_none() && !status.is_damaged {
-            copy.remove(&status.stored)?;
+        let is_empty = |status: &CopyStatus| status.known_head().is_none() && !status.is_damaged;
+        if let Some(stored) = copy.read_status(|status| is_empty(status).then(|| status.stored.clone())) {
+            copy.remove(&stored)?;
             let id = copy.id;
             drop(copy);
             states.holder().remove_if_unused(id);
@@ -310,9 +318,13 @@ fn clean_up(states: &States, idle: Vec<StateId>) -> Result<()> {
 pub fn update_gauges(states: &States) {
     let holder = states.holder();
     let nodes = states.client.live_nodes();
-    let statuses = holder.copies().map(|copy| copy.status());
-    let held = statuses.filter(|status| status.stored.has_data);
-    let copies_min = held.map(|status| holders(&status, &nodes).count().max(1)).min();
+    let mut copies_min = None;
+    holder.visit_statuses(|_, status| {
+        if status.stored.has_data {
+            let copies = holders(status, &nodes).count().max(1);
+            copies_min = Some(copies.min(copies_min.unwrap_or(copies)));
+        }
+    });
     let unsaved = holder.ownerships().iter().filter_map(|ownership| *ownership.unsaved_since.locked()).min();
 
     holder.metrics.state_len.set(holder.folders_len().cast_signed());

@@ -1,4 +1,4 @@
-//! Operator commands for states: list, export, import and delete.
+//! Operator commands for states: export, import and delete.
 
 use super::copy::LocalCopy;
 use super::decide::rules::Rule;
@@ -10,65 +10,17 @@ use super::folder::archive::{self, ExportMetadata};
 use super::folder::scan::Snapshot;
 use super::folder::working::WorkingFolder;
 use super::history::archiver;
-use super::network::StatePeer;
 use super::states::{OpenMode, States};
 use super::volume::Draft;
 use crate::decide::survey::{StartingPoint, StateSurvey};
 use crate::disk::manifest::{FileEntry, Manifest};
-use proto::id::NodeName;
 use proto::wire::{StateContent, StateHead, StateId, StateLabel};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
-use tokio::task::JoinSet;
 
 /// Attempts per export, since a busy state may be compacted while it is exported.
 pub(super) const EXPORT_ATTEMPTS: usize = 10;
-
-/// Returns all states in the cluster, and the live nodes that did not respond.
-pub async fn list(states: &States) -> (BTreeMap<StateId, StateSurvey>, Vec<NodeName>) {
-    let mut surveys = BTreeMap::<_, StateSurvey>::new();
-    let mut silent = Vec::new();
-    let list_of = |peer: StatePeer| {
-        let client = states.client.clone();
-        async move { (client.list(&peer).await, peer.name) }
-    };
-    let lists: JoinSet<_> = states.client.live_nodes().into_iter().map(list_of).collect();
-
-    for (reports, name) in lists.join_all().await {
-        match reports {
-            Ok(reports) => {
-                for (id, report) in reports {
-                    surveys.entry(id).or_default().reports.push(report);
-                }
-            }
-            Err(_) => silent.push(name),
-        }
-    }
-    (surveys, silent)
-}
-
-/// Returns the nodes that may have states or versions that a [`list`] lacks: its `silent` nodes, and absent nodes.
-pub fn missing_nodes<'a>(
-    states: &States,
-    surveys: impl Iterator<Item = &'a StateSurvey>,
-    silent: Vec<NodeName>,
-) -> BTreeSet<NodeName> {
-    let mut missing = BTreeSet::from_iter(silent);
-    missing.extend(states.holder().standing().absent_holders());
-    for survey in surveys.filter(|survey| survey.owner().is_none()) {
-        if let StartingPoint::WaitFor(nodes) = states.decide(survey, None) {
-            missing.extend(nodes);
-        }
-    }
-    missing
-}
-
-/// Returns why a [`list`] may be incomplete although no known node is missing.
-pub fn incomplete_list_reason(states: &States) -> Option<StateError> {
-    states.is_awaiting_seeds().then_some(StateError::MissingSeeds)
-}
 
 /// Returns the version to export. Unless `is_forced`, fails if a newer one may exist.
 pub(super) fn head_to_export(states: &States, survey: &StateSurvey, is_forced: bool) -> Result<StateHead> {

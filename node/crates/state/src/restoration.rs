@@ -3,8 +3,9 @@
 //! A rollout replaces the next node as soon as this one is ready. Without the wait, each step would remove a copy of the
 //! states that had not been restored yet.
 
+use super::census;
+use super::listing::Listing;
 use super::states::States;
-use super::{census, operations};
 use crate::decide::survey::StateSurvey;
 use proto::id::NodeName;
 use proto::wire::StateId;
@@ -141,9 +142,13 @@ async fn poll_census(states: &States, pause: Duration) -> bool {
 async fn list_under_replicated(states: &States) -> (BTreeSet<StateId>, bool) {
     let nodes = states.client.live_nodes().into_iter();
     let active: Vec<NodeName> = nodes.filter(|peer| peer.is_active).map(|peer| peer.name).collect();
-    let (surveys, silent) = operations::list(states).await;
     let lacks_copies =
         |survey: &StateSurvey| survey.lacks_copies(&active, |name| states.network().is_forgotten(name));
-    let lacking = surveys.into_iter().filter(|(_, survey)| lacks_copies(survey)).map(|(id, _)| id);
-    (lacking.collect(), !silent.iter().any(|name| active.contains(name)))
+
+    let mut listing = Listing::new(states);
+    let mut lacking = BTreeSet::new();
+    while let Some(page) = listing.next_page().await {
+        lacking.extend(page.into_iter().filter(|(_, survey)| lacks_copies(survey)).map(|(id, _)| id));
+    }
+    (lacking, !listing.silent.iter().any(|name| active.contains(name)))
 }

@@ -153,6 +153,10 @@ impl States {
         self.policies.locked().get(route).copied()
     }
 
+    pub(super) fn policies(&self) -> HashMap<String, StatePolicy> {
+        self.policies.locked().clone()
+    }
+
     /// Returns the highest size limit of any route with a folder, or the default limit if there is no such route.
     pub(super) fn largest_route_limit(&self) -> u64 {
         let policies = self.policies.locked();
@@ -199,6 +203,16 @@ impl States {
             *slot = Arc::downgrade(&volume);
             Ok(volume)
         })
+    }
+
+    /// Fails with [`StateError::OwnedBy`] if another node has the state open. Makes no claim, and so writes nothing.
+    pub async fn check_unowned(&self, id: StateId) -> Result<()> {
+        match self.client.survey(id).await?.owner() {
+            Some(owner) if owner.node != self.network().me().name => {
+                Err(StateError::OwnedBy(owner.node.clone()))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Reserves a state, unless this node owns it or is opening it.

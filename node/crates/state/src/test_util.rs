@@ -187,7 +187,8 @@ impl Cluster {
         cluster
     }
 
-    pub(crate) fn start(&mut self, names: &str) {
+    /// Starts one node per letter of `names`.
+    pub fn start(&mut self, names: &str) {
         for letter in names.chars() {
             let name: NodeName = letter.to_string().parse().expect("a name");
             let store = Store::open(&self.disk(letter), "test", &name).expect("a store");

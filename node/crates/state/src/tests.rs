@@ -137,9 +137,9 @@ async fn list_names_the_absent_holders_of_a_known_state() {
     let holders = cluster.holders("abcde");
     let other = "abcde".chars().find(|node| !holders.contains(*node)).expect("three holders");
     let missing = async |cluster: &Cluster| {
-        let (all, silent) = operations::list(cluster.node(other)).await;
-        let nodes = operations::missing_nodes(cluster.node(other), all.values(), silent);
-        nodes.iter().map(|name| name.as_str()).collect::<String>()
+        let mut listing = crate::listing::Listing::new(cluster.node(other));
+        while listing.next_page().await.is_some() {}
+        listing.missing_nodes().iter().map(|name| name.as_str()).collect::<String>()
     };
     cluster.kill(&holders[..1]).await;
     assert_eq!(missing(&cluster).await, "");

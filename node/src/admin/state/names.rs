@@ -5,8 +5,9 @@ use proto::id::Nonce;
 use proto::wire::{StateContent, StateId, StateLabel};
 use ringway_auth::named::{has_two_methods, principal_for_name};
 use ringway_config::Route;
+use ringway_state::listing::Listing;
 use ringway_state::names::{display_name, live_label};
-use ringway_state::{Result, SHARED_CALLER, StateError, caller_state_id, operations};
+use ringway_state::{Result, SHARED_CALLER, StateError, caller_state_id};
 use std::sync::Arc;
 
 pub(in crate::admin) fn decode(encoded: &str) -> String {
@@ -97,18 +98,22 @@ pub(super) fn find_named<'a>(
 
 /// Returns the labels of all states. Fails if the list may be incomplete.
 pub(super) async fn list_labels(admin: &Admin) -> Result<Vec<(StateId, StateLabel)>> {
-    let states = admin.backends.states();
-    let (all, silent) = operations::list(states).await;
-    let missing = operations::missing_nodes(states, std::iter::empty(), silent);
+    let mut listing = Listing::new(admin.backends.states());
+    let mut labels = Vec::new();
+    while let Some(page) = listing.next_page().await {
+        labels.extend(
+            page.iter().filter_map(|(id, survey)| Some((*id, live_label(survey.newest()?)?.clone()))),
+        );
+    }
+
+    let missing = listing.unread_nodes();
     if !missing.is_empty() {
         return Err(StateError::AwaitingNodes(missing.into_iter().collect()));
     }
-    if let Some(reason) = operations::incomplete_list_reason(states) {
+    if let Some(reason) = listing.problem() {
         return Err(reason);
     }
 
-    let mut labels: Vec<_> =
-        all.iter().filter_map(|(id, survey)| Some((*id, live_label(survey.newest()?)?.clone()))).collect();
     complete(admin, labels.iter_mut().map(|(_, label)| label).collect()).await;
     Ok(labels)
 }
