@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use cluster_tests::real::mcp::{call, initialize};
 use cluster_tests::real::upstream::fixture_stdio;
 use cluster_tests::real::{Cluster, HttpResponse, Plan, Route, Upstream, http, issuer, places, wait_for};
@@ -166,6 +167,27 @@ async fn assert_grouped_sessions(team: &Team) {
     }
     callers.sort();
     assert_eq!(callers, [BOB, "ann"]);
+}
+
+#[tokio::test]
+async fn spare_is_listed_with_the_caller_that_took_it() {
+    let route = Route::command(&fixture_stdio().await.unwrap()).table("auth", &[("header", "x-user")]);
+    let config = format!("trusted_proxies = [\"127.0.0.0/8\"]\n{}", route.toml("spare", "1"));
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let list =
+        async || cluster.admin_json("a", "/v1/servers").await.unwrap()["servers"].as_array().unwrap().clone();
+    let named = [headers(None, None), vec![("x-user", "eve")]].concat();
+
+    wait_for("a server without a caller gets one", TIMEOUT, async || {
+        let spare = list().await.into_iter().find(|server| server["caller"].is_null());
+        let pid = spare.context("no spare")?["pid"].take();
+        http::request("POST", &cluster.url("a"), &named, initialize(1).to_string()).await?;
+        let servers = list().await;
+        let is_named = servers.iter().any(|server| server["pid"] == pid && server["caller_name"] == "eve");
+        anyhow::ensure!(is_named, "{pid}: {servers:?}");
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -163,6 +163,11 @@ async fn upgrades_keep_the_memory_request_of_0_4_0() {
             let node = &release.spec().await["template"]["spec"]["containers"][0];
             assert_eq!(node["resources"]["requests"]["memory"], request, "{age} {flag}");
         }
+
+        let autoscaling = json!({ "autoscaling": { "enabled": true, "memoryPercent": 60 } });
+        release.upgrade("--reuse-values", autoscaling).await;
+        let metric = &release.get("hpa/ringway").await["spec"]["metrics"][1];
+        assert_eq!(metric["containerResource"]["target"]["averageUtilization"], 60);
     }
 }
 

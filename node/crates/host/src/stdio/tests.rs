@@ -224,22 +224,22 @@ async fn spares_are_used_once_and_replaced(children: Children) {
         async |count| wait_until(&format!("{count} run"), || children.count() == count).await;
 
     let two = wanted(2);
+    let take = |route| spares.take(&crate::LaunchSpec::anonymous(route, two.clone(), crate::Priority::Call));
     spares.configure(&launcher, vec![(ROUTE.to_owned(), two.clone())]);
     wait_for_count(2).await;
-    assert!(spares.take("/other", &two).is_none());
-    let (mut one, mut other) =
-        (spares.take(ROUTE, &two).expect("a child"), spares.take(ROUTE, &two).expect("another"));
+    assert!(take("/other").is_none());
+    let (mut one, mut other) = (take(ROUTE).expect("a child"), take(ROUTE).expect("another"));
     assert_ne!(next(&mut one.channel).await, next(&mut other.channel).await);
 
     wait_for_count(4).await;
     // A spare that is dropped unused is replaced too.
-    let idle = spares.take(ROUTE, &two).expect("another one");
+    let idle = take(ROUTE).expect("another one");
     drop(idle);
     wait_for_count(4).await;
     let one_more = wanted(1);
     spares.configure(&launcher, vec![(ROUTE.to_owned(), one_more.clone())]);
     wait_for_count(3).await;
-    assert!(spares.take(ROUTE, &two).is_none());
+    assert!(take(ROUTE).is_none());
 
     drop((one, other));
     spares.end_all();
