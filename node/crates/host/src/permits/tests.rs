@@ -1,11 +1,12 @@
 use super::Priority::{Call, Listener, Probe, Spare};
 use super::ledger::{ROOM_WAIT, SLOT_TIME_MAX};
 use super::*;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
 const ROUTE: RouteId = RouteId(1);
 const OTHER: RouteId = RouteId(2);
+const MIB: u64 = 1 << 20;
 
 /// One idle server, which takes longer than [`ROOM_WAIT`] to exit.
 struct IdleServer {
@@ -15,11 +16,11 @@ struct IdleServer {
 }
 
 impl IdleServers for IdleServer {
-    fn idlest(&self, route: RouteId) -> Option<Duration> {
+    fn idlest(&self, route: RouteId, _: Need) -> Option<Duration> {
         (route == self.route && self.permit.locked().is_some()).then_some(self.idle_time)
     }
 
-    fn stop_idlest(&self, _: RouteId) {
+    fn stop_idlest(&self, _: RouteId, _: Need) {
         let permit = self.permit.locked().take().expect("a running server");
         tokio::spawn(async move {
             sleep(POLL_INTERVAL * 4).await;
@@ -36,8 +37,7 @@ fn on_busy_core(route_max: usize) -> Arc<Permits> {
 }
 
 async fn idle_server(permits: &Arc<Permits>, route: RouteId, idle_s: u64) -> Arc<IdleServer> {
-    let permit = permits.acquire(route, Call).await.expect("room");
-    permit.mark_started();
+    let permit = busy_server(permits, route, 100).await;
     let server =
         Arc::new(IdleServer { route, idle_time: Duration::from_secs(idle_s), permit: Some(permit).into() });
     permits.register(&server);
@@ -117,4 +117,100 @@ async fn idle_cpu_allows_more_starts() {
     let permits = Permits::new(Cpu { cores: 1, busy_time: || Some(Duration::ZERO) });
     let calls = [request(&permits, Call).await, request(&permits, Call).await, request(&permits, Call).await];
     assert!(calls.iter().all(JoinHandle::is_finished));
+}
+
+/// Returns permits with a budget of 1,000 MiB, and so a margin of 100 MiB.
+fn with_memory() -> Arc<Permits> {
+    let permits = Permits::new(Cpu { cores: 16, busy_time: || None });
+    permits.set_memory(Memory { limit: 1_000 * MIB, budget: 1_000 * MIB });
+    permits
+}
+
+async fn busy_server(permits: &Arc<Permits>, route: RouteId, size_mib: u64) -> Permit {
+    let permit = permits.acquire(route, Call).await.expect("room");
+    permit.meter().set(size_mib * MIB);
+    permit.mark_started();
+    permit
+}
+
+/// Requests twenty permits at once, and returns how many are granted after `time`.
+async fn count_granted(permits: &Arc<Permits>, priority: Priority, time: Duration) -> usize {
+    let requests = (0..20).map(|_| {
+        let permits = permits.clone();
+        async move { timeout(time, permits.acquire(ROUTE, priority)).await.ok()?.ok() }
+    });
+    JoinSet::from_iter(requests).join_all().await.iter().flatten().count()
+}
+
+fn room(permits: &Permits) -> Room {
+    permits.occupancy([ROUTE])[0].2
+}
+
+#[tokio::test(start_paused = true)]
+async fn starts_reserve_their_size_and_leave_headroom() {
+    for (priority, expected) in [(Call, 7), (Listener, 6), (Spare, 6)] {
+        let permits = with_memory();
+        let _first = busy_server(&permits, ROUTE, 100).await;
+        assert_eq!(count_granted(&permits, priority, ROOM_WAIT).await, expected, "{priority:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_servers_of_unknown_size_start_at_once() {
+    for priority in [Call, Listener] {
+        let granted = count_granted(&with_memory(), priority, SLOT_TIME_MAX * 3).await;
+        assert!((1..=3).contains(&granted), "{priority:?}: {granted}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn grown_server_counts_fully_but_is_not_typical() {
+    let permits = with_memory();
+    let grown = busy_server(&permits, ROUTE, 100).await;
+    for (size_mib, expected) in [(600, Room::Ample), (700, Room::Free), (701, Room::Full)] {
+        grown.meter().set(size_mib * MIB);
+        assert_eq!(room(&permits), expected);
+    }
+    assert_eq!(permits.acquire(ROUTE, Call).await.err(), Some(Limit::Memory));
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_node_tries_an_oversized_server_but_attracts_none() {
+    let permits = with_memory();
+    drop(busy_server(&permits, ROUTE, 1_100).await);
+    assert!(room(&permits) > Room::Free);
+    assert_eq!(count_granted(&permits, Call, ROOM_WAIT).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_start_waits_for_as_many_exits_as_it_needs() {
+    let permits = with_memory();
+    let _busy = busy_server(&permits, ROUTE, 300).await;
+    let mut servers = Vec::new();
+    for idle_s in 1..=4 {
+        servers.push(idle_server(&permits, OTHER, idle_s).await);
+    }
+    assert_eq!(room(&permits), Room::Evictable);
+
+    let began = Instant::now();
+    let _permit = permits.acquire(ROUTE, Call).await.expect("the idle servers' memory");
+    assert!(began.elapsed() > ROOM_WAIT * 3);
+    assert_eq!(
+        Vec::from_iter(servers.iter().map(|server| server.permit.locked().is_some())),
+        [true, true, false, false]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn relief_stops_only_as_many_servers_as_needed() {
+    let permits = with_memory();
+    let _idle = [idle_server(&permits, OTHER, 1).await, idle_server(&permits, OTHER, 2).await];
+    let grower = busy_server(&permits, ROUTE, 650).await;
+    assert!(!permits.relieve());
+
+    grower.meter().set(700 * MIB);
+    while permits.relieve() {
+        sleep(POLL_INTERVAL).await;
+    }
+    assert_eq!(permits.counters().evicted, 1);
 }

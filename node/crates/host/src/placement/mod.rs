@@ -5,6 +5,8 @@
 
 mod balancer;
 mod shares;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use shares::Load;
 

@@ -1,9 +1,11 @@
 //! The invariants, and the records that they are checked against. Each message has `caller` and `call` fields, which
 //! the host does not read.
 
+use super::node::Capacity;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +24,35 @@ pub(super) enum Invariant {
     Durability,
     /// After the faults every client can write, and after the clients every process ends.
     Liveness,
+    /// No start takes a node's servers beyond its budget.
+    Budget,
+    /// A server with unsaved state runs until its node or its session's owner leaves.
+    KeepsUnsaved,
+    /// A user's call is served or refused, unless a node has just died.
+    NoFailure,
+    /// No call is refused while some node has lasting room.
+    UsesRoom,
+    /// One start is offered to a bounded number of nodes.
+    BoundedSearch,
+    /// Two minutes after scaling, no node has over 1.25 times its share of the movable servers, rounded up.
+    Balance,
+    /// Nothing moves after that, and no server ever restarts again and again.
+    Calm,
 }
 
 pub(super) struct LiveProcess {
     pub(super) node: char,
-    pub(super) state: String,
+    pub(super) state: Option<String>,
+    /// In MiB, like all memory here.
+    pub(super) size: u64,
     pub(super) killed: CancellationToken,
+}
+
+/// What the cluster has done for a caller since the caller's latest answer.
+#[derive(Debug, Default)]
+pub(super) struct Effort {
+    pub(super) starts: usize,
+    pub(super) refusals: usize,
 }
 
 /// Calls, questions, tasks and processes have numbers that are unique in their world.
@@ -46,6 +71,9 @@ pub(super) struct Checker {
     spent: BTreeSet<u64>,
     /// The acknowledged writes of each state.
     pub(super) acknowledged: BTreeMap<String, Vec<u64>>,
+    pub(super) efforts: BTreeMap<u8, Effort>,
+    /// Each node's used memory just before each decrease.
+    past_use: Vec<(char, Instant, u64)>,
 }
 
 impl Checker {
@@ -57,18 +85,43 @@ impl Checker {
     }
 
     /// `notes` has a line for each write that the process finds in its folder.
-    pub(super) fn check_start(&mut self, number: u64, process: LiveProcess, permits: usize, notes: &str) {
+    pub(super) fn check_start(&mut self, number: u64, process: LiveProcess, capacity: Capacity, notes: &str) {
         let context = format!("process {number} started");
-        let is_alone = self.processes.values().all(|other| other.state != process.state);
+        let is_alone =
+            process.state.is_none() || self.processes.values().all(|other| other.state != process.state);
         self.check(Invariant::OneWriter, is_alone, &context);
 
-        let running = self.processes.values().filter(|other| other.node == process.node).count();
-        self.check(Invariant::Permits, running < permits, &context);
+        self.check(Invariant::Permits, self.processes_at(process.node).count() < capacity.permits, &context);
+        self.check(Invariant::Budget, self.used(process.node) + process.size <= capacity.budget, &context);
 
-        let mut lost = self.acknowledged.get(&process.state).cloned().unwrap_or_default();
+        let writes = process.state.as_ref().and_then(|state| self.acknowledged.get(state));
+        let mut lost = writes.cloned().unwrap_or_default();
         lost.retain(|call| !notes.lines().any(|line| line.parse() == Ok(*call)));
         self.check(Invariant::Durability, lost.is_empty(), format_args!("{context} without {lost:?}"));
         self.processes.insert(number, process);
+    }
+
+    pub(super) fn record_exit(&mut self, number: u64) {
+        if let Some(LiveProcess { node, size, .. }) = self.processes.remove(&number) {
+            self.record_use(node, self.used(node) + size);
+        }
+    }
+
+    pub(super) fn record_use(&mut self, node: char, used: u64) {
+        self.past_use.push((node, Instant::now(), used));
+    }
+
+    pub(super) fn processes_at(&self, node: char) -> impl Iterator<Item = &LiveProcess> {
+        self.processes.values().filter(move |process| process.node == node)
+    }
+
+    pub(super) fn used(&self, node: char) -> u64 {
+        self.processes_at(node).map(|process| process.size).sum()
+    }
+
+    pub(super) fn peak_use(&self, node: char, since: Instant) -> u64 {
+        let recent = self.past_use.iter().filter(|(name, time, _)| *name == node && *time >= since);
+        recent.map(|(.., used)| *used).fold(self.used(node), u64::max)
     }
 
     pub(super) fn check_first_run(&mut self, call: u64) {

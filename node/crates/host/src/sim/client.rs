@@ -3,10 +3,10 @@
 use super::checker::Invariant;
 use super::world::{Era, Phase, REVISION, World, resource_of};
 use super::{decode, encode};
-use crate::{LaunchSpec, Launcher, ServerState, relay};
+use crate::{Hubs, LaunchSpec, Server, ServerState, StartError, relay, remote};
 use bytes::Bytes;
 use proto::id::{Nonce, Principal};
-use proto::wire::{StateId, StateRef};
+use proto::wire::StateRef;
 use ringway_config::StateScope;
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
 use ringway_runtime::BoxFuture;
@@ -21,27 +21,24 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// Connects again and again, until a write is acknowledged in the last phase.
 pub(super) async fn run(world: Arc<World>, rng: Rng, scope: StateScope, caller: u8) {
-    let launch = world.launch(scope, caller);
+    let launch = world.launch(Some(scope), caller);
     let principal = Principal([caller; 16]);
     let mut saved: Option<StateRef> = None;
     loop {
         sleep(rng.millis(1..1_500)).await;
-        let node = &world.nodes[rng.below(world.nodes.len())];
-        if node.launcher.states.network().is_draining() || node.dead.is_cancelled() {
-            continue;
-        }
-
+        let node = world.pick_node(&rng);
         let (channel, state) = if scope == StateScope::Session {
-            let starting = Box::pin(start_session(&node.launcher, &launch, &mut saved));
-            let Some(Some(started)) = node.dead.run_until_cancelled(starting).await else { continue };
-            started
+            let starting = Box::pin(start_session(&node.hubs, &launch, &mut saved));
+            let Some(Ok(server)) = node.dead.run_until_cancelled(starting).await else { continue };
+            (server.channel, saved.as_ref().expect("a state").id)
         } else {
             let owner = if scope == StateScope::Shared { SHARED_CALLER } else { principal };
             let channel = relay(node.hubs.clone(), launch.clone(), principal, translate);
             (channel, caller_state_id(&launch.route, owner))
         };
 
-        let era = rng.pick(if rng.percent(20) { &Era::BOTH } else { world.server_eras }).expect("an era");
+        let era =
+            rng.pick(if rng.percent(20) { &Era::BOTH } else { world.settings.server_eras }).expect("an era");
         let mut connection = Connection {
             name: format!("{scope:?} client {} of caller {caller} at {}", world.next_number(), node.name),
             world: &world,
@@ -68,28 +65,31 @@ pub(super) async fn run(world: Arc<World>, rng: Rng, scope: StateScope, caller: 
 }
 
 /// Starts or resumes a session's own server, and stores the session in its state as a node does.
-async fn start_session(
-    launcher: &Launcher,
+pub(super) async fn start_session(
+    hubs: &Arc<Hubs>,
     launch: &LaunchSpec,
     saved: &mut Option<StateRef>,
-) -> Option<(Channel, StateId)> {
-    let server = match saved {
-        Some(state) => launcher.resume(launch, state).await.ok()?,
-        None => launcher.start_new(launch).await.ok()?,
-    };
+) -> Result<Server, StartError> {
+    if saved.is_some() || launch.command.state.scope.is_none() {
+        return Box::pin(remote::resume(hubs, launch, saved.as_ref())).await;
+    }
+
+    let (states, server) = (&hubs.launcher.states, hubs.launcher.start_new(launch).await?);
     let ServerState::Durable(id, content) = server.state else { panic!("the route has state") };
-    let (me, volume) =
-        (launcher.states.network().me(), launcher.states.open(id, OpenMode::Existing).await.ok()?);
+    let (me, volume) = (states.network().me(), states.open(id, OpenMode::Existing).await?);
     let mut draft = volume.draft().await;
-    draft.head.label.session.get_or_insert((Nonce(*id.0.first_chunk()?), me.node));
-    let manifest = draft.manifest().await.ok()?;
-    draft.save(manifest).await.ok()?;
+    draft.head.label.session = id.0.first_chunk().map(|nonce| (Nonce(*nonce), me.node));
+    let manifest = draft.manifest().await?;
+    draft.save(manifest).await?;
     *saved = Some(StateRef::new(id, content, me.name));
-    Some((server.channel, id))
+    Ok(server)
 }
 
 /// Stands in for the bridge's translator: `initialize` becomes `server/discover`, and requests become sessionless.
-fn translate(_: Bytes, Channel { to: server, from }: Channel) -> BoxFuture<'static, Option<Channel>> {
+pub(super) fn translate(
+    _: Bytes,
+    Channel { to: server, from }: Channel,
+) -> BoxFuture<'static, Option<Channel>> {
     let (to, mut input) = mpsc::channel::<ServerBoundMessage>(1);
     tokio::spawn(async move {
         while let Some(mut message) = input.recv().await.map(|input| decode(&input.message)) {
@@ -184,7 +184,7 @@ impl Connection<'_> {
             _ if self.calls.values().any(|call| call.method == "initialize") => {}
             Phase::Work => self.act(),
             Phase::Verify if !self.is_waiting() => self.request("tools/call", json!({})),
-            Phase::Idle | Phase::Verify => {}
+            Phase::Steady | Phase::Idle | Phase::Verify => {}
         }
         Some(())
     }
@@ -275,7 +275,7 @@ impl Connection<'_> {
             self.is_done = call.phase == Phase::Verify;
         }
         // A client whose era the server speaks must succeed without changing it.
-        let gives_up = error.is_object() && !self.world.server_eras.contains(&self.era);
+        let gives_up = error.is_object() && !self.world.settings.server_eras.contains(&self.era);
         (!self.is_done && !gives_up).then_some(())
     }
 }

@@ -1,18 +1,27 @@
-//! A seeded simulator of three nodes' hosts, which uses only the crate's public interface (docs/internals/testing.md).
+//! A seeded simulator of several nodes' hosts (docs/internals/testing.md).
 //!
-//! The [`world`] injects faults while each [`client`] and [`server`] acts at random, and reports to the [`checker`].
+//! A scenario, [`faults`] or [`scaling`], changes the [`world`]. Meanwhile each [`client`], [`user`] and [`server`] acts at
+//! random, and reports to the [`checker`].
 
 mod checker;
 mod client;
+mod faults;
+mod gossip;
+mod links;
+mod node;
+mod scaling;
 mod server;
 mod spawner;
+mod user;
 mod world;
 
-use checker::Invariant;
+use checker::{Checker, Invariant};
 use ringway_mcp::Message;
 use ringway_state::rng::seeds;
 use serde_json::Value;
-use world::World;
+use std::ops::Range;
+
+type Scenario = fn(u64, Option<PlantedFault>) -> Checker;
 
 /// A fault that no host can mask, and that the checker must therefore report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +32,7 @@ enum PlantedFault {
     LinkRepeatsCall,
     ServerSwapsIds,
     DiskDropsWrite,
+    SpawnerUnderstatesMemory,
 }
 
 /// What a run of many worlds must have seen. A host that delivers nothing would keep most invariants.
@@ -61,15 +71,26 @@ fn decode(message: &[u8]) -> Value {
 
 #[test]
 fn hosts_keep_the_invariants() {
-    let seeds = seeds(0..9);
-    let is_traced = seeds.end - seeds.start == 1;
-    let mut missing = if is_traced { Vec::new() } else { EXPECTED.to_vec() };
+    check_worlds(faults::run, 0..9, &EXPECTED);
+}
+
+#[test]
+fn scaling_keeps_the_invariants() {
+    let expected = ["Caller move", "Session move", "balanced cluster"];
+    check_worlds(scaling::run, 1..2, &expected);
+}
+
+/// Runs the seeds' worlds, and further ones until everything `expected` has happened.
+fn check_worlds(scenario: Scenario, default: Range<u64>, expected: &[&str]) {
+    let seeds = seeds(default);
+    let is_traced = seeds.end - seeds.start == 1 && std::env::var_os("RINGWAY_WORLDS").is_some();
+    let mut missing = if is_traced { Vec::new() } else { expected.to_vec() };
     let mut failures = Vec::new();
     for seed in seeds.start..seeds.end + SEARCH_MAX {
         if seed >= seeds.end && missing.is_empty() {
             break;
         }
-        let checker = World::run(seed, None);
+        let checker = scenario(seed, None);
         if checker.violation.is_some() || is_traced {
             checker.events.iter().for_each(|event| println!("seed {seed}: {event}"));
         }
@@ -92,7 +113,12 @@ fn planted_faults_break_their_invariants() {
         (PlantedFault::ServerSwapsIds, Invariant::Isolation),
         (PlantedFault::DiskDropsWrite, Invariant::Durability),
     ] {
-        let mut violations = (0..SEARCH_MAX).filter_map(|seed| World::run(seed, Some(fault)).violation);
-        assert!(violations.any(|(broken, _)| broken == invariant), "{fault:?} never broke {invariant:?}");
+        assert_detected(faults::run, fault, invariant);
     }
+    assert_detected(scaling::run, PlantedFault::SpawnerUnderstatesMemory, Invariant::Budget);
+}
+
+fn assert_detected(scenario: Scenario, fault: PlantedFault, invariant: Invariant) {
+    let mut violations = (0..SEARCH_MAX).filter_map(|seed| scenario(seed, Some(fault)).violation);
+    assert!(violations.any(|(broken, _)| broken == invariant), "{fault:?} never broke {invariant:?}");
 }

@@ -20,6 +20,7 @@ pub(super) struct Server<'a> {
     pub(super) world: &'a World,
     pub(super) rng: &'a Rng,
     pub(super) name: String,
+    pub(super) node: char,
     pub(super) is_shared: bool,
     pub(super) notes: File,
     pub(super) memory: Memory,
@@ -51,7 +52,8 @@ impl Server<'_> {
     ) {
         let mut next_step = Instant::now();
         loop {
-            match timeout_at(next_step, stdin.recv()).await {
+            let is_silent = self.world.phase() == Phase::Steady && self.memory.running.is_empty();
+            match if is_silent { Ok(stdin.recv().await) } else { timeout_at(next_step, stdin.recv()).await } {
                 Ok(None) => return,
                 Ok(Some(input)) => {
                     // Let the clients first see the event that caused the message, such as a broken link.
@@ -104,8 +106,8 @@ impl Server<'_> {
         }
 
         let era = if params["_meta"][REVISION].is_null() { Era::Sessions } else { Era::Sessionless };
-        let may_open =
-            self.world.server_eras.contains(&era) && (era == Era::Sessionless || method == "initialize");
+        let may_open = self.world.settings.server_eras.contains(&era)
+            && (era == Era::Sessionless || method == "initialize");
         if !memory.era.map_or(may_open, |own| own == era && method != "initialize") {
             let code = if era == Era::Sessions { UNSUPPORTED_VERSION } else { METHOD_NOT_FOUND };
             return memory.outbox.push(json!({ "id": message["id"], "error": { "code": code } }));
@@ -118,7 +120,7 @@ impl Server<'_> {
             let has_turn = |call: &Value| call["method"] == method && call["hasLostTurn"] != true;
             let is_writing =
                 memory.running.iter().any(has_turn) || (self.is_shared && !memory.running_tasks.is_empty());
-            checker.check(Invariant::OneWriter, !(self.world.is_serial && is_writing), context);
+            checker.check(Invariant::OneWriter, !(self.world.settings.is_serial && is_writing), context);
         } else if let Some(task) =
             params["taskId"].as_str().filter(|_| self.is_shared && params["caller"].is_number())
         {
@@ -155,6 +157,7 @@ impl Server<'_> {
         }
         let (method, params) = (&call["method"], &call["params"]);
         let mut result = json!({ "caller": params["caller"], "call": params["call"] });
+        (result["process"], result["node"]) = (json!(self.name), json!(self.node));
         memory.past_callers.extend(params.get("caller").cloned());
         if method == "tools/call" && !self.world.has(PlantedFault::DiskDropsWrite) {
             self.notes.write_all(format!("{}\n", params["call"]).as_bytes()).expect("a writable folder");
@@ -193,8 +196,9 @@ impl Server<'_> {
         let Some(caller) = memory.past_callers.get(self.rng.below(memory.past_callers.len())) else { return };
         let params = json!({ "caller": caller });
         // A host that guesses is right only if the running calls end soon after a late request.
-        let guesses = self.is_shared && !self.world.refuses_unattributed;
-        let can_hurry = memory.questions.is_empty() && memory.tasks.is_empty() && !self.world.has_faults;
+        let guesses = self.is_shared && !self.world.settings.refuses_unattributed;
+        let can_hurry =
+            memory.questions.is_empty() && memory.tasks.is_empty() && !self.world.settings.has_faults;
         if (guesses && !can_hurry) || self.rng.percent(70) {
             return self.notify("message", params);
         }

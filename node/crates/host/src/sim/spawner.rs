@@ -2,9 +2,10 @@
 
 use super::PlantedFault;
 use super::checker::LiveProcess;
+use super::node::Capacity;
 use super::server::{Memory, Server};
-use super::world::World;
-use crate::{ChildControl, LaunchSpec, Permit, Spawner};
+use super::world::{World, server_size};
+use crate::{ChildControl, Cpu, LaunchSpec, Permit, Spawner};
 use proto::wire::StartFailure;
 use ringway_mcp::channel::Channel;
 use ringway_runtime::BoxFuture;
@@ -20,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct FakeSpawner {
     pub(super) world: Weak<World>,
     pub(super) node: char,
+    pub(super) capacity: Capacity,
     pub(super) dead: CancellationToken,
 }
 
@@ -27,33 +29,48 @@ impl FakeSpawner {
     fn start(
         &self,
         launch: &LaunchSpec,
-        folder: &str,
+        folder: Option<&str>,
         permit: Permit,
     ) -> io::Result<(Channel, ChildControl)> {
         let world = self.world.upgrade().filter(|_| !self.dead.is_cancelled()).ok_or(io::ErrorKind::Other)?;
-        let notes = File::options().read(true).append(true).create(true).open(format!("{folder}/notes"))?;
-        let state = folder.rsplit('/').next().unwrap_or_default().to_owned();
+        let open =
+            |folder| File::options().read(true).append(true).create(true).open(format!("{folder}/notes"));
+        let notes = folder.map_or_else(tempfile::tempfile, open)?;
+        let state = folder.and_then(|folder| folder.rsplit('/').next()).map(str::to_owned);
+        let (node, size) = (self.node, server_size(launch.command.state.scope));
+        let caller = launch.caller.unwrap_or_default().0[0];
         let (number, killed, ended) =
             (world.next_number(), self.dead.child_token(), CancellationToken::new());
         world.record(format_args!(
-            "process {number} of {} starts at {} with {state}",
-            launch.route, self.node
+            "process {number} of {} starts at {node} for caller {caller}",
+            launch.route
         ));
-        let process = LiveProcess { node: self.node, state, killed: killed.clone() };
-        world.checker().check_start(number, process, world.permits, &io::read_to_string(&notes)?);
+        let process = LiveProcess { node, state, size, killed: killed.clone() };
+        world.checker().check_start(number, process, self.capacity, &io::read_to_string(&notes)?);
+        world.checker().efforts.entry(caller).or_default().starts += 1;
 
         let (to, stdin) = mpsc::channel(8);
         let (stdout, from) = mpsc::channel(2);
-        let control = ChildControl { processes: Arc::new(KillSwitch(killed.clone())), ended: ended.clone() };
+        let control = ChildControl {
+            processes: Arc::new(KillSwitch(killed.clone())),
+            ended: ended.clone(),
+            overrun: Arc::default(),
+            caller: Arc::default(),
+        };
         let is_shared = launch.command.state.is_shared();
         let permit = (!world.has(PlantedFault::SpawnerDropsPermit)).then_some(permit);
         tokio::spawn(async move {
             let rng = &world.new_rng();
             let life = async {
                 sleep(world.delay(rng, 20)).await;
-                permit.iter().for_each(Permit::mark_started);
+                if let Some(permit) = &permit {
+                    let measured =
+                        if world.has(PlantedFault::SpawnerUnderstatesMemory) { size / 4 } else { size };
+                    permit.meter().set(measured << 20);
+                    permit.mark_started();
+                }
                 let (name, memory) = (format!("process {number}"), Memory::default());
-                Server { world: &world, rng, name, is_shared, notes, memory }.run(stdin, stdout).await;
+                Server { world: &world, rng, name, node, is_shared, notes, memory }.run(stdin, stdout).await;
                 permit.iter().for_each(Permit::mark_stopping);
                 if world.has(PlantedFault::SpawnerReportsExitEarly) {
                     ended.cancel();
@@ -62,7 +79,7 @@ impl FakeSpawner {
             };
             tokio::select! { biased; () = killed.cancelled() => {} () = life => {} }
             world.record(format_args!("process {number} has exited"));
-            world.checker().processes.remove(&number);
+            world.checker().record_exit(number);
             drop(permit);
             ended.cancel();
         });
@@ -77,7 +94,11 @@ impl Spawner for FakeSpawner {
         folder: Option<&'a str>,
         permit: Permit,
     ) -> BoxFuture<'a, io::Result<(Channel, ChildControl)>> {
-        Box::pin(async move { self.start(launch, folder.expect("each route has state"), permit) })
+        Box::pin(async move { self.start(launch, folder, permit) })
+    }
+
+    fn cpu(&self) -> Cpu {
+        Cpu { cores: self.capacity.cores, busy_time: || None }
     }
 
     fn start_failure_since<'a>(

@@ -3,6 +3,7 @@
 mod caller;
 mod late_messages;
 mod restarts;
+mod stops;
 mod turns;
 
 use super::timers::*;
