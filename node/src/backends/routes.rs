@@ -1,6 +1,7 @@
 //! The configured routes and their replicas.
 
 use super::choice::Backend;
+use super::listing::replica_labels;
 use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
 use super::upstreams::Upstreams;
@@ -66,8 +67,20 @@ impl Backends {
                 None => drop(backends.insert(route.id, Arc::new(Backend::for_route(route)))),
             }
         }
-        self.routes.store(Arc::new(Routes { served: served.clone(), backends }));
+        let before = self.routes.swap(Arc::new(Routes { served: served.clone(), backends }));
         self.host().configure(served);
+        for route in before.served.iter().filter(|route| served.by_id(route.id).is_none()) {
+            self.remove_series(route);
+        }
+    }
+
+    /// Removes the series that a route's requests have created. The periodic check of replicas misses a short-lived route.
+    fn remove_series(&self, route: &Route) {
+        for replica in self.backend(route).replicas.all() {
+            let labels = replica_labels(route, &replica);
+            self.metrics.upstream_seconds.remove(&labels);
+            self.metrics.upstream_failures.remove(&labels);
+        }
     }
 
     /// Drops the replicas of the routes that are no longer served.

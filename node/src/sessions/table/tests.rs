@@ -290,12 +290,13 @@ fn inherited_session_is_served_on_first_request() {
 
 #[test]
 fn idle_check_is_scheduled_only_when_due() {
+    let before = now_ms();
     let (table, guard) = table(Duration::from_secs(600));
     drop(guard);
     let mut entries = table.entries.locked();
     let sessions = &mut entries.live;
     let due_at = |sessions: &LiveSessions, ms| sessions.next_due(None, ms).is_some();
-    assert!(!due_at(sessions, 59_000) && due_at(sessions, 61_000));
+    assert!(!due_at(sessions, before + 59_000) && due_at(sessions, now_ms() + 60_000));
 
     let live = sessions.get(nonce(1)).expect("a live session").clone();
     sessions.reschedule(&live, true, 0);

@@ -28,6 +28,9 @@ impl OpenPacks {
     /// Adds a copy, and closes the oldest files above the limit. Files that are in use stay open.
     pub(crate) fn add(&self, copy: &Arc<LocalCopy>) {
         let mut queue = self.queue.locked();
+        if queue.len() == queue.capacity() {
+            queue.retain(|copy| copy.strong_count() > 0); // each keeps a removed copy's 2 KiB allocated
+        }
         queue.push_back(Arc::downgrade(copy));
         let surplus = queue.len().saturating_sub(self.len_max).min(CLOSES_MAX);
         let oldest: Vec<_> = queue.drain(..surplus).collect();
