@@ -176,13 +176,31 @@ async fn python_works_within_max_memory() {
     let user = User::new(&cluster).await;
     user.run("data = bytearray(b'x') * 70_000_000").await;
     let workers = |work| {
-        format!("for _ in range(6):\n if not os.fork(): {work}; time.sleep(3); os._exit(0)\nos.wait()")
+        format!(
+            "for _ in range(6):\n if not os.fork(): {work}; time.sleep(3); os._exit(0)\nfor _ in range(6): os.wait()"
+        )
     };
     user.run(&workers("pass")).await;
     user.assert_stopped(&workers("data.reverse(); time.sleep(60)"), "max_memory").await;
 
     let refused = "try: mmap.mmap(-1, 5 << 30, mmap.MAP_PRIVATE); os._exit(1)\nexcept OSError: pass";
     User::new(&cluster).await.run(refused).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Python"]
+async fn grower_resumes_once_an_idle_server_has_exited() {
+    let route = route(PYTHON).toml("state", "true");
+    let cluster = start_wrapped(&[], format!("max_memory = '500MiB'\n{route}")).await;
+    let (idle, grower) = (User::new(&cluster).await, User::new(&cluster).await);
+    let slow_exit = "import atexit; atexit.register(time.sleep, 60)";
+    let pid = idle
+        .run(&format!(
+            "{slow_exit}; data = b'x' * (250 << 20); open(os.environ['RINGWAY_STATE'] + '/a', 'w')"
+        ))
+        .await;
+    grower.run("time.sleep(11); data = [time.sleep(0.002) or b'x' * 2**20 for _ in range(300)]").await;
+    assert!(!PathBuf::from("/proc").join(pid).exists());
 }
 
 #[tokio::test]

@@ -275,10 +275,10 @@ fn limits_are_parsed_and_validated() {
     let errors = errors_by_line(
         "name = \"a\"\nmax_connections = 0\nmax_connections_per_client = \"x\"\nheader_timeout = \"1ms\"\n\
          body_timeout = 60\nsend_timeout = \"1h30m\"\nkeep_alive_timeout = \"25h\"\nmax_sessions = 0\n\
-         new_sessions_per_second = 0",
+         max_memory = 512\nnew_sessions_per_second = 0",
     );
     let lines: Vec<_> = errors.iter().map(|(location, _)| *location).collect();
-    assert_eq!(lines, (2..=9).map(Some).collect::<Vec<_>>(), "{errors:#?}");
+    assert_eq!(lines, (2..=10).map(Some).collect::<Vec<_>>(), "{errors:#?}");
 
     let limits = crate::keys::KEYS.iter().map(|key| key.name).skip_while(|key| *key != "max_connections");
     for ((_, message), key) in errors.iter().zip(limits) {

@@ -243,9 +243,10 @@ impl ChildMonitor {
         // After `start_timeout`, a child without a response is an unused spare, so its exit is not a start failure.
         let is_start = self.is_starting.load(Relaxed) && self.spawned_at.elapsed() < self.start_timeout;
         if let Some(overrun) = self.watched.server.overrun.get() {
-            // Only the route's memory limit would stop other users' starts too.
-            let is_start = is_start && matches!(overrun, Overrun::RouteMemory { .. });
-            self.record_failure(is_start.then_some(cause), format!("was stopped: {overrun}"));
+            // An overrun concerns one user, unless the route's limit is too low for any start.
+            if is_start && self.got_request.is_cancelled() && matches!(overrun, Overrun::RouteMemory { .. }) {
+                self.record_failure(Some(cause), format!("was stopped at its start: {overrun}"));
+            }
         } else if is_start {
             self.record_failure(Some(cause), format!("{cause} at its start"));
         } else if cause != StartFailure::Exited(0) {

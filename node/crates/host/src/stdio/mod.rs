@@ -218,7 +218,8 @@ impl Children {
         let name = ChildLabel { route: route.to_owned(), session: name.to_owned() };
         let processes = Arc::new(child.reports.processes.clone());
         let overrun = monitor.watched.server.overrun.clone();
-        let control = ChildControl { processes, ended: CancellationToken::new(), overrun };
+        let caller = monitor.watched.server.caller.clone();
+        let control = ChildControl { processes, ended: CancellationToken::new(), overrun, caller };
         let ended = control.ended.clone().drop_guard();
         let withholds_roots = command.withholds_roots;
         self.running.spawn(async move {

@@ -110,7 +110,7 @@ impl Account {
         if self.server.overrun.get().is_some() {
             self.killed_at.get_or_insert_with(Instant::now);
         }
-        self.server.report_size();
+        self.server.update_meter();
     }
 
     pub(super) fn candidate(&self) -> Candidate {

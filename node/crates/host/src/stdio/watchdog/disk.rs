@@ -65,10 +65,10 @@ impl DiskWatch {
         }
 
         let reserve = reserve(space);
-        let node_room = |free: u64| free.saturating_sub(reserve).max(reserve / 8);
+        let node_room = |free: u64| free.saturating_sub(reserve).max(reserve / 4);
         let route_room = self.accounts.values().filter_map(Account::route_room).min().unwrap_or(u64::MAX);
         self.free_max = self.free_max.max(space.free);
-        if self.free_max - space.free > node_room(self.free_max).min(route_room) {
+        if self.free_max - space.free > (node_room(self.free_max) / 2).min(route_room) {
             self.free_max = space.free;
             self.find_writers(watchdog, space);
             return POLL_MIN;
@@ -102,11 +102,14 @@ impl DiskWatch {
 
     /// Checks the servers that have written most first, because a walk may be slow.
     fn find_writers(&mut self, watchdog: &Watchdog, space: DiskSpace) {
-        let is_short = space.free < reserve(space);
-        let mut suspects: Vec<_> =
-            self.accounts.values_mut().filter(|account| is_short || account.route_room().is_some()).collect();
-        suspects.sort_by_cached_key(|account| Reverse(account.recent_writes()));
-        for account in suspects {
+        let reserve = reserve(space);
+        let mut suspects =
+            Vec::from_iter(self.accounts.values_mut().map(|account| (account.recent_writes(), account)));
+        if space.free >= reserve {
+            suspects.retain(|(writes, account)| *writes > reserve / 8 || account.route_room().is_some());
+        }
+        suspects.sort_by_key(|(writes, _)| Reverse(*writes));
+        for (_, account) in suspects {
             account.check(watchdog, DiskSpace::of(&self.state_dir).unwrap_or(space));
         }
     }

@@ -36,6 +36,11 @@ impl Estimate {
         self.processes.iter().map(counter).sum()
     }
 
+    /// Counts the processes, except zombies.
+    pub(super) fn live_processes(&self) -> usize {
+        self.processes.iter().filter(|process| process.memory > 0).count()
+    }
+
     /// Returns a lower bound of the memory that is not in swap.
     pub(super) fn resident_min(&self) -> u64 {
         self.processes.iter().map(|process| process.memory - process.swapped).max().unwrap_or(0)

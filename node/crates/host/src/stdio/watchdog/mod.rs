@@ -23,6 +23,7 @@ pub(super) use server::WatchedServer;
 use crate::{Overrun, Permits};
 use disk::DiskWatch;
 use memory::MemoryWatch;
+use proto::id::Principal;
 use ringway_os::sys::{MemorySpace, System};
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
@@ -157,7 +158,8 @@ impl Watchdog {
 
     fn report(&self, server: &WatchedServer, overrun: Overrun, bytes: u64, event: &str) {
         let ServerUsage { route, caller, name, pid, .. } = server.usage();
-        let (caller, cause) = (caller.map(tracing::field::display), overrun.word());
+        let caller = caller.filter(|caller| *caller != Principal::ANYONE).map(tracing::field::display);
+        let cause = overrun.word();
         tracing::warn!(target: "ringway::child", route, session = name, caller, pid, bytes, cause, "{event}: {overrun}");
         *self.overruns.locked().entry((route, cause)).or_default() += 1;
     }

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use proto::id::Principal;
 use ringway_os::sys::ProcessSample;
 use ringway_runtime::MutexExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ pub struct ServerUsage {
 #[derive(Debug)]
 pub(in crate::stdio) struct WatchedServer {
     route: String,
-    caller: Option<Principal>,
+    pub(in crate::stdio) caller: Arc<OnceLock<Principal>>,
     /// Unique on this node.
     pub(super) name: String,
     pid: i32,
@@ -43,7 +43,8 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) memory_max: Option<u64>,
     pub(super) meter: Meter,
     pub(in crate::stdio) overrun: Arc<OnceLock<Overrun>>,
-    is_starting: AtomicBool,
+    /// The number of processes at the first response.
+    started_with: OnceLock<usize>,
     estimate: Mutex<Estimate>,
     peak_memory: AtomicU64,
     cpu: Mutex<CpuUsage>,
@@ -70,7 +71,7 @@ impl WatchedServer {
     ) -> Self {
         Self {
             route: launch.route.clone(),
-            caller: launch.caller,
+            caller: Arc::new(launch.caller.map(OnceLock::from).unwrap_or_default()),
             name: name.to_owned(),
             pid,
             spawned_at: Instant::now(),
@@ -79,7 +80,7 @@ impl WatchedServer {
             memory_max: launch.command.memory_max,
             meter,
             overrun: Arc::default(),
-            is_starting: AtomicBool::new(true),
+            started_with: OnceLock::new(),
             estimate: Mutex::default(),
             peak_memory: AtomicU64::new(0),
             cpu: Mutex::default(),
@@ -90,7 +91,7 @@ impl WatchedServer {
         let cpu = *self.cpu.locked();
         ServerUsage {
             route: self.route.clone(),
-            caller: self.caller,
+            caller: self.caller.get().copied(),
             name: self.name.clone(),
             pid: self.pid,
             memory: self.estimate.locked().size,
@@ -103,17 +104,19 @@ impl WatchedServer {
 
     /// Reports the server's size at its first response, which replaces the size that was reserved for it.
     pub(in crate::stdio) fn finish_start(&self) {
-        self.sample();
-        self.report_size();
-        self.is_starting.store(false, Relaxed);
+        let _ = self.started_with.set(self.sample().live_processes());
+        self.update_meter();
     }
 
-    pub(super) fn report_size(&self) {
-        self.meter.set(self.estimate.locked().size);
+    pub(super) fn update_meter(&self) {
+        let estimate = self.estimate.locked();
+        self.meter.set(estimate.size);
+        self.meter
+            .set_has_helpers(self.started_with.get().is_some_and(|count| estimate.live_processes() > *count));
     }
 
     pub(super) fn is_starting(&self) -> bool {
-        self.is_starting.load(Relaxed)
+        self.started_with.get().is_none()
     }
 
     pub(super) fn peak_memory(&self) -> u64 {
