@@ -8,7 +8,7 @@ use super::transfer::{Reply, StoreRequest};
 use proto::wire::StateId;
 use ringway_decisions::records::BACKUPS;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use tokio::task::JoinSet;
 
 /// Some of the states whose data a node has.
@@ -38,20 +38,19 @@ pub(super) fn page(holder: &Holder, after: Option<StateId>) -> CensusPage {
     page
 }
 
-/// Returns `true` only if every state certainly has all its copies on active nodes.
-pub(super) async fn has_all_copies(client: &HolderClient) -> bool {
+/// Returns the states that may lack copies on active nodes, or `None` if any state may.
+pub(super) async fn find_suspects(client: &HolderClient) -> Option<BTreeSet<StateId>> {
     let nodes = client.live_nodes();
     let wanted = nodes.iter().filter(|peer| peer.is_active).count().min(BACKUPS + 1);
     let lists: JoinSet<_> = nodes.into_iter().map(|peer| list_copies(client.clone(), peer)).collect();
 
     let mut counts = HashMap::<_, usize>::new();
     for list in lists.join_all().await {
-        let Some(list) = list else { return false };
-        for (id, counts_as_copy) in list {
+        for (id, counts_as_copy) in list? {
             *counts.entry(id).or_default() += usize::from(counts_as_copy);
         }
     }
-    counts.into_values().all(|count| count >= wanted)
+    Some(counts.into_iter().filter(|(_, count)| *count < wanted).map(|(id, _)| id).collect())
 }
 
 /// Returns the states whose data `peer` has, each with whether its copy counts. Returns `None` if the peer is still

@@ -32,7 +32,7 @@ pub(super) struct CopyStatus {
     pub(super) stored: StoredMetadata,
     pub(super) is_damaged: bool,
     /// A newer head that this node has heard of, and not stored yet.
-    pub(super) pointer: Option<StateHead>,
+    pub(super) pointer: Option<Box<StateHead>>,
     /// The tenure in which this node became a holder. The copy is current only during that tenure.
     pub(super) current_in: Option<Tenure>,
     agreement: VersionAgreement,
@@ -54,7 +54,7 @@ impl CopyStatus {
 
     /// Returns the head of [`Self::known_metadata`].
     pub(super) fn known_head(&self) -> Option<&StateHead> {
-        if self.has_unstored_pointer() { self.pointer.as_ref() } else { self.stored.head.as_ref() }
+        if self.has_unstored_pointer() { self.pointer.as_deref() } else { self.stored.head.as_ref() }
     }
 
     /// Returns whether this node has heard of a version that it has not stored.
@@ -64,7 +64,7 @@ impl CopyStatus {
 
     /// Returns the head of a newer version that this node has heard of, if this node has the data of an older version.
     pub(super) fn later_head(&self) -> Option<StateHead> {
-        self.pointer.clone().filter(|_| self.is_behind() && self.stored.has_data)
+        self.pointer.as_deref().filter(|_| self.is_behind() && self.stored.has_data).cloned()
     }
 
     pub(super) fn has_unstored_pointer(&self) -> bool {
@@ -160,7 +160,7 @@ impl LocalCopy {
     pub(super) fn record_pointer(&self, head: StateHead) {
         let mut status = self.status.locked();
         if status.later_head().or(status.known_metadata().head).is_none_or(|own| own.version < head.version) {
-            status.pointer = Some(head);
+            status.pointer = Some(head.into());
         }
     }
 

@@ -9,10 +9,10 @@ use super::history;
 use super::holder::PAGE_SIZE;
 use super::network::StatePeer;
 use super::relocation::{BATCH_LEN, Relocation};
-use super::repair::{self, concurrency_max};
+use super::repair;
 use super::roster;
 use super::states::States;
-use super::transfer::StoreRequest;
+use super::transfer::{self, StoreRequest};
 use crate::decide::survey::HolderReport;
 use proto::wire::{StateContent, StateHead, StateId};
 use std::sync::Arc;
@@ -92,6 +92,11 @@ pub(super) async fn run(states: &Arc<States>) {
         has_failed |= handovers.join_all().await.iter().any(Result::is_err);
         sleep(if has_failed { RETRY_DELAY } else { POLL_INTERVAL }).await;
     }
+}
+
+/// Returns how many states of this size a node transfers at once. Concurrent small states share packets and syncs.
+fn concurrency_max(head: &StateHead) -> usize {
+    if transfer::is_small(head) { 32 } else { 8 }
 }
 
 /// Relocates this node's share of the small states, and waits while other draining holders relocate theirs.

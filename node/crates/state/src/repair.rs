@@ -8,7 +8,7 @@ use super::error::{Result, StateError};
 use super::history;
 use super::relocation::{BATCH_LEN, Relocation};
 use super::states::{OpenMode, States};
-use super::transfer::{self, StoreRequest};
+use super::transfer::StoreRequest;
 use proto::wire::{StateHead, StateId};
 use ringway_decisions::records::BACKUPS;
 use std::collections::HashSet;
@@ -20,6 +20,8 @@ use tokio::task::JoinSet;
 const FILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a holder waits for the next write to make its copy current.
 const REFRESH_DELAY: Duration = Duration::from_secs(5);
+/// Limit on concurrent repairs. Each occupies a thread at every holder, and competes with calls for the disks.
+const REPAIRS_MAX: usize = 8;
 
 /// A copy that needs maintenance.
 pub(super) struct DueCopy {
@@ -44,9 +46,14 @@ pub(super) async fn maintain_due(states: &Arc<States>, mut due: Vec<DueCopy>) {
     };
     due.retain(|copy| !moved.contains(&copy.id) && !has_changed(copy));
 
+    // A new node has a pointer to write for every caller. Missing copies are more urgent.
+    due.sort_by_cached_key(|copy| {
+        states.holder().copy(copy.id).read_status(CopyStatus::has_unstored_pointer)
+    });
+
     let mut tasks = JoinSet::new();
-    for DueCopy { id, head, unused_for } in due.into_iter().take_while(|_| !states.network().is_draining()) {
-        while tasks.len() >= concurrency_max(&head) {
+    for DueCopy { id, unused_for, .. } in due.into_iter().take_while(|_| !states.network().is_draining()) {
+        while tasks.len() >= REPAIRS_MAX {
             tasks.join_next().await;
         }
         let (states, copy) = (states.clone(), states.holder().copy(id));
@@ -57,11 +64,6 @@ pub(super) async fn maintain_due(states: &Arc<States>, mut due: Vec<DueCopy>) {
         }
     }
     while tasks.join_next().await.is_some() {}
-}
-
-/// Returns how many states of this size a node transfers at once. Concurrent small states share packets and syncs.
-pub(super) fn concurrency_max(head: &StateHead) -> usize {
-    if transfer::is_small(head) { 32 } else { 8 }
 }
 
 /// Brings one state to its number of copies, drops a surplus copy, or applies the retention. This node

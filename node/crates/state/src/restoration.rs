@@ -6,6 +6,7 @@
 use super::census;
 use super::listing::Listing;
 use super::states::States;
+use super::transfer::StoreRequest;
 use crate::decide::survey::StateSurvey;
 use proto::id::NodeName;
 use proto::wire::StateId;
@@ -25,6 +26,8 @@ const POLL_MIN: Duration = Duration::from_millis(25);
 const POLL_MAX: Duration = Duration::from_secs(1);
 /// The longest pause between two listings.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Up to this many states are surveyed one by one, instead of listing all states.
+pub(crate) const SURVEYS_MAX: usize = 200;
 
 /// How far the cluster has restored the copies that were missing when this node started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,10 +86,9 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
         }
 
         let before = waiting.as_ref().map(BTreeSet::len);
-        let has_all_copies = poll_census(states, pause).await;
+        let suspects = poll_census(states, pause).await;
         let polled_at = Instant::now();
-        let (mut lacking, is_complete) =
-            if has_all_copies { (BTreeSet::new(), true) } else { list_under_replicated(states).await };
+        let (mut lacking, is_complete) = list_under_replicated(states, suspects).await;
         if let Some(waiting) = &waiting {
             lacking.retain(|id| waiting.contains(id));
         }
@@ -111,7 +113,7 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
         if waiting.as_ref().map(BTreeSet::len) != before || states.holder().is_receiving_new_copy() {
             progressed_at = Instant::now();
         }
-        // Each poll lists all states at all nodes, which must leave time for the copying.
+        // A poll may list all states at all nodes, which must leave time for the copying.
         pause = backoff.next_delay().max((polled_at.elapsed() * 10).min(PAUSE_MAX));
     }
 
@@ -121,32 +123,52 @@ async fn wait(states: &States, progress: &watch::Sender<Restoration>) {
     );
 }
 
-/// Returns `true` as soon as all states have their copies. Gives up after `pause`, or later if states are so many that
-/// a listing would take long: after a join, copies are often stale only until their holders have compared their lists.
-async fn poll_census(states: &States, pause: Duration) -> bool {
+/// Returns the states that have lacked copies in every census, as soon as none is left. In a busy cluster, each single
+/// census finds some states in the middle of a save.
+///
+/// Gives up after `pause`, or later if states are so many that a listing would take long: after a join, copies are
+/// often stale only until their holders have compared their lists.
+async fn poll_census(states: &States, pause: Duration) -> Option<BTreeSet<StateId>> {
     let began = Instant::now();
+    let mut suspects: Option<BTreeSet<StateId>> = None;
     loop {
         let polled_at = Instant::now();
-        if census::has_all_copies(&states.client).await {
-            return true;
-        }
+        suspects = match (suspects, census::find_suspects(&states.client).await) {
+            (Some(earlier), Some(found)) => Some(&earlier & &found),
+            (_, found) => found,
+        };
         let took = polled_at.elapsed();
-        if began.elapsed() >= pause.max((took * 30).min(PAUSE_MAX)) {
-            return false;
+        if suspects.as_ref().is_some_and(BTreeSet::is_empty)
+            || began.elapsed() >= pause.max((took * 30).min(PAUSE_MAX))
+        {
+            return suspects;
         }
         sleep((took * 3).max(pause / 4).clamp(POLL_MIN, POLL_MAX)).await;
     }
 }
 
 /// Returns the states that should get more copies, and whether all live nodes have responded.
-async fn list_under_replicated(states: &States) -> (BTreeSet<StateId>, bool) {
+async fn list_under_replicated(
+    states: &States,
+    suspects: Option<BTreeSet<StateId>>,
+) -> (BTreeSet<StateId>, bool) {
     let nodes = states.client.live_nodes().into_iter();
     let active: Vec<NodeName> = nodes.filter(|peer| peer.is_active).map(|peer| peer.name).collect();
     let lacks_copies =
         |survey: &StateSurvey| survey.lacks_copies(&active, |name| states.network().is_forgotten(name));
 
-    let mut listing = Listing::new(states);
     let mut lacking = BTreeSet::new();
+    if let Some(suspects) = suspects.filter(|suspects| suspects.len() <= SURVEYS_MAX) {
+        for id in suspects {
+            match states.client.collect_reports(states.client.live_nodes(), &StoreRequest::Look(id)).await {
+                Ok(survey) if survey.silent.is_empty() => lacking.extend(lacks_copies(&survey).then_some(id)),
+                _ => return (lacking, false),
+            }
+        }
+        return (lacking, true);
+    }
+
+    let mut listing = Listing::new(states);
     while let Some(page) = listing.next_page().await {
         lacking.extend(page.into_iter().filter(|(_, survey)| lacks_copies(survey)).map(|(id, _)| id));
     }

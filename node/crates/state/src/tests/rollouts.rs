@@ -3,7 +3,7 @@
 use crate::disk::manifest::Manifest;
 use crate::holder::PAGE_SIZE;
 use crate::maintenance::{Maintenance, update_gauges};
-use crate::restoration::{Restoration, STALL_TIMEOUT};
+use crate::restoration::{Restoration, STALL_TIMEOUT, SURVEYS_MAX};
 use crate::test_util::{Cluster, ROUTE};
 use crate::{OpenMode, caller_state_id, census, handover};
 use proptest::prelude::*;
@@ -181,7 +181,9 @@ async fn census_needs_three_current_copies_on_active_nodes() {
         // Entries without data, which move the state to the second page.
         cluster.node('b').holder().copy(StateId(u128::from(number).to_be_bytes()));
     }
-    let has_all_copies = async |cluster: &Cluster| census::has_all_copies(&cluster.node('a').client).await;
+    let has_all_copies = async |cluster: &Cluster| {
+        census::find_suspects(&cluster.node('a').client).await.is_some_and(|suspects| suspects.is_empty())
+    };
     assert!(has_all_copies(&cluster).await);
 
     cluster.network_state().silent.push('c');
@@ -194,6 +196,18 @@ async fn census_needs_three_current_copies_on_active_nodes() {
     cluster.network_state().draining.clear();
     cluster.restart_empty('c');
     assert!(!has_all_copies(&cluster).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restoration_counts_more_states_than_it_surveys() {
+    let mut cluster = Cluster::new("ab");
+    for caller in 0..=SURVEYS_MAX as u8 {
+        cluster.save_text('a', caller, "one").await;
+    }
+    cluster.restart_empty('b');
+    let mut restoration = Restoration::watch(cluster.node('b'));
+    restoration.changed().await.expect("a count");
+    assert_eq!(*restoration.borrow(), Restoration::Copying(SURVEYS_MAX + 1));
 }
 
 #[tokio::test(start_paused = true)]
