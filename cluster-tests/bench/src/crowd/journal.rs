@@ -45,6 +45,7 @@ struct Entries {
     phase_began: Option<Instant>,
     phase_times: TimesMs,
     all_times: TimesMs,
+    is_killing: bool,
     killed_at: Option<Instant>,
     requests: usize,
     excused_failures: usize,
@@ -74,9 +75,14 @@ impl Journal {
         self.0.borrow_mut().phase_times.entry(timing).or_default().push(time.as_secs_f64() * 1e3);
     }
 
-    /// Excuses the requests that are in flight now. A client can't see which nodes they pass.
-    pub(super) fn record_kill(&self) {
-        self.0.borrow_mut().killed_at = Some(Instant::now());
+    /// Excuses the requests that are in flight between the signal and the exit. A client can't see which nodes they pass.
+    pub(super) async fn observe_kill<T>(&self, kill: impl Future<Output = T>) -> T {
+        self.0.borrow_mut().is_killing = true;
+        let outcome = kill.await;
+        let mut entries = self.0.borrow_mut();
+        entries.is_killing = false;
+        entries.killed_at = Some(Instant::now());
+        outcome
     }
 
     /// Runs a request, and records its outcome.
@@ -145,9 +151,10 @@ impl Entries {
     }
 
     fn record_failure(&mut self, began: Instant, error: &anyhow::Error) {
-        let (count, when) = match self.killed_at {
-            Some(killed_at) if began < killed_at => (&mut self.excused_failures, "in flight at the kill"),
-            Some(_) | None => (&mut self.unexcused_failures, self.phase),
+        let (count, when) = if self.is_killing || Some(began) < self.killed_at {
+            (&mut self.excused_failures, "in flight at the kill")
+        } else {
+            (&mut self.unexcused_failures, self.phase)
         };
         *count += 1;
 
@@ -171,7 +178,7 @@ mod tests {
             let request = async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 if is_killed {
-                    journal.record_kill();
+                    journal.observe_kill(async {}).await;
                 }
                 anyhow::bail!("reset")
             };

@@ -43,7 +43,7 @@ pub struct Options {
     #[arg(long, value_name = "MIB", default_value_t = 1_024)]
     node_mib: u64,
     /// Mean pause before each of a user's writes
-    #[arg(long, value_name = "MS", default_value_t = 1_000)]
+    #[arg(long, value_name = "MS", default_value_t = 2_000)]
     pause_ms: u64,
     /// Time for which the killed node stays down, and for which a balance must last
     #[arg(long, value_name = "SECONDS", default_value_t = 15)]
@@ -134,8 +134,7 @@ async fn disturb(fleet: &mut Fleet, journal: &Journal, hold: Duration) -> anyhow
 
     journal.begin_phase("kill");
     let victim = FIRST_NODES[1];
-    journal.record_kill();
-    fleet.kill(victim).await?;
+    journal.observe_kill(fleet.kill(victim)).await?;
     sleep(hold).await;
     journal.row(format!("{victim} is ready"), "s", fleet.add(&[victim]).await?.as_secs_f64());
     sleep(hold).await;
