@@ -17,9 +17,12 @@ async fn wait_for_servers(cluster: &Cluster, node: &str, count: f64) {
 /// Returns a route whose server has a descendant of 100 MiB.
 #[cfg(target_os = "linux")]
 async fn heavy_route(arguments: &[&str]) -> Route {
-    let script = r#"exec 3<&0; dd if=/dev/zero bs=100M count=1 | { head -c1 >/dev/null; exec "$0" "$@" 4<&0 <&3; }"#;
+    let script =
+        r#"exec 3<&0; dd if=/dev/zero bs=100M count=1 | { head -c1 >/dev/null; exec "$0" "$@" 4<&0 <&3; }"#;
     let fixture = upstream::fixture_stdio().await.unwrap().remove(0);
-    Route::command(&Vec::from_iter(["sh", "-c", script, &fixture].iter().chain(arguments).map(|word| word.to_string())))
+    Route::command(&Vec::from_iter(
+        ["sh", "-c", script, &fixture].iter().chain(arguments).map(|word| word.to_string()),
+    ))
 }
 
 #[cfg(target_os = "linux")]
@@ -34,7 +37,9 @@ async fn full_node_puts_saved_servers_to_sleep_and_then_refuses() {
     let (node, url) = (cluster.listen("a"), cluster.url("a"));
 
     let mut sleepers = Vec::new();
-    for client in [Client::new(Server::File, None).at("/saved"), Client::new(Server::File, Some(&key)).at("/callers")] {
+    for client in
+        [Client::new(Server::File, None).at("/saved"), Client::new(Server::File, Some(&key)).at("/callers")]
+    {
         let client = client.open(node).await.unwrap();
         client.write(node, 1).await.unwrap();
         sleepers.push(client);
@@ -48,7 +53,8 @@ async fn full_node_puts_saved_servers_to_sleep_and_then_refuses() {
 
     let token = format!("Bearer {key}");
     for path in ["/mcp", "/callers"] {
-        let refused = mcp::post(&cluster.node("a").url(path), &[("authorization", &token)], &mcp::initialize(1)).await;
+        let refused =
+            mcp::post(&cluster.node("a").url(path), &[("authorization", &token)], &mcp::initialize(1)).await;
         let data = &refused.reply().unwrap()["error"]["data"];
         assert_eq!([&data["reason"], &data["limit"]], ["overloaded", "max_memory"], "{path}");
         assert_eq!(refused.headers["retry-after"], "5", "{path}");
@@ -78,7 +84,12 @@ async fn saved_servers_move_to_a_new_node_and_survive_its_end() {
     let (mut clients, mut unsaved) = (Vec::new(), Vec::new());
     for key in &keys {
         let own = |server| Client::new(server, None);
-        for client in [Client::new(Server::File, Some(key)), own(Server::File), own(Server::Capability), own(Server::File).at("/pinned")] {
+        for client in [
+            Client::new(Server::File, Some(key)),
+            own(Server::File),
+            own(Server::Capability),
+            own(Server::File).at("/pinned"),
+        ] {
             clients.push(client.open(node).await.unwrap());
         }
         let session = Session::open(&url).await.unwrap();

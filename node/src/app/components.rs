@@ -166,6 +166,8 @@ impl Components {
         let Self { sessions, router, backends, events, metrics, .. } = self;
         tasks.spawn(sessions.replicator.clone().send_copies());
         tasks.spawn_essential("the rate-limit task stopped", router.clone().move_call_counts());
+        let placement = backends.host().placement().clone();
+        tasks.spawn_essential("the balancer stopped", placement.run(self.cluster.clone()));
         tasks.spawn_essential("the record saver stopped", sessions.saver.clone().run());
         tasks.spawn_essential(
             "the state maintenance task stopped",

@@ -27,7 +27,7 @@ use ringway_log::request_context::with_current;
 use ringway_mcp as mcp;
 use ringway_os::clock;
 use ringway_upstream::Replica;
-use ringway_upstream::request::{StartReason, MergerStart, UpstreamRequest};
+use ringway_upstream::request::{MergerStart, StartReason, UpstreamRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;

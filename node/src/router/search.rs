@@ -11,9 +11,9 @@ use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
 use proto::wire::{GoneReason, Limit, NotHere, NotHereReason, Reason, Refusal, StateFailure};
 use ringway_decisions::routing::{Hop, RoutingDecision};
+use ringway_host::Priority;
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
-use ringway_host::Priority;
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
 use ringway_runtime::out_of_line;
@@ -145,7 +145,9 @@ impl<'a> OwnerSearch<'a> {
     async fn place_process(&mut self) -> Result<(), RouteError> {
         let (route, placement) = (&self.request.route, self.router.backends.host().placement());
         self.round.home = None;
-        if route.command().is_none_or(|command| command.state.outlives_sessions()) || !placement.knows_all_peers() {
+        if route.command().is_none_or(|command| command.state.outlives_sessions())
+            || !placement.knows_all_peers()
+        {
             return Ok(());
         }
         let key = ringway_os::random::<8>().unwrap_or_default();

@@ -32,6 +32,7 @@ struct NodeUsage {
 impl Admission {
     pub(super) fn new(backends: &Arc<Backends>, limits: &SessionLimits) -> Arc<Self> {
         backends.host().permits().set_node_limit(limits.sessions_max);
+        backends.host().children.set_memory_max(limits.memory_max);
         let usage = Mutex::new(NodeUsage { sessions_max: limits.sessions_max, ..NodeUsage::default() });
         Arc::new(Self { backends: backends.clone(), open_queue: OpenQueue::new(limits.per_second), usage })
     }
@@ -39,6 +40,7 @@ impl Admission {
     pub(super) fn configure(&self, limits: &SessionLimits) {
         self.usage.locked().sessions_max = limits.sessions_max;
         self.backends.host().permits().set_node_limit(limits.sessions_max);
+        self.backends.host().children.set_memory_max(limits.memory_max);
         self.open_queue.set_rate(limits.per_second);
     }
 
@@ -57,6 +59,14 @@ impl Admission {
         let usage = self.usage.locked();
         !self.is_node_full(&usage)
             && usage.routes.get(&route.id).is_none_or(|usage| usage.session_count() < route.sessions_max)
+    }
+
+    pub(super) fn is_opening(&self, route: RouteId) -> bool {
+        self.usage.locked().routes.get(&route).is_some_and(|usage| usage.opening.load(Ordering::Relaxed) > 0)
+    }
+
+    pub(super) fn retain_routes(&self, keep: impl Fn(RouteId) -> bool) {
+        self.usage.locked().routes.retain(|route, _| keep(*route));
     }
 
     fn is_node_full(&self, usage: &NodeUsage) -> bool {

@@ -90,7 +90,9 @@ impl Sweeper {
 
     /// Puts the idlest session of one route or of all to sleep. Returns `false` if none can sleep without a loss.
     pub(super) fn make_room_for_session(&self, route: Option<RouteId>) -> bool {
-        let Some((evicted, _)) = self.deps.table.evict_idlest(route, |live| self.may_evict(live, Need::Place)) else {
+        let Some((evicted, _)) =
+            self.deps.table.evict_idlest(route, |live| self.may_evict(live, Need::Place))
+        else {
             return false;
         };
         if holds_process(&evicted) {
@@ -110,7 +112,8 @@ impl Sweeper {
         let is_saved = state.is_some_and(|state| !self.deps.backends.host().has_helpers(state.id));
         let is_changed = live.recovery().is_changed.load(Ordering::Relaxed);
         let durability = live.route().command().map(|command| Durability::of(command, is_saved, is_changed));
-        durability.is_some_and(|durability| need.allows(durability, live.recovery().time_since_call())) && self.is_saved(live)
+        durability.is_some_and(|durability| need.allows(durability, live.recovery().time_since_call()))
+            && self.is_saved(live)
     }
 }
 

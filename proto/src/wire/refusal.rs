@@ -292,14 +292,26 @@ impl WireMessage for Refusal {
         let Self::Undelivered { reason, may_have_run } = *self else { return None };
         let reason = match reason {
             Reason::NotStarted { is_broken: true, .. } => Reason::UpstreamBroke,
-            Reason::NotStarted { .. } | Reason::NoHeaders(_) | Reason::CallerUnknown | Reason::StateUnavailable(_) => {
-                Reason::UpstreamUnreachable
-            }
+            Reason::NotStarted { .. }
+            | Reason::NoHeaders(_)
+            | Reason::CallerUnknown
+            | Reason::StateUnavailable(_) => Reason::UpstreamUnreachable,
             Reason::Limited(Limit::Memory) => Reason::Limited(Limit::NodeSessions),
             Reason::OutOfMemory | Reason::OutOfDisk => Reason::UpstreamInvalid,
-            Reason::OwnerLost | Reason::OwnerUnreachable | Reason::OwnerBroke | Reason::UpstreamUnreachable | Reason::UpstreamBroke
-            | Reason::UpstreamStatus(_) | Reason::UpstreamInvalid | Reason::Overloaded | Reason::Moved | Reason::AnswerLost
-            | Reason::NoUpstream | Reason::Limited(_) | Reason::KeysUnknown | Reason::CallTimeout => return None,
+            Reason::OwnerLost
+            | Reason::OwnerUnreachable
+            | Reason::OwnerBroke
+            | Reason::UpstreamUnreachable
+            | Reason::UpstreamBroke
+            | Reason::UpstreamStatus(_)
+            | Reason::UpstreamInvalid
+            | Reason::Overloaded
+            | Reason::Moved
+            | Reason::AnswerLost
+            | Reason::NoUpstream
+            | Reason::Limited(_)
+            | Reason::KeysUnknown
+            | Reason::CallTimeout => return None,
         };
         Some(Self::Undelivered { reason, may_have_run })
     }

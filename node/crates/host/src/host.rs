@@ -1,6 +1,5 @@
 //! The node's interface to its stdio servers.
 
-use crate::{Placement, remote};
 use crate::spares::Spares;
 use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
@@ -8,6 +7,7 @@ use crate::{
     Hubs, LaunchSpec, Launcher, Permits, Priority, QUEUE_TIME_MAX, Server, ServerState, StartError,
     Translate, relay,
 };
+use crate::{Placement, remote};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal, StateContent, StateFailure, StateId, StateRef};
 use ringway_config::{AffinityKey, ChildCommand, Route, ServedRoutes};
@@ -95,10 +95,16 @@ impl Host {
             Source::Hub(caller, record) => {
                 let id = record.unwrap_or_else(random_state_id);
                 let channel = relay(self.hubs.clone(), launch, caller, self.translate);
-                return Ok(Server { channel, state: ServerState::Durable(id, StateContent::RecordOnly), is_relayed: true });
+                return Ok(Server {
+                    channel,
+                    state: ServerState::Durable(id, StateContent::RecordOnly),
+                    is_relayed: true,
+                });
             }
             Source::Session(state) => Box::pin(remote::resume(&self.hubs, &launch, Some(&state))).await,
-            Source::Spare | Source::New if may_overflow => Box::pin(remote::resume(&self.hubs, &launch, None)).await,
+            Source::Spare | Source::New if may_overflow => {
+                Box::pin(remote::resume(&self.hubs, &launch, None)).await
+            }
             Source::Spare | Source::New => Box::pin(self.launcher.start_new(&launch)).await,
         };
 
@@ -185,7 +191,11 @@ impl ServerPlan {
             command: command.clone(),
             env: command.caller_env(&request.headers),
             caller: request.caller.filter(|_| !is_keyed),
-            priority: if request.start == StartReason::Listener { Priority::Listener } else { Priority::Call },
+            priority: if request.start == StartReason::Listener {
+                Priority::Listener
+            } else {
+                Priority::Call
+            },
         };
 
         let uses_hub = match request.state {
@@ -205,7 +215,8 @@ impl ServerPlan {
             (_, None) if launch.env.is_empty() => Source::Spare,
             (_, None) => Source::New,
         };
-        let may_overflow = (is_modern || request.start != StartReason::Request) && command.state_content().is_none();
+        let may_overflow =
+            (is_modern || request.start != StartReason::Request) && command.state_content().is_none();
         Self { launch, source, may_overflow }
     }
 

@@ -13,7 +13,10 @@ use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{Limit, StateId, StateLabel, StateStream};
 use ringway_config::ChildCommand;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
-use ringway_state::{FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, States, Volume, caller_state_id, random_state_id};
+use ringway_state::{
+    FrameLink, OpenMode, SHARED_CALLER, StateError, StatePeer, States, Volume, caller_state_id,
+    random_state_id,
+};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -63,7 +66,8 @@ impl Hubs {
         loop {
             let is_shared = self.launcher.current(launch).command.state.is_shared();
             let joining = async {
-                let join = JoinRequest { search: (attempts < ATTEMPTS_MAX).then(|| search.clone()), ..join.clone() };
+                let join =
+                    JoinRequest { search: (attempts < ATTEMPTS_MAX).then(|| search.clone()), ..join.clone() };
                 if let Some(peer) = &peer {
                     let link =
                         network.connect(peer.node, StateStream::Server(RouteId::from_path(&launch.route)));
@@ -99,11 +103,13 @@ impl Hubs {
                 }
                 Err(JoinError::Retry(_)) if may_retry => peer = None,
                 // This node may be able to do what the chosen one can't.
-                Err(JoinError::Failed(Explanation { cause: Some(Cause::State(_)), .. })) if was_chosen && peer.is_some() => {
+                Err(JoinError::Failed(Explanation { cause: Some(Cause::State(_)), .. }))
+                    if was_chosen && peer.is_some() =>
+                {
                     search.full.extend(peer.take().map(|peer| peer.node));
                 }
                 joined => return joined,
-}
+            }
             sleep(self.launcher.states.retry_delay(began)).await;
         }
     }
@@ -172,7 +178,10 @@ impl Hubs {
         if latest.is_none() {
             self.pass_on(&launch, id, join.search.as_ref()).await?; // saves the claim
         }
-        if priority == Priority::Listener && latest.is_none() && !self.launcher.permits.has_spare_memory(RouteId::from_path(&launch.route)) {
+        if priority == Priority::Listener
+            && latest.is_none()
+            && !self.launcher.permits.has_spare_memory(RouteId::from_path(&launch.route))
+        {
             // Thousands of streams may wait for memory, and a claim writes to several disks.
             self.launcher.states.check_unowned(id).await.map_err(StartError::from)?;
             return Err(StartError::NoRoom(Limit::Memory).into());
@@ -209,17 +218,28 @@ impl Hubs {
     }
 
     /// Fails with the node at which the server should start, unless that is this node.
-    async fn pass_on(&self, launch: &LaunchSpec, id: StateId, search: Option<&RoomSearch>) -> Result<(), JoinError> {
+    async fn pass_on(
+        &self,
+        launch: &LaunchSpec,
+        id: StateId,
+        search: Option<&RoomSearch>,
+    ) -> Result<(), JoinError> {
         let Some(search) = search.filter(|search| !search.is_chosen) else { return Ok(()) };
         let Launcher { states, placement, .. } = &*self.launcher;
-        match placement.choose(RouteId::from_path(&launch.route), &id.0, launch.priority, &search.full).await {
+        match placement.choose(RouteId::from_path(&launch.route), &id.0, launch.priority, &search.full).await
+        {
             Some(node) if node != states.network().me().node => Err(JoinError::StartAt { node, full: None }),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Gets a permit, or else names another node that has room.
-    async fn find_room(&self, launch: &LaunchSpec, id: StateId, search: Option<&RoomSearch>) -> Result<Permit, JoinError> {
+    async fn find_room(
+        &self,
+        launch: &LaunchSpec,
+        id: StateId,
+        search: Option<&RoomSearch>,
+    ) -> Result<Permit, JoinError> {
         self.pass_on(launch, id, search).await?;
         let permit = self.launcher.permit(launch).await;
         if let (Err(_), Some(search)) = (&permit, search) {
@@ -237,7 +257,8 @@ impl Hubs {
     pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>, has_relay: bool) {
         actor.update(|machine| machine.policy.has_relay = has_relay);
         let id = random_state_id(); // no other session joins
-        let slot = Arc::new(Slot::new(SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None }));
+        let slot =
+            Arc::new(Slot::new(SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None }));
         let mut slots = self.slots.locked();
         slots.retain(|_, slot| slot.strong_count() > 0);
         slots.insert((RouteId::from_path(&launch.route), id), Arc::downgrade(&slot));
@@ -381,7 +402,8 @@ pub(crate) fn may_retry(states: &States, began: Instant) -> bool {
 /// Returns the idle time of a process that may be stopped.
 fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
     let time = machine.idle_time(Instant::now())?;
-    need.allows(machine.durability(), if machine.has_sessions() { time } else { Duration::MAX }).then_some(time)
+    need.allows(machine.durability(), if machine.has_sessions() { time } else { Duration::MAX })
+        .then_some(time)
 }
 
 /// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise

@@ -3,8 +3,8 @@
 use super::actor::{Actor, Attachment};
 use super::machine::{EraSupport, Policy, Saving};
 use super::permits::{Permit, Permits};
-use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
 use super::placement::Placement;
+use super::process::{ChildControl, LaunchSpec, Spawner, StartError};
 use super::saver::SavedProcess;
 use proto::id::{Principal, RouteId};
 use proto::wire::{StateContent, StateId, StateRef};
@@ -13,8 +13,8 @@ use ringway_mcp::channel::Channel;
 use ringway_runtime::MutexExt;
 use ringway_state::{Checkout, DiskSpace, OpenMode, StateError, States, Volume, random_state_id};
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -103,7 +103,7 @@ impl Launcher {
             removed_routes: Mutex::default(),
             shared_servers: TaskTracker::new(),
             kills_shared_servers: CancellationToken::new(),
-has_helpers: Mutex::default(),
+            has_helpers: Mutex::default(),
         }
     }
 
@@ -166,7 +166,11 @@ has_helpers: Mutex::default(),
     }
 
     /// Starts a session's own process at this node, which continues from `state` if there is one.
-    pub(super) async fn start_session(&self, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Started> {
+    pub(super) async fn start_session(
+        &self,
+        launch: &LaunchSpec,
+        state: Option<&StateRef>,
+    ) -> Result<Started> {
         if state.is_some() && self.states.store().is_down() {
             return Err(StateError::DiskDown.into()); // room at this node would not help
         }

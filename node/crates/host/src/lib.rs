@@ -20,8 +20,8 @@ mod machine;
 mod permits;
 mod placement;
 mod process;
-mod records;
 mod profile;
+mod records;
 mod relay;
 mod remote;
 mod saver;
@@ -33,8 +33,10 @@ pub mod stdio;
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
 pub use launcher::{Launcher, Server, ServerState, StateOffer};
-pub use permits::{Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority, QUEUE_TIME_MAX};
+pub use permits::{
+    Counters, Cpu, Durability, IdleServers, Memory, Meter, Need, Permit, Permits, Priority, QUEUE_TIME_MAX,
+};
 pub use placement::{Neighbors, Placement};
-pub use process::{ChildControl, Overrun, LaunchSpec, Spawner, StartError};
-pub use relay::{Translate, relay};
+pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};
 pub use records::{delete_session, store_record};
+pub use relay::{Translate, relay};

@@ -70,7 +70,10 @@ pub(crate) enum JoinError {
     /// Sent only for a shared server.
     NotStarted(StartFailure),
     /// The server does not run, and should start at this node. `full` is the sender, if it has no room.
-    StartAt { node: NodeRef, full: Option<NodeRef> },
+    StartAt {
+        node: NodeRef,
+        full: Option<NodeRef>,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -215,7 +218,7 @@ mod tests {
     fn endings_keep_their_released_bytes() {
         for (ending, bytes) in [
             (Ending::Released, ""),
-(Ending::Moved, "moved"),
+            (Ending::Moved, "moved"),
             (Ending::NotStarted(None), "not started: null"),
             (Ending::NotStarted(Some(StartFailure::Exited(3))), r#"not started: {"Exited":3}"#),
         ] {

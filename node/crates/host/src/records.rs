@@ -37,18 +37,30 @@ pub async fn store_record(
 }
 
 /// Opens a state. Returns `None` if a peer has the state open, and has carried out the request instead.
-async fn open_or_ask(states: &States, id: StateId, mode: OpenMode<'_>, request: impl Fn() -> RemoteRequest) -> Result<Option<Arc<Volume>>> {
+async fn open_or_ask(
+    states: &States,
+    id: StateId,
+    mode: OpenMode<'_>,
+    request: impl Fn() -> RemoteRequest,
+) -> Result<Option<Arc<Volume>>> {
     let began = Instant::now();
     loop {
         match states.try_open(id, mode).await {
-            Err(StateError::OwnedBy(owner)) if is_done_by(states, &owner, &request()).await => return Ok(None),
-            Err(error) if error.is_transient() && may_retry(states, began) => sleep(states.retry_delay(began)).await,
+            Err(StateError::OwnedBy(owner)) if is_done_by(states, &owner, &request()).await => {
+                return Ok(None);
+            }
+            Err(error) if error.is_transient() && may_retry(states, began) => {
+                sleep(states.retry_delay(began)).await
+            }
             opened => return opened.map(Some),
         }
     }
 }
 
-pub(crate) async fn store_for_peer(states: &States, StoreRecord { state, route, record }: StoreRecord) -> Result<()> {
+pub(crate) async fn store_for_peer(
+    states: &States,
+    StoreRecord { state, route, record }: StoreRecord,
+) -> Result<()> {
     let record = Record::from_stored(&record).ok_or(std::io::Error::other("the record is malformed"))?;
     let volume = states.try_open(state.id, OpenMode::Existing).await?;
     write(&volume, record.label(route, state.content), &record, &state).await
@@ -94,6 +106,8 @@ pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
 }
 
 async fn is_done_by(states: &States, name: &NodeName, request: &RemoteRequest) -> bool {
-    let Some(peer) = states.network().others().into_iter().find(|peer| peer.name == *name) else { return false };
+    let Some(peer) = states.network().others().into_iter().find(|peer| peer.name == *name) else {
+        return false;
+    };
     remote::ask(states, peer.node, request).await.unwrap_or(false)
 }

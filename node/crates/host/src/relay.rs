@@ -42,7 +42,12 @@ pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: 
 }
 
 /// Returns a channel to a session's own server, whose `first` process runs at another node.
-pub(crate) fn relay_session(hubs: Arc<Hubs>, launch: LaunchSpec, state: Option<StateRef>, first: Attachment) -> Channel {
+pub(crate) fn relay_session(
+    hubs: Arc<Hubs>,
+    launch: LaunchSpec,
+    state: Option<StateRef>,
+    first: Attachment,
+) -> Channel {
     spawn(hubs, launch, Principal::ANYONE, Target::Session(state), Some(first))
 }
 
@@ -51,7 +56,13 @@ enum Target {
     Session(Option<StateRef>),
 }
 
-fn spawn(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, target: Target, first: Option<Attachment>) -> Channel {
+fn spawn(
+    hubs: Arc<Hubs>,
+    launch: LaunchSpec,
+    caller: Principal,
+    target: Target,
+    first: Option<Attachment>,
+) -> Channel {
     let (to, input) = mpsc::channel(INPUT_CAPACITY);
     let (output, from) = mpsc::channel(OUTPUT_CAPACITY);
     let join = JoinRequest {
@@ -60,7 +71,7 @@ fn spawn(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, target: Target,
         is_passive: false,
         is_for_listener: launch.priority == Priority::Listener,
         can_translate: true,
-search: None,
+        search: None,
     };
     let relay = Relay {
         hubs,
@@ -143,7 +154,9 @@ impl Relay {
             previous = ending.as_ref().ok().copied();
             match ending {
                 // A session's owner handles the loss of the session's own process, wherever that has run.
-                Ok(Ending::Broken) if self.has_calls() || matches!(self.target, Target::Session(_)) => return None,
+                Ok(Ending::Broken) if self.has_calls() || matches!(self.target, Target::Session(_)) => {
+                    return None;
+                }
                 Ok(Ending::Released | Ending::Moved | Ending::Broken) => {
                     let work = self.successor_work.insert(WorkLedger::default());
                     for (id, request) in &self.pending {
@@ -178,7 +191,8 @@ impl Relay {
         let listener_delay = if was_planned { Duration::ZERO } else { LISTENER_RETRY };
         self.join.is_passive = false;
         let subscription_count = self.pending.len();
-        let is_listener = subscription_count > 0 || previous == Some(Ending::Moved)
+        let is_listener = subscription_count > 0
+            || previous == Some(Ending::Moved)
             || matches!(self.settings.last_key_value(), Some((ReplayedSetting::Subscription(_), _)));
         while !self.has_calls() && self.pending.len() <= subscription_count {
             tokio::select! {
@@ -229,7 +243,9 @@ impl Relay {
     }
 
     async fn attach(&self) -> Result<Attachment, JoinError> {
-        let Target::Session(state) = &self.target else { return self.hubs.connect(&self.launch, &self.join).await };
+        let Target::Session(state) = &self.target else {
+            return self.hubs.connect(&self.launch, &self.join).await;
+        };
         let priority = if self.join.is_passive { Priority::Listener } else { Priority::Call };
         let launch = LaunchSpec { priority, ..self.hubs.launcher.current(&self.launch) };
         Ok(match remote::place(&self.hubs, &launch, state.as_ref()).await? {
@@ -392,8 +408,11 @@ impl Relay {
                 return None;
             }
         }
-        let lacks_room =
-            matches!(error, ConnectError::NotServed(_) | ConnectError::Refused(Explanation { cause: Some(Cause::NoRoom { .. }), .. }));
+        let lacks_room = matches!(
+            error,
+            ConnectError::NotServed(_)
+                | ConnectError::Refused(Explanation { cause: Some(Cause::NoRoom { .. }), .. })
+        );
         if !self.is_shared()
             && !lacks_room
             && let Some(cause) = spawner.start_failure_since(&launch, began).await
@@ -435,8 +454,8 @@ impl Relay {
         data["reason"] = reason.word().into();
 
         if !(lacks_room && self.join.is_for_listener) {
-        tracing::warn!(route = launch.route, caller = %self.join.caller, why, "can't reach the stdio server that holds a caller's state");
-}
+            tracing::warn!(route = launch.route, caller = %self.join.caller, why, "can't reach the stdio server that holds a caller's state");
+        }
         let text = format!("The request was not run, because {why}");
         for (_, request) in std::mem::take(&mut self.pending) {
             self.output.send(Message::error(request.id(), mcp::NOT_SERVED, &text, Some(&data))).await.ok()?;

@@ -76,30 +76,43 @@ pub(super) fn candidates(states: &States, id: StateId) -> Vec<StatePeer> {
 }
 
 /// Sends a request that needs no route, and returns the answer.
-pub(crate) async fn ask<T: DeserializeOwned>(states: &States, node: NodeRef, request: &RemoteRequest) -> Option<T> {
+pub(crate) async fn ask<T: DeserializeOwned>(
+    states: &States,
+    node: NodeRef,
+    request: &RemoteRequest,
+) -> Option<T> {
     let mut link = states.network().connect(node, StateStream::Server(RouteId::from_path("")));
     link.send_json(request).await.ok()?;
     link.receive_json().await.ok()
 }
 
 /// Starts the process of a client that this node must keep serving, at a node that has room.
-pub(crate) async fn resume(hubs: &Arc<Hubs>, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Server, StartError> {
+pub(crate) async fn resume(
+    hubs: &Arc<Hubs>,
+    launch: &LaunchSpec,
+    state: Option<&StateRef>,
+) -> Result<Server, StartError> {
     Ok(match place(hubs, launch, state).await? {
         Placed::Here(started) => started.into(),
         Placed::AtPeer(attachment, content) => Server {
             channel: relay_session(hubs.clone(), launch.clone(), state.cloned(), attachment),
             state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
-is_relayed: true,
+            is_relayed: true,
         },
     })
 }
 
-pub(crate) async fn place(hubs: &Hubs, launch: &LaunchSpec, state: Option<&StateRef>) -> Result<Placed, StartError> {
+pub(crate) async fn place(
+    hubs: &Hubs,
+    launch: &LaunchSpec,
+    state: Option<&StateRef>,
+) -> Result<Placed, StartError> {
     let launcher = &hubs.launcher;
     let (me, route) = (launcher.states.network().me().node, RouteId::from_path(&launch.route));
     let id = state.map_or_else(random_state_id, |state| state.id);
     // At a peer, unsaved state would be lost with either of two nodes. Only a lack of room is worth that.
-    let mut prefers_here = state.is_none() && launch.command.sleep_after.is_none() && launcher.permits.has_room(route);
+    let mut prefers_here =
+        state.is_none() && launch.command.sleep_after.is_none() && launcher.permits.has_room(route);
 
     let (mut tried, mut local_error) = (Vec::new(), None);
     loop {
@@ -131,14 +144,21 @@ pub(crate) async fn place(hubs: &Hubs, launch: &LaunchSpec, state: Option<&State
         }
         match launcher.start_session(launch, state).await {
             Err(error @ StartError::NoRoom(_)) => local_error = Some(error),
-            Err(error @ StartError::State(StateError::DiskDown)) if state.is_some() => local_error = Some(error),
+            Err(error @ StartError::State(StateError::DiskDown)) if state.is_some() => {
+                local_error = Some(error)
+            }
             started => return started.map(Placed::Here),
         }
     }
 }
 
 /// Returns `None` if the start fails for another reason than a lack of room.
-async fn start_at(states: &States, node: NodeRef, launch: &LaunchSpec, state: Option<&StateRef>) -> Option<Result<Placed, Limit>> {
+async fn start_at(
+    states: &States,
+    node: NodeRef,
+    launch: &LaunchSpec,
+    state: Option<&StateRef>,
+) -> Option<Result<Placed, Limit>> {
     let network = states.network();
     let peer = network.others().into_iter().find(|peer| peer.node == node)?.name;
     let mut link = network.connect(node, StateStream::Server(RouteId::from_path(&launch.route)));
@@ -171,7 +191,9 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
     let states = &hubs.launcher.states;
     let changed = match request {
         RemoteRequest::Resume(request) => return run_server(hubs, route, request, link).await,
-        RemoteRequest::Load => return link.send_json(&hubs.launcher.placement.report()).await.unwrap_or_default(),
+        RemoteRequest::Load => {
+            return link.send_json(&hubs.launcher.placement.report()).await.unwrap_or_default();
+        }
         RemoteRequest::DeleteSession(id) => ringway_state::operations::delete_session(states, id).await,
         RemoteRequest::StoreRecord(request) => records::store_for_peer(states, request).await,
     };
@@ -187,11 +209,16 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
     let Some(command) = launcher.command(&route) else { return };
     let priority = if request.is_for_listener { Priority::Listener } else { Priority::Call };
     let launch = LaunchSpec { route, command, env: request.env, caller: request.caller, priority };
-    let Started { actor, mut attachment, state, .. } = match launcher.start_session(&launch, request.state.as_ref()).await {
-        Ok(started) => started,
-        Err(StartError::NoRoom(limit)) => return link.send_json(&ResumeReply::NoRoom(limit)).await.unwrap_or_default(),
-        Err(error) => return link.send_json(&ResumeReply::Failed(error.to_string())).await.unwrap_or_default(),
-    };
+    let Started { actor, mut attachment, state, .. } =
+        match launcher.start_session(&launch, request.state.as_ref()).await {
+            Ok(started) => started,
+            Err(StartError::NoRoom(limit)) => {
+                return link.send_json(&ResumeReply::NoRoom(limit)).await.unwrap_or_default();
+            }
+            Err(error) => {
+                return link.send_json(&ResumeReply::Failed(error.to_string())).await.unwrap_or_default();
+            }
+        };
     let content = match state {
         ServerState::Durable(_, content) => content,
         ServerState::IfOffered(_) | ServerState::Unsaved => StateContent::Text,

@@ -3,8 +3,8 @@
 use super::object::{may_have_key, value_at};
 use super::{Calls, RpcParseError};
 use bytes::Bytes;
-use memchr::memmem::Finder;
 use hyper::header::{HeaderValue, RETRY_AFTER};
+use memchr::memmem::Finder;
 use proto::wire::{Limit, Reason, StateFailure};
 use ringway_http::response::Response;
 use serde_json::json;
@@ -77,7 +77,11 @@ pub fn host_reason(response: &[u8]) -> Option<Reason> {
 /// Like [`host_reason`], for the error's `data`.
 pub fn read_host_reason(data: &serde_json::Value) -> Option<Reason> {
     let cause = serde_json::from_value(data["stateFailure"].clone()).unwrap_or(StateFailure::Other);
-    let overloaded = if data["limit"] == Limit::Memory.setting() { Reason::Limited(Limit::Memory) } else { Reason::Overloaded };
+    let overloaded = if data["limit"] == Limit::Memory.setting() {
+        Reason::Limited(Limit::Memory)
+    } else {
+        Reason::Overloaded
+    };
     let reasons = [overloaded, Reason::StateUnavailable(cause), Reason::OutOfMemory, Reason::OutOfDisk];
     reasons.into_iter().find(|reason| data["reason"] == reason.word())
 }

@@ -14,7 +14,7 @@ use ringway_bridge::{
 };
 use ringway_config::{ChildCommand, Route, Upstream};
 use ringway_host::stdio::probe::SessionSupport;
-use ringway_host::{Durability, Need, Host, IdleServers, Server, ServerPlan, ServerState};
+use ringway_host::{Durability, Host, IdleServers, Need, Server, ServerPlan, ServerState};
 use ringway_http::cookies::Cookies;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
@@ -84,7 +84,13 @@ impl Upstreams {
             let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
             let state = self.bridges.state(session).map(to_ref);
             let (ledger, is_relayed) = (self.bridges.ledger(session), self.bridges.is_relayed(session));
-            BridgedSessionGuard { bridges: self.bridges.clone(), session: session.into(), state, is_relayed, ledger }
+            BridgedSessionGuard {
+                bridges: self.bridges.clone(),
+                session: session.into(),
+                state,
+                is_relayed,
+                ledger,
+            }
         });
         UpstreamSession::new(replica, session, cookies, guard)
     }

@@ -220,7 +220,10 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
 }
 
 fn undelivered_response(calls: &Calls, reason: Reason, may_have_run: bool) -> Response {
-    ringway_mcp::with_retry_after(not_served(calls, undelivered_body(calls, reason, may_have_run)), Some(reason))
+    ringway_mcp::with_retry_after(
+        not_served(calls, undelivered_body(calls, reason, may_have_run)),
+        Some(reason),
+    )
 }
 
 fn not_served(calls: &Calls, error: Bytes) -> Response {

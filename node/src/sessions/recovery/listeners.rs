@@ -42,7 +42,8 @@ impl SessionRecovery {
         if route.command().is_some_and(|command| command.depends_on_caller()) {
             return;
         }
-        let prober = Prober { is_for_listener: true, ..Prober::with_headers(&self.deps.backends, route, headers) };
+        let prober =
+            Prober { is_for_listener: true, ..Prober::with_headers(&self.deps.backends, route, headers) };
         ringway_runtime::spawn(async move {
             Box::pin(recovery.repair(&live, &prober, Observation::Asleep, false)).await;
         });

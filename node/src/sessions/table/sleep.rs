@@ -5,7 +5,6 @@ use super::state::is_settled;
 use super::{SessionTable, TableEntries};
 use crate::sessions::recovery_state::SleepCause;
 use proto::id::RouteId;
-use ringway_config::EVICTABLE_AFTER;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,14 +40,15 @@ impl SessionTable {
     }
 
     /// Disconnects the longest-idle session that matches `filter` and loses nothing, even if it has a stream.
+    /// Returns the session as it was, and as it is now.
     pub(in crate::sessions) fn evict_idlest(
         &self,
         route: Option<RouteId>,
         filter: impl Fn(&LiveSession) -> bool,
-    ) -> Option<Arc<LiveSession>> {
+    ) -> Option<(Arc<LiveSession>, Arc<LiveSession>)> {
         let mut entries = self.entries.locked();
         let idlest = idlest(&entries, route, filter)?;
-        self.disconnect(&mut entries, &idlest, SleepCause::Evicted).map(|_| idlest)
+        self.disconnect(&mut entries, &idlest, SleepCause::Evicted).map(|asleep| (idlest, asleep))
     }
 
     fn disconnect(
@@ -57,10 +57,9 @@ impl SessionTable {
         live: &Arc<LiveSession>,
         cause: SleepCause,
     ) -> Option<Arc<LiveSession>> {
-        let detached = self.successor(live, None, live.renewals, None);
+        let detached = self.detached(live);
         detached.confirm();
         detached.recovery().put_to_sleep(cause, &self.metrics.asleep);
-        detached.last_used_ms.store(live.last_used_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         let replaced = self.replace(entries, live, detached, |record| record.current_upstream = None);
         live.readers().end();
         replaced
@@ -104,9 +103,8 @@ fn idlest(
     let may_sleep = |live: &&Arc<LiveSession>| {
         route.is_none_or(|route| route == live.route.load().id)
             && live.can_stop_losslessly()
-            && live.recovery().time_since_call() >= EVICTABLE_AFTER
-            && can_sleep(entries, live)
             && filter(live)
+            && can_sleep(entries, live)
     };
     let awake = entries.live.stdio_sessions().filter(|live| live.upstream.is_some());
     awake.filter(may_sleep).max_by_key(|live| live.recovery().time_since_call()).cloned()

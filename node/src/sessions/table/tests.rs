@@ -251,11 +251,7 @@ fn evicts_only_idle_server_without_unsaved_state() {
     changed.live.recovery();
     changed.live.mark_changed();
     drop((changed, unused));
-    assert!(table.evict_idlest(None, |_| true).is_none(), "all were used just now");
-    let streams = [1, 2, 3].map(|number| table.acquire(nonce(number), true).expect("a session"));
-    for stream in &streams {
-        stream.live.recovery().called_at.store(0, Ordering::Relaxed);
-    }
+    let _streams = [1, 2, 3].map(|number| table.acquire(nonce(number), true).expect("a session"));
     assert!(table.evict_idlest(Some(RouteId::from_path("/other")), |_| true).is_none());
     assert_eq!(table.evict_idlest(Some(stdio.id), |_| true).map(|(live, _)| live.nonce), Some(nonce(3)));
     assert!(table.evict_idlest(None, |_| true).is_none());

@@ -100,7 +100,8 @@ impl BridgedSession {
         let streams = Streams::new(tag, Instant::now());
         let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
         let Pipe { needs_client_info, is_relayed, .. } = pipe;
-        let session = Arc::new(Self { state: Mutex::new(state), needs_client_info, is_relayed, ..Self::default() });
+        let session =
+            Arc::new(Self { state: Mutex::new(state), needs_client_info, is_relayed, ..Self::default() });
         (session.clone(), session.read_loop(pipe.from, pipe.state))
     }
 

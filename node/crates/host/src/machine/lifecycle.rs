@@ -170,10 +170,15 @@ impl Machine {
         let has_started = self.life.first_response.is_some();
         let is_interrupted = |call: &Call| {
             let is_awaited = call.owner().is_some() && call.interest == Interest::Awaited;
-            is_awaited && call.class != Class::Stream && (call.is_running() || (call.is_queued() && !has_started))
+            is_awaited
+                && call.class != Class::Stream
+                && (call.is_running() || (call.is_queued() && !has_started))
         };
         while let Some(mut call) = self.calls.take(is_interrupted) {
-            self.respond(&call, Message::not_served(&call.client_id, &text, overrun.reason(), call.is_running()));
+            self.respond(
+                &call,
+                Message::not_served(&call.client_id, &text, overrun.reason(), call.is_running()),
+            );
             // The call stays, so that the saver discards its unfinished writes.
             call.interest = Interest::Cancelled(self.timers.now);
             self.calls.push(call);

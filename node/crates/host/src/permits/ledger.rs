@@ -86,7 +86,10 @@ impl Ledger {
 
     pub(super) fn request(&mut self, route: RouteId, priority: Priority, now: Instant) -> Ticket {
         self.last_ticket += 1;
-        self.entries.insert(self.last_ticket, Entry { route, priority, phase: Phase::Waiting, since: now, memory: 0 });
+        self.entries.insert(
+            self.last_ticket,
+            Entry { route, priority, phase: Phase::Waiting, since: now, memory: 0 },
+        );
         self.last_ticket
     }
 
@@ -117,7 +120,8 @@ impl Ledger {
     /// Returns the lower median of each route's running servers and its size at the start. One server that has grown
     /// therefore keeps no newcomer out.
     pub(super) fn typical_sizes(&self) -> Sizes {
-        let mut samples: HashMap<_, _> = self.start_sizes.iter().map(|(route, size)| (*route, vec![*size])).collect();
+        let mut samples: HashMap<_, _> =
+            self.start_sizes.iter().map(|(route, size)| (*route, vec![*size])).collect();
         for entry in self.entries.values().filter(|entry| entry.phase == Phase::Running) {
             samples.entry(entry.route).or_default().push(entry.memory);
         }
@@ -184,7 +188,10 @@ impl Ledger {
     }
 
     fn expected_exits(&self, now: Instant) -> impl Iterator<Item = RouteId> {
-        self.expected_exits.iter().filter(move |(_, since)| now < *since + STOP_DELAY_MAX).map(|(route, _)| *route)
+        self.expected_exits
+            .iter()
+            .filter(move |(_, since)| now < *since + STOP_DELAY_MAX)
+            .map(|(route, _)| *route)
     }
 
     fn without_expected_exits(&self, mut usage: Usage, sizes: &Sizes, now: Instant) -> Usage {
@@ -211,7 +218,8 @@ impl Ledger {
             let Entry { route, since, .. } = self.entries[&ticket];
             let has_slot = starting.of(route) < self.slots;
             let limit = self.limit_for_another()(route, Headroom::Background);
-            let has_room = limit.is_none() && self.limits.fits(self.reserved(&sizes, now).bytes, Headroom::Background);
+            let has_room =
+                limit.is_none() && self.limits.fits(self.reserved(&sizes, now).bytes, Headroom::Background);
             if (has_slot || is_cpu_idle) && has_room && !self.has_queue() {
                 is_cpu_idle = false;
                 starting.add(route, 0);

@@ -45,7 +45,13 @@ pub(super) struct Limits {
 
 impl Limits {
     /// Returns the limit that forbids another process of `route`, which needs `size` bytes.
-    pub(super) fn reached(&self, usage: &Usage, route: RouteId, size: u64, headroom: Headroom) -> Option<Limit> {
+    pub(super) fn reached(
+        &self,
+        usage: &Usage,
+        route: RouteId,
+        size: u64,
+        headroom: Headroom,
+    ) -> Option<Limit> {
         if self.routes.get(&route).is_some_and(|max| usage.of(route) >= *max) {
             return Some(Limit::RouteSessions);
         }
@@ -57,7 +63,13 @@ impl Limits {
     }
 
     /// Like [`Self::reached`], but a node's only server is tried whatever its size.
-    pub(super) fn forbids(&self, usage: &Usage, route: RouteId, size: u64, headroom: Headroom) -> Option<Limit> {
+    pub(super) fn forbids(
+        &self,
+        usage: &Usage,
+        route: RouteId,
+        size: u64,
+        headroom: Headroom,
+    ) -> Option<Limit> {
         let is_alone = usage.processes.values().all(|count| *count == 0);
         self.reached(usage, route, size, headroom).filter(|limit| *limit != Limit::Memory || !is_alone)
     }

@@ -15,12 +15,12 @@ pub use limits::Memory;
 
 use ledger::{Ledger, Phase, Ticket};
 use limits::Headroom;
-use serde::{Deserialize, Serialize};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use proto::id::RouteId;
 use proto::wire::Limit;
 use ringway_runtime::MutexExt;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -118,8 +118,8 @@ impl Permits {
             holders: Mutex::default(),
             driver: tokio::sync::Mutex::default(),
             changed: Notify::new(),
-is_disk_full: AtomicBool::new(false),
-counters: Mutex::default(),
+            is_disk_full: AtomicBool::new(false),
+            counters: Mutex::default(),
         })
     }
 
@@ -206,7 +206,11 @@ counters: Mutex::default(),
             let ledger = self.ledger.locked();
             let limit = ledger.limit_for_another();
             let limits = |route| (route, limit(route, Headroom::Background), limit(route, Headroom::Call));
-            (ledger.servers(Instant::now()), ledger.has_queue(), Vec::from_iter(routes.into_iter().map(limits)))
+            (
+                ledger.servers(Instant::now()),
+                ledger.has_queue(),
+                Vec::from_iter(routes.into_iter().map(limits)),
+            )
         };
 
         // A search for idle servers visits all sessions, so routes share its result where they can.
@@ -362,7 +366,12 @@ impl Cpu {
 
 impl Permit {
     pub fn meter(&self) -> Meter {
-        Meter { permits: self.permits.clone(), route: self.route, ticket: self.ticket, has_helpers: self.has_helpers.clone() }
+        Meter {
+            permits: self.permits.clone(),
+            route: self.route,
+            ticket: self.ticket,
+            has_helpers: self.has_helpers.clone(),
+        }
     }
 
     /// Records the server's first response, which frees its CPU slot.

@@ -38,7 +38,8 @@ impl Pace {
         if self.moves_without_gain > FUTILE_ROUNDS_MAX * count {
             (self.rounds_to_wait, self.moves_without_gain) = (Some(PAUSE_ROUNDS), 0);
         }
-        self.rounds_to_wait = (surplus > 0).then(|| self.rounds_to_wait.map_or(PATIENCE, |rounds| rounds.saturating_sub(1)));
+        self.rounds_to_wait =
+            (surplus > 0).then(|| self.rounds_to_wait.map_or(PATIENCE, |rounds| rounds.saturating_sub(1)));
         if self.rounds_to_wait == Some(0) { count } else { 0 }
     }
 }
@@ -69,7 +70,9 @@ impl Placement {
     async fn shed(&self, count: u64) -> u64 {
         let mut asked = Vec::new();
         for moved in 0..count {
-            while let Some((.., target)) = self.surpluses().into_iter().find(|(.., node)| !asked.contains(node)) {
+            while let Some((.., target)) =
+                self.surpluses().into_iter().find(|(.., node)| !asked.contains(node))
+            {
                 if !self.refresh(target).await {
                     return moved;
                 }
@@ -93,7 +96,11 @@ impl Placement {
         let mut surpluses = Vec::from_iter(self.route_ids(may_move).into_iter().filter_map(|route| {
             let (surplus, target) = Shares { nodes: &loads, route, class: &self.class(route) }.surplus()?;
             // On other routes, only servers that export their state can move.
-            (movable.contains(&route) || self.permits.can_move(route)).then_some((surplus, route, nodes[target]))
+            (movable.contains(&route) || self.permits.can_move(route)).then_some((
+                surplus,
+                route,
+                nodes[target],
+            ))
         }));
         surpluses.sort_by_key(|(_, route, _)| std::cmp::Reverse(loads[0].servers(&[*route])));
         surpluses
@@ -109,6 +116,10 @@ impl Placement {
 
     fn route_ids(&self, filter: impl Fn(&ChildCommand) -> bool) -> Vec<RouteId> {
         let routes = self.routes.locked();
-        routes.iter().filter(|(_, command)| filter(command)).map(|(path, _)| RouteId::from_path(path)).collect()
+        routes
+            .iter()
+            .filter(|(_, command)| filter(command))
+            .map(|(path, _)| RouteId::from_path(path))
+            .collect()
     }
 }

@@ -72,19 +72,26 @@ impl Placement {
 
     /// Returns the first node that has room and is within its share: this node, and then the ring from `key` on.
     /// Returns `None` if no node but the `tried` ones is known to have room.
-    pub async fn choose(&self, route: RouteId, key: &[u8], priority: Priority, tried: &[NodeRef]) -> Option<NodeRef> {
+    pub async fn choose(
+        &self,
+        route: RouteId,
+        key: &[u8],
+        priority: Priority,
+        tried: &[NodeRef],
+    ) -> Option<NodeRef> {
         let (wanted, least) =
             if priority.is_urgent() { (Room::Free, Room::Evictable) } else { (Room::Ample, Room::Ample) };
         let (class, mut excluded, mut asked) = (self.class(route), tried.to_vec(), Vec::new());
         loop {
             let (nodes, loads) = self.survey(key);
             let is_fresh = |index: usize| index == 0 || asked.contains(&nodes[index]);
-            let best = Shares { nodes: &loads, route, class: &class }.rank(wanted).into_iter().find(|index| {
-                let has_room = loads[*index].room(route) <= Some(least);
-                // A call is not refused on hearsay.
-                let may_ask = asked.len() < ATTEMPTS_MAX && (has_room || priority.is_urgent());
-                !excluded.contains(&nodes[*index]) && if is_fresh(*index) { has_room } else { may_ask }
-            })?;
+            let best =
+                Shares { nodes: &loads, route, class: &class }.rank(wanted).into_iter().find(|index| {
+                    let has_room = loads[*index].room(route) <= Some(least);
+                    // A call is not refused on hearsay.
+                    let may_ask = asked.len() < ATTEMPTS_MAX && (has_room || priority.is_urgent());
+                    !excluded.contains(&nodes[*index]) && if is_fresh(*index) { has_room } else { may_ask }
+                })?;
 
             let node = nodes[best];
             if is_fresh(best) {

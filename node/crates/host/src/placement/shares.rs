@@ -60,7 +60,8 @@ impl Shares<'_> {
     /// `wanted` room come last.
     pub(super) fn rank(&self, wanted: Room) -> Vec<usize> {
         let (is_over, nodes) = (self.is_over_with_another(1), self.nodes.iter().enumerate());
-        let keys = nodes.filter_map(|(node, load)| Some((load.room(self.route)?.max(wanted), is_over[node], node)));
+        let keys =
+            nodes.filter_map(|(node, load)| Some((load.room(self.route)?.max(wanted), is_over[node], node)));
         let mut keys = Vec::from_iter(keys);
         keys.sort_unstable();
         keys.into_iter().map(|(.., node)| node).collect()
@@ -88,7 +89,9 @@ impl Shares<'_> {
     fn is_over_with_another(&self, new_servers: u64) -> Vec<(bool, bool)> {
         let is_over = |routes: &[RouteId]| {
             let bounds = self.nodes.iter().zip(self.bounds(routes, Bound::Start, new_servers));
-            Vec::from_iter(bounds.map(|(load, bound)| load.servers(routes).is_none_or(|count| count >= bound)))
+            Vec::from_iter(
+                bounds.map(|(load, bound)| load.servers(routes).is_none_or(|count| count >= bound)),
+            )
         };
         is_over(self.class).into_iter().zip(is_over(&[self.route])).collect()
     }

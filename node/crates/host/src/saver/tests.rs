@@ -38,7 +38,12 @@ impl GateHarness {
         let checkout = cluster.check_out('a').await.expect("open");
         let (to, stdin) = mpsc::channel(8);
         let (stdout, from) = mpsc::channel(8);
-        let control = ChildControl { processes: Arc::new(ThisProcess), ended: CancellationToken::new() };
+        let control = ChildControl {
+            processes: Arc::new(ThisProcess),
+            ended: CancellationToken::new(),
+            overrun: Arc::default(),
+            caller: Arc::default(),
+        };
         control.ended.cancel();
         let file = file(&checkout);
         let (settings, configured) = watch::channel(command.clone());

@@ -124,7 +124,11 @@ impl CallerServers {
 
     /// Returns the idle time and the caller of the route's idlest process that loses nothing by stopping.
     /// `may_stop` gets whether a call has changed the server, and its idle time.
-    pub fn idlest(&self, route: RouteId, may_stop: impl Fn(bool, Duration) -> bool) -> Option<(Duration, Principal)> {
+    pub fn idlest(
+        &self,
+        route: RouteId,
+        may_stop: impl Fn(bool, Duration) -> bool,
+    ) -> Option<(Duration, Principal)> {
         let servers = self.servers.locked();
         let idle = servers.iter().filter_map(|((id, caller), server)| {
             let server = server.get().filter(|server| *id == route && server.is_evictable())?;
@@ -198,7 +202,10 @@ async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<
     {
         return Ok(mcp::json_with_status(status, error.clone().into_bytes()));
     }
-    let refusal = first.as_ref().filter(|first| first.message.is_error()).and_then(|first| mcp::host_reason(&first.message));
+    let refusal = first
+        .as_ref()
+        .filter(|first| first.message.is_error())
+        .and_then(|first| mcp::host_reason(&first.message));
     if format == ResponseFormat::Events {
         return Ok(mcp::with_retry_after(call_events(call, first), refusal));
     }
@@ -207,7 +214,7 @@ async fn build_response(mut call: CallHandle, format: ResponseFormat) -> Result<
     loop {
         if let Some(last) = next.filter(|next| next.message.is_response()) {
             let response = mcp::json_with_status(StatusCode::OK, last.message.clone().into_bytes());
-return Ok(mcp::with_retry_after(response, refusal));
+            return Ok(mcp::with_retry_after(response, refusal));
         }
         next = Some(call.from.recv().await.ok_or(Refusal::maybe_run(Reason::UpstreamBroke))?);
     }

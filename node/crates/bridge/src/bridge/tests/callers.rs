@@ -1,6 +1,5 @@
 //! Tests for sessionless requests (2026-07-28), with one server per caller.
 
-use ringway_config::EVICTABLE_AFTER;
 use super::harness::{EventReader, FakeServer, START_TIMEOUT, TestClient, pipe, route, text};
 use crate::bridge::CallerServers;
 use crate::pipe::Pipe;
@@ -9,6 +8,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::id::Principal;
 use proto::wire::{Reason, Refusal};
+use ringway_config::EVICTABLE_AFTER;
 use ringway_config::{ChildCommand, Route, StateScope, Upstream};
 use ringway_http::body::BodyError;
 use ringway_http::headers::PROTOCOL_VERSION;
