@@ -25,6 +25,7 @@ async fn memory_follows_stdio_routes() {
         ("2027", String::new(), "64Mi", "1024Mi"),
         ("2027", stdio_route("max_sessions = 20\nspare = 5"), "1408Mi", "2304Mi"),
         ("2026", stdio_route("max_sessions = 20"), "64Mi", "2304Mi"),
+        ("2026", stdio_route(""), "64Mi", "13824Mi"),
         ("2027", stdio_route(""), "1024Mi", "16160Mi"),
         ("2027", stdio_route("").repeat(2), "1024Mi", "32160Mi"),
         ("2027", format!("max_sessions = 2\n{}", stdio_route("")), "256Mi", "1152Mi"),

@@ -2,7 +2,7 @@
 The MiB of the `auto` memory `request` and `limit`, as JSON. The request is 0 without stdio routes.
 
 A node counts 128 MiB, and a stdio server 64 MiB: an idle Node.js server takes 42 MiB. The limit also holds a node's
-connections and buffers at their maximum, and the fifth of its memory that a node keeps free.
+connections and buffers at their maximum, and from edition 2027 on the fifth that a node keeps free.
 */}}
 {{- define "ringway.memoryMi" -}}
 {{- $settings := include "ringway.settings" . | fromJson }}
@@ -28,7 +28,7 @@ connections and buffers at their maximum, and the fifth of its memory that a nod
 {{- $expected = min $allowed (add $expected $unsized) }}
 
 {{- $withBuffers := add 512 (div ($settings.max_buffered_bytes | default $buffered) 262144) (mul 64 $allowed) }}
-{{- $withMargin := div (mul 5 (add 128 (mul 64 $allowed))) 4 }}
+{{- $withMargin := and (include "ringway.edition" .) (div (mul 5 (add 128 (mul 64 $allowed))) 4) | default 0 }}
 {{- dict "request" (and $expected (add 128 (mul 64 $expected))) "limit" (max $withBuffers $withMargin) | toJson }}
 {{- end }}
 
