@@ -88,7 +88,7 @@ impl ChildCommand {
             cwd: cwd.transpose()?,
             state_dir: has_directories.then(|| state_dir.clone()),
             memory_max: self.memory_max,
-            sandbox: self.is_sandboxed.then(|| Sandbox {
+            sandbox: self.is_sandboxed.then_some(Sandbox {
                 state_dir,
                 files: private.files,
                 admin_port: private.admin_port,

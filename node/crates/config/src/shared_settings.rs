@@ -182,7 +182,7 @@ fn command_json(command: &ChildCommand) -> Value {
     let later = [
         ("home", (command.home.mode == HomeMode::Private).then(|| json!("private"))),
         ("home_files", list(sorted(command.home.files.iter().map(|file| file.display())))),
-        ("rebalance", command.is_pinned.then(|| json!(false))),
+        ("rebalance", command.is_pinned.then_some(json!(false))),
         ("roots", command.withholds_roots.then(|| json!("none"))),
         ("state_exclude", list(sorted(command.excluded_files.patterns()))),
         ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),

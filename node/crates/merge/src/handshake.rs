@@ -127,8 +127,10 @@ fn error_if_all_members_failed(mounts: &[Mount], id: &RawValue) -> Option<ErrorR
     let mut details = Vec::new();
     for Mount { member, .. } in mounts {
         let SessionState::Failed(failure) = &*member.state.borrow() else { return None };
-        if failure.reason != Reason::Overloaded {
+        if !matches!(failure.reason, Reason::Overloaded | Reason::Limited(_)) {
             reason = Reason::UpstreamUnreachable;
+        } else if reason == Reason::Overloaded {
+            reason = failure.reason;
         }
         details.push(format!("{}: {}", member.path, failure.detail));
     }

@@ -5,7 +5,7 @@ use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, SessionState, is_lost};
-use crate::reply::{Failure, Messages, error_message, has_reason};
+use crate::reply::{Failure, Messages, error_message};
 use crate::startup::PREFETCH_TIMEOUT;
 use crate::{capabilities, marks};
 use bytes::Bytes;
@@ -260,8 +260,9 @@ pub(crate) async fn open(member: &Member, headers: &Arc<Headers>) -> Result<(Mem
         session.revision = revision.ok_or_else(|| {
             let cause = error_message(&initialize_response)
                 .unwrap_or_else(|| "its protocol revision is not supported".into());
-            let is_full = has_reason(&initialize_response, Reason::Overloaded);
-            let reason = if is_full { Reason::Overloaded } else { Reason::UpstreamUnreachable };
+            let reason = mcp::host_reason(&initialize_response)
+                .filter(|reason| !matches!(reason, Reason::StateUnavailable(_)))
+                .unwrap_or(Reason::UpstreamUnreachable);
             Failure::not_run(reason, format!("no session could be opened: {cause}"))
         })?;
         session.capabilities = capabilities::read(&initialize_response);

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 /// A killed server that exists for longer is stuck in the kernel, so its memory is no longer expected.
 const DYING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A server that has gained less between two samples is not growing.
+const GAIN_MIN: u64 = 1 << 20;
 
 pub(super) struct Account {
     pub(super) server: Arc<WatchedServer>,
@@ -21,6 +23,8 @@ pub(super) struct Account {
     admitted: u64,
     /// The size above which the server counts as having grown.
     baseline: u64,
+    /// When a sample last showed a gain.
+    grew_at: Option<Instant>,
     /// With the server's size just after the pause began.
     pause: Option<(PauseGuard, u64)>,
     killed_at: Option<Instant>,
@@ -37,6 +41,7 @@ impl Account {
             in_files: 0,
             admitted,
             baseline: admitted,
+            grew_at: None,
             pause: None,
             killed_at: None,
         }
@@ -64,6 +69,9 @@ impl Account {
         self.in_files += after.saturating_sub(before).min(shared.saturating_sub(self.shared));
         self.in_files = self.in_files.saturating_sub(self.shared.saturating_sub(shared));
         self.shared = shared;
+        if self.size() >= previous.size + GAIN_MIN {
+            self.grew_at = Some(Instant::now());
+        }
     }
 
     /// Pauses the server meanwhile, because no poll runs.
@@ -115,7 +123,13 @@ impl Account {
 
     pub(super) fn candidate(&self) -> Candidate {
         if self.killed_at.is_some_and(|time| time.elapsed() > DYING_TIMEOUT) {
-            return Candidate { size: 0, growth: 0, is_starting: false, phase: Phase::Running };
+            return Candidate {
+                size: 0,
+                growth: 0,
+                grew_at: None,
+                is_starting: false,
+                phase: Phase::Running,
+            };
         }
         let size = self.size();
         let phase = match &self.pause {
@@ -124,6 +138,6 @@ impl Account {
             None => Phase::Running,
         };
         let growth = size.saturating_sub(self.baseline) + self.in_files;
-        Candidate { size, growth, is_starting: self.server.is_starting(), phase }
+        Candidate { size, growth, grew_at: self.grew_at, is_starting: self.server.is_starting(), phase }
     }
 }

@@ -92,7 +92,7 @@ impl MemoryWatch {
 
     fn is_sweep_due(&self, reading: MemoryReading) -> bool {
         let swept = self.space(self.swept);
-        let reserve = reserve(swept);
+        let reserve = self.reserve(swept);
         let step = (swept.free.saturating_sub(reserve) / 2).max(reserve / 16);
         let allocated = reading.allocated - self.swept.allocated;
         self.next_sweep <= Instant::now()
@@ -102,7 +102,7 @@ impl MemoryWatch {
 
     /// Acts on the servers that grew in earlier sweeps, since they could use up the reserve during the next one.
     fn hold_known_growers(&mut self, watchdog: &Watchdog, reading: MemoryReading) {
-        if reading.space.free < reserve(reading.space) {
+        if reading.space.free < self.reserve(reading.space) {
             for account in self.accounts.iter_mut().filter(|account| account.is_paused()) {
                 account.sample(reading.shared);
             }
@@ -131,8 +131,9 @@ impl MemoryWatch {
         self.enforce_node_limit(watchdog, reading, expects_relief);
 
         let space = self.space(reading);
+        let has_plenty = space.free >= 2 * self.reserve(space);
         for account in &mut self.accounts {
-            account.settle(space.free >= 2 * reserve(space));
+            account.settle(has_plenty);
         }
         let memory = Memory { limit: space.limit, budget: space.free + self.servers_size() };
         self.permits.set_memory(memory);
@@ -172,7 +173,7 @@ impl MemoryWatch {
 
     fn pressure(&self, reading: MemoryReading, expects_relief: bool) -> Pressure {
         let space = self.space(reading);
-        let reserve = reserve(space);
+        let reserve = self.reserve(space);
         let is_cgroup = matches!(space.source, MemorySource::CgroupV1 | MemorySource::CgroupV2);
         let used_by_others = space.used().saturating_sub(self.node.memory + self.servers_size());
         Pressure {
@@ -195,6 +196,11 @@ impl MemoryWatch {
         space.intersect(MemorySpace { limit, free, source: MemorySource::Setting })
     }
 
+    /// Returns the free memory below which growing servers are paused.
+    fn reserve(&self, space: MemorySpace) -> u64 {
+        Memory { limit: space.limit, budget: space.free + self.servers_size() }.margin().min(RESERVE_MAX)
+    }
+
     fn servers_size(&self) -> u64 {
         self.accounts.iter().map(Account::size).sum()
     }
@@ -207,17 +213,12 @@ impl MemoryWatch {
         if self.accounts.is_empty() {
             return INTERVAL;
         }
-        let reserve = reserve(space);
+        let reserve = self.reserve(space);
         let room_min = if self.paused_since.is_some() { reserve / 8 } else { reserve / 4 };
         let for_node = time_to_fill(space.free.saturating_sub(reserve) + room_min, FILL_RATE);
         let for_routes = time_to_fill(self.route_room(), FILL_RATE).max(ROUTE_POLL_MIN);
         for_node.min(for_routes).min(self.next_sweep.saturating_duration_since(Instant::now()))
     }
-}
-
-/// Returns the free memory below which growing servers are paused.
-fn reserve(space: MemorySpace) -> u64 {
-    Memory { limit: space.limit, budget: 0 }.margin().min(RESERVE_MAX)
 }
 
 fn kill(watchdog: &Watchdog, account: &Account) {

@@ -3,6 +3,9 @@
 //! The node keeps a *reserve* free. A server's *growth* is what it has gained since two reserves were last free, so the
 //! growths add up to a reserve if servers have caused a shortage, and to little if other programs have.
 
+use super::INTERVAL;
+use std::time::Instant;
+
 /// The node's memory, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pressure {
@@ -18,6 +21,7 @@ pub(super) struct Pressure {
 pub(super) struct Candidate {
     pub(super) size: u64,
     pub(super) growth: u64,
+    pub(super) grew_at: Option<Instant>,
     pub(super) is_starting: bool,
     pub(super) phase: Phase,
 }
@@ -50,12 +54,23 @@ impl Pressure {
         let alive = || servers.iter().enumerate().filter(|(_, server)| server.phase != Phase::Dying);
         let is_critical = self.free < self.reserve / 4;
         let have_grown = alive().map(|(_, server)| server.growth).sum::<u64>() >= self.reserve / 4;
+        let latest = servers.iter().filter_map(|server| server.grew_at).max();
+        let is_growing = |server: &Candidate| server.grew_at.map(|time| time + INTERVAL) >= latest;
         let victim = if have_grown {
-            // A starting server has no state to lose.
-            alive().max_by_key(|(_, server)| server.growth * if server.is_starting { 2 } else { 1 })
+            // A server that is still growing has caused the shortage, unless another one has taken far more before. A
+            // starting server has no state to lose.
+            alive().max_by_key(|(_, server)| {
+                server.growth
+                    * if server.is_starting { 2 } else { 1 }
+                    * if is_growing(server) { 8 } else { 1 }
+            })
         } else {
             alive().max_by_key(|(_, server)| server.size).filter(|_| is_critical && self.is_container)
         };
+        // A runaway begins like any small gain. A quarter of the reserve tells them apart, before a resting server dies.
+        if victim.is_some_and(|(_, server)| !is_growing(server)) && self.free >= self.reserve / 4 * 3 {
+            return vec![Verdict::Run; servers.len()];
+        }
         let must_wait = alive().count() < servers.len() || (self.expects_relief && !is_critical);
 
         let verdict = |(index, server): (usize, &Candidate)| {
@@ -93,7 +108,7 @@ mod tests {
         Pressure { free: 150, reserve: RESERVE, expects_relief: false, is_container: true };
 
     fn running(size: u64, growth: u64) -> Candidate {
-        Candidate { size, growth, is_starting: false, phase: Phase::Running }
+        Candidate { size, growth, grew_at: None, is_starting: false, phase: Phase::Running }
     }
 
     #[test]
@@ -109,6 +124,17 @@ mod tests {
         let servers = |growth| [running(200, 100), Candidate { is_starting: true, ..running(90, growth) }];
         assert_eq!(SHORT.decide(&servers(70)), [Pause, Kill]);
         assert_eq!(SHORT.decide(&servers(0)), [Kill, Run]);
+    }
+
+    #[test]
+    fn resting_server_dies_only_if_it_took_far_more_than_a_growing_one() {
+        let decide = |earlier, growth| {
+            let growing = Candidate { grew_at: Some(Instant::now()), ..running(90, growth) };
+            Pressure { free: RESERVE - growth, ..SHORT }.decide(&[running(900, earlier), growing])
+        };
+        assert_eq!(decide(200, 20), [Run, Run]);
+        assert_eq!(decide(200, 41), [Pause, Kill]);
+        assert_eq!(decide(800, 41), [Kill, Pause]);
     }
 
     #[test]
