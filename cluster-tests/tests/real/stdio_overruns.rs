@@ -242,8 +242,7 @@ async fn chromium_works_within_max_memory() {
 async fn server_that_fills_the_disk_is_stopped() {
     let dir = places::scratch("disk").unwrap().display().to_string();
     let script = r#"mount -t tmpfs -o size=100m tmpfs "$0" && exec "$@""#;
-    let route =
-        route(PYTHON).text("home", "private").toml("state", "true").number("max_state_bytes", 1 << 20);
+    let route = route(PYTHON).text("home", "private").toml("state", "true");
     let wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, &dir];
     let cluster = start_wrapped(&wrapper, format!("state_dir = {dir:?}\n{route}")).await;
     let other = User::new(&cluster).await;

@@ -40,6 +40,8 @@ struct Account {
     baseline: Option<u64>,
     /// The server's total of writes when two reserves were last free.
     written: u64,
+    /// Measured only after writes, since a state may have many files.
+    state_size: u64,
 }
 
 impl DiskWatch {
@@ -94,7 +96,10 @@ impl DiskWatch {
         let mut known = std::mem::take(&mut self.accounts);
         for server in watchdog.servers().into_iter().filter(|server| !server.folders.is_empty()) {
             let (name, account) = known.remove_entry(&server.name).unwrap_or_else(|| {
-                (server.name.clone(), Account { server, walked_at: None, baseline: None, written: 0 })
+                (
+                    server.name.clone(),
+                    Account { server, walked_at: None, baseline: None, written: 0, state_size: 0 },
+                )
             });
             self.accounts.insert(name, account);
         }
@@ -149,20 +154,19 @@ impl Account {
         let (reserve, writes) = (reserve(space), self.recent_writes());
         let (temporary, home) = folders.measure(processes);
         let size = temporary + home;
-        let baseline = self.baseline.unwrap_or(home.saturating_sub(writes)).min(size);
+        if writes > 0 || self.baseline.is_none() {
+            self.state_size = folders.measure_state();
+        }
+        let used = size + self.state_size;
+        let baseline = self.baseline.unwrap_or((home + self.state_size).saturating_sub(writes)).min(used);
         (self.baseline, self.walked_at) = (Some(baseline), Some(Instant::now()));
 
         if let Some((max, _)) = folders.limit().filter(|(_, allowed)| size > *allowed) {
             watchdog.kill(&self.server, Overrun::RouteDisk { max }, size);
         } else if space.free >= 2 * reserve {
-            (self.baseline, self.written) = (Some(size), self.written + writes);
-        } else if space.free < reserve {
-            // A state may have been too large from the start, so only what the server has written counts.
-            let excess = if writes > reserve / 4 { folders.measure_state_excess().min(writes) } else { 0 };
-            let used = size + excess;
-            if used - baseline > reserve / 4 {
-                watchdog.kill(&self.server, Overrun::NodeDisk { used }, used);
-            }
+            (self.baseline, self.written) = (Some(used), self.written + writes);
+        } else if space.free < reserve && used - baseline > reserve / 4 {
+            watchdog.kill(&self.server, Overrun::NodeDisk { used }, used);
         }
     }
 }

@@ -22,8 +22,7 @@ pub(in crate::stdio) struct Folders {
     temporary: Vec<PathBuf>,
     /// A caller's home, which is not saved, but outlasts the server.
     home: Option<PathBuf>,
-    /// The state folder, with its `max_state_bytes`.
-    state: Option<(PathBuf, u64)>,
+    state: Option<PathBuf>,
     /// The route's `max_disk`.
     max: Option<u64>,
     /// The size of `home` before the start. Measured only with `max`.
@@ -40,8 +39,7 @@ impl Folders {
         if let Some(home) = home.clone().filter(|_| command.disk_max.is_some()) {
             inherited = run_blocking(move || Ok(total_size(walk(&home)))).await.unwrap_or(0);
         }
-        let state = request.folder.clone().map(|folder| (folder, command.state.len_max));
-        Self { home, state, max: command.disk_max, inherited, ..Self::default() }
+        Self { home, state: request.folder.clone(), max: command.disk_max, inherited, ..Self::default() }
     }
 
     /// Adds the temporary directories that the warden has reported.
@@ -76,11 +74,8 @@ impl Folders {
         (temporary, home)
     }
 
-    /// Returns by how much the state folder is too large to be saved.
-    pub(super) fn measure_state_excess(&self) -> u64 {
-        self.state
-            .as_ref()
-            .map_or(0, |(dir, max)| walk(dir).map(|file| file.len()).sum::<u64>().saturating_sub(*max))
+    pub(super) fn measure_state(&self) -> u64 {
+        self.state.as_deref().map_or(0, |dir| total_size(walk(dir)))
     }
 }
 
