@@ -48,6 +48,13 @@ impl Session {
     }
 
     async fn open_with(client: Client, url: &str, hello: &Value) -> anyhow::Result<Session> {
+        let session = Session::begin(client, url, hello).await?;
+        session.confirm(url).await?;
+        Ok(session)
+    }
+
+    /// Sends only `initialize`.
+    pub async fn begin(client: Client, url: &str, hello: &Value) -> anyhow::Result<Session> {
         let response = client.request("POST", url, &POST_HEADERS, hello.to_string()).await?;
         anyhow::ensure!(
             response.status == 200,
@@ -60,16 +67,20 @@ impl Session {
         let result = response.reply()?;
         let protocol =
             result["result"]["protocolVersion"].as_str().context("no protocol version")?.to_owned();
-        let session = Session { id, protocol, client };
+        Ok(Session { id, protocol, client })
+    }
+
+    /// Sends `notifications/initialized`.
+    pub async fn confirm(&self, url: &str) -> anyhow::Result<()> {
         let response =
-            session.post(url, &json!({"jsonrpc": "2.0", "method": "notifications/initialized"})).await?;
+            self.post(url, &json!({"jsonrpc": "2.0", "method": "notifications/initialized"})).await?;
         anyhow::ensure!(
             response.status == 202,
             "initialized answered {}: {}",
             response.status,
             response.text()
         );
-        Ok(session)
+        Ok(())
     }
 
     /// POSTs a message in this session and reads the whole response.

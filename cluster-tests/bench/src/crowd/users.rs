@@ -217,9 +217,11 @@ impl<'a> Crowd<'a> {
         let began = Instant::now();
         let timing = self.timing_of_first_result(user);
         if user.session.is_none() {
-            let client = http::Client::with_token(&user.key());
-            let session =
-                self.request(user, "initialize", async |url| Session::open_as(client, url).await).await?;
+            let (client, hello) = (http::Client::with_token(&user.key()), mcp::initialize(1));
+            let session = self
+                .request(user, "initialize", async |url| Session::begin(client, url, &hello).await)
+                .await?;
+            self.request(user, "initialized", async |url| session.confirm(url).await).await?;
             if user.number.is_multiple_of(KEEPS_STREAM) {
                 user.listener.spawn(listen(session.clone(), self.balancer.clone()));
             }
