@@ -190,6 +190,11 @@ impl MemoryWatch {
         let resident: u64 = self.accounts.iter().map(Account::resident_min).sum();
         space.free =
             space.free.min(space.limit.saturating_sub(resident + self.node.memory - self.node.swapped));
+        // Version 1 can't tell the servers' kernel memory from the cache of file names, so its reading omits both.
+        if matches!(space.source, MemorySource::CgroupV1) {
+            let kernel = self.accounts.iter().map(|account| account.server.kernel_memory).sum();
+            space.free = space.free.saturating_sub(kernel);
+        }
 
         let Some(limit) = self.memory_max else { return space };
         let free = limit.saturating_sub(self.node.memory + self.servers_size());

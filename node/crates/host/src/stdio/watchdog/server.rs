@@ -41,6 +41,8 @@ pub(in crate::stdio) struct WatchedServer {
     pub(super) processes: ProcessTree,
     pub(super) folders: Folders,
     pub(super) memory_max: Option<u64>,
+    /// An estimate of the page tables, kernel stacks and sandbox rules.
+    pub(super) kernel_memory: u64,
     pub(super) meter: Meter,
     pub(in crate::stdio) overrun: Arc<OnceLock<Overrun>>,
     /// The number of processes at the first response.
@@ -78,6 +80,7 @@ impl WatchedServer {
             processes,
             folders,
             memory_max: launch.command.memory_max,
+            kernel_memory: if launch.command.is_sandboxed { 7 << 20 } else { 1 << 20 },
             meter,
             overrun: Arc::default(),
             started_with: OnceLock::new(),
