@@ -42,6 +42,5 @@ pub(super) fn random_hex() -> anyhow::Result<String> {
 
 /// Builds a single-threaded runtime. A node [starts](ringway_runtime::cores::start) more threads.
 pub fn build_runtime() -> Result<tokio::runtime::Runtime, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| CliError::Running(error.into()))
+    ringway_runtime::cores::build_runtime().map_err(|error| CliError::Running(error.into()))
 }

@@ -10,9 +10,13 @@ use std::cmp::Reverse;
 use std::future::{Future, pending};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use std::{io, thread};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// How long an idle blocking thread lives. Idle threads take turns, so with tokio's 10 s a trickle of work keeps all the
+/// threads of a burst alive, each with its own heap.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_millis(100);
 
 static RUNTIMES: OnceLock<Box<[Handle]>> = OnceLock::new();
 
@@ -35,8 +39,13 @@ fn start_runtimes(cores: usize, threads_max: Option<usize>) -> io::Result<Box<[H
     std::iter::once(Ok(Handle::current())).chain(others).collect()
 }
 
+/// Builds the runtime of one core.
+pub fn build_runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().thread_keep_alive(BLOCKING_KEEP_ALIVE).build()
+}
+
 fn start_runtime(core: usize) -> io::Result<Handle> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let runtime = build_runtime()?;
     let handle = runtime.handle().clone();
     thread::Builder::new().name(format!("core-{core}")).spawn(move || {
         CURRENT_CORE.set(core);
