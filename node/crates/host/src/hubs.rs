@@ -63,6 +63,7 @@ impl Hubs {
     ) -> Result<Attachment, JoinError> {
         let (network, mut began) = (self.launcher.states.network(), Instant::now());
         let (mut peer, mut search, mut attempts) = (None::<StatePeer>, RoomSearch::default(), 1);
+        let mut is_first_referral = true;
         loop {
             let is_shared = self.launcher.current(launch).command.state.is_shared();
             let joining = async {
@@ -100,6 +101,9 @@ impl Hubs {
                 Err(JoinError::Ask(owner)) if may_retry => {
                     peer = network.others().into_iter().find(|peer| peer.name == owner);
                     attempts -= usize::from(was_chosen); // the previous process may still be exiting
+                    if std::mem::take(&mut is_first_referral) {
+                        continue;
+                    }
                 }
                 Err(JoinError::Retry(_)) if may_retry => peer = None,
                 // This node may be able to do what the chosen one can't.

@@ -186,11 +186,6 @@ impl Permits {
         self.ledger.locked().has_spare_room(route)
     }
 
-    /// Returns whether memory is free beyond what starts must leave.
-    pub fn has_free_memory(&self) -> bool {
-        self.ledger.locked().has_headroom(Headroom::Call, Instant::now())
-    }
-
     pub(crate) fn has_spare_memory(&self, route: RouteId) -> bool {
         self.ledger.locked().limit_for_another()(route, Headroom::Background) != Some(Limit::Memory)
     }
