@@ -108,7 +108,12 @@ where
 async fn wait_for_sync(cluster: &Cluster, sources: &[NodeInfo]) {
     let mut known = 0;
     let mut deadline = Instant::now() + STALL_TIMEOUT;
-    while !sources.iter().any(|info| cluster.has_synced_with(info.node)) && Instant::now() < deadline {
+    while !sources.iter().any(|info| cluster.has_synced_with(info.node)) {
+        if Instant::now() >= deadline {
+            return tracing::warn!(
+                "no peer has sent the heirs of ended nodes; requests for moved sessions fail until one does"
+            );
+        }
         sleep(POLL_INTERVAL).await;
         let count = cluster.topology().succession.len();
         if count > known {

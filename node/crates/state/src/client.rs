@@ -214,7 +214,12 @@ impl HolderClient {
             survey.reports.iter().any(|report| report.node == peer.name && report.stored.has_data)
         });
 
-        let mut failure = StateError::Damaged;
+        // A silent node may have an intact copy.
+        let mut failure = if survey.silent.is_empty() {
+            StateError::Damaged
+        } else {
+            StateError::AwaitingNodes(survey.silent)
+        };
         for peer in sources {
             let fetching = async {
                 let mut link = self.start_request(&peer, &StoreRequest::Fetch(copy.id)).await?;
