@@ -394,8 +394,11 @@ impl LocalCopy {
         self.with_pack(|pack| {
             let stored = self.status().stored;
             if stored.head == expected.head && stored.claim == expected.claim {
+                // Chunks beside a pointer belong to a version that this node is about to store, as its owner or holder.
+                let keeps_chunks =
+                    !stored.has_data && (head.root.is_some() || stored.term() > head.version.term);
                 let stored = StoredMetadata { head: Some(head), has_data: false, ..stored };
-                pack.clear(stored.clone())?;
+                if keeps_chunks { pack.commit(stored.clone()) } else { pack.clear(stored.clone()) }?;
                 self.store.histories.erase(self.id);
                 let mut status = self.status.locked();
                 status.stored = stored;

@@ -98,7 +98,11 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
     // Only an owner can notify the model that a diverged copy's changes are lost.
     let needs_owner =
         newest.root.is_some() && own.head.as_ref().is_some_and(|own| newest.lacks_changes_of(own.version));
-    if is_surplus(states, &own, &newest, &survey) && (!needs_owner || survey.owner().is_some()) {
+    let is_opened_here = states.holder().ownership(copy.id).is_some();
+    if is_surplus(states, &own, &newest, &survey)
+        && !is_opened_here
+        && (!needs_owner || survey.owner().is_some())
+    {
         history::sharing::share_with_holders(states, copy.id, &survey).await?;
         states.holder().prepare_for_version(&copy, &newest).await?;
         return copy.run(move |copy| copy.replace_with_pointer(newest, &own)).await;

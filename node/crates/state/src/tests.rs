@@ -468,3 +468,16 @@ async fn lowered_size_limit_applies_only_after_state_shrinks() {
     write(&mut checkout, "small").await.expect("saved");
     assert!(matches!(write(&mut checkout, noise(20_000, 0)).await, Err(StateError::TooLarge(10_000))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_pointer_keeps_the_chunks_that_a_new_owner_has_fetched() {
+    let mut cluster = Cluster::new("abc");
+    drop(cluster.write('a', "text").await);
+    cluster.start("d");
+    let copy = cluster.node('d').holder().copy(id());
+    copy.record_pointer(cluster.node('a').holder().head(id()).expect("a head"));
+
+    let mut checkout = cluster.check_out('d').await.expect("open");
+    copy.store_pointer().expect("stored");
+    checkout.begin_save().await.commit(None, false).await.expect("saved");
+}
