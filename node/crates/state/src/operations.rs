@@ -56,6 +56,7 @@ impl Export {
     /// Only a node without an intact copy of that version needs disk space, to fetch one.
     pub async fn from_cluster(states: &States, id: StateId, is_forced: bool) -> Result<Self> {
         let mut fetched: Option<Arc<LocalCopy>> = None;
+        let mut failure = StateError::Damaged;
         for _ in 0..EXPORT_ATTEMPTS {
             let survey = states.client.survey(id).await?;
             let head = head_to_export(states, &survey, is_forced)?;
@@ -74,12 +75,15 @@ impl Export {
                 None => fetched.insert(LocalCopy::new_temporary(id, states.store()).await?).clone(),
             };
             match states.client.fetch(&copy, root).await {
-                Err(StateError::Damaged) => continue,
+                Err(error @ (StateError::Damaged | StateError::AwaitingNodes(_))) => {
+                    failure = error;
+                    continue;
+                }
                 fetched => fetched?,
             };
             return copy.run(move |copy| Self::from_pack(copy.take_pack()?, head)).await;
         }
-        Err(StateError::Damaged)
+        Err(failure)
     }
 
     /// Reads a `.state` or `.kept` file, without a running node.
