@@ -46,7 +46,7 @@ impl Offsite {
             Uploader::new(repository.clone(), source, metrics.clone(), settings.interval, settings.history);
         let uploader = Arc::new(uploader);
         let running = uploader.clone();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = ringway_runtime::cores::build_runtime()?;
         std::thread::Builder::new()
             .name("backup".to_owned())
             .spawn(move || runtime.block_on(running.run()))?;

@@ -39,7 +39,7 @@ fn start_runtimes(cores: usize, threads_max: Option<usize>) -> io::Result<Box<[H
     std::iter::once(Ok(Handle::current())).chain(others).collect()
 }
 
-/// Builds the runtime of one core.
+/// Builds a single-threaded runtime.
 pub fn build_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().thread_keep_alive(BLOCKING_KEEP_ALIVE).build()
 }
