@@ -63,6 +63,9 @@ pub enum Overrun {
     RouteMemory { max: u64 },
     #[error("it grew to {} MiB, and its node ran out of memory", mib(*.used))]
     NodeMemory { used: u64 },
+    /// The server is not known to have grown.
+    #[error("its node ran out of memory while the server used {} MiB", mib(*.used))]
+    NodeShortage { used: u64 },
     #[error("its temporary and home folders exceeded the route's max_disk of {} MiB", mib(*.max))]
     RouteDisk { max: u64 },
     #[error("its files grew to {} MiB, and its node ran out of disk space", mib(*.used))]
@@ -74,7 +77,7 @@ impl Overrun {
     pub fn word(self) -> &'static str {
         match self {
             Self::RouteMemory { .. } => "route_memory",
-            Self::NodeMemory { .. } => "node_memory",
+            Self::NodeMemory { .. } | Self::NodeShortage { .. } => "node_memory",
             Self::RouteDisk { .. } => "route_disk",
             Self::NodeDisk { .. } => "node_disk",
         }
@@ -82,7 +85,9 @@ impl Overrun {
 
     pub(crate) fn reason(self) -> Reason {
         match self {
-            Self::RouteMemory { .. } | Self::NodeMemory { .. } => Reason::OutOfMemory,
+            Self::RouteMemory { .. } | Self::NodeMemory { .. } | Self::NodeShortage { .. } => {
+                Reason::OutOfMemory
+            }
             Self::RouteDisk { .. } | Self::NodeDisk { .. } => Reason::OutOfDisk,
         }
     }

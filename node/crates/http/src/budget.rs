@@ -1,4 +1,4 @@
-//! Limits the memory of all messages that this process buffers (`max_buffered_bytes`).
+//! Limits the memory of all messages that this process buffers to `max_buffered_bytes`, and to the node's free memory.
 
 use bytes::Bytes;
 use ringway_runtime::cores::PerCore;
@@ -16,6 +16,8 @@ pub const UNCOUNTED_LEN_MAX: usize = 8 * 1024;
 pub const LARGE_LEN: usize = 64 * 1024;
 /// A complete response up to this size may stay in a session's replay buffer, which has its own limit.
 pub const REPLAYED_LEN_MAX: usize = 4 * 1024 * 1024;
+/// The memory that a buffered byte can take: the byte, its copy, and the outgrown buffers that the allocator retains.
+const PEAK_FACTOR: usize = 4;
 
 /// The memory budget of the whole process.
 pub static BUDGET: Budget = Budget::new(DEFAULT_LIMIT);
@@ -23,6 +25,8 @@ pub static BUDGET: Budget = Budget::new(DEFAULT_LIMIT);
 #[derive(Debug)]
 pub struct Budget {
     limit: AtomicUsize,
+    /// What the node's memory allows. Applies only to messages above [`LARGE_LEN`].
+    memory_limit: AtomicUsize,
     used: AtomicUsize,
 }
 
@@ -42,12 +46,27 @@ pub struct BudgetExhausted;
 
 impl Budget {
     pub const fn new(limit: usize) -> Self {
-        Self { limit: AtomicUsize::new(limit), used: AtomicUsize::new(0) }
+        Self {
+            limit: AtomicUsize::new(limit),
+            memory_limit: AtomicUsize::new(usize::MAX),
+            used: AtomicUsize::new(0),
+        }
     }
 
     /// Changes the limit. Existing permits stay valid.
     pub fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);
+    }
+
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    /// Keeps large messages within `spare` bytes of memory, which were free while [`Self::used`] returned `used`.
+    pub fn fit_into_memory(&self, used: usize, spare: usize) {
+        // The buffered messages are in memory already, but their copies may not be.
+        let limit = spare.checked_sub(used).map_or(spare, |rest| used + rest / PEAK_FACTOR);
+        self.memory_limit.store(limit, Ordering::Relaxed);
     }
 
     /// Counts a copy that replaces an admitted message, even if that exceeds the limit.
@@ -84,11 +103,14 @@ impl Permit {
             return Ok(());
         }
         let limit = self.budget.limit.load(Ordering::Relaxed);
-        let limit = match self.priority {
+        let mut limit = match self.priority {
             BudgetPriority::Rejected => limit / 4,
             BudgetPriority::Request if len > LARGE_LEN => limit / 4 * 3,
             BudgetPriority::Request | BudgetPriority::Response => limit,
         };
+        if len > LARGE_LEN {
+            limit = limit.min(self.budget.memory_limit.load(Ordering::Relaxed));
+        }
         let grow = |used: usize| used.checked_add(len - self.len).filter(|used| *used <= limit);
         self.budget
             .used
@@ -162,6 +184,23 @@ mod tests {
             fits(BudgetPriority::Request, UNCOUNTED_LEN_MAX)
                 && !fits(BudgetPriority::Response, UNCOUNTED_LEN_MAX + 1)
         );
+    }
+
+    #[test]
+    fn large_messages_follow_free_memory() {
+        static BUDGET: Budget = Budget::new(100 * MIB);
+        let fits = |len| BUDGET.permit(BudgetPriority::Response).grow_to(len).is_ok();
+        BUDGET.fit_into_memory(0, 400 * MIB);
+        assert!(fits(100 * MIB) && !fits(100 * MIB + 1));
+        BUDGET.fit_into_memory(0, 40 * MIB);
+        assert!(fits(10 * MIB) && !fits(10 * MIB + 1));
+
+        let mut held = BUDGET.permit(BudgetPriority::Response);
+        assert_eq!(held.grow_to(10 * MIB), Ok(()));
+        BUDGET.fit_into_memory(BUDGET.used(), 30 * MIB);
+        assert!(fits(5 * MIB) && !fits(5 * MIB + 1));
+        BUDGET.fit_into_memory(BUDGET.used(), 0);
+        assert!(fits(LARGE_LEN) && !fits(LARGE_LEN + 1));
     }
 
     #[test]

@@ -131,7 +131,9 @@ impl DroppedMessage {
     }
 
     fn into_errors(self, format: BodyFormat) -> Bytes {
-        tracing::warn!("dropped a server's message: max_buffered_bytes is reached");
+        tracing::warn!(
+            "dropped a server's message: max_buffered_bytes is reached, or the node's memory is short"
+        );
         if self.responses.is_empty() {
             return Bytes::new();
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// A killed server that exists for longer is stuck in the kernel, so its memory is no longer expected.
 const DYING_TIMEOUT: Duration = Duration::from_secs(5);
 /// A server that has gained less between two samples is not growing.
-const GAIN_MIN: u64 = 1 << 20;
+pub(super) const GAIN_MIN: u64 = 1 << 20;
 
 pub(super) struct Account {
     pub(super) server: Arc<WatchedServer>,

@@ -2,14 +2,17 @@
 //!
 //! A *poll* reads only the node's totals, and comes sooner the less room there is, as in earlyoom. A *sweep* samples all
 //! servers, each second and whenever the totals have moved enough to matter.
+//!
+//! The node's own buffers get only the memory above the reserve, so that no server is stopped for a large message.
 
-use super::account::Account;
-use super::pressure::{Pressure, Verdict};
+use super::account::{Account, GAIN_MIN};
+use super::pressure::{Candidate, Pressure, Verdict};
 use super::relief::Relief;
 use super::{INTERVAL, Watchdog, time_to_fill};
 use crate::permits::Memory;
 use crate::{Overrun, Permits};
 use nix::unistd::Pid;
+use ringway_http::budget::BUDGET;
 use ringway_os::sys::{MemoryReading, MemorySource, MemorySpace, ProcessSample, System};
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -67,14 +70,18 @@ impl MemoryWatch {
         let expects_relief = !self.paused_since.is_some_and(is_in_vain);
         self.follow(watchdog);
 
-        let began = Instant::now();
+        let (began, buffered) = (Instant::now(), BUDGET.used());
         let Some(reading) = self.system.memory() else { return PAUSED_INTERVAL };
         self.swept.allocated = self.swept.allocated.min(reading.allocated);
         if self.is_sweep_due(reading) {
             self.hold_known_growers(watchdog, reading);
             self.sweep(watchdog, reading, expects_relief);
         }
-        self.poll_interval(self.space(reading)).saturating_sub(began.elapsed()).max(POLL_MIN)
+
+        let space = self.space(reading);
+        let spare = space.free.saturating_sub(self.reserve(space));
+        BUDGET.fit_into_memory(buffered, spare.try_into().unwrap_or(usize::MAX));
+        self.poll_interval(space).saturating_sub(began.elapsed()).max(POLL_MIN)
     }
 
     /// Catches up with the node's servers and its setting.
@@ -227,6 +234,34 @@ impl MemoryWatch {
 }
 
 fn kill(watchdog: &Watchdog, account: &Account) {
-    let used = account.size().max(account.candidate().growth);
-    watchdog.kill(&account.server, Overrun::NodeMemory { used }, used);
+    let (overrun, used) = explain_kill(&account.candidate());
+    watchdog.kill(&account.server, overrun, used);
+}
+
+/// Returns the cause to report, and the server's size.
+fn explain_kill(victim: &Candidate) -> (Overrun, u64) {
+    let used = victim.size.max(victim.growth);
+    let has_grown = victim.growth >= GAIN_MIN;
+    (if has_grown { Overrun::NodeMemory { used } } else { Overrun::NodeShortage { used } }, used)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::pressure::Phase;
+    use super::*;
+
+    #[test]
+    fn only_a_grower_is_said_to_have_grown() {
+        let says_grown = |growth| {
+            let victim = Candidate {
+                size: 21 << 20,
+                growth,
+                grew_at: None,
+                is_starting: false,
+                phase: Phase::Running,
+            };
+            explain_kill(&victim).0.to_string().contains("grew")
+        };
+        assert!(says_grown(9 << 20) && !says_grown(4096));
+    }
 }

@@ -178,7 +178,7 @@ impl Registration {
         // A shell or launcher reports its child's signal as 128 plus the signal's number.
         let signal = status.signal().or(status.code().map(|code| code - 128));
         let used = self.server.peak_memory();
-        let overrun = Overrun::NodeMemory { used };
+        let overrun = Overrun::NodeShortage { used };
         if signal == Some(libc::SIGKILL)
             && self.may_be_oom_victim()
             && self.server.overrun.set(overrun).is_ok()
