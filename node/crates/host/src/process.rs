@@ -68,6 +68,20 @@ pub enum Overrun {
     NodeShortage { used: u64 },
     #[error("its temporary and home folders exceeded the route's max_disk of {} MiB", mib(*.max))]
     RouteDisk { max: u64 },
+    /// The lasting home alone exceeds the limit.
+    #[error(
+        "its home folder exceeded the route's max_disk of {} MiB. Delete files there next: if the folder keeps growing, \
+         the server no longer starts",
+        mib(*.max)
+    )]
+    FullHome { max: u64 },
+    /// No process was started.
+    #[error(
+        "its home folder has kept growing beyond the route's max_disk of {} MiB. Ask the operator to delete files there, \
+         or to raise max_disk",
+        mib(*.max)
+    )]
+    ClosedHome { max: u64 },
     #[error("its files grew to {} MiB, and its node ran out of disk space", mib(*.used))]
     NodeDisk { used: u64 },
 }
@@ -78,7 +92,7 @@ impl Overrun {
         match self {
             Self::RouteMemory { .. } => "route_memory",
             Self::NodeMemory { .. } | Self::NodeShortage { .. } => "node_memory",
-            Self::RouteDisk { .. } => "route_disk",
+            Self::RouteDisk { .. } | Self::FullHome { .. } | Self::ClosedHome { .. } => "route_disk",
             Self::NodeDisk { .. } => "node_disk",
         }
     }
@@ -88,7 +102,10 @@ impl Overrun {
             Self::RouteMemory { .. } | Self::NodeMemory { .. } | Self::NodeShortage { .. } => {
                 Reason::OutOfMemory
             }
-            Self::RouteDisk { .. } | Self::NodeDisk { .. } => Reason::OutOfDisk,
+            Self::RouteDisk { .. }
+            | Self::FullHome { .. }
+            | Self::ClosedHome { .. }
+            | Self::NodeDisk { .. } => Reason::OutOfDisk,
         }
     }
 }

@@ -201,7 +201,7 @@ fn describe_server_failure(reason: Reason) -> Option<String> {
         Reason::CallTimeout => Some("the server did not answer within call_timeout".to_owned()),
         Reason::StateUnavailable(cause) => Some(format!("the server's state is unavailable: {cause}")),
         Reason::OutOfMemory => Some("the server needs more memory than it can get".to_owned()),
-        Reason::OutOfDisk => Some("the server needs more disk space than it can get".to_owned()),
+        Reason::OutOfDisk => Some("the server needs more disk space than it can get; ask the operator to delete its files or give it more".to_owned()),
         Reason::NoHeaders(cause) => Some(cause.to_string()),
         Reason::UpstreamUnreachable => Some("the server is unavailable".to_owned()),
         Reason::UpstreamBroke => Some("the connection to the server broke".to_owned()),

@@ -38,12 +38,13 @@ mod secrets;
 mod watchdog;
 
 use crate::actor::{INPUT_CAPACITY, OUTPUT_CAPACITY};
-use crate::{ChildControl, Cpu, LaunchSpec, Permit, Permits, Spawner};
+use crate::{ChildControl, Cpu, LaunchSpec, Overrun, Permit, Permits, Spawner};
 use guarded::{GuardedChild, GuardianHandle};
 use guardian::SpawnRequest;
 use health::ChildMonitor;
 pub use health::CommandHealth;
 use log::ChildLabel;
+use processes::ProcessTree;
 use proto::wire::StartFailure;
 use ringway_config::{ChildCommand, ServedRoutes};
 use ringway_mcp::channel::Channel;
@@ -191,10 +192,15 @@ impl Children {
     ) -> io::Result<(Channel, ChildControl)> {
         let LaunchSpec { route, command, env, caller, .. } = launch;
         let health = self.health(route, command);
+        let mut request = SpawnRequest::for_command(command, name, folder, env)
+            .inspect_err(|error| health.record_spawn_error(error))?;
+        request.home = command.home_plan(route, *caller, request.folder.as_deref());
+        let folders = Folders::new(command, &request).await;
+        if let Err(overrun) = self.watchdog.admit(route, &folders) {
+            return Ok(self.refuse(overrun));
+        }
+
         let starting = async {
-            let mut request = SpawnRequest::for_command(command, name, folder, env)?;
-            request.home = command.home_plan(route, *caller, request.folder.as_deref());
-            let folders = Folders::new(command, &request).await;
             let child = self.start_guarded(&request).await.map_err(|error| {
                 io::Error::new(error.kind(), format!("can't start {}: {error}", command.display_program()))
             })?;
@@ -227,6 +233,24 @@ impl Children {
             drop(ended);
         });
         Ok((Channel { to, from }, control))
+    }
+
+    /// Returns a child without a process, which ends at its first message. The client then learns the cause as after a
+    /// kill, and the command stays healthy for other callers.
+    fn refuse(&self, overrun: Overrun) -> (Channel, ChildControl) {
+        let ((to, mut messages), (output_tx, from)) = (mpsc::channel(1), mpsc::channel(1));
+        let control = ChildControl {
+            processes: Arc::new(ProcessTree::new(self.system)),
+            ended: CancellationToken::new(),
+            overrun: Arc::new(overrun.into()),
+            caller: Arc::default(),
+        };
+        let ended = control.ended.clone().drop_guard();
+        self.running.spawn(async move {
+            messages.recv().await;
+            drop((output_tx, ended));
+        });
+        (Channel { to, from }, control)
     }
 
     /// Returns the number of children, including those that are exiting.

@@ -162,7 +162,8 @@ impl Account {
         (self.baseline, self.walked_at) = (Some(baseline), Some(Instant::now()));
 
         if let Some((max, _)) = folders.limit().filter(|(_, allowed)| size > *allowed) {
-            watchdog.kill(&self.server, Overrun::RouteDisk { max }, size);
+            let overrun = if home > max { Overrun::FullHome { max } } else { Overrun::RouteDisk { max } };
+            watchdog.kill(&self.server, overrun, size);
         } else if space.free >= 2 * reserve {
             (self.baseline, self.written) = (Some(used), self.written + writes);
         } else if space.free < reserve && used - baseline > reserve / 4 {

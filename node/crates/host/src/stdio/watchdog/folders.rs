@@ -4,7 +4,7 @@ use crate::stdio::guardian::{SpawnRequest, temporary_path};
 use crate::stdio::processes::ProcessTree;
 use ringway_config::ChildCommand;
 use ringway_state::run_blocking;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,30 @@ pub(in crate::stdio) struct Folders {
     last_size: AtomicU64,
 }
 
+/// The size at which a start first found each home above its `max_disk`. Such a home may grow by another `max_disk` over
+/// all its servers. A fixed ceiling would deny the cleanup after one fast write.
+#[derive(Debug, Default)]
+pub(super) struct FullHomes(HashMap<PathBuf, u64>);
+
+/// A home that gets no further server.
+pub(super) struct ClosedHome<'a> {
+    pub(super) path: &'a Path,
+    pub(super) size: u64,
+    pub(super) max: u64,
+}
+
+impl FullHomes {
+    pub(super) fn admit<'a>(&mut self, folders: &'a Folders) -> Result<(), ClosedHome<'a>> {
+        let (Some(path), size) = (&folders.home, folders.inherited) else { return Ok(()) };
+        let Some(max) = folders.max.filter(|max| size > *max) else {
+            self.0.remove(path);
+            return Ok(());
+        };
+        let first_size = *self.0.entry(path.clone()).or_insert(size);
+        if size.saturating_sub(first_size) > max { Err(ClosedHome { path, size, max }) } else { Ok(()) }
+    }
+}
+
 impl Folders {
     /// Lists the folders that may exist before the server starts.
     pub(in crate::stdio) async fn new(command: &ChildCommand, request: &SpawnRequest) -> Self {
@@ -39,7 +63,8 @@ impl Folders {
         if let Some(home) = home.clone().filter(|_| command.disk_max.is_some()) {
             inherited = run_blocking(move || Ok(total_size(walk(&home)))).await.unwrap_or(0);
         }
-        Self { home, state: request.folder.clone(), max: command.disk_max, inherited, ..Self::default() }
+        let (state, last_size) = (request.folder.clone(), inherited.into());
+        Self { temporary: Vec::new(), home, state, max: command.disk_max, inherited, last_size }
     }
 
     /// Adds the temporary directories that the warden has reported.
@@ -95,6 +120,21 @@ fn total_size(files: impl Iterator<Item = Metadata>) -> u64 {
 mod tests {
     use super::*;
     use std::fs;
+
+    #[test]
+    fn full_home_has_a_ceiling() {
+        let mut homes = FullHomes::default();
+        let mut admits = |name: &str, inherited| {
+            let folders = Folders { home: Some(name.into()), max: Some(20), inherited, ..Folders::default() };
+            homes.admit(&folders).is_ok()
+        };
+        assert_eq!(
+            [0, 70, 80, 90, 91, 91].map(|size| admits("a", size)),
+            [true, true, true, true, false, false]
+        );
+        assert!(admits("b", 91));
+        assert_eq!([85, 20, 21, 42].map(|size| admits("a", size)), [true, true, true, false]);
+    }
 
     #[test]
     fn links_and_holes_take_no_space() -> std::io::Result<()> {

@@ -22,6 +22,7 @@ pub(super) use server::WatchedServer;
 
 use crate::{Overrun, Permits};
 use disk::DiskWatch;
+use folders::{ClosedHome, FullHomes};
 use memory::MemoryWatch;
 use proto::id::Principal;
 use ringway_os::sys::{MemorySpace, System};
@@ -59,6 +60,7 @@ pub(super) struct Watchdog {
     oom_kills: Mutex<[Option<u64>; 2]>,
     /// The number of stopped servers, by route and cause.
     overruns: Mutex<BTreeMap<(String, &'static str), u64>>,
+    full_homes: Mutex<FullHomes>,
     /// The threads whose pace depends on the servers and settings.
     pollers: Mutex<Vec<Thread>>,
 }
@@ -86,6 +88,17 @@ impl Watchdog {
             self.repeat("memory-survey", system, move |watchdog| watchdog.survey(system));
         }
         *self.pollers.locked() = pollers;
+    }
+
+    /// Fails if a server with these folders must not start.
+    pub(super) fn admit(&self, route: &str, folders: &Folders) -> Result<(), Overrun> {
+        let admitted = self.full_homes.locked().admit(folders);
+        admitted.map_err(|ClosedHome { path, size, max }| {
+            let (overrun, home) = (Overrun::ClosedHome { max }, path.display());
+            let cause = overrun.word();
+            tracing::warn!(target: "ringway::child", route, %home, bytes = size, cause, "refused to start a stdio server: {overrun}");
+            overrun
+        })
     }
 
     pub(super) fn register(self: &Arc<Self>, server: WatchedServer) -> Registration {
