@@ -16,7 +16,7 @@ pub use linux::Linux;
 pub use portable::Portable;
 pub use reap::reap;
 pub use system::{Clock, FileBroker, FileWatcher, Sandbox, SandboxUnavailable, System, WatchId, WatchKind};
-pub use usage::{MemoryReading, MemorySource, MemorySpace, ProcessSample};
+pub use usage::{MemoryFile, MemoryReading, MemorySource, MemorySpace, ProcessSample};
 
 use std::sync::LazyLock;
 

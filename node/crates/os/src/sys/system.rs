@@ -1,6 +1,6 @@
 //! The interface to the operating system.
 
-use super::usage::{MemoryReading, ProcessSample};
+use super::usage::{MemoryFile, MemoryReading, ProcessSample};
 use nix::sys::stat::FileStat;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -162,6 +162,16 @@ pub trait System: Debug + Sync {
     /// Returns the files that a process holds open, but that have no name.
     fn unlinked_files(&self, _pid: Pid) -> Vec<Metadata> {
         Vec::new()
+    }
+
+    /// Returns the shared-memory files that a process holds open, once for each descriptor. Never waits for a disk.
+    fn memory_files(&self, _pid: Pid) -> Vec<MemoryFile> {
+        Vec::new()
+    }
+
+    /// Returns the directory of named shared memory, and the total size of its files.
+    fn named_memory(&self) -> Option<(&'static str, u64)> {
+        None
     }
 
     /// Asks the scheduler to run this thread soon after it wakes. The thread gets no larger share of the CPU.

@@ -1,6 +1,7 @@
 //! Measurements of memory and processes. All sizes are in bytes.
 
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 /// The memory that this process and its descendants can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,10 +63,24 @@ pub struct ProcessSample {
     pub memory: u64,
     /// The part of `memory` that is in swap.
     pub swapped: u64,
+    /// The part of `memory` that is mapped shared memory.
+    pub mapped_shared: u64,
     /// The number of page faults times the page size. Copying a shared page raises this, but not `memory`.
     pub faulted: u64,
     /// The total of all writes, including those of reaped children.
     pub written: u64,
     /// Includes the time of reaped children.
     pub cpu_time: Duration,
+}
+
+/// A file that consists of memory, and that a process holds open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemoryFile {
+    /// The numbers of the device and the inode.
+    pub id: (u64, u64),
+    pub size: u64,
+    /// `None` if the file ends with its last user.
+    pub path: Option<PathBuf>,
+    pub created: Option<SystemTime>,
+    pub is_writable: bool,
 }

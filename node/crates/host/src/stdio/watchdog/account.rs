@@ -17,7 +17,7 @@ pub(super) struct Account {
     estimate: Estimate,
     /// The machine's shared memory at the last sample.
     shared: u64,
-    /// What the server seems to have written to tmpfs, which is part of no process. Reset with `baseline`.
+    /// What the server seems to have written to tmpfs, including files that it has closed. Reset with `baseline`.
     in_files: u64,
     /// The size that was reserved for the start.
     admitted: u64,
@@ -48,7 +48,7 @@ impl Account {
     }
 
     pub(super) fn size(&self) -> u64 {
-        self.estimate.size
+        self.estimate.total()
     }
 
     pub(super) fn resident_min(&self) -> u64 {
@@ -65,11 +65,17 @@ impl Account {
 
     pub(super) fn sample(&mut self, shared: u64) {
         let previous = std::mem::replace(&mut self.estimate, self.server.sample());
+        // A search of all descriptors is too slow for each sample of each server.
+        if shared != self.shared && (self.estimate.processes != previous.processes || previous.open_files > 0)
+        {
+            self.estimate.open_files = self.server.find_memory_files();
+        }
+
         let [before, after] = [&previous, &self.estimate].map(|tree| tree.sum(|process| process.written));
         self.in_files += after.saturating_sub(before).min(shared.saturating_sub(self.shared));
         self.in_files = self.in_files.saturating_sub(self.shared.saturating_sub(shared));
         self.shared = shared;
-        if self.size() >= previous.size + GAIN_MIN {
+        if self.size() >= previous.total() + GAIN_MIN {
             self.grew_at = Some(Instant::now());
         }
     }
@@ -98,7 +104,7 @@ impl Account {
 
     pub(super) fn pause(&mut self) {
         let server = &self.server;
-        self.pause.get_or_insert_with(|| (server.processes.pause_without_waiting(), server.sample().size));
+        self.pause.get_or_insert_with(|| (server.processes.pause_without_waiting(), server.sample().total()));
     }
 
     pub(super) fn resume(&mut self) {
@@ -137,7 +143,7 @@ impl Account {
             Some((_, paused_size)) => Phase::Paused { gained: size.saturating_sub(*paused_size) },
             None => Phase::Running,
         };
-        let growth = size.saturating_sub(self.baseline) + self.in_files;
+        let growth = size.saturating_sub(self.baseline).max(self.in_files);
         Candidate { size, growth, grew_at: self.grew_at, is_starting: self.server.is_starting(), phase }
     }
 }

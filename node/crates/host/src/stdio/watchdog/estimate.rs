@@ -8,7 +8,10 @@ use ringway_os::sys::ProcessSample;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Estimate {
     pub(super) processes: Vec<ProcessSample>,
+    /// The memory of the processes.
     pub(super) size: u64,
+    /// The size of the shared-memory files that the processes hold open.
+    pub(super) open_files: u64,
     /// Whether `size` may be too high.
     pub(super) is_rough: bool,
 }
@@ -30,6 +33,11 @@ impl Estimate {
     pub(super) fn correct(&mut self, estimated: u64, measured: u64) {
         self.is_rough &= self.size != estimated;
         self.size = measured + self.size.saturating_sub(estimated);
+    }
+
+    /// Adds the open files to the processes. Mapped shared memory is taken to be those files, so no page counts twice.
+    pub(super) fn total(&self) -> u64 {
+        self.size + self.open_files.saturating_sub(self.sum(|process| process.mapped_shared))
     }
 
     pub(super) fn sum<T: std::iter::Sum>(&self, counter: fn(&ProcessSample) -> T) -> T {
@@ -75,6 +83,15 @@ mod tests {
         for (memory, faulted) in [(100, 100), (30, 900), (500, 901)] {
             estimate.update(vec![process(1, memory, faulted)]);
             assert_eq!((estimate.size, estimate.is_rough), (memory, false));
+        }
+    }
+
+    #[test]
+    fn open_files_count_once() {
+        for (open_files, total) in [(0, 100), (30, 100), (80, 150)] {
+            let mut estimate = Estimate { open_files, ..Estimate::default() };
+            estimate.update(vec![ProcessSample { mapped_shared: 30, ..process(1, 100, 100) }]);
+            assert_eq!(estimate.total(), total);
         }
     }
 

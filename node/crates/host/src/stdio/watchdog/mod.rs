@@ -4,7 +4,8 @@
 //! runtime's load:
 //!
 //! - [`memory`] must outrun an allocator. It reads cheap counters, and does what [`pressure`] decides.
-//! - The survey corrects the [`estimate`]s of servers whose processes share memory, which is slow.
+//! - The survey corrects the [`estimate`]s of servers whose processes share memory, which is slow. It also looks for
+//!   leftovers in [`named_memory`].
 //! - [`disk`] walks directories, and may hang with its file system.
 
 mod account;
@@ -12,6 +13,7 @@ mod disk;
 mod estimate;
 mod folders;
 mod memory;
+mod named_memory;
 mod pressure;
 mod relief;
 mod server;
@@ -24,7 +26,9 @@ use crate::{Overrun, Permits};
 use disk::DiskWatch;
 use folders::{ClosedHome, FullHomes};
 use memory::MemoryWatch;
+use named_memory::LeftoverWarning;
 use proto::id::Principal;
+use proto::wire::Reason;
 use ringway_os::sys::{MemorySpace, System};
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
@@ -85,7 +89,8 @@ impl Watchdog {
             memory.poll(self); // before the first start is admitted
             *self.oom_kills.locked() = [system.oom_kills(); 2];
             pollers.push(self.repeat("memory-watch", system, move |watchdog| memory.poll(watchdog)));
-            self.repeat("memory-survey", system, move |watchdog| watchdog.survey(system));
+            let mut leftovers = LeftoverWarning::default();
+            self.repeat("memory-survey", system, move |watchdog| watchdog.survey(system, &mut leftovers));
         }
         *self.pollers.locked() = pollers;
     }
@@ -151,11 +156,16 @@ impl Watchdog {
         spawned.expect("a starting node can create threads").thread().clone()
     }
 
-    fn survey(&self, system: &dyn System) -> Duration {
-        let began = Instant::now();
-        for server in self.servers() {
+    fn survey(&self, system: &dyn System, leftovers: &mut LeftoverWarning) -> Duration {
+        let (began, servers) = (Instant::now(), self.servers());
+        for server in &servers {
             server.correct_estimate();
+            server.find_memory_files();
         }
+        if let Some(memory) = self.memory() {
+            leftovers.check(system, memory, &servers);
+        }
+
         let [_, previous] = *self.oom_kills.locked();
         *self.oom_kills.locked() = [previous, system.oom_kills()];
         INTERVAL.max(began.elapsed() * REST_FACTOR)
@@ -164,8 +174,12 @@ impl Watchdog {
     /// Kills a server that uses `bytes`, unless it has been killed for a limit already.
     fn kill(&self, server: &WatchedServer, overrun: Overrun, bytes: u64) {
         if server.overrun.set(overrun).is_ok() {
+            let files = server.memory_files.locked().clone(); // a dead server holds none
             ringway_state::Processes::kill(&server.processes);
             self.report(server, overrun, bytes, "stopped a stdio server");
+            if overrun.reason() == Reason::OutOfMemory {
+                named_memory::remove_files_of(server, &files, &self.servers());
+            }
         }
     }
 

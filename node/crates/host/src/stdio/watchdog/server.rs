@@ -7,11 +7,11 @@ use crate::stdio::processes::ProcessTree;
 use crate::{LaunchSpec, Overrun};
 use nix::unistd::Pid;
 use proto::id::Principal;
-use ringway_os::sys::ProcessSample;
+use ringway_os::sys::{MemoryFile, ProcessSample};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// What a server uses, over all its processes. Sizes are in bytes.
 #[derive(Clone, Debug)]
@@ -48,6 +48,10 @@ pub(in crate::stdio) struct WatchedServer {
     /// The number of processes at the first response.
     started_with: OnceLock<usize>,
     estimate: Mutex<Estimate>,
+    /// Each file once.
+    pub(super) memory_files: Mutex<Vec<MemoryFile>>,
+    /// The time of the start, if the server is sandboxed.
+    pub(super) sandboxed_since: Option<SystemTime>,
     peak_memory: AtomicU64,
     cpu: Mutex<CpuUsage>,
 }
@@ -85,6 +89,8 @@ impl WatchedServer {
             overrun: Arc::default(),
             started_with: OnceLock::new(),
             estimate: Mutex::default(),
+            memory_files: Mutex::default(),
+            sandboxed_since: launch.command.is_sandboxed.then(SystemTime::now),
             peak_memory: AtomicU64::new(0),
             cpu: Mutex::default(),
         }
@@ -97,7 +103,7 @@ impl WatchedServer {
             caller: self.caller.get().copied(),
             name: self.name.clone(),
             pid: self.pid,
-            memory: self.estimate.locked().size,
+            memory: self.estimate.locked().total(),
             cpu: cpu.cores,
             cpu_time: cpu.total,
             disk: self.folders.last_size(),
@@ -113,7 +119,7 @@ impl WatchedServer {
 
     pub(super) fn update_meter(&self) {
         let estimate = self.estimate.locked();
-        self.meter.set(estimate.size);
+        self.meter.set(estimate.total());
         self.meter
             .set_has_helpers(self.started_with.get().is_some_and(|count| estimate.live_processes() > *count));
     }
@@ -132,12 +138,25 @@ impl WatchedServer {
         let processes = pids.filter_map(|pid| self.processes.system.sample_process(pid)).collect();
         let mut estimate = self.estimate.locked();
         estimate.update(processes);
-        self.peak_memory.fetch_max(estimate.size, Relaxed);
+        self.peak_memory.fetch_max(estimate.total(), Relaxed);
         self.cpu.locked().update(self.spawned_at.elapsed(), estimate.sum(|process| process.cpu_time));
         estimate.clone()
     }
 
-    /// Measures the server exactly if its estimate is rough, and returns its size.
+    /// Finds the shared-memory files that the server holds open, and returns their size.
+    pub(super) fn find_memory_files(&self) -> u64 {
+        let pids = self.processes.list().into_iter();
+        let mut files = Vec::from_iter(pids.flat_map(|pid| self.processes.system.memory_files(pid)));
+        files.sort_unstable_by_key(|file| (file.id, !file.is_writable));
+        files.dedup_by_key(|file| file.id);
+
+        let size = files.iter().map(|file| file.size).sum();
+        *self.memory_files.locked() = files;
+        self.estimate.locked().open_files = size;
+        size
+    }
+
+    /// Measures the server's processes exactly if their estimate is rough, and returns their size.
     pub(super) fn correct_estimate(&self) -> u64 {
         let estimate = self.estimate.locked().clone();
         if !estimate.is_rough {

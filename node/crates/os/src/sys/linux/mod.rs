@@ -9,7 +9,7 @@ mod sandbox;
 mod usage;
 
 use super::system::{Clock, FileBroker, FileWatcher, ProcessUsage, Sandbox, System};
-use crate::sys::{MemoryReading, ProcessSample, SandboxUnavailable};
+use crate::sys::{MemoryFile, MemoryReading, ProcessSample, SandboxUnavailable};
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
@@ -179,6 +179,14 @@ impl System for Linux {
 
     fn unlinked_files(&self, pid: Pid) -> Vec<Metadata> {
         usage::unlinked_files(pid)
+    }
+
+    fn memory_files(&self, pid: Pid) -> Vec<MemoryFile> {
+        usage::memory_files(pid)
+    }
+
+    fn named_memory(&self) -> Option<(&'static str, u64)> {
+        usage::named_memory()
     }
 
     #[expect(unsafe_code, reason = "sched_setattr(2) has no safe wrapper")]
