@@ -228,11 +228,17 @@ impl Hubs {
         id: StateId,
         search: Option<&RoomSearch>,
     ) -> Result<(), JoinError> {
-        let Some(search) = search.filter(|search| !search.is_chosen) else { return Ok(()) };
+        let Some(search) = search else { return Ok(()) };
         let Launcher { states, placement, .. } = &*self.launcher;
-        match placement.choose(RouteId::from_path(&launch.route), &id.0, launch.priority, &search.full).await
-        {
-            Some(node) if node != states.network().me().node => Err(JoinError::StartAt { node, full: None }),
+        let (me, route) = (states.network().me().node, RouteId::from_path(&launch.route));
+        if let Some(node) = placement.roomier_peer(route, id, &search.full).await {
+            return Err(JoinError::StartAt { node, full: Some(me) });
+        }
+        if search.is_chosen {
+            return Ok(());
+        }
+        match placement.choose(route, &id.0, launch.priority, &search.full).await {
+            Some(node) if node != me => Err(JoinError::StartAt { node, full: None }),
             Some(_) | None => Ok(()),
         }
     }

@@ -211,6 +211,7 @@ impl Launcher {
         self.has_helpers.locked().retain(|_, flag| flag.strong_count() > 0);
         self.has_helpers.locked().insert(id, Arc::downgrade(&has_helpers));
         let (channel, control) = self.spawner.spawn(launch, folder, permit).await?;
+        self.placement.record_start(id, control.overrun.clone());
 
         let policy = Policy { overrun: control.overrun.clone(), has_helpers, ..policy };
         let actor = Actor::new(policy, if checkout.is_some() { Saving::Unloaded } else { Saving::Off });

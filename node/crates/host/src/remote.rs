@@ -118,7 +118,10 @@ pub(crate) async fn place(
     loop {
         let mut chosen = None;
         if tried.len() < ATTEMPTS_MAX && (!prefers_here || local_error.is_some()) {
-            chosen = launcher.placement.choose(route, &id.0, launch.priority, &tried).await;
+            chosen = launcher.placement.roomier_peer(route, id, &tried).await;
+            if chosen.is_none() {
+                chosen = launcher.placement.choose(route, &id.0, launch.priority, &tried).await;
+            }
         }
         if chosen.is_none() && matches!(local_error, Some(StartError::State(StateError::DiskDown))) {
             let mut peers = candidates(&launcher.states, id).into_iter().map(|peer| peer.node);
@@ -192,7 +195,7 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
     let changed = match request {
         RemoteRequest::Resume(request) => return run_server(hubs, route, request, link).await,
         RemoteRequest::Load => {
-            return link.send_json(&hubs.launcher.placement.report()).await.unwrap_or_default();
+            return link.send_json(&hubs.launcher.placement.answer()).await.unwrap_or_default();
         }
         RemoteRequest::DeleteSession(id) => ringway_state::operations::delete_session(states, id).await,
         RemoteRequest::StoreRecord(request) => records::store_for_peer(states, request).await,
@@ -207,6 +210,12 @@ pub(super) async fn serve(hubs: &Arc<Hubs>, route: String, request: RemoteReques
 async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, link: FrameLink) {
     let launcher = &hubs.launcher;
     let Some(command) = launcher.command(&route) else { return };
+    if let Some(state) = &request.state
+        && launcher.placement.roomier_peer(RouteId::from_path(&route), state.id, &[]).await.is_some()
+    {
+        return link.send_json(&ResumeReply::NoRoom(Limit::Memory)).await.unwrap_or_default();
+    }
+
     let priority = if request.is_for_listener { Priority::Listener } else { Priority::Call };
     let launch = LaunchSpec { route, command, env: request.env, caller: request.caller, priority };
     let Started { actor, mut attachment, state, .. } =

@@ -183,6 +183,11 @@ impl Ledger {
         self.limits.fits(self.without_expected_exits(measured, &self.typical_sizes(), now).bytes, headroom)
     }
 
+    pub(super) fn free_memory(&self, now: Instant) -> Option<u64> {
+        let measured = self.usage(&Sizes::default(), |entry| !entry.is_exiting(now));
+        Some(self.limits.memory?.budget.saturating_sub(measured.bytes))
+    }
+
     pub(super) fn awaits_exit(&self, now: Instant) -> bool {
         self.expected_exits(now).next().is_some() || self.entries.values().any(|entry| entry.is_exiting(now))
     }

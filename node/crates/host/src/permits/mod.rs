@@ -144,6 +144,11 @@ impl Permits {
         self.ledger.locked().limits.memory
     }
 
+    /// Returns the memory that is free once the stopping servers have exited.
+    pub(crate) fn free_memory(&self) -> Option<u64> {
+        self.ledger.locked().free_memory(Instant::now())
+    }
+
     /// While the disk is full, servers start at this node only if no other node has room.
     pub fn set_disk_full(&self, is_full: bool) {
         self.is_disk_full.store(is_full, Relaxed);

@@ -4,6 +4,7 @@
 //! have the last word. [`shares`] decides, and the [`balancer`] moves running servers.
 
 mod balancer;
+mod outgrown;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -11,13 +12,16 @@ mod tests;
 pub(crate) use shares::Load;
 
 use crate::permits::{Permits, Priority, Room};
-use crate::process::Spawner;
+use crate::process::{Overrun, Spawner};
 use crate::remote::{self, RemoteRequest};
+use outgrown::OutgrownStates;
 use proto::id::{NodeRef, RouteId};
+use proto::wire::StateId;
 use ringway_config::ChildCommand;
 use ringway_runtime::MutexExt;
 use ringway_state::States;
 use shares::Shares;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -51,6 +55,7 @@ pub struct Placement {
     /// This node's latest report.
     reported: Mutex<Load>,
     peers: Mutex<HashMap<NodeRef, PeerLoad>>,
+    outgrown: Mutex<OutgrownStates>,
 }
 
 #[derive(Debug, Default)]
@@ -62,8 +67,8 @@ struct PeerLoad {
 
 impl Placement {
     pub(crate) fn new(permits: Arc<Permits>, spawner: Arc<dyn Spawner>, states: Arc<States>) -> Self {
-        let (neighbors, routes, reported, peers) = Default::default();
-        Self { permits, spawner, states, neighbors, routes, reported, peers }
+        let (neighbors, routes, reported, peers, outgrown) = Default::default();
+        Self { permits, spawner, states, neighbors, routes, reported, peers, outgrown }
     }
 
     pub(crate) fn configure(&self, routes: BTreeMap<String, Arc<ChildCommand>>) {
@@ -105,6 +110,43 @@ impl Placement {
         }
     }
 
+    /// Records that a state's server has started at this node. `overrun` is set if a limit ends the server.
+    pub(crate) fn record_start(&self, id: StateId, overrun: Arc<OnceLock<Overrun>>) {
+        self.outgrown.locked().record_start(id, overrun);
+    }
+
+    /// Returns a peer with more free memory, if this node ran out of memory for the state's latest server. Shares don't
+    /// apply, because they assume a server of typical size.
+    pub(crate) async fn roomier_peer(
+        &self,
+        route: RouteId,
+        id: StateId,
+        tried: &[NodeRef],
+    ) -> Option<NodeRef> {
+        if !self.outgrown.locked().contains(id) {
+            return None;
+        }
+        let (nodes, loads) = self.survey(&id.0);
+        let mut peers = Vec::from_iter(nodes.into_iter().zip(loads).skip(1));
+        peers.retain(|(node, load)| !tried.contains(node) && load.room(route).is_some());
+        peers.sort_by_key(|(_, load)| (load.room(route), Reverse(load.capacity)));
+
+        let mut answers = Vec::new();
+        for (node, _) in peers.into_iter().take(ATTEMPTS_MAX) {
+            answers.extend(self.ask(node).await.map(|load| (node, load)));
+        }
+        shares::roomiest(answers, route, self.free_mib()?)
+    }
+
+    /// Returns this node's load for a peer that has asked.
+    pub(crate) fn answer(&self) -> Load {
+        Load { free: self.free_mib(), ..self.report() }
+    }
+
+    fn free_mib(&self) -> Option<u64> {
+        Some(self.permits.free_memory()? >> 20)
+    }
+
     /// Returns whether every peer reports its load.
     pub fn knows_all_peers(&self) -> bool {
         self.states.network().others().iter().all(|peer| self.knows(peer.node))
@@ -127,7 +169,7 @@ impl Placement {
 
     /// Returns this node's load for its peers. A failing command is left out, since a node without servers would
     /// otherwise attract every start.
-    pub(crate) fn report(&self) -> Load {
+    fn report(&self) -> Load {
         let mut reported = self.reported.locked();
         let load = self.own_load(|route, command| !self.spawner.is_failing(route, command));
         if (load.capacity, &load.routes) != (reported.capacity, &reported.routes) {
@@ -149,6 +191,7 @@ impl Placement {
             version: 0,
             capacity: capacity.try_into().unwrap_or(u32::MAX),
             routes: self.permits.occupancy(routes.keys().map(|route| RouteId::from_path(route))),
+            free: None,
         }
     }
 
@@ -177,8 +220,11 @@ impl Placement {
 
     /// Asks a peer for its load, and returns whether the peer has answered.
     async fn refresh(&self, node: NodeRef) -> bool {
-        let load = timeout(ASK_TIMEOUT, remote::ask(&self.states, node, &RemoteRequest::Load)).await;
-        load.ok().flatten().map(|load| self.observe(node, load)).is_some()
+        self.ask(node).await.map(|load| self.observe(node, load)).is_some()
+    }
+
+    async fn ask(&self, node: NodeRef) -> Option<Load> {
+        timeout(ASK_TIMEOUT, remote::ask(&self.states, node, &RemoteRequest::Load)).await.ok()?
     }
 
     fn observe(&self, node: NodeRef, load: Load) {

@@ -24,6 +24,9 @@ pub(crate) struct Load {
     pub(crate) capacity: u32,
     /// The number of servers and the room, for each route that the node can run.
     pub(crate) routes: Vec<(RouteId, u32, Room)>,
+    /// The free memory in MiB. Only in the answer to a peer, because each change would be gossiped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) free: Option<u64>,
 }
 
 impl Load {
@@ -46,6 +49,12 @@ impl Load {
         let selected = self.routes.iter().filter(|(id, ..)| routes.contains(id));
         selected.map(|(_, servers, _)| u64::from(*servers)).reduce(|sum, servers| sum + servers)
     }
+}
+
+/// Returns the peer with room for the route and the most free memory, if that is more than `own_free`.
+pub(super) fn roomiest<T>(peers: Vec<(T, Load)>, route: RouteId, own_free: u64) -> Option<T> {
+    let roomier = peers.into_iter().filter(|(_, load)| load.has_room(route) && load.free > Some(own_free));
+    roomier.max_by_key(|(_, load)| load.free).map(|(peer, _)| peer)
 }
 
 /// The shares of one route, among nodes in ring order.

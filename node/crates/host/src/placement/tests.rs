@@ -1,7 +1,11 @@
-use super::shares::{Load, Shares};
+use super::outgrown::OutgrownStates;
+use super::shares::{Load, Shares, roomiest};
+use crate::Overrun;
 use crate::permits::Room;
 use proto::id::RouteId;
+use proto::wire::StateId;
 use ringway_state::rng::{Rng, seeds};
+use std::sync::{Arc, OnceLock};
 
 const ROUTE: RouteId = RouteId(1);
 
@@ -89,7 +93,7 @@ fn clusters() -> impl Iterator<Item = Cluster> {
 }
 
 fn load(capacity: u32, servers: u32, room: Room) -> Load {
-    Load { version: 1, capacity, routes: vec![(ROUTE, servers, room)] }
+    Load { version: 1, capacity, routes: vec![(ROUTE, servers, room)], free: None }
 }
 
 fn shares(nodes: &[Load]) -> Shares<'_> {
@@ -144,6 +148,33 @@ fn room_ranks_before_share_and_ring_order() {
     let nodes = nodes.map(|(servers, room)| load(1, servers, room));
     assert_eq!(shares(&nodes).rank(Room::Free), [3, 4, 2, 1, 0]);
     assert_eq!(shares(&nodes).rank(Room::Ample), [4, 2, 3, 1, 0]);
+}
+
+#[test]
+fn state_is_outgrown_from_a_kill_until_its_next_start() {
+    let mut outgrown = OutgrownStates::default();
+    let ids = [1, 2, 3].map(|byte| StateId([byte; 16]));
+    for (id, overrun) in
+        ids.into_iter().zip([Overrun::NodeMemory { used: 1 }, Overrun::RouteMemory { max: 1 }])
+    {
+        let ending = Arc::new(OnceLock::new());
+        outgrown.record_start(id, ending.clone());
+        outgrown.record_start(ids[2], Arc::default());
+        assert!(!outgrown.contains(id));
+        ending.get_or_init(|| overrun);
+    }
+    assert_eq!(ids.map(|id| outgrown.contains(id)), [true, false, false]);
+    outgrown.record_start(ids[0], Arc::default());
+    assert!(!outgrown.contains(ids[0]));
+}
+
+#[test]
+fn outgrown_state_goes_to_the_most_free_memory() {
+    let peers =
+        [(Some(900), Room::Full), (Some(300), Room::Ample), (Some(400), Room::Free), (None, Room::Ample)];
+    let peers = Vec::from_iter((0..).zip(peers.map(|(free, room)| Load { free, ..load(1, 0, room) })));
+    assert_eq!(roomiest(peers.clone(), ROUTE, 200), Some(2));
+    assert_eq!(roomiest(peers, ROUTE, 400), None);
 }
 
 #[test]
