@@ -158,7 +158,7 @@ impl Hubs {
             Policy { scope, resolved, profile: join.profile.clone(), ..self.launcher.policy(&launch) };
 
         let id = caller_state_id(&launch.route, owner);
-        let slot = self.slot((RouteId::from_path(&launch.route), id));
+        let slot = self.slot((RouteId::from_path(&launch.route), id), SlotState::default());
         let arrived = Instant::now();
         let SlotState { latest, refusal } = &mut *slot.lock().await;
         if let Some((actor, began)) = &*latest {
@@ -267,18 +267,16 @@ impl Hubs {
     pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>, has_relay: bool) {
         actor.update(|machine| machine.policy.has_relay = has_relay);
         let id = random_state_id(); // no other session joins
-        let slot =
-            Arc::new(Slot::new(SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None }));
-        let mut slots = self.slots.locked();
-        slots.retain(|_, slot| slot.strong_count() > 0);
-        slots.insert((RouteId::from_path(&launch.route), id), Arc::downgrade(&slot));
+        let state = SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None };
+        let slot = self.slot((RouteId::from_path(&launch.route), id), state);
         ringway_runtime::spawn(self.clone().watch(id, launch.clone(), actor, slot));
     }
 
-    fn slot(&self, key: SlotKey) -> Arc<Slot> {
+    /// Returns the key's slot, which begins with `initial` if it is new.
+    fn slot(&self, key: SlotKey, initial: SlotState) -> Arc<Slot> {
         let mut slots = self.slots.locked();
         slots.retain(|_, slot| slot.strong_count() > 0);
-        let slot = slots.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        let slot = slots.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Slot::new(initial)));
         slots.insert(key, Arc::downgrade(&slot));
         slot
     }

@@ -140,15 +140,33 @@ impl LaunchSpec {
 /// Why a server was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("the {}'s {} leaves no room for it", .0.scope(), .0.setting())]
+    #[error("{}", explain_no_room(*.0))]
     NoRoom(Limit),
     /// The state can't be opened, or the process can't be created.
     #[error("{0}")]
     State(StateError),
 }
 
+fn explain_no_room(limit: Limit) -> String {
+    if limit == Limit::Memory {
+        return "the node has no free memory for it".into(); // the limit may be a cgroup's or the machine's
+    }
+    format!("the {}'s {} leaves no room for it", limit.scope(), limit.setting())
+}
+
 impl<E: Into<StateError>> From<E> for StartError {
     fn from(error: E) -> Self {
         Self::State(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_memory_blames_no_setting() {
+        let names = |limit: Limit| StartError::NoRoom(limit).to_string().contains(limit.setting());
+        assert!(names(Limit::RouteSessions) && !names(Limit::Memory));
     }
 }

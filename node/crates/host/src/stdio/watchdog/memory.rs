@@ -8,7 +8,7 @@
 use super::account::{Account, GAIN_MIN};
 use super::pressure::{Candidate, Pressure, Verdict};
 use super::relief::Relief;
-use super::{INTERVAL, Watchdog, time_to_fill};
+use super::{INTERVAL, NodeMemory, Watchdog, time_to_fill};
 use crate::permits::Memory;
 use crate::{Overrun, Permits};
 use nix::unistd::Pid;
@@ -144,7 +144,7 @@ impl MemoryWatch {
         }
         let memory = Memory { limit: space.limit, budget: space.free + self.servers_size() };
         self.permits.set_memory(memory);
-        *watchdog.space.locked() = Some(space);
+        *watchdog.memory.locked() = Some(NodeMemory::new(space, self.node.memory + self.servers_size()));
 
         let (now, has_paused) = (Instant::now(), self.accounts.iter().any(Account::is_paused));
         self.paused_since = has_paused.then(|| self.paused_since.unwrap_or(now));
@@ -249,6 +249,12 @@ fn explain_kill(victim: &Candidate) -> (Overrun, u64) {
 mod tests {
     use super::super::pressure::Phase;
     use super::*;
+
+    #[test]
+    fn usage_can_exceed_max_memory() {
+        let used = |source| NodeMemory::new(MemorySpace { limit: 100, free: 0, source }, 130).used;
+        assert_eq!([used(MemorySource::Setting), used(MemorySource::CgroupV2)], [130, 100]);
+    }
 
     #[test]
     fn only_a_grower_is_said_to_have_grown() {

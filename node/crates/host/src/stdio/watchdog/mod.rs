@@ -29,7 +29,7 @@ use memory::MemoryWatch;
 use named_memory::LeftoverWarning;
 use proto::id::Principal;
 use proto::wire::Reason;
-use ringway_os::sys::{MemorySpace, System};
+use ringway_os::sys::{MemorySource, MemorySpace, System};
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
@@ -48,9 +48,18 @@ const REST_FACTOR: u32 = 20;
 #[derive(Clone, Copy, Debug)]
 pub struct NodeMemory {
     pub limit: u64,
+    /// Can exceed a `max_memory` that was lowered.
     pub used: u64,
     /// What sets the limit.
     pub source: &'static str,
+}
+
+impl NodeMemory {
+    /// `own` is the memory of the node and its servers.
+    fn new(space: MemorySpace, own: u64) -> Self {
+        let used = if space.source == MemorySource::Setting { own } else { space.used() };
+        Self { limit: space.limit, used, source: space.source.name() }
+    }
 }
 
 /// The state that the threads share. They exit when it is dropped.
@@ -59,7 +68,7 @@ pub(super) struct Watchdog {
     servers: Mutex<Vec<Arc<WatchedServer>>>,
     /// The node's `max_memory`.
     memory_max: Mutex<Option<u64>>,
-    space: Mutex<Option<MemorySpace>>,
+    memory: Mutex<Option<NodeMemory>>,
     /// The kernel's count at the last two surveys, the older first.
     oom_kills: Mutex<[Option<u64>; 2]>,
     /// The number of stopped servers, by route and cause.
@@ -123,8 +132,7 @@ impl Watchdog {
     }
 
     pub(super) fn memory(&self) -> Option<NodeMemory> {
-        let space = (*self.space.locked())?;
-        Some(NodeMemory { limit: space.limit, used: space.used(), source: space.source.name() })
+        *self.memory.locked()
     }
 
     pub(super) fn overruns(&self) -> Vec<(String, &'static str, u64)> {
