@@ -84,6 +84,11 @@ pub enum Overrun {
     ClosedHome { max: u64 },
     #[error("its files grew to {} MiB, and its node ran out of disk space", mib(*.used))]
     NodeDisk { used: u64 },
+    /// No process was started.
+    #[error(
+        "its home folder has kept growing while its node is short of disk space. Ask the operator to free some space"
+    )]
+    NoDiskForHome,
 }
 
 impl Overrun {
@@ -93,7 +98,7 @@ impl Overrun {
             Self::RouteMemory { .. } => "route_memory",
             Self::NodeMemory { .. } | Self::NodeShortage { .. } => "node_memory",
             Self::RouteDisk { .. } | Self::FullHome { .. } | Self::ClosedHome { .. } => "route_disk",
-            Self::NodeDisk { .. } => "node_disk",
+            Self::NodeDisk { .. } | Self::NoDiskForHome => "node_disk",
         }
     }
 
@@ -105,7 +110,8 @@ impl Overrun {
             Self::RouteDisk { .. }
             | Self::FullHome { .. }
             | Self::ClosedHome { .. }
-            | Self::NodeDisk { .. } => Reason::OutOfDisk,
+            | Self::NodeDisk { .. }
+            | Self::NoDiskForHome => Reason::OutOfDisk,
         }
     }
 }

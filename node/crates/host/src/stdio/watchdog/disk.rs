@@ -5,6 +5,7 @@
 
 use super::{INTERVAL, REST_FACTOR, Watchdog, WatchedServer, time_to_fill};
 use crate::{Overrun, Permits};
+use ringway_runtime::MutexExt;
 use ringway_state::DiskSpace;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -61,6 +62,9 @@ impl DiskWatch {
         self.follow(watchdog);
         let space = self.space();
         self.report_fullness(space);
+        if space.free >= reserve(space) {
+            watchdog.full_homes.locked().end_shortage();
+        }
         if self.accounts.is_empty() {
             self.free_max = space.free;
             return INTERVAL;
@@ -167,6 +171,9 @@ impl Account {
         } else if space.free >= 2 * reserve {
             (self.baseline, self.written) = (Some(used), self.written + writes);
         } else if space.free < reserve && used - baseline > reserve / 4 {
+            if home > reserve / 4 && self.server.overrun.get().is_none() {
+                watchdog.full_homes.locked().count_kill(folders);
+            }
             watchdog.kill(&self.server, Overrun::NodeDisk { used }, used);
         }
     }

@@ -1,5 +1,6 @@
 //! Measures a server's directories in `state_dir`.
 
+use crate::Overrun;
 use crate::stdio::guardian::{SpawnRequest, temporary_path};
 use crate::stdio::processes::ProcessTree;
 use ringway_config::ChildCommand;
@@ -15,6 +16,8 @@ use walkdir::WalkDir;
 const BLOCK_LEN: u64 = 512;
 /// What an empty file counts, since it takes an inode.
 const FILE_LEN_MIN: u64 = 4096;
+/// Each kill takes a quarter of the disk's reserve, so a caller gets one chance to clean up, and half stays free.
+const KILLS_MAX: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(in crate::stdio) struct Folders {
@@ -30,27 +33,39 @@ pub(in crate::stdio) struct Folders {
     last_size: AtomicU64,
 }
 
-/// The size at which a start first found each home above its `max_disk`. Such a home may grow by another `max_disk` over
-/// all its servers. A fixed ceiling would deny the cleanup after one fast write.
+/// Bounds the lasting homes over all their servers, since each server may add something before it is stopped.
 #[derive(Debug, Default)]
-pub(super) struct FullHomes(HashMap<PathBuf, u64>);
-
-/// A home that gets no further server.
-pub(super) struct ClosedHome<'a> {
-    pub(super) path: &'a Path,
-    pub(super) size: u64,
-    pub(super) max: u64,
+pub(super) struct FullHomes {
+    /// The size at which a start first found each home above its `max_disk`. Such a home may grow by another `max_disk`.
+    /// A fixed ceiling would deny the cleanup after one fast write.
+    first_sizes: HashMap<PathBuf, u64>,
+    /// The number of each home's servers that were killed during the present shortage of disk space.
+    kills: HashMap<PathBuf, u32>,
 }
 
 impl FullHomes {
-    pub(super) fn admit<'a>(&mut self, folders: &'a Folders) -> Result<(), ClosedHome<'a>> {
-        let (Some(path), size) = (&folders.home, folders.inherited) else { return Ok(()) };
+    /// Fails with the home if that gets no further server.
+    pub(super) fn admit<'a>(&mut self, folders: &'a Folders) -> Result<(), (&'a Path, Overrun)> {
+        let (Some(home), size) = (&folders.home, folders.inherited) else { return Ok(()) };
+        if self.kills.get(home) >= Some(&KILLS_MAX) {
+            return Err((home, Overrun::NoDiskForHome));
+        }
         let Some(max) = folders.max.filter(|max| size > *max) else {
-            self.0.remove(path);
+            self.first_sizes.remove(home);
             return Ok(());
         };
-        let first_size = *self.0.entry(path.clone()).or_insert(size);
-        if size.saturating_sub(first_size) > max { Err(ClosedHome { path, size, max }) } else { Ok(()) }
+        let first_size = *self.first_sizes.entry(home.clone()).or_insert(size);
+        if size.saturating_sub(first_size) > max { Err((home, Overrun::ClosedHome { max })) } else { Ok(()) }
+    }
+
+    pub(super) fn count_kill(&mut self, folders: &Folders) {
+        if let Some(home) = &folders.home {
+            *self.kills.entry(home.clone()).or_default() += 1;
+        }
+    }
+
+    pub(super) fn end_shortage(&mut self) {
+        self.kills.clear();
     }
 }
 
@@ -134,6 +149,18 @@ mod tests {
         );
         assert!(admits("b", 91));
         assert_eq!([85, 20, 21, 42].map(|size| admits("a", size)), [true, true, true, false]);
+    }
+
+    #[test]
+    fn second_kill_closes_a_home_during_a_shortage() {
+        let (mut homes, folders) =
+            (FullHomes::default(), Folders { home: Some("a".into()), ..Folders::default() });
+        for is_admitted in [true, false] {
+            homes.count_kill(&folders);
+            assert_eq!(homes.admit(&folders).is_ok(), is_admitted);
+        }
+        homes.end_shortage();
+        assert!(homes.admit(&folders).is_ok());
     }
 
     #[test]

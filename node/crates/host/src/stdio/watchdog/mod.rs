@@ -24,7 +24,7 @@ pub(super) use server::WatchedServer;
 
 use crate::{Overrun, Permits};
 use disk::DiskWatch;
-use folders::{ClosedHome, FullHomes};
+use folders::FullHomes;
 use memory::MemoryWatch;
 use named_memory::LeftoverWarning;
 use proto::id::Principal;
@@ -107,10 +107,9 @@ impl Watchdog {
     /// Fails if a server with these folders must not start.
     pub(super) fn admit(&self, route: &str, folders: &Folders) -> Result<(), Overrun> {
         let admitted = self.full_homes.locked().admit(folders);
-        admitted.map_err(|ClosedHome { path, size, max }| {
-            let (overrun, home) = (Overrun::ClosedHome { max }, path.display());
-            let cause = overrun.word();
-            tracing::warn!(target: "ringway::child", route, %home, bytes = size, cause, "refused to start a stdio server: {overrun}");
+        admitted.map_err(|(home, overrun)| {
+            let (home, cause) = (home.display(), overrun.word());
+            tracing::warn!(target: "ringway::child", route, %home, cause, "refused to start a stdio server: {overrun}");
             overrun
         })
     }
