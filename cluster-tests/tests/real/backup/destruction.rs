@@ -7,6 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use cluster_tests::chaos::state::{Client, Server};
 use cluster_tests::real::{Cluster, Cost, wait_for};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -82,30 +86,37 @@ async fn start_proxy(store: SocketAddr) -> (watch::Sender<Option<HeldCommits>>, 
     let (holding, setting) = watch::channel(None);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward(client, store, setting.borrow().clone()));
+            let setting = setting.clone();
+            let service = hyper::service::service_fn(move |request| {
+                // The request has its own task and connection, so that it outlives its client.
+                let forwarding = tokio::spawn(forward(request, store, setting.borrow().clone()));
+                async { forwarding.await? }
+            });
+            let server = hyper::server::conn::http1::Builder::new();
+            tokio::spawn(server.serve_connection(TokioIo::new(client), service));
         }
     });
     (holding, address)
 }
 
-async fn forward(mut client: TcpStream, store: SocketAddr, held: Option<HeldCommits>) -> std::io::Result<()> {
-    let mut head = [0; 200];
-    client.peek(&mut head).await?;
-    let is_commit = head.starts_with(b"PUT") && String::from_utf8_lossy(&head).contains(".commit");
+async fn forward(
+    request: Request<Incoming>,
+    store: SocketAddr,
+    held: Option<HeldCommits>,
+) -> anyhow::Result<Response<Incoming>> {
+    let (head, body) = request.into_parts();
+    let body = Full::new(body.collect().await?.to_bytes());
+    let is_commit = head.method == "PUT" && head.uri.path().contains(".commit");
     if let Some(held) = held.filter(|_| is_commit) {
         let (handle, released) = oneshot::channel();
         drop(held.send(handle).await);
         let _ = released.await;
     }
 
-    // The store must not learn that the client is gone, or it would cancel the request.
-    let mut store = TcpStream::connect(store).await?;
-    let ((mut requests, mut to_client), (mut responses, mut to_store)) = (client.split(), store.split());
-    tokio::try_join!(
-        tokio::io::copy(&mut requests, &mut to_store),
-        tokio::io::copy(&mut responses, &mut to_client)
-    )
-    .map(drop)
+    let stream = TokioIo::new(TcpStream::connect(store).await?);
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+    tokio::spawn(connection);
+    Ok(sender.send_request(Request::from_parts(head, body)).await?)
 }
 
 struct Scenario {
