@@ -51,7 +51,7 @@ persistence:
 
 # Continuous backup of that state to object storage.
 backup:
-  url: ""                 # s3://BUCKET/PREFIX or az://CONTAINER/PREFIX; empty for no backup
+  url: ""                 # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; empty for no backup
   # A Secret that you create, with `backup.key` from `ringway secret`. Keep a copy of the key outside this cluster.
   existingSecret: ""
   # Such as region or endpoint. "${file:/run/ringway-backup/NAME}" is another entry of the Secret.

@@ -21,6 +21,9 @@ pub enum BackupError {
     LaterFormat,
     #[error("the backup's store ignores If-None-Match, so nodes could overwrite each other's uploads")]
     NoConditionalWrites,
+    /// The store can never serve with these settings. Holds the store's explanation.
+    #[error("the backup's store is not supported: {0}")]
+    Unsupported(String),
     #[error("the backup is read_only")]
     ReadOnly,
     #[error("another node is writing this state's backup")]
@@ -29,6 +32,8 @@ pub enum BackupError {
     Missing(String),
     #[error("object {0} is damaged")]
     Damaged(String),
+    #[error("object {0} is in an archive storage class, and can't be read until the store has restored it")]
+    Archived(String),
     #[error("the backup has no such state or generation")]
     NoSuchState,
     #[error("the backup has no snapshot of this state that is so old")]

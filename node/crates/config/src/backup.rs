@@ -24,10 +24,16 @@ const AZURE_SECRETS: [&str; 8] = [
     "AZURE_STORAGE_SAS_TOKEN",
     "AZURE_STORAGE_TOKEN",
 ];
+const GOOGLE_SECRETS: [&str; 2] = ["GOOGLE_BEARER_TOKEN", "GOOGLE_SERVICE_ACCOUNT_KEY"];
+/// The variables that name a file with Google's credentials. The options have the same names in lower case, with or
+/// without `google_`.
+const GOOGLE_KEY_FILES: [&str; 3] =
+    ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupTarget {
     S3 { bucket: String, prefix: String },
+    Google { bucket: String, prefix: String },
     Azure { container: String, prefix: String },
     Folder(PathBuf),
 }
@@ -56,6 +62,7 @@ impl BackupTarget {
             !name.is_empty() && rest.chars().all(|c| c.is_ascii_alphanumeric() || "/.-_".contains(c));
         match scheme {
             "s3" if is_plain => Some(Self::S3 { bucket: name, prefix }),
+            "gs" if is_plain => Some(Self::Google { bucket: name, prefix }),
             "az" if is_plain => Some(Self::Azure { container: name, prefix }),
             "file" if !rest.is_empty() => Some(Self::Folder(resolve_path(base_dir, rest))),
             _ => None,
@@ -67,6 +74,7 @@ impl fmt::Display for BackupTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Self::Google { bucket, prefix } => write!(f, "gs://{bucket}/{prefix}"),
             Self::Azure { container, prefix } => write!(f, "az://{container}/{prefix}"),
             Self::Folder(path) => path.display().fmt(f),
         }
@@ -133,7 +141,7 @@ impl BackupSettings {
         if target.is_none() {
             errors.add(
                 url.location,
-                "backup url must be s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or a folder",
+                "backup url must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a folder",
             );
         }
 
@@ -168,10 +176,24 @@ impl BackupSettings {
             |names: &[&str]| names.iter().map(|name| ValueSource::Env((*name).to_owned())).collect();
         let of_target = match &self.target {
             BackupTarget::S3 { .. } => variables(&S3_SECRETS),
+            BackupTarget::Google { .. } => {
+                [variables(&GOOGLE_SECRETS), variables(&GOOGLE_KEY_FILES), self.google_key_files()].concat()
+            }
             BackupTarget::Azure { .. } => variables(&AZURE_SECRETS),
             BackupTarget::Folder(path) => vec![ValueSource::File(path.clone())],
         };
         [self.sources.clone(), of_target].concat()
+    }
+
+    fn google_key_files(&self) -> Vec<ValueSource> {
+        let mut paths: Vec<PathBuf> = Vec::new();
+        for variable in GOOGLE_KEY_FILES {
+            let option = variable.to_ascii_lowercase();
+            let names = [&option, option.trim_start_matches("google_")];
+            paths.extend(names.into_iter().filter_map(|name| self.options.get(name)).map(PathBuf::from));
+            paths.extend(std::env::var_os(variable).map(PathBuf::from));
+        }
+        paths.iter().filter_map(|path| std::path::absolute(path).ok()).map(ValueSource::File).collect()
     }
 }
 
@@ -190,6 +212,7 @@ mod tests {
     fn reads_each_kind_of_target() {
         for (url, shown) in [
             ("s3://b/p/q/", "s3://b/p/q"),
+            ("gs://b/p", "gs://b/p"),
             ("az://c", "az://c/"),
             ("file:///mnt", "/mnt"),
             ("x", "/etc/ringway/x"),
@@ -222,5 +245,15 @@ mod tests {
         let hidden = config.private.snapshot().variables;
         assert!(hidden.contains("UNSET_TOKEN") && hidden.contains("AWS_SECRET_ACCESS_KEY"));
         assert!(!format!("{:?}", config.fixed_settings()).contains("hunter2"));
+    }
+
+    #[test]
+    fn hides_google_credentials() {
+        let config =
+            load("KEY\nurl = 'gs://b'\noptions = { service_account = '/keys/a.json' }").expect("valid");
+        let hidden = config.private.snapshot();
+        assert!(hidden.variables.contains("GOOGLE_SERVICE_ACCOUNT_KEY"));
+        assert!(hidden.variables.contains("GOOGLE_APPLICATION_CREDENTIALS"));
+        assert!(hidden.files.contains(Path::new("/keys/a.json")));
     }
 }

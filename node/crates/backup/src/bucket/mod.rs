@@ -1,8 +1,20 @@
 //! The operations that a repository needs of its store. Only this folder uses the `object_store` crate.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`remote`] | performs the operations with the library |
+//! | [`options`] | configures the library for each kind of store |
+//! | [`http`], [`pool`], [`retry`] | send the library's requests |
+//! | [`refusal`] | reads a store's error response |
 
-mod crypto;
 mod http;
+mod options;
+mod pool;
+mod refusal;
 mod remote;
+mod retry;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use remote::RemoteBucket;
 
@@ -16,7 +28,8 @@ pub(crate) type Visitor<'a> = &'a mut (dyn FnMut(&str, u64) + Send);
 
 #[async_trait]
 pub(crate) trait Bucket: Send + Sync {
-    /// Creates an object, or fails with [`Conflict`](crate::BackupError::Conflict) if it exists.
+    /// Creates an object, or fails with [`Conflict`](crate::BackupError::Conflict) if it exists. Requests are
+    /// retried, so the existing object may be the result of this call.
     async fn create(&self, name: &str, data: Bytes) -> Result<()>;
 
     async fn put(&self, name: &str, data: Bytes) -> Result<()>;
