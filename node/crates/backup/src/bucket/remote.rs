@@ -67,10 +67,11 @@ impl RemoteBucket {
         written
     }
 
-    /// Returns whether a folder's file ends before `offset`. The library has no public error for that case.
-    async fn is_short_file(&self, path: &Path, offset: Option<u64>) -> bool {
-        let (BackupTarget::Folder(_), Some(offset)) = (&self.target, offset) else { return false };
-        self.store().head(path).await.is_ok_and(|file| file.size <= offset)
+    /// Returns whether a read has failed because the object ends before `offset`. A folder and Azurite send no 416, and
+    /// the library has no public error for that case.
+    async fn is_truncated(&self, error: &Error, path: &Path, offset: Option<u64>) -> bool {
+        let (None, Some(offset)) = (find_cause::<HttpError>(error), offset) else { return false };
+        self.store().head(path).await.is_ok_and(|object| object.size <= offset)
     }
 }
 
@@ -93,7 +94,9 @@ impl Bucket for RemoteBucket {
         match self.store().get_opts(&path, options).await {
             Ok(object) => object.bytes().await.map_err(convert),
             Err(Error::NotFound { .. }) => Err(BackupError::Missing(name.to_owned())),
-            Err(_) if self.is_short_file(&path, offset).await => Err(BackupError::Damaged(name.to_owned())),
+            Err(error) if self.is_truncated(&error, &path, offset).await => {
+                Err(BackupError::Damaged(name.to_owned()))
+            }
             Err(error) => Err(convert(error)),
         }
     }
