@@ -302,13 +302,20 @@ tests:
               summary: "Nodes differ in their keys"
               description: "Clients may get different answers from different nodes, a revoked key may still work, or the backup may lack states. ringway members names the nodes."
 
-  - name: the backup is behind, or is not restored
+  - name: the backup is behind, not restored, written by another cluster, or damaged
     interval: 1m
     input_series:
       - { series: 'ringway_backup_lag_seconds{job="ringway",instance="a",cluster="c"}', values: "0+60x60" }
       - { series: 'ringway_backup_lag_seconds{job="ringway",instance="b",cluster="c"}', values: "3x60" }
       - { series: 'ringway_backup_unrestored_states{job="ringway",instance="a",cluster="c"}', values: "2x60" }
       - { series: 'ringway_backup_unrestored_states{job="ringway",instance="b",cluster="c"}', values: "0x60" }
+      - { series: 'ringway_backup_lag_seconds{job="ringway",instance="d",cluster="c"}', values: "0+60x60" }
+      - { series: 'ringway_backup_locked_out{job="ringway",instance="d",cluster="c"}', values: "1x60" }
+      - { series: 'ringway_backup_compared{job="ringway",instance="d",cluster="c"}', values: "0x60" }
+      - { series: 'ringway_backup_locked_out{job="ringway",instance="a",cluster="c"}', values: "0x60" }
+      - { series: 'ringway_backup_compared{job="ringway",instance="a",cluster="c"}', values: "0x60" }
+      - { series: 'ringway_backup_repairs_total{job="ringway",instance="a",cluster="c"}', values: "0x20 1x40" }
+      - { series: 'ringway_backup_unerased_states{job="ringway",instance="a",cluster="c"}', values: "1x60" }
     alert_rule_test:
       - { eval_time: 5m, alertname: RingwayBackupBehind, exp_alerts: [] }
       - eval_time: 20m
@@ -317,7 +324,7 @@ tests:
           - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
             exp_annotations:
               summary: "The backup is more than a minute behind a"
-              description: "Calls are not affected, but a loss of all disks would lose these changes. The log of this node has the cause, and ringway backup tests the access."
+              description: "The states that the cluster holds keep working, but a loss of all disks would lose these changes. The log of this node has the cause, and ringway backup tests the access."
       - { eval_time: 5m, alertname: RingwayBackupNotRestored, exp_alerts: [] }
       - eval_time: 20m
         alertname: RingwayBackupNotRestored
@@ -326,6 +333,34 @@ tests:
             exp_annotations:
               summary: "a serves states that don't continue the data in the backup"
               description: "Compare the generations in ringway backup. Then restore the other data, or discard it with ringway backup delete."
+      - eval_time: 40m
+        alertname: RingwayBackupLockedOut
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: d, cluster: c }
+            exp_annotations:
+              summary: "d backs nothing up, because another cluster writes its backup"
+              description: "Give this cluster its own backup url, or set read_only. If the other cluster is the wrong writer, run ringway backup take-over."
+      - eval_time: 40m
+        alertname: RingwayBackupIncomplete
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "The cluster of a may lack states that the backup has"
+              description: "New callers depend on the backup's store until all states are restored. The log of this node has the cause, and ringway backup restore --all names the states."
+      - eval_time: 40m
+        alertname: RingwayBackupDamaged
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "a has found objects of the backup missing or unreadable"
+              description: "The present versions were uploaded again, but earlier snapshots may be lost. Check the bucket's lifecycle rules, and run ringway backup verify."
+      - eval_time: 40m
+        alertname: RingwayBackupNotErased
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ringway, instance: a, cluster: c }
+            exp_annotations:
+              summary: "The backup's store refuses the deletions of a"
+              description: "Deleted states and expired snapshots stay in the bucket. Give the nodes the right to delete objects."
 
   - name: A full node evicts idle servers, refuses a burst, and later refuses for good
     interval: 1m

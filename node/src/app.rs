@@ -68,6 +68,11 @@ impl Node {
         BUDGET.set_limit(config.buffered_len_max);
         ringway_http::proxy::install(config.outgoing_proxy.clone());
 
+        let repository = match &config.backup {
+            Some(settings) => Some(crate::offsite::open_repository(settings).await?),
+            None => None,
+        };
+
         let mut sockets = Sockets::bind(&config).await?;
         let me = own_node_info(&config, &sockets, &store);
         let ready_line = sockets.ready_line(&me.name);
@@ -75,7 +80,7 @@ impl Node {
         let mut tasks = Tasks::default();
         let telemetry = Telemetry::start(&config, &mut sockets);
         let guard = build_admin_guard(&config, sockets.operators.addr, &telemetry.events, &mut tasks)?;
-        let components = Components::build(&config, &me, store, sockets.endpoint, &telemetry)?;
+        let components = Components::build(&config, &me, store, repository, sockets.endpoint, &telemetry)?;
         let cluster = &components.cluster;
 
         let peers =

@@ -31,6 +31,7 @@ mod owned;
 pub mod peers;
 mod process;
 mod reconnects;
+pub mod recovery;
 mod report;
 mod results;
 mod rounds;

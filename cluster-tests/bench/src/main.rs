@@ -72,6 +72,14 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         save: Option<PathBuf>,
     },
+    /// Destroy a cluster, and time its recovery from an S3 server that is 50 ms away; needs .ci/prepare
+    Recovery {
+        #[arg(long, value_name = "COUNT", default_value_t = 10_000)]
+        states: usize,
+        /// Directory for bench.json and bench.md [default: target/bench-recovery]
+        #[arg(long, value_name = "DIR")]
+        save: Option<PathBuf>,
+    },
     /// Count the instructions and allocations of a local and a forwarded call; needs valgrind
     Instructions {
         /// Directory for bench.json, bench.md and the callgrind profiles [default: target/bench-instructions]
@@ -141,6 +149,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::Crowd { options, save } => {
             let dir = save.unwrap_or_else(|| places::target().join("bench-crowd"));
             current_thread()?.block_on(bench::crowd::run(&options, &dir))
+        }
+        Command::Recovery { states, save } => {
+            let dir = save.unwrap_or_else(|| places::target().join("bench-recovery"));
+            current_thread()?.block_on(Box::pin(bench::recovery::run(states, &dir)))
         }
         Command::CrowdServer => bench::crowd::server::run_stand_in(),
         Command::Instructions { save } => {

@@ -58,6 +58,7 @@ impl Admin {
             Resource::Events => events::stream_events(&self.events, &self.listener_permits, &request.headers),
             Resource::Forget => forget::forget(self, request.body).await,
             Resource::Backups | Resource::Backup => backup::handle(self, method, rest, query).await,
+            Resource::BackupRole => backup::handle_role(self, method).await,
             Resource::Routes => json_response(StatusCode::OK, &service::list_routes(self).await),
             Resource::Servers => match servers::list_query(query) {
                 Ok(query) => json_response(StatusCode::OK, &servers::list_servers(self, &query).await),

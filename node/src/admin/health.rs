@@ -73,7 +73,9 @@ pub(super) fn render_metrics(admin: &Admin, headers: &Headers) -> Response {
     metrics.session_backups.set(i64::try_from(admin.sessions.directory.backup_count()).unwrap_or(i64::MAX));
     metrics.children.set(i64::try_from(admin.backends.host().children.count()).unwrap_or(i64::MAX));
     ringway_state::maintenance::update_gauges(admin.backends.states());
-    admin.offsite.update_gauges(metrics);
+    if let Some(offsite) = &admin.offsite {
+        offsite.update_gauges();
+    }
     update_node_gauges(&admin.cluster.topology(), metrics);
 
     let (now, serves_until) = admin.cluster.lease();

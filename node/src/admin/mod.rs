@@ -40,11 +40,11 @@ use crate::events::Events;
 use crate::front::Front;
 use crate::membership::command_check::CommandCheck;
 use crate::membership::retired_upstreams::RetiredUpstreams;
-use crate::offsite::Offsite;
 use crate::sessions::Sessions;
 use arc_swap::ArcSwap;
 use ringway_gossip::Gossip;
 use ringway_metrics::Metrics;
+use ringway_offsite::Offsite;
 use ringway_peer::Peers;
 use ringway_state::restoration::Restoration;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub(crate) struct Admin {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) backends: Arc<Backends>,
-    pub(crate) offsite: Offsite,
+    pub(crate) offsite: Option<Arc<Offsite>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,

@@ -24,6 +24,8 @@ pub(super) enum Resource {
     Backups,
     /// The backup of one state; its name follows the path.
     Backup,
+    /// Whether this cluster writes the backup.
+    BackupRole,
     Routes,
     /// The running stdio servers.
     Servers,
@@ -41,7 +43,7 @@ pub(super) enum Resource {
 }
 
 impl Resource {
-    pub(super) const ALL: [Self; 23] = [
+    pub(super) const ALL: [Self; 24] = [
         Self::Livez,
         Self::Readyz,
         Self::Members,
@@ -55,6 +57,7 @@ impl Resource {
         Self::Forget,
         Self::Backups,
         Self::Backup,
+        Self::BackupRole,
         Self::Routes,
         Self::Servers,
         Self::Stderr,
@@ -83,6 +86,7 @@ impl Resource {
             Self::Forget => "/v1/forget",
             Self::Backups => "/v1/backup",
             Self::Backup => "/v1/backup/",
+            Self::BackupRole => "/v1/backup-role",
             Self::Routes => "/v1/routes",
             Self::Servers => "/v1/servers",
             Self::Stderr => "/v1/stderr",
@@ -115,7 +119,9 @@ impl Resource {
             | Self::Metrics => &[Method::GET],
             Self::Session => &[Method::GET, Method::DELETE],
             Self::State => &[Method::GET, Method::PUT, Method::DELETE],
-            Self::Drain | Self::StateHistory | Self::StateMove => &[Method::GET, Method::POST],
+            Self::BackupRole | Self::Drain | Self::StateHistory | Self::StateMove => {
+                &[Method::GET, Method::POST]
+            }
             Self::Forget => &[Method::POST],
             Self::Backup => &[Method::GET, Method::POST, Method::DELETE],
             Self::Retired => &[Method::POST, Method::DELETE],

@@ -1,5 +1,6 @@
 //! `/v1/state`: lists, exports, imports and deletes the saved state of stdio servers.
 
+mod deletion;
 pub(super) mod history;
 pub(super) mod moves;
 pub(super) mod names;
@@ -21,6 +22,7 @@ use ringway_state::decide::survey::{StartingPoint, StateSurvey};
 use ringway_state::listing::Listing;
 use ringway_state::names::{display_name, live_label};
 use ringway_state::operations::{Export, Replaced};
+use ringway_state::recovery::{self, Occasion};
 use ringway_state::{Result, SHARED_CALLER, StateError, States, operations};
 use serde_json::{Value, json};
 use std::io;
@@ -122,6 +124,7 @@ pub(super) fn failure_response(failure: &StateError) -> Response {
         | StateError::Fenced
         | StateError::DiskDown
         | StateError::MayBeOld(_)
+        | StateError::Backup(_)
         | StateError::Unconfirmed(_) => StatusCode::SERVICE_UNAVAILABLE,
         StateError::Io(_) if failure.is_disk_full() => StatusCode::INSUFFICIENT_STORAGE,
         StateError::Damaged | StateError::HistoryDamaged | StateError::FolderGone | StateError::Io(_) => {
@@ -160,8 +163,14 @@ async fn execute(
 ) -> Result<Response> {
     let states = admin.backends.states();
     let (id, label) = names::resolve(admin, &names::decode(name)).await?;
+    if *method != Method::DELETE && !has_flag(query, "force") {
+        recover(states, id).await?;
+    }
     let (done, mut result) = match *method {
-        Method::DELETE => operations::delete(states, id).await.map(|()| ("deleted", json!({})))?,
+        Method::DELETE => {
+            let backup = deletion::delete(admin, id, has_flag(query, "keep_backup")).await?;
+            ("deleted", json!({ "backup": backup }))
+        }
         Method::PUT => {
             let Replaced { undo, foreign_label } = import(states, id, label, body).await?;
             (
@@ -181,6 +190,15 @@ async fn execute(
     result["id"] = id.to_string().into();
     result[done] = true.into();
     Ok(json_response(StatusCode::OK, &result))
+}
+
+/// Restores a state from the backup if a call would, so that a command sees what the caller sees.
+async fn recover(states: &States, id: StateId) -> Result<()> {
+    match recovery::recover(states, id, Occasion::Command).await {
+        Err(error) if !error.is_transient() => Err(error),
+        // The command meets the same obstacle, and waits for it or reports it.
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 async fn archive_response(admin: &Admin, mut export: Export) -> Response {

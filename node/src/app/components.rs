@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::drain_signal::DrainSignal;
 use crate::events::{Events, OutgoingEvent, upstream_watch};
-use crate::offsite::Offsite;
+use crate::offsite;
 use crate::router::Router;
 use crate::sessions::Sessions;
 use crate::state_names::{ClusterNames, warn_of_orphans};
@@ -16,9 +16,11 @@ use crate::state_network::StateNetwork;
 use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
+use ringway_backup::Repository;
 use ringway_config::{Config, ServedRoutes};
 use ringway_merge::Catalog;
 use ringway_metrics::Metrics;
+use ringway_offsite::Offsite;
 use ringway_peer::{PeerEndpoint, Peers};
 use ringway_runtime::periodic;
 use ringway_state::maintenance::Maintenance;
@@ -89,7 +91,7 @@ pub(super) struct Components {
     pub(super) router: Arc<Router>,
     pub(super) queries: Arc<ClusterQueries>,
     pub(super) catalog: Arc<Catalog>,
-    pub(super) offsite: Offsite,
+    pub(super) offsite: Option<Arc<Offsite>>,
     pub(super) backup_fingerprint: ringway_gossip::Fingerprints,
     pub(super) drain_signal: Arc<DrainSignal>,
 }
@@ -99,6 +101,7 @@ impl Components {
         config: &Config,
         me: &NodeInfo,
         store: Store,
+        repository: Option<Arc<Repository>>,
         endpoint: Arc<PeerEndpoint>,
         telemetry: &Telemetry,
     ) -> anyhow::Result<Self> {
@@ -115,7 +118,8 @@ impl Components {
         let states = States::new(store, limits, Arc::new(network), metrics).context("state_dir")?;
         let backends = Backends::new(metrics, traces.clone(), states);
         backends.configure(&routes);
-        let offsite = Offsite::start(config.backup.as_ref(), backends.states(), metrics)?;
+        let start = |(settings, repository)| offsite::start(settings, repository, backends.states(), metrics);
+        let offsite = config.backup.as_ref().zip(repository).map(start).transpose()?;
 
         let sessions =
             Arc::new(Sessions::new(&cluster, &peers, metrics, backends.clone(), &config.new_sessions));

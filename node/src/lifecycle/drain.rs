@@ -13,13 +13,13 @@ use crate::drain_signal::{DrainOutcome, DrainSchedule, DrainSignal};
 use crate::events::{Event, Events};
 use crate::front::ConnectionTable;
 use crate::membership::effects::EffectRunner;
-use crate::offsite::Offsite;
 use crate::sessions::LeftoverSessionCounts;
 use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
 use proto::wire::Phase;
 use ringway_gossip::Gossip;
 use ringway_metrics::Metrics;
+use ringway_offsite::Offsite;
 use ringway_state::handover;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,7 +47,7 @@ pub(crate) struct Drain {
     pub(crate) runner: Arc<EffectRunner>,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) backends: Arc<Backends>,
-    pub(crate) offsite: Offsite,
+    pub(crate) offsite: Option<Arc<Offsite>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) drain_signal: Arc<DrainSignal>,
@@ -155,7 +155,9 @@ impl Drain {
         }
         // The remaining time can go to the backup, since no call waits for this node any more.
         let time_left = (deadline - Instant::now()).min(self.drain_signal.timeout());
-        self.offsite.flush(time_left.max(schedule.step), has_heir).await;
+        if let Some(offsite) = &self.offsite {
+            offsite.flush(time_left.max(schedule.step), has_heir).await;
+        }
         self.events.emit(Event::DrainEnded { took: began.elapsed(), inherited, lost, kept });
 
         let is_standalone = !self.has_secret && cluster.topology().view.nodes().len() <= 1;

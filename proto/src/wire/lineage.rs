@@ -6,6 +6,14 @@ use serde::{Deserialize, Serialize};
 /// Each takes about 110 bytes of every head.
 const RESUMPTIONS_MAX: usize = 3;
 
+/// The name under which a running cluster claims the backup. Nodes learn it from each other, and forget it when they stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterIdentity {
+    pub id: u64,
+    /// Whether the backup has ever listed a claim of this name.
+    pub has_claimed: bool,
+}
+
 /// Each version of a state inherits these facts, also across a deletion. Nodes before 0.4.0 drop them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
@@ -13,6 +21,9 @@ pub struct Lineage {
     pub first_history: Option<u64>,
     /// The last version before the latest deletion.
     pub deleted_after: Option<StateVersion>,
+    /// Like `deleted_after`, for the latest deletion that keeps the snapshots. Since 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_after: Option<StateVersion>,
     pub restored: Option<RestoreMark>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved: Option<MoveMark>,
@@ -28,6 +39,19 @@ pub struct RestoreMark {
     pub generation: Option<u32>,
     /// The last version before the restore.
     pub after: StateVersion,
+    /// The default generation and its version, as the restore found them. Since 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub supersedes: Option<(u32, StateVersion)>,
+    /// The beginning of the restored root, if no operator has chosen the snapshot. Since 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub automatic_root: Option<u64>,
+}
+
+impl RestoreMark {
+    /// Marks the restore as one of the latest snapshot, which has this `root`.
+    pub fn automatic(self, root: ChunkHash) -> Self {
+        Self { automatic_root: Some(prefix(root)), ..self }
+    }
 }
 
 /// The latest move of another state's content to this state.
@@ -66,6 +90,16 @@ impl Lineage {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Returns whether the latest deletion has kept the snapshots.
+    pub fn keeps_snapshots(&self) -> bool {
+        self.kept_after > self.deleted_after
+    }
+
+    /// Returns the last version before the latest deletion of either kind.
+    pub fn last_deleted(&self) -> Option<StateVersion> {
+        self.deleted_after.max(self.kept_after)
+    }
 }
 
 impl StateHead {
@@ -89,6 +123,17 @@ impl StateHead {
         }
         let root_prefix = stored.root.map(prefix);
         self.resumptions.push(Resumption { from: stored.version, root_prefix, term: self.version.term });
+    }
+
+    /// Returns whether the content is still that of an automatic restore.
+    pub fn is_as_restored(&self) -> bool {
+        self.root.is_some()
+            && self.lineage.restored.and_then(|mark| mark.automatic_root) == self.root.map(prefix)
+    }
+
+    /// Returns whether the content is still that from which `resumption` has continued.
+    pub fn is_as_resumed(&self, resumption: &Resumption) -> bool {
+        resumption.root_prefix == self.root.map(prefix)
     }
 
     /// Returns the lineage for a new history that follows this version.

@@ -46,7 +46,7 @@ pub use forward::{
 pub use hello::{Hello, HelloAck, Lane};
 pub use history::{GetHistory, History, HistoryLine};
 pub use kinds::{CloseCode, FrameKind, StreamCode};
-pub use lineage::{Lineage, MoveMark, RestoreMark, Resumption};
+pub use lineage::{ClusterIdentity, Lineage, MoveMark, RestoreMark, Resumption};
 pub use listing::{
     CLIENT_LEN_MAX, EVENT_JSON_LEN_MAX, EndOutcome, EndSession, EndSessionResponse, EventNotice,
     ExplainSession, ForwardReport, GetLoad, LISTED_LEN_MAX, ListSessions, LoadReport, ServerReport,

@@ -124,6 +124,8 @@ pub enum StateFailure {
     NoSecondCopy,
     Disk,
     Other,
+    /// Since 0.5.0.
+    Backup,
 }
 
 impl fmt::Display for StateFailure {
@@ -131,6 +133,7 @@ impl fmt::Display for StateFailure {
         f.write_str(match self {
             Self::AbsentNodes => "absent nodes may have a newer copy; see `ringway state`",
             Self::Damaged => "no reachable copy is intact",
+            Self::Backup => "the backup may have it, and can't be read; see `ringway backup`",
             Self::NoSecondCopy => "no second node can store it",
             Self::Disk => "its node's disk is full, hangs or fails",
             Self::Other => "the node's log has the cause",

@@ -108,6 +108,13 @@ pub struct StateHead {
     /// The latest resumptions, the oldest first. Only nodes with a backup record them. Since 0.4.0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resumptions: Vec<Resumption>,
+    /// The last term that began without a report from each former holder. Such a holder may still upload a version that
+    /// was never acknowledged, unless the backup learns of this term. Since 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takeover_term: Option<u64>,
+    /// The state has continued from its holders' disks, and has yet to be compared with the backup. Since 0.5.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unchecked: bool,
     /// Acknowledged changes may be missing. The next owner must notify the client.
     pub is_incomplete: bool,
     /// An operator has replaced the content, and the client has not been notified yet. Since 0.4.0.

@@ -15,8 +15,8 @@ use cluster_tests::real::route::Route;
 use cluster_tests::real::{mcp, prepared};
 
 /// Holds one JSON entity per line.
-pub(super) const FILE: &str = "graph.jsonl";
-pub(super) const READ_TOOL: &str = "read_graph";
+pub(crate) const FILE: &str = "graph.jsonl";
+pub(crate) const READ_TOOL: &str = "read_graph";
 pub(super) const WRITE_TOOL: &str = "create_entities";
 
 const FILE_VARIABLE: &str = "MEMORY_FILE_PATH";
@@ -25,7 +25,7 @@ const HUGE_PAGE_LEN: usize = 2 << 20;
 const PAGE_LEN: usize = 4_096;
 
 #[derive(Debug)]
-pub(super) struct Server {
+pub(crate) struct Server {
     command: [String; 2],
 }
 
@@ -35,11 +35,11 @@ impl Server {
         Ok(Server { command: ["node".to_owned(), script.display().to_string()] })
     }
 
-    pub(super) fn stand_in() -> anyhow::Result<Server> {
+    pub(crate) fn stand_in() -> anyhow::Result<Server> {
         Ok(Server { command: [std::env::current_exe()?.display().to_string(), "crowd-server".to_owned()] })
     }
 
-    pub(super) fn route(&self) -> Route {
+    pub(crate) fn route(&self) -> Route {
         let file = format!("{{state}}/{FILE}");
         Route::command(&self.command).text("state", "caller").env(&[(FILE_VARIABLE, &file)])
     }
@@ -63,7 +63,7 @@ impl Server {
 }
 
 /// Returns the entity that a user's write creates.
-pub(super) fn entity(write: u64) -> Value {
+pub(crate) fn entity(write: u64) -> Value {
     json!({"type": "entity", "name": write.to_string(), "entityType": "note", "observations": []})
 }
 

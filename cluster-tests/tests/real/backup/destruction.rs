@@ -1,4 +1,4 @@
-//! Destroys a cluster whose real servers are being written to, and restores it from a real [store](super::store).
+//! Destroys a cluster whose real servers are being written to, and lets new nodes recover from a real [store](super::store).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -200,17 +200,18 @@ impl Scenario {
         }
 
         let new = start_named(&self.config, &["x", "y", "z"]).await;
-        command(&new, "backup verify").await.assert_code(0);
-        command(&new, "backup restore --all --yes").await.assert_code(0);
         for Writer { client, acknowledged, .. } in &self.writers {
             // A read runs SQLite's integrity check, or parses the whole graph.
-            let restored = read_restored(client, new.listen("y")).await;
+            let restored = client.read(new.listen("y")).await.unwrap();
             let first_lost =
                 acknowledged.borrow().iter().copied().find(|(number, _)| !restored.contains(number));
             let loss = first_lost.map_or(Duration::ZERO, |(_, time)| destroyed_at - time);
             println!("{}: {} writes restored, the last {loss:.1?} lost", client.path(), restored.len());
             assert!(loss <= LOSS_MAX);
         }
+
+        command(&new, "backup restore --all --yes").await.assert_code(0);
+        command(&new, "backup verify").await.assert_code(0);
 
         // An earlier time has the beginning of the same writes.
         let client = &self.writers[1].client;

@@ -1,12 +1,13 @@
 //! Tests `[backup]` and `ringway backup` with a folder. The backup crate's simulator covers races.
 
 mod destruction;
+mod recovery;
 mod store;
 mod versions;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -69,6 +70,15 @@ async fn wait_for_listing(cluster: &Cluster, expected: &[&str]) {
     .await;
 }
 
+/// Waits until the cluster is complete, and then makes the backup's folder unavailable. Returns its other name.
+async fn unmount(cluster: &Cluster, folder: &Path) -> PathBuf {
+    let nodes = cluster.names().len() as f64;
+    cluster.wait_for_total("ringway_backup_compared", &[], |count| count == nodes).await;
+    let away = places::scratch("unmounted").unwrap().join("backup");
+    fs::rename(folder, &away).unwrap();
+    away
+}
+
 /// Reads a restored state, after the one notice that its model gets.
 async fn read_restored(client: &Client, node: SocketAddr) -> Vec<u64> {
     let notice = client.read(node).await.unwrap_err().to_string();
@@ -95,27 +105,20 @@ async fn new_cluster_restores_and_continues_a_backup() {
     old.terminate("a", TIMEOUT).await.unwrap();
     assert!(verify_without_node(&table).await.assert_code(0).stdout.contains("of 2 states"));
 
-    // Neither a write nor a deletion before the restore affects the old data.
+    // A new cluster needs no command, and an operator's restore keeps its writes and deletions.
     let new = start_named(&format!("{routes}{table}interval = '100ms'"), &["x"]).await;
     let node = new.listen("x");
-    let verified = command(&new, "backup verify").await.assert_code(0);
-    assert!(verified.stderr.contains("would create 2 states"), "{verified:?}");
-    ann.write(node, 7).await.unwrap();
-    bob.write(node, 7).await.unwrap();
-    wait_for_listing(&new, &["ann 1", "ann 2", "bob 1", "bob 2"]).await;
-    command(&new, "state delete /file-caller:bob --yes").await.assert_code(0);
-    wait_for_listing(&new, &["ann 1", "ann 2", "bob 1"]).await;
-    command(&new, "backup restore --all --yes --at 1h").await.assert_code(1);
-    command(&new, "backup restore --all --yes").await.assert_code(0);
-    assert_eq!((read_restored(&ann, node).await, read_restored(&bob, node).await), (vec![1, 2], vec![1]));
-
-    // A repeated restore keeps later writes and deletions.
+    assert_eq!(ann.read(node).await.unwrap(), [1, 2]);
     ann.write(node, 3).await.unwrap();
     command(&new, "state delete /file-caller:bob --yes").await.assert_code(0);
+    command(&new, "backup restore --all --yes --at 1h").await.assert_code(1);
+    let restored = command(&new, "backup restore --all --yes").await.assert_code(0);
+    assert!(restored.stdout.contains("restored 0 states"), "{restored:?}");
+    wait_for_listing(&new, &["ann 1", "ann 2", "bob 1"]).await;
+    assert!(command(&new, "backup").await.assert_code(0).stdout.contains("1 (superseded)"));
+    command(&new, "backup take-over --yes").await.assert_code(0);
     wait_for_listing(&new, &["ann 2"]).await;
-    let repeated = command(&new, "backup restore --all --yes").await.assert_code(0);
-    assert!(repeated.stdout.contains("1 state already in this cluster"), "{repeated:?}");
-    assert_eq!(ann.read(node).await.unwrap(), [1, 2, 3]);
+    assert_eq!((ann.read(node).await.unwrap(), bob.read(node).await.unwrap()), (vec![1, 2, 3], vec![]));
     command(&new, "backup verify").await.assert_code(0);
 
     let wrong_key = verify_without_node(&backup_table(folder.to_str().unwrap(), 2)).await;
@@ -124,32 +127,36 @@ async fn new_cluster_restores_and_continues_a_backup() {
         fs::write(state.unwrap().path().join("000000000001.commit"), [0; 10_000]).unwrap();
     }
     assert!(command(&new, "backup verify").await.assert_code(1).stderr.contains("is damaged"));
+    new.wait_for_total("ringway_backup_repairs_total", &[], |count| count > 0.0).await;
+    command(&new, "backup verify").await.assert_code(0);
 }
 
 #[tokio::test]
 async fn another_holder_uploads_what_a_dead_owner_could_not() {
-    let folder = places::scratch("backup").unwrap().join("not yet mounted");
+    let folder = places::scratch("backup").unwrap();
     let (routes, [key, _]) = caller_routes(&[Server::File]).await;
     let table = backup_table(folder.to_str().unwrap(), 1);
     let mut cluster = start_named(&format!("{routes}{table}interval = '100ms'"), &["a", "b", "c"]).await;
     let client = Client::new(Server::File, Some(&key));
+    let away = unmount(&cluster, &folder).await;
     client.write(cluster.listen("a"), 1).await.unwrap();
-    assert!(cluster.metric("a", LAG, &[]).await.unwrap() > 0.0);
+    cluster.wait_for_total(LAG, &[], |lag_s| lag_s > 0.0).await;
     assert!(command(&cluster, "backup").await.assert_code(1).stderr.contains("does not exist"));
 
     let states = cluster.admin_json("a", "/v1/state").await.unwrap();
     cluster.kill(states["states"][0]["owner"].as_str().unwrap()).await.unwrap();
-    fs::create_dir(&folder).unwrap();
+    fs::rename(away, folder).unwrap();
     wait_for_listing(&cluster, &["ann 1"]).await;
 }
 
 #[tokio::test]
 async fn move_keeps_its_source_until_the_target_is_uploaded() {
-    let folder = places::scratch("backup").unwrap().join("not yet mounted");
+    let folder = places::scratch("backup").unwrap();
     let (routes, keys) = caller_routes(&[Server::File]).await;
     let cluster = start_named(&(routes + &backup_table(folder.to_str().unwrap(), 1)), &["a"]).await;
     let [ann, bob] = keys.map(|key| Client::new(Server::File, Some(&key)));
     let node = cluster.listen("a");
+    let away = unmount(&cluster, &folder).await;
     ann.write(node, 1).await.unwrap();
 
     let mounting = async {
@@ -161,7 +168,7 @@ async fn move_keeps_its_source_until_the_target_is_uploaded() {
         .await;
         assert_eq!(bob.read(node).await.unwrap(), [1]);
         assert_eq!(ann.read(node).await.unwrap(), [1]);
-        fs::create_dir(&folder).unwrap();
+        fs::rename(away, &folder).unwrap();
     };
     let moving = command(&cluster, "state move /file-caller:ann /file-caller:bob --yes");
     tokio::join!(moving, mounting).0.assert_code(0);
@@ -215,32 +222,6 @@ async fn move_keeps_the_earlier_snapshots() {
     wait_for_listing(&cluster, &["bob 1"]).await;
     assert!(snapshots("bob").await.unwrap().starts_with(&before));
     command(&cluster, "backup verify").await.assert_code(0);
-}
-
-#[tokio::test]
-async fn node_on_an_old_disk_writes_aside() {
-    let folder = places::scratch("backup").unwrap();
-    let (routes, [key, _]) = caller_routes(&[Server::File]).await;
-    let table = backup_table(folder.to_str().unwrap(), 1);
-    let mut cluster = start_named(&format!("{routes}{table}interval = '100ms'"), &["a"]).await;
-    let ann = Client::new(Server::File, Some(&key));
-    let (disk, old_disk) = (cluster.state_home("a"), cluster.dir().join("old disk"));
-    ann.write(cluster.listen("a"), 1).await.unwrap();
-    cluster.terminate("a", TIMEOUT).await.unwrap();
-    assert!(Command::new("cp").arg("-R").args([&disk, &old_disk]).status().unwrap().success());
-
-    cluster.join("a").await.unwrap();
-    ann.write(cluster.listen("a"), 2).await.unwrap();
-    cluster.terminate("a", TIMEOUT).await.unwrap();
-    fs::remove_dir_all(&disk).unwrap();
-    fs::rename(old_disk, disk).unwrap();
-
-    cluster.join("a").await.unwrap();
-    ann.write(cluster.listen("a"), 7).await.unwrap();
-    wait_for_listing(&cluster, &["ann 1", "ann 2"]).await;
-    command(&cluster, "backup restore --all --yes").await.assert_code(0);
-    assert_eq!(read_restored(&ann, cluster.listen("a")).await, [1, 2]);
-    wait_for_listing(&cluster, &["ann 2"]).await;
 }
 
 #[tokio::test]

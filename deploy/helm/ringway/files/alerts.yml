@@ -103,12 +103,12 @@ groups:
           description: "Tool calls fail, or with max_state_lag their changes are at risk. Check ringway state list, and the free space in state_dir on all nodes."
 
       - alert: RingwayBackupBehind
-        expr: ringway_backup_lag_seconds > 60
+        expr: ringway_backup_lag_seconds > 60 unless ringway_backup_locked_out == 1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The backup is more than a minute behind {{ $labels.instance }}"
-          description: "Calls are not affected, but a loss of all disks would lose these changes. The log of this node has the cause, and ringway backup tests the access."
+          description: "The states that the cluster holds keep working, but a loss of all disks would lose these changes. The log of this node has the cause, and ringway backup tests the access."
 
       - alert: RingwayBackupNotRestored
         expr: ringway_backup_unrestored_states > 0
@@ -117,6 +117,37 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} serves states that don't continue the data in the backup"
           description: "Compare the generations in ringway backup. Then restore the other data, or discard it with ringway backup delete."
+
+      - alert: RingwayBackupLockedOut
+        expr: ringway_backup_locked_out == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} backs nothing up, because another cluster writes its backup"
+          description: "Give this cluster its own backup url, or set read_only. If the other cluster is the wrong writer, run ringway backup take-over."
+
+      - alert: RingwayBackupIncomplete
+        expr: ringway_backup_compared == 0 unless ringway_backup_locked_out == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} may lack states that the backup has"
+          description: "New callers depend on the backup's store until all states are restored. The log of this node has the cause, and ringway backup restore --all names the states."
+
+      - alert: RingwayBackupDamaged
+        expr: increase(ringway_backup_repairs_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found objects of the backup missing or unreadable"
+          description: "The present versions were uploaded again, but earlier snapshots may be lost. Check the bucket's lifecycle rules, and run ringway backup verify."
+
+      - alert: RingwayBackupNotErased
+        expr: ringway_backup_unerased_states > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup's store refuses the deletions of {{ $labels.instance }}"
+          description: "Deleted states and expired snapshots stay in the bucket. Give the nodes the right to delete objects."
 
       - alert: RingwayStateSingleCopy
         # The gauge is 0 without states, and a cluster of one node has no backups.

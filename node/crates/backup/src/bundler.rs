@@ -2,7 +2,7 @@
 
 use crate::catalog::{CARRIED, Generation, ObjectUse, Snapshot};
 use crate::download::Index;
-use crate::error::{BackupError, Result};
+use crate::error::Result;
 use crate::format::{self, BlockRef, Keys, Location, ObjectId};
 use crate::repository::Tip;
 use crate::source::SourceVersion;
@@ -14,6 +14,9 @@ pub(crate) const BUNDLE_LEN: usize = 4 * 1024 * 1024;
 /// Limit on the data that is stored in the commit itself. It is small, because every reader of the catalog downloads
 /// it.
 const INLINE_LEN_MAX: usize = 128 * 1024;
+/// A commit stays as long as a snapshot needs its data, and so does its catalog. Data is therefore stored in the commit
+/// only if it is larger than the catalog, or the catalog is below this size. Otherwise n snapshots would take n² bytes.
+const SMALL_CATALOG_LEN: usize = 1024;
 /// How many chunks are read from the disk at once. Together they take at most 2 MiB.
 const CHUNKS_PER_READ: usize = 32;
 /// How much old data an upload may copy into new objects, in addition to one average chunk for each new chunk.
@@ -59,8 +62,8 @@ impl Buffer {
 
 impl KnownBlocks {
     pub(crate) async fn load(context: &Context, tip: &Tip, basis: Basis) -> Result<Self> {
-        let index = match context.repository.read_index(&tip.folder, basis.snapshot.as_slice()).await {
-            Err(BackupError::Missing(_) | BackupError::Damaged(_)) => Index::default(), // upload everything
+        let index = match context.repository.read_index(tip, basis.snapshot.as_slice()).await {
+            Err(error) if error.is_damage() => Index::default(), // upload everything
             index => index?,
         };
         Ok(Self::new(basis, index.pages.into_iter().chain(index.chunks)))
@@ -97,8 +100,10 @@ impl KnownBlocks {
 
         let keys = &context.repository.keys;
         let commit = tip.commit + 1;
-        let own = ObjectId::of_commit(commit);
-        let inline: HashMap<_, _> = buffer.blocks.iter().map(|block| (block.hash, block.location)).collect();
+        let is_inline = format::encode(&tip.catalog).len() <= buffer.bytes.len().max(SMALL_CATALOG_LEN);
+        let own = if is_inline { ObjectId::of_commit(commit) } else { ObjectId::new_bundle(commit) };
+        let relocate = |block: &BlockRef| (block.hash, Location { object: own, ..block.location });
+        let inline: HashMap<_, _> = buffer.blocks.iter().map(relocate).collect();
         let locate =
             |hash| BlockRef { hash, location: *inline.get(&hash).unwrap_or_else(|| &self.locations[&hash]) };
         let entries: Vec<_> = chunks.into_iter().map(locate).collect();
@@ -118,6 +123,9 @@ impl KnownBlocks {
         for object in entries.iter().chain(&pages).map(|block| block.location.object) {
             let new_bundle = || ObjectUse { len: self.new_bundles[&object], last_commit: commit };
             generation.objects.entry(object).or_insert_with(new_bundle).last_commit = commit;
+        }
+        if !is_inline {
+            context.put_bundle(tip, own, std::mem::take(&mut buffer.bytes)).await?;
         }
         let snapshot = Snapshot { commit, time_s, len: version.head().len, root, table, is_pinned: false };
         generation.snapshots.push(snapshot);

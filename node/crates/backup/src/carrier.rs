@@ -31,13 +31,10 @@ pub(crate) async fn carry(
     generation: &mut Generation,
     mark: MoveMark,
 ) -> Result<()> {
-    let source = match context.repository.read_tip(mark.source).await {
-        Err(error @ BackupError::Damaged(_)) => {
-            tracing::warn!(state = %tip.catalog.id, %error, "can't keep the snapshots of a moved state");
-            return Ok(());
-        }
-        source => source?,
-    };
+    let source = context.repository.read_tip(mark.source).await?;
+    if let Some(error) = &source.damage {
+        tracing::warn!(state = %tip.catalog.id, %error, "can't keep the last snapshots of a moved state");
+    }
     // A later history means that the source was deleted and is used again. The new data is not the target's.
     let [.., history] = mark.histories;
     let is_source = |found: &Generation| found.has_any_of(mark.histories) && found.version.history <= history;
@@ -51,7 +48,7 @@ pub(crate) async fn carry(
     let bundle = ObjectId::new_bundle(tip.commit + 1);
     let mut carrier =
         Carrier { context, tip, generation, bundle, buffer: Buffer::default(), copies: BTreeMap::new() };
-    let carried = carrier.copy_snapshots(&source.folder, &snapshots).await?;
+    let carried = carrier.copy_snapshots(&source, &snapshots).await?;
     if carried.len() < snapshots.len() {
         let count = snapshots.len() - carried.len();
         tracing::warn!(state = %tip.catalog.id, count, "can't keep the damaged snapshots of a moved state");
@@ -61,11 +58,11 @@ pub(crate) async fn carry(
 }
 
 impl Carrier<'_> {
-    async fn copy_snapshots(&mut self, folder: &str, snapshots: &[Snapshot]) -> Result<Vec<Snapshot>> {
-        let tables = self.read_lists(folder, &snapshots.iter().map(Snapshot::table_block).collect()).await?;
-        let pages = self.read_lists(folder, &entries_of(&tables)).await?;
+    async fn copy_snapshots(&mut self, source: &Tip, snapshots: &[Snapshot]) -> Result<Vec<Snapshot>> {
+        let tables = self.read_lists(source, &snapshots.iter().map(Snapshot::table_block).collect()).await?;
+        let pages = self.read_lists(source, &entries_of(&tables)).await?;
         let context = self.context;
-        let mut batches = context.repository.read_intact_blocks(folder, &entries_of(&pages));
+        let mut batches = context.repository.read_intact_blocks(source, &entries_of(&pages));
         while let Some(batch) = batches.try_next().await? {
             for (chunk, data) in batch {
                 self.add(chunk, chunk.hash, &data).await?;
@@ -91,8 +88,8 @@ impl Carrier<'_> {
         Ok(snapshots.iter().filter_map(copy_of).collect())
     }
 
-    async fn read_lists(&self, folder: &str, blocks: &BTreeSet<BlockRef>) -> Result<Lists> {
-        let read = self.context.repository.read_intact_blocks(folder, blocks).try_concat().await?;
+    async fn read_lists(&self, source: &Tip, blocks: &BTreeSet<BlockRef>) -> Result<Lists> {
+        let read = self.context.repository.read_intact_blocks(source, blocks).try_concat().await?;
         let decode = |(block, data): (BlockRef, Vec<u8>)| Some((block, format::decode(&data)?));
         read.into_iter().map(decode).collect::<Option<_>>().ok_or(BackupError::LaterFormat)
     }

@@ -1,8 +1,11 @@
 //! Errors of a repository. Operators see their messages.
 
+use std::io;
+use std::sync::Arc;
+
 pub type Result<T> = std::result::Result<T, BackupError>;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("invalid backup options: {0}")]
     Options(String),
@@ -26,6 +29,10 @@ pub enum BackupError {
     Unsupported(String),
     #[error("the backup is read_only")]
     ReadOnly,
+    #[error(
+        "another cluster writes this backup, so this cluster's states are not backed up; give this cluster its own url, set read_only, or run `ringway backup take-over`"
+    )]
+    NotWriter,
     #[error("another node is writing this state's backup")]
     Conflict,
     #[error("object {0} is missing")]
@@ -44,5 +51,18 @@ pub enum BackupError {
     InUse,
     /// This node can't read or write its own copy.
     #[error(transparent)]
-    Local(#[from] std::io::Error),
+    Local(Arc<io::Error>),
+}
+
+impl From<io::Error> for BackupError {
+    fn from(error: io::Error) -> Self {
+        Self::Local(error.into())
+    }
+}
+
+impl BackupError {
+    /// Returns whether one object is unreadable, although the store works.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Missing(_) | Self::Damaged(_) | Self::Archived(_))
+    }
 }

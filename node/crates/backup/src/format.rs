@@ -50,6 +50,12 @@ impl ObjectId {
         Self { commit, bundle: Some(u64::from_le_bytes(random())) }
     }
 
+    /// Returns the empty object which marks a commit without snapshots, so that a listing need not read that commit.
+    /// Version 0.4.0 takes the marker for an unused bundle.
+    pub(crate) fn marker_of(commit: u64) -> Self {
+        Self { commit, bundle: Some(0) }
+    }
+
     pub(crate) fn name_in(self, folder: &str) -> String {
         match self.bundle {
             Some(bundle) => format!("{folder}/{:012}-{bundle:016x}.bundle", self.commit),

@@ -5,8 +5,9 @@
 //! |---|---|
 //! | [`bucket`] | stores named objects in S3, Azure Blob or a folder |
 //! | [`mod@format`], [`catalog`] | the content of those objects |
-//! | [`repository`], [`download`], [`listing`] | read and verify a repository |
-//! | [`bundler`], [`writer`] | add one state's version, and remove its garbage |
+//! | [`repository`], [`selection`], [`download`], [`listing`] | read and verify a repository |
+//! | [`claims`], [`register`], [`election`] | decide which cluster writes |
+//! | [`bundler`], [`audit`], [`writer`] | add one state's version, repair its snapshots, and remove its garbage |
 //! | [`carrier`] | copies the snapshots of a moved state |
 //! | [`uploader`] | decides when a node writes which state |
 //!
@@ -14,6 +15,7 @@
 //! |---|---|
 //! | snapshot | one uploaded version of a state |
 //! | generation | the snapshots of one [lineage](proto::wire::StateHead::lineage_id), up to a [return of old disks](proto::wire::Resumption) |
+//! | default generation | the one that a restore uses; the writing cluster's own, unless that has forked |
 //! | catalog | the list of one state's generations |
 //! | commit | a numbered object with a catalog, and with the chunks of a small change |
 //! | tip | the commit with the highest number; only its catalog counts |
@@ -30,27 +32,41 @@
 //!    freed name never becomes the tip.
 //! 2. **A generation's version never decreases.** A former owner finds its commit's name taken, reads the tip, and stops.
 //! 3. **Deleted stays deleted.** A deletion drops the snapshots and keeps the version, so 2 applies.
-//! 4. **A cluster changes only its own generation**, until an operator restores or deletes another one.
+//! 4. **A cluster changes only its own generation.** It erases one that it has superseded only after that generation's
+//!    cluster can't object any more, or for an operator.
 //! 5. **An old disk supersedes no snapshot.** A version that has skipped a generation's last content begins another one.
+//!
+//! The simulator of `ringway-offsite` checks the invariants that concern the cluster and the backup together.
 
+mod audit;
 mod bucket;
 mod bundler;
 mod carrier;
 mod catalog;
+mod claims;
 mod download;
+mod election;
 mod error;
 mod format;
 mod listing;
+mod register;
 mod repository;
+pub mod rules;
+mod selection;
 #[cfg(test)]
 mod sim;
 mod source;
+#[cfg(any(test, feature = "test-util"))]
+pub mod test_util;
 mod uploader;
 mod writer;
 
-pub use download::{Selection, Verified};
+pub use catalog::Comparison;
+pub use download::Verified;
+pub use election::{Election, Role};
 pub use error::{BackupError, Result};
-pub use listing::{ListedGeneration, ListedSnapshot, Listing, Progress};
+pub use listing::{Folder, ListedGeneration, ListedSnapshot, Listing, Progress};
 pub use repository::Repository;
-pub use source::{Duty, Source, SourceVersion};
+pub use selection::{Lookup, Selection};
+pub use source::{Duty, Peers, Source, SourceVersion};
 pub use uploader::Uploader;

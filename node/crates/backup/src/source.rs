@@ -1,14 +1,32 @@
 //! The interface to the states that a node backs up.
 
 use async_trait::async_trait;
-use proto::wire::{ChunkHash, StateHead, StateId};
+use proto::wire::{ChunkHash, ClusterIdentity, StateHead, StateId};
 use std::io;
 
 /// Receives a state that this node must back up, with its stored head.
 pub type Duty<'a> = &'a mut dyn FnMut(StateId, &StateHead);
 
+/// What the other nodes of the cluster have reported.
+#[derive(Debug, Default)]
+pub struct Peers {
+    pub identities: Vec<ClusterIdentity>,
+    pub has_silent: bool,
+    /// Whether this node is draining.
+    pub is_leaving: bool,
+}
+
 #[async_trait]
 pub trait Source: Send + Sync {
+    /// Waits until this node has found its cluster, and asks the other nodes for their identities.
+    async fn peers(&self) -> Peers;
+
+    /// Sets the identity that this node reports to others.
+    fn announce(&self, identity: ClusterIdentity);
+
+    /// Returns the states whose backup has failed a verification since the last call.
+    fn take_suspects(&self) -> Vec<StateId>;
+
     /// Visits the states and tombstones that this node must back up. Other nodes may back up the same ones.
     fn visit(&self, duty: Duty<'_>);
 

@@ -1,5 +1,6 @@
 //! Decides when a node backs up which state. It polls the stored heads, so that a call does no work for the backup.
 
+use crate::election::{Election, Role};
 use crate::error::{BackupError, Result};
 use crate::repository::Repository;
 use crate::source::Source;
@@ -9,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use proto::wire::{ChunkHash, Lineage, StateHead, StateId, StateVersion};
 use ringway_metrics::Metrics;
 use ringway_runtime::{Backoff, MutexExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,8 +41,7 @@ pub struct Uploader {
     wake: Notify,
 }
 
-/// The parts of a head whose change requires a commit. A new term requires one even if the content is the same, to
-/// fence the former owner.
+/// The parts of a head whose change may require a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Revision {
     term: StateVersion,
@@ -60,6 +60,9 @@ struct Entry {
     failures: u32,
     is_large: bool,
     is_unrestored: bool,
+    is_unerased: bool,
+    /// Whether a verification has failed since the last upload began.
+    is_suspect: bool,
     seen_at: Instant,
 }
 
@@ -80,6 +83,7 @@ struct Finished {
 impl Uploader {
     pub fn new(
         repository: Arc<Repository>,
+        election: Arc<Election>,
         source: Arc<dyn Source>,
         metrics: Arc<Metrics>,
         interval: Duration,
@@ -87,7 +91,14 @@ impl Uploader {
     ) -> Self {
         let bundle_permits = Semaphore::new(BUNDLES_MAX);
         Self {
-            context: Context { repository, source, metrics, history_s: history.as_secs(), bundle_permits },
+            context: Context {
+                repository,
+                election,
+                source,
+                metrics,
+                history_s: history.as_secs(),
+                bundle_permits,
+            },
             interval,
             complete_until: watch::Sender::new(Instant::now()),
             behind_since: Mutex::new(Some(Instant::now())),
@@ -107,24 +118,40 @@ impl Uploader {
         self.behind_since.locked().or(stalled_since).map_or(0, |since| since.elapsed().as_secs() + 1)
     }
 
-    /// Waits until all stored changes are uploaded, and stops pausing between uploads. The caller sets the deadline.
-    pub async fn flush(&self) {
+    /// Waits until all stored changes are uploaded, and stops pausing between uploads. Returns false if another cluster
+    /// is the writer. The caller sets the deadline.
+    pub async fn flush(&self) -> bool {
+        let mut has_duties = false;
+        self.context.source.visit(&mut |_, _| has_duties = true);
+        if !has_duties {
+            return true;
+        }
         let began = Instant::now();
         self.is_flushing.store(true, Relaxed);
         self.wake.notify_one();
-        let _ = self.complete_until.subscribe().wait_for(|time| *time > began).await;
+        let mut complete_until = self.complete_until.subscribe();
+        tokio::select! {
+            _ = complete_until.wait_for(|time| *time > began) => true,
+            _ = self.context.election.wait_for(|role| role == Role::LockedOut) => false,
+        }
     }
 
-    /// Uploads changes. Never returns.
+    /// Uploads changes whenever this cluster is the writer. Never returns.
     pub async fn run(&self) {
+        let mut status = self.context.election.status.subscribe();
         loop {
+            drop(status.wait_for(|(role, _)| *role == Role::Writer).await);
             tokio::select! {
                 biased;
+                _ = status.changed() => {}
                 () = self.upload_changes() => {}
-                () = self.wait_for_replacement() => {}
+                () = self.wait_for_replacement() => {
+                    self.context.metrics.backup_failures.inc();
+                    self.context.metrics.backup_repairs.inc();
+                    tracing::error!("the backup was removed from its store; uploading all states again");
+                }
             }
-            self.context.metrics.backup_failures.inc();
-            tracing::error!("the backup was removed from its store; uploading all states again");
+            self.behind_since.locked().get_or_insert_with(Instant::now);
         }
     }
 
@@ -186,7 +213,7 @@ impl Uploader {
             self.context.metrics.backup_failures.inc();
             let kind = std::mem::discriminant(&error);
             if logged.replace(kind) != Some(kind) {
-                tracing::error!(%error, "can't back up states; calls are not affected");
+                tracing::error!(%error, "can't back up states; the states that the cluster holds are not affected");
             }
             sleep(backoff.next_delay()).await;
         }
@@ -200,9 +227,10 @@ impl Uploader {
         let Finished { id, writer, began, result } = finished;
         let entry = schedule.entries.get_mut(&id).expect("an entry stays during its upload");
         if writer.is_unrestored && !entry.is_unrestored {
-            tracing::warn!(state = %id, "a restore would use other data than this state has, as in a new cluster or on an old disk; see `ringway backup`");
+            tracing::warn!(state = %id, "a restore would use other data than this state has, because both have changed; see `ringway backup`");
         }
-        entry.is_unrestored = writer.is_unrestored;
+        (entry.is_unrestored, entry.is_unerased) = (writer.is_unrestored, writer.is_unerased);
+        let has_garbage = writer.has_garbage();
         if !writer.has_added_snapshot {
             // Without a new snapshot, don't wait for the interval. The last snapshot's time then always shows when the
             // next upload is due.
@@ -216,7 +244,7 @@ impl Uploader {
                 entry.pending_since = Some(began);
                 entry.uploaded = Some(Revision::of(&head));
                 entry.failures = 0;
-                if head.root.is_none() {
+                if head.root.is_none() && !has_garbage {
                     self.context.source.confirm_deletion(id);
                 }
                 false
@@ -238,8 +266,10 @@ impl Uploader {
         let oldest = schedule.entries.values().filter_map(|entry| entry.pending_since).min();
         *self.behind_since.locked() = oldest.into_iter().chain(probing_since).min();
         self.complete_until.send_replace(oldest.unwrap_or(schedule.scanned_at));
-        let unrestored = schedule.entries.values().filter(|entry| entry.is_unrestored).count();
-        self.context.metrics.backup_unrestored.set(unrestored as i64);
+        let count =
+            |is_counted: fn(&&Entry) -> bool| schedule.entries.values().filter(is_counted).count() as i64;
+        self.context.metrics.backup_unrestored.set(count(|entry| entry.is_unrestored));
+        self.context.metrics.backup_unerased.set(count(|entry| entry.is_unerased));
     }
 }
 
@@ -255,6 +285,7 @@ impl Schedule {
         let now = Instant::now();
         let previous_scan = std::mem::replace(&mut self.scanned_at, now);
         let mut due = Vec::new();
+        let suspects: BTreeSet<_> = source.take_suspects().into_iter().collect();
         source.visit(&mut |id, head| {
             let entry = self.entries.entry(id).or_insert_with(|| Entry {
                 writer: Some(Writer::default()),
@@ -264,14 +295,19 @@ impl Schedule {
                 failures: 0,
                 is_large: false,
                 is_unrestored: false,
+                is_unerased: false,
+                is_suspect: false,
                 seen_at: now,
             });
             entry.seen_at = now;
             entry.is_large = head.len > LARGE_LEN;
-            let is_pending = entry.uploaded != Some(Revision::of(head)) || entry.failures > 0;
+            entry.is_suspect |= suspects.contains(&id);
+            let is_pending =
+                entry.uploaded != Some(Revision::of(head)) || entry.failures > 0 || entry.is_suspect;
             entry.pending_since = is_pending.then(|| entry.pending_since.unwrap_or(previous_scan));
 
-            let may_begin = entry.not_before <= now || (is_flushing && entry.failures == 0);
+            let is_urgent = is_flushing || entry.is_suspect;
+            let may_begin = entry.not_before <= now || (is_urgent && entry.failures == 0);
             if may_begin && entry.writer.as_ref().is_some_and(|writer| is_pending || writer.is_due(now)) {
                 due.push((entry.pending_since.unwrap_or(now), head.saved_s, id));
             }
@@ -292,6 +328,10 @@ impl Schedule {
         let id = self.queue.remove(position);
         let entry = self.entries.get_mut(&id)?;
         entry.not_before = self.scanned_at + interval;
-        Some((id, entry.writer.take()?))
+        let mut writer = entry.writer.take()?;
+        if std::mem::take(&mut entry.is_suspect) {
+            writer.request_audit();
+        }
+        Some((id, writer))
     }
 }

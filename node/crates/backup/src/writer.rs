@@ -1,10 +1,13 @@
 //! Brings one state's catalog up to date, and removes its garbage.
 
+use crate::audit::{Audit, audit};
 use crate::bundler::{Basis, KnownBlocks};
 use crate::carrier::carry;
-use crate::catalog::Placement;
+use crate::catalog::{Catalog, Comparison, Generation, Placement, Snapshot};
+use crate::claims::Claims;
+use crate::election::{Election, OBJECTION_TIME};
 use crate::error::{BackupError, Result};
-use crate::format::ObjectId;
+use crate::format::{ObjectId, random};
 use crate::repository::{COMMIT_LIFETIME_MIN, Repository, Tip};
 use crate::source::{Source, SourceVersion};
 use proto::wire::{StateHead, StateId};
@@ -17,13 +20,14 @@ use tokio::time::Instant;
 const CONFLICTS_MAX: usize = 3;
 /// An idle state's snapshots expire up to this much late, so that one commit drops many of them.
 const EXPIRY_DELAY_MAX_S: u64 = 24 * 3_600;
-/// How often a state outside the main generation is checked, since an operator may delete that generation through
-/// another node.
-const UNRESTORED_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// How often a state is checked while an alert is due for it, since an operator may remove the cause elsewhere.
+const ALERT_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const AUDIT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 /// What the writers of one node share.
 pub(crate) struct Context {
     pub(crate) repository: Arc<Repository>,
+    pub(crate) election: Arc<Election>,
     pub(crate) source: Arc<dyn Source>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) history_s: u64,
@@ -49,8 +53,13 @@ pub(crate) struct Writer {
     /// The time of the next garbage collection, and the first commit that it must keep.
     sweep: Option<(Instant, u64)>,
     next_check: Option<Instant>,
-    /// Whether the state does not continue the main generation.
+    next_audit: Option<(Instant, Audit)>,
+    /// The last commit that this writer has seen.
+    commit: u64,
+    /// Whether a restore would use other data than the state has.
     pub(crate) is_unrestored: bool,
+    /// Whether the store has refused the last deletion of garbage.
+    pub(crate) is_unerased: bool,
     /// Whether the last run has added a snapshot.
     pub(crate) has_added_snapshot: bool,
 }
@@ -58,8 +67,21 @@ pub(crate) struct Writer {
 impl Writer {
     /// Returns whether [`Self::run`] has work even if the state has not changed.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
-        self.sweep.is_some_and(|(due_at, _)| due_at <= now)
-            || self.next_check.is_some_and(|due_at| due_at <= now)
+        let times = [
+            self.sweep.map(|(due_at, _)| due_at),
+            self.next_audit.map(|(due_at, _)| due_at),
+            self.next_check,
+        ];
+        times.into_iter().flatten().any(|due_at| due_at <= now)
+    }
+
+    pub(crate) fn has_garbage(&self) -> bool {
+        self.sweep.is_some()
+    }
+
+    /// Has the next run read all snapshots.
+    pub(crate) fn request_audit(&mut self) {
+        self.next_audit = Some((Instant::now(), Audit::Full));
     }
 
     /// Backs up the stored version, and returns its head. The repository then has that version or a later one.
@@ -75,27 +97,45 @@ impl Writer {
     }
 
     async fn attempt(&mut self, context: &Context, id: StateId) -> Result<StateHead> {
-        let sweep = self.sweep.filter(|(due_at, _)| *due_at <= Instant::now());
-        let mut tip = match self.tip.take().filter(|_| sweep.is_none()) {
+        let now = Instant::now();
+        let sweep = self.sweep.filter(|(due_at, _)| *due_at <= now);
+        let audit = self.next_audit.filter(|(due_at, _)| *due_at <= now).map(|(_, audit)| audit);
+        let mut tip = match self.tip.take().filter(|_| sweep.is_none() && audit.is_none()) {
             Some(tip) => tip,
             None => Box::new(context.repository.read_tip(id).await?),
         };
+        let claims = context.election.mandate().await?;
         let version = context.source.open(id).await?;
         let commit_before = tip.commit;
-        self.update(context, &mut tip, &*version).await?;
+        self.update(context, &claims, &mut tip, &*version, audit).await?;
+        context.repository.mark_if_erased(&mut tip).await?;
+        self.commit = tip.commit;
 
+        if audit.is_some() || self.next_audit.is_none() {
+            // The first audit has a random time, so that the audits spread out, and frequent restarts don't prevent them.
+            let share = if audit.is_some() {
+                1.0
+            } else {
+                f64::from(u32::from_le_bytes(random())) / f64::from(u32::MAX)
+            };
+            self.next_audit = Some((now + AUDIT_INTERVAL.mul_f64(share), Audit::Sample));
+        }
         if let Some((_, first_recent)) = sweep {
-            self.sweep = None;
             // A store that forbids deletions must not hold up uploads.
-            if let Err(error) = context.repository.sweep(&mut tip, first_recent).await {
+            let swept = context.repository.sweep(&mut tip, first_recent).await;
+            self.is_unerased = swept.is_err();
+            self.sweep = None;
+            if let Err(error) = swept {
                 context.metrics.backup_failures.inc();
                 tracing::warn!(state = %id, %error, "can't delete obsolete objects of the backup");
+                self.sweep = Some((now + ALERT_CHECK_INTERVAL, first_recent));
             }
         }
         if tip.commit > commit_before || !tip.garbage.is_empty() {
             self.sweep.get_or_insert((Instant::now() + COMMIT_LIFETIME_MIN, tip.commit));
         }
-        if self.sweep.is_some() {
+        if self.sweep.is_some() && !self.is_unerased {
+            tip.cached = None;
             self.tip = Some(tip);
         } else {
             self.blocks = None;
@@ -103,58 +143,115 @@ impl Writer {
         Ok(version.head().clone())
     }
 
-    async fn update(&mut self, context: &Context, tip: &mut Tip, version: &dyn SourceVersion) -> Result<()> {
+    async fn update(
+        &mut self,
+        context: &Context,
+        claims: &Claims,
+        tip: &mut Tip,
+        version: &dyn SourceVersion,
+        requested_audit: Option<Audit>,
+    ) -> Result<()> {
         let head = version.head();
-        let mut catalog = tip.catalog.clone();
-        let Some(Placement { generation, base, moved, may_follow_deletion }) = catalog.advance(head) else {
-            // No other node can have continued from the version of a sole holder, so the holder's disk is old.
-            self.is_unrestored = head.holders.len() == 1
-                && head.root.is_some_and(|root| catalog.generations[catalog.main].last_root() != Some(root));
-            self.next_check = self.is_unrestored.then(|| Instant::now() + UNRESTORED_CHECK_INTERVAL);
-            return Ok(());
-        };
-        self.is_unrestored = head.root.is_some() && generation != catalog.main;
-        let generation = &mut catalog.generations[generation];
-
-        let (mut inline, mut next_blocks) = (Vec::new(), None);
-        if let Some(root) = head.root.filter(|root| !generation.ends_with(*root, &tip.missing)) {
-            let basis = Basis { tip: tip.commit, snapshot: base, lineage: head.lineage };
-            let blocks = match self.blocks.take().filter(|blocks| blocks.basis == basis) {
-                Some(blocks) => blocks,
-                None => Box::new(KnownBlocks::load(context, tip, basis).await?),
-            };
-            let added =
-                self.blocks.insert(blocks).add_snapshot(context, tip, generation, version, root).await?;
-            (inline, next_blocks) = (added.0, Some(Box::new(added.1)));
-        }
-        if let Some(mark) = moved.filter(|_| head.root.is_some()) {
-            Box::pin(carry(context, tip, generation, mark)).await?;
+        if has_older_writer(&tip.catalog, head, claims) {
+            tracing::error!(
+                "a cluster of version 0.4.0 still writes this backup; leaving the backup to that cluster"
+            );
+            return context.election.resign().await.and(Err(BackupError::NotWriter));
         }
 
         // Use the earlier of the two clocks, so that one wrong clock can't expire snapshots.
         let now_s = context.repository.now_s().min(context.source.now_s());
-        let expires_in_s = |replaced_s: u64| (replaced_s + context.history_s).saturating_sub(now_s);
-        let has_expired = generation.snapshots.get(1).is_some_and(|next| expires_in_s(next.time_s) == 0);
-        if next_blocks.is_some() || has_expired {
-            generation.prune(now_s.saturating_sub(context.history_s), |times_s| {
-                context.source.thin(times_s, now_s)
-            });
-        }
-        let delay_s = (context.history_s / 8).clamp(1, EXPIRY_DELAY_MAX_S);
-        let expiry =
-            generation.snapshots.get(1).map(|next| Duration::from_secs(expires_in_s(next.time_s) + delay_s));
+        let mut catalog = tip.catalog.clone();
+        let placement = catalog.advance(head, claims, context.repository.now_s());
+        let (mut inline, mut next_blocks, mut expiry_s) = (Vec::new(), None, None);
+        let mut is_repair = false;
+        if let Some(Placement { generation, mut base, moved, .. }) = placement {
+            let generation = &mut catalog.generations[generation];
+            if let Some(root) = head.root {
+                let listed = generation.snapshots.len();
+                let unreadable =
+                    Box::pin(audit(&context.repository, tip, generation, requested_audit)).await?;
+                if base.take_if(|base| unreadable.contains(base)).is_some() {
+                    self.blocks = None;
+                }
+                let is_last_unreadable =
+                    generation.snapshots.last().is_some_and(|last| unreadable.contains(last));
+                let has_lost_commits = tip.damage.is_some() || tip.commit < self.commit;
+                is_repair = has_lost_commits || is_last_unreadable || generation.snapshots.len() < listed;
 
-        if catalog != tip.catalog {
+                if generation.last_root() != Some(root) || is_last_unreadable || tip.damage.is_some() {
+                    let basis = Basis { tip: tip.commit, snapshot: base, lineage: head.lineage };
+                    let blocks = match self.blocks.take().filter(|blocks| blocks.basis == basis) {
+                        Some(blocks) => blocks,
+                        None => Box::new(KnownBlocks::load(context, tip, basis).await?),
+                    };
+                    let added = self
+                        .blocks
+                        .insert(blocks)
+                        .add_snapshot(context, tip, generation, version, root)
+                        .await?;
+                    (inline, next_blocks) = (added.0, Some(Box::new(added.1)));
+                }
+                if let Some(mark) = moved {
+                    Box::pin(carry(context, tip, generation, mark)).await?;
+                }
+            }
+            expiry_s = expire(context, generation, next_blocks.is_some() || is_repair, now_s);
+        }
+        let erasure_s = catalog.erase_obsolete(claims, now_s).map(|due_s| due_s - now_s);
+
+        // A generation that is ahead is normal for a former owner. No other node can have continued from the version of
+        // a sole holder, however.
+        let may_be_former_owner = placement.is_none() && head.holders.len() != 1;
+        self.is_unrestored = match catalog.compare(Some(head), None, claims) {
+            Comparison::UpToDate => false,
+            Comparison::Behind | Comparison::Deleted => !may_be_former_owner,
+            Comparison::Forked => true,
+        };
+
+        if catalog != tip.catalog || (tip.damage.is_some() && placement.is_some()) {
+            context.election.mandate().await?; // the upload may have taken long
             let len = context.repository.commit(tip, catalog, inline).await?;
             context.metrics.backup_uploaded.inc_by(len);
             self.has_added_snapshot = next_blocks.is_some();
             self.blocks = next_blocks;
         }
-        if may_follow_deletion && head.root.is_some() {
+        if is_repair {
+            (tip.missing, tip.unknown) = Default::default();
+            context.metrics.backup_repairs.inc();
+            tracing::error!(state = %tip.catalog.id, "objects of this state's backup were missing or unreadable; the backup has the present version again, but may lack earlier ones");
+        }
+        if placement.is_some_and(|placement| placement.may_follow_deletion) && head.root.is_some() {
             tracing::warn!(state = %tip.catalog.id, "an older version of Ringway may have deleted this state before its present use; its earlier snapshots stay until they expire");
         }
-        let wait = expiry.into_iter().chain(self.is_unrestored.then_some(UNRESTORED_CHECK_INTERVAL)).min();
+        let waits = [expiry_s, erasure_s].into_iter().flatten().map(Duration::from_secs);
+        let wait = waits.chain(self.is_unrestored.then_some(ALERT_CHECK_INTERVAL)).min();
         self.next_check = wait.and_then(|wait| Instant::now().checked_add(wait));
         Ok(())
     }
+}
+
+/// Thins a generation if it `has_changed` or a snapshot has expired. Returns the seconds until the next expiry is due.
+fn expire(context: &Context, generation: &mut Generation, has_changed: bool, now_s: u64) -> Option<u64> {
+    let expires_in_s = |generation: &Generation| {
+        Some((generation.snapshots.get(1)?.time_s + context.history_s).saturating_sub(now_s))
+    };
+    if has_changed || expires_in_s(generation) == Some(0) {
+        generation
+            .prune(now_s.saturating_sub(context.history_s), |times_s| context.source.thin(times_s, now_s));
+    }
+    Some(expires_in_s(generation)? + (context.history_s / 8).clamp(1, EXPIRY_DELAY_MAX_S))
+}
+
+/// Returns whether a cluster that makes no claims has written the state since this cluster began to write.
+fn has_older_writer(catalog: &Catalog, head: &StateHead, claims: &Claims) -> bool {
+    let (Some(claim), Some(default)) = (claims.last(), catalog.default_generation(claims)) else {
+        return false;
+    };
+    let default = &catalog.generations[default];
+    let is_recent = |last: &Snapshot| last.time_s > claim.since_s + OBJECTION_TIME.as_secs();
+    default.label.writer.is_none()
+        && !default.has_any_of(head.histories())
+        && default.snapshots.last().is_some_and(is_recent)
+        && !claim.is_imposed
 }

@@ -75,10 +75,13 @@ enum StateAction {
         #[arg(long)]
         yes: bool,
     },
-    /// Delete a state and its history on all nodes
+    /// Delete a state and its history on all nodes, and erase its snapshots in the backup
     Delete {
         #[command(flatten)]
         target: Target,
+        /// Keep the snapshots, so that `ringway backup restore` can bring the state back
+        #[arg(long)]
+        keep_backup: bool,
         /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -117,9 +120,11 @@ pub(super) fn run(args: StateArgs) -> Result<(), CliError> {
             let archive = archive.ok_or_else(|| {
                 CliError::Usage(format!("ringway: {} is not a readable file", file.display()))
             })?;
-            replace_or_delete(&target, Some(archive), yes)
+            apply(&target, Change::Import(archive), yes)
         }
-        StateAction::Delete { target, yes } => replace_or_delete(&target, None, yes),
+        StateAction::Delete { target, keep_backup, yes } => {
+            apply(&target, Change::Delete { keep_backup }, yes)
+        }
     }
 }
 
@@ -230,26 +235,56 @@ fn export(target: &Target, path: &Path, is_forced: bool, at: Option<Moment>) -> 
     Ok(())
 }
 
-/// Replaces a state with `archive`, or deletes it if there is none.
-fn replace_or_delete(target: &Target, archive: Option<File>, yes: bool) -> Result<(), CliError> {
+enum Change {
+    Import(File),
+    Delete { keep_backup: bool },
+}
+
+fn apply(target: &Target, change: Change, yes: bool) -> Result<(), CliError> {
     let admin = AdminClient::new(&target.admin)?;
-    let (method, command, effect, done) = match archive {
-        Some(_) => (Method::PUT, "state import", "replaces its state", "imported"),
-        None => (Method::DELETE, "state delete", "erases its state and its history", "deleted"),
+    let (method, command, effect, done) = match change {
+        Change::Import(_) => (Method::PUT, "state import", "replaces its state", "imported"),
+        Change::Delete { keep_backup } => {
+            let effect = if keep_backup {
+                "erases its state and its history, but not its snapshots in the backup"
+            } else {
+                "erases its state, its history and its snapshots in a [backup] (--keep-backup keeps those)"
+            };
+            (Method::DELETE, "state delete", effect, "deleted")
+        }
     };
     if !yes {
         confirm(command, &format!("This stops the server of {} and {effect}. Continue?", target.state))?;
     }
 
     let response: Value = build_runtime()?.block_on(async {
-        let body = archive.map_or_else(|| full(""), |file| file_body(file.into()));
-        let response = admin.transfer(method, &target.path("state"), body).await?.collect().await?;
+        let (body, query) = match change {
+            Change::Import(file) => (file_body(file.into()), ""),
+            Change::Delete { keep_backup: false } => (full(""), ""),
+            Change::Delete { keep_backup: true } => {
+                // An older node would ignore the flag, and erase the snapshots.
+                let listing =
+                    admin.fetch_without_timeout(Method::GET, "/v1/backup-role", String::new()).await;
+                listing.context("this node can't keep the snapshots")?;
+                (full(""), "?keep_backup=1")
+            }
+        };
+        let response = admin.transfer(method, &(target.path("state") + query), body).await?.collect().await?;
         anyhow::Ok(serde_json::from_slice(&response.to_bytes())?)
     })?;
     if target.admin.json {
         return print_json(&response);
     }
     table::print_line(&format!("{done} {}", format_cell(&response["id"])));
+    let snapshots = match response["backup"].as_str() {
+        Some("erased") => {
+            Some("its snapshots are being erased; a superseded cluster's stay for up to a week")
+        }
+        Some("kept") => Some("its snapshots stay; `ringway backup restore` brings the state back"),
+        Some("untouched") => Some("this cluster only reads the backup, so its snapshots stay"),
+        _ => None,
+    };
+    snapshots.map(table::print_line);
     if !response["archive_of"].is_null() {
         table::print_line(&format!(
             "note: the archive was exported from {}",

@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 72] = [
+pub(super) const CATALOG: [MetricInfo; 77] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -162,6 +162,31 @@ pub(super) const CATALOG: [MetricInfo; 72] = [
         "ringway_backup_failures_total",
         "",
         "Failed attempts to reach the backup, to upload a state or to delete obsolete objects; only with backup",
+    ),
+    counter(
+        "ringway_backup_restored_states_total",
+        "",
+        "States restored from the backup because the cluster lacked them or their last changes; only with backup",
+    ),
+    counter(
+        "ringway_backup_repairs_total",
+        "",
+        "States whose backup was found missing or unreadable, and was repaired; only with backup",
+    ),
+    gauge(
+        "ringway_backup_unerased_states",
+        "",
+        "States whose obsolete objects the store has refused to delete; only with backup",
+    ),
+    gauge(
+        "ringway_backup_locked_out",
+        "",
+        "1 while another cluster writes the backup, so that this cluster only reads it; only with backup",
+    ),
+    gauge(
+        "ringway_backup_compared",
+        "",
+        "1 once the cluster is known to have all states of the backup; only with backup",
     ),
     gauge("ringway_state_bytes", "", "Size of the folders in which stdio servers keep their state"),
     gauge(

@@ -61,6 +61,11 @@ pub struct Metrics {
     pub backup_unrestored: Gauge,
     pub backup_uploaded: Counter,
     pub backup_failures: Counter,
+    pub backup_restored: Counter,
+    pub backup_repairs: Counter,
+    pub backup_unerased: Gauge,
+    pub backup_locked_out: Gauge,
+    pub backup_complete: Gauge,
     pub state_len: Gauge,
     pub state_unsaved: Gauge,
     pub state_copies_min: Gauge,
@@ -133,6 +138,11 @@ impl Metrics {
             backup_unrestored: Gauge::default(),
             backup_uploaded: Counter::default(),
             backup_failures: Counter::default(),
+            backup_restored: Counter::default(),
+            backup_repairs: Counter::default(),
+            backup_unerased: Gauge::default(),
+            backup_locked_out: Gauge::default(),
+            backup_complete: Gauge::default(),
             state_len: Gauge::default(),
             state_unsaved: Gauge::default(),
             state_copies_min: Gauge::default(),
@@ -246,6 +256,11 @@ impl Metrics {
         self.add("ringway_backup_unrestored_states", self.backup_unrestored.clone());
         self.add("ringway_backup_uploaded_bytes_total", self.backup_uploaded.clone());
         self.add("ringway_backup_failures_total", self.backup_failures.clone());
+        self.add("ringway_backup_restored_states_total", self.backup_restored.clone());
+        self.add("ringway_backup_repairs_total", self.backup_repairs.clone());
+        self.add("ringway_backup_unerased_states", self.backup_unerased.clone());
+        self.add("ringway_backup_locked_out", self.backup_locked_out.clone());
+        self.add("ringway_backup_compared", self.backup_complete.clone());
     }
 
     /// Returns the counter of a listener's accepted connections.

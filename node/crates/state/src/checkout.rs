@@ -7,12 +7,13 @@ use super::folder::scan::Snapshot;
 use super::folder::watch::FolderWatch;
 use super::folder::working::{WorkingFolder, remove_previous};
 use super::names::NameLookup;
+use super::recovery;
 use super::states::States;
 use super::volume::{Draft, Volume};
 use crate::disk::manifest::Manifest;
 use proto::wire::{StateContent, StateHead};
 use ringway_config::{ExcludedFiles, StatePolicy};
-use ringway_runtime::MutexExt;
+use ringway_runtime::{MutexExt, boxed};
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -87,7 +88,10 @@ impl Checkout {
 
         let mut draft = volume.owned_draft().await;
         draft.head.is_incomplete |= volume.take_lost_changes_flag();
-        let mut manifest = draft.manifest().await?;
+        let mut manifest = match draft.manifest().await {
+            Err(StateError::Damaged) => repair(states, &mut draft).await?,
+            manifest => manifest?,
+        };
         if draft.is_deleted() {
             if draft.head.is_session_deleted {
                 return Err(StateError::SessionDeleted);
@@ -98,7 +102,7 @@ impl Checkout {
         manifest.files = without_excluded(&manifest.files, &excluded);
         let folder = match restore_folder(states, &draft, &manifest).await {
             Err(StateError::Damaged) => {
-                draft.repair_chunks().await?;
+                repair(states, &mut draft).await?;
                 restore_folder(states, &draft, &manifest).await
             }
             restored => restored,
@@ -349,6 +353,15 @@ impl PendingSave<'_> {
 
 fn text_len(text: Option<&str>) -> u64 {
     text.map_or(0, |text| text.len() as u64)
+}
+
+/// Replaces damaged chunks from the other holders, or else from the backup.
+async fn repair(states: &States, draft: &mut Draft) -> Result<Manifest> {
+    match draft.repair_chunks().await {
+        Err(StateError::Damaged) => boxed(recovery::repair(states, draft)).await?,
+        repaired => repaired?,
+    }
+    draft.manifest().await
 }
 
 async fn restore_folder(

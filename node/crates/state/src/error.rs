@@ -26,8 +26,13 @@ pub enum StateError {
     NotFound,
     #[error("the client has deleted the session")]
     SessionDeleted,
-    #[error("no reachable copy is intact; `ringway state import` or `delete` replaces the state")]
+    #[error(
+        "no reachable copy is intact; `ringway backup restore` or `ringway state import` replaces the state"
+    )]
     Damaged,
+    /// The cluster lacks the state, or may lack its last changes.
+    #[error("the backup may have this state or a later version of it, but {0}")]
+    Backup(Box<dyn std::error::Error + Send + Sync>),
     /// The working folder was removed or replaced.
     #[error("the folder itself was removed, or state_dir was emptied")]
     FolderGone,
@@ -88,6 +93,7 @@ impl StateError {
         match self {
             Self::AwaitingNodes(_) | Self::MissingSeeds => StateFailure::AbsentNodes,
             Self::Damaged => StateFailure::Damaged,
+            Self::Backup(_) => StateFailure::Backup,
             Self::Unconfirmed(_) => StateFailure::NoSecondCopy,
             Self::DiskDown => StateFailure::Disk,
             Self::Io(_) if self.is_disk_full() => StateFailure::Disk,

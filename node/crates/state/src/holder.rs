@@ -9,6 +9,7 @@ use super::error::Result;
 use super::folder::working;
 use super::history::{archiver, file::HISTORY_SUFFIX, sharing};
 use super::network::{Network, Seeds, StatePeer};
+use super::offsite::BackupInbox;
 use super::transfer::StoreRequest;
 use crate::decide::survey::{HolderReport, is_unreported_loss};
 use proto::id::{NodeName, NodeRef, Nonce};
@@ -57,6 +58,9 @@ pub struct Holder {
     /// Incarnations that ended before the cluster restarted, as any store remembers them.
     pub(super) ended_nodes: Mutex<HashSet<NodeRef>>,
     standing: Mutex<Standing>,
+    /// The tenure in which the cluster was found [complete](super::recovery).
+    pub(super) complete_in: Mutex<Option<Tenure>>,
+    pub(super) backup_inbox: BackupInbox,
     pub(super) clocks: PeerClocks,
     started: Instant,
     allows_one_copy: bool,
@@ -95,6 +99,8 @@ impl Holder {
         let roster = &store.former_roster;
         Ok(Self {
             standing: Mutex::new(Standing::new(!copies.is_empty(), roster)),
+            complete_in: Mutex::default(),
+            backup_inbox: BackupInbox::default(),
             clocks: PeerClocks::new(store.clock.clone()),
             started: Instant::now(),
             allows_one_copy,
@@ -203,6 +209,12 @@ impl Holder {
         self.standing().tenure()
     }
 
+    /// Returns whether the cluster is known to be [complete](super::recovery).
+    pub(super) fn is_complete(&self) -> bool {
+        let standing = self.standing();
+        standing.knows_all_states() && *self.complete_in.locked() == Some(standing.tenure())
+    }
+
     /// Returns the tenure in which copies count as current. `None` without a lease, or while the disk is down.
     pub(super) fn serving_tenure(&self) -> Option<Tenure> {
         let standing = self.standing();
@@ -304,6 +316,7 @@ impl Holder {
         let may_miss_states = standing.may_miss_states();
         let is_pristine = !standing.has_lost_peer();
         drop(standing);
+        let is_complete = self.is_complete();
 
         let report = |id| {
             let status = self.copies.locked().get(&id).map(|copy| copy.status()).unwrap_or_default();
@@ -322,6 +335,7 @@ impl Holder {
                 awaited: awaited.clone(),
                 is_leaving: self.network.is_draining(),
                 is_informed,
+                is_complete,
                 may_miss_states,
                 is_pristine,
                 later: status.later_head().map(Box::new),

@@ -12,7 +12,7 @@
 //! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
 //! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; name the caller of a state; give a state another route or caller |
 //! | [`handover`], [`restoration`], [`census`] | keep the copies through a node's drain, and through its return with an empty disk |
-//! | [`offsite`] | reads and restores versions for the backup in object storage |
+//! | [`offsite`], [`recovery`] | read and restore versions for the backup in object storage; ask the backup for what the cluster lacks |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
 //!
@@ -52,6 +52,7 @@ mod network;
 pub mod offsite;
 pub mod operations;
 pub mod orphans;
+pub mod recovery;
 mod relocation;
 mod repair;
 mod replication;

@@ -6,34 +6,103 @@ use super::disk::chunks::CompleteVersion;
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
 use super::operations::{Export, NewContent, Undo, replace_content};
+use super::recovery::{LastResort, Snapshot};
 use super::states::{OpenMode, States};
-use proto::wire::{ChunkHash, RestoreMark, StateContent, StateHead, StateId, StateLabel, StateVersion};
+use super::transfer::{Reply, StoreRequest};
+use proto::wire::{ChunkHash, ClusterIdentity, StateContent, StateHead, StateId};
 use ringway_runtime::MutexExt;
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-/// The tombstones that the backup knows of. `None` without a backup.
+/// What the states know of the backup. Unset without one.
 #[derive(Debug, Default)]
-pub(super) struct UploadedDeletions(Mutex<Option<HashSet<StateId>>>);
+pub(super) struct BackupLink {
+    pub(super) last_resort: OnceLock<Weak<dyn LastResort>>,
+    /// No term from before this process is above this one. Unset if the backup is read-only.
+    since_term: OnceLock<u64>,
+    /// The tombstones that the backup knows of.
+    uploaded_deletions: Mutex<HashSet<StateId>>,
+}
 
-impl UploadedDeletions {
+impl BackupLink {
     /// Returns whether the backup no longer needs a head that is about to be removed.
-    pub(super) fn release(&self, id: StateId, stored: &StoredMetadata) -> bool {
+    pub(super) fn release_tombstone(&self, id: StateId, stored: &StoredMetadata) -> bool {
         let is_needed = stored.head.as_ref().is_some_and(|head| head.root.is_none() && has_content(head));
-        !is_needed || self.0.locked().as_mut().is_none_or(|ids| ids.remove(&id))
+        !is_needed || self.since_term.get().is_none() || self.uploaded_deletions.locked().remove(&id)
     }
+}
+
+/// What this node's uploader and other nodes tell each other.
+#[derive(Debug, Default)]
+pub(super) struct BackupInbox {
+    identity: Mutex<Option<ClusterIdentity>>,
+    suspects: Mutex<HashSet<StateId>>,
+}
+
+impl BackupInbox {
+    pub(super) fn identity(&self) -> Option<ClusterIdentity> {
+        *self.identity.locked()
+    }
+
+    pub(super) fn add_suspect(&self, id: StateId) {
+        self.suspects.locked().insert(id);
+    }
+}
+
+/// Has the states ask `backup` for what the cluster lacks.
+pub fn set_last_resort(states: &States, backup: Weak<dyn LastResort>) {
+    states.backup.last_resort.get_or_init(|| backup);
 }
 
 /// Keeps each tombstone until [`confirm_deletion`], so that a deletion outlasts an outage of the backup and a restart.
 /// Also makes heads record their [resumptions](proto::wire::Resumption).
-pub fn enable(states: &States) {
-    states.uploaded_deletions.0.locked().get_or_insert_default();
-    states.backup_since_term.get_or_init(|| states.next_term(0));
+pub fn enable_uploads(states: &States) {
+    states.backup.since_term.get_or_init(|| states.next_term(0));
 }
 
-/// Returns whether the backup must learn that a new term continues from `head`.
+/// Returns whether `head` may come from an old copy of a disk.
 pub(super) fn predates_start(states: &States, head: &StateHead) -> bool {
-    states.backup_since_term.get().is_some_and(|since| head.version.term <= *since)
+    states.backup.since_term.get().is_some_and(|since| head.version.term <= *since)
+}
+
+/// Sets the identity that other nodes learn from this one.
+pub fn announce_identity(states: &States, identity: ClusterIdentity) {
+    *states.holder().backup_inbox.identity.locked() = Some(identity);
+}
+
+/// Returns the identities of the other nodes, and whether every node has responded. Returns `None` while this node has
+/// not found its cluster.
+pub async fn peer_identities(states: &States) -> Option<(Vec<ClusterIdentity>, bool)> {
+    let network = states.network();
+    let has_joined = network.me().is_active || network.is_draining();
+    if !has_joined || !network.is_leased() || states.holder().standing().has_never_joined() {
+        return None;
+    }
+    let (mut identities, mut is_whole) = (Vec::new(), true);
+    for peer in network.others() {
+        match states.client.request(&peer, &StoreRequest::BackupIdentity).await {
+            Ok(Reply::BackupIdentity(identity)) => identities.extend(identity),
+            Ok(_) => {} // older than 0.5.0
+            Err(_) => is_whole = false,
+        }
+    }
+    Some((identities, is_whole))
+}
+
+/// Asks the node that uploads a state to check all of that state's backup.
+pub async fn report_suspect(states: &States, id: StateId) {
+    states.client.call_all(states.client.live_nodes(), &StoreRequest::CheckBackup(id)).await;
+}
+
+pub fn take_suspects(states: &States) -> Vec<StateId> {
+    states.holder().backup_inbox.suspects.locked().drain().collect()
+}
+
+/// Returns the ids of the states of which this node has a copy, a pointer or a tombstone.
+pub fn known_ids(states: &States) -> Vec<StateId> {
+    let mut ids = Vec::new();
+    states.holder().visit_statuses(|id, status| ids.extend(status.known_head().map(|_| id)));
+    ids
 }
 
 /// Returns the newest head if it predates this process, and a later head can exist only if the disks are outdated. That
@@ -52,7 +121,7 @@ pub(super) fn resumed_head(states: &States, survey: &StateSurvey) -> Option<Stat
 }
 
 pub fn confirm_deletion(states: &States, id: StateId) {
-    states.uploaded_deletions.0.locked().get_or_insert_default().insert(id);
+    states.backup.uploaded_deletions.locked().insert(id);
 }
 
 /// Visits the heads that this node must upload: all tombstones, and the states of which it is the first live holder.
@@ -119,45 +188,48 @@ impl StoredVersion {
     }
 }
 
-/// Collects a snapshot's chunks in a temporary file, so that an interrupted restore changes nothing.
+/// Receives a snapshot's chunks.
 #[derive(Debug)]
 pub struct Download(Arc<LocalCopy>);
 
-/// Describes the snapshot in a [`Download`].
-#[derive(Debug)]
-pub struct DownloadedVersion<'a> {
-    pub label: &'a StateLabel,
-    pub root: ChunkHash,
-    pub len: u64,
-}
-
 impl Download {
-    pub async fn new(states: &States, id: StateId) -> Result<Self> {
-        LocalCopy::new_temporary(id, states.store()).await.map(Self)
+    /// Downloads a snapshot into a temporary file, so that an interrupted restore changes nothing.
+    pub async fn of(states: &States, id: StateId, snapshot: &dyn Snapshot) -> Result<Self> {
+        let download = Self(LocalCopy::new_temporary(id, states.store()).await?);
+        snapshot.download(&download).await?;
+        Ok(download)
+    }
+
+    pub(super) fn into_copy(copy: &Arc<LocalCopy>) -> Self {
+        Self(copy.clone())
     }
 
     pub async fn add(&self, chunks: Vec<Vec<u8>>) -> Result<()> {
         self.0.run(move |copy| copy.with_pack(|pack| pack.add_all(&chunks))).await
     }
 
-    /// Replaces or creates the state, unless `is_kept` returns true for its present head.
+    pub(super) async fn into_version(self, snapshot: &dyn Snapshot) -> Result<Export> {
+        let head = StateHead { root: Some(snapshot.root()), len: snapshot.len(), ..StateHead::default() };
+        self.0.run(move |copy| Export::from_pack(copy.take_pack()?, head)).await
+    }
+
+    /// Replaces or creates the state for an operator, unless `is_kept` returns true for its present head.
     pub async fn restore(
         self,
         states: &States,
-        version: DownloadedVersion<'_>,
+        snapshot: &dyn Snapshot,
         is_kept: impl FnOnce(&StateHead) -> bool,
-        mark: impl FnOnce(StateVersion) -> RestoreMark,
     ) -> Result<Option<Undo>> {
-        let head = StateHead { root: Some(version.root), len: version.len, ..StateHead::default() };
-        let content = self.0.run(move |copy| Export::from_pack(copy.take_pack()?, head)).await?;
-        let volume = states.open(self.0.id, OpenMode::Overwrite(version.label)).await?;
+        let id = self.0.id;
+        let content = self.into_version(snapshot).await?;
+        let volume = states.open(id, OpenMode::Overwrite(snapshot.label())).await?;
         let _exclusive = volume.evict().await;
         let mut draft = volume.draft().await;
         if is_kept(&draft.head) {
             return Ok(None);
         }
 
-        let adjust = |head: &mut StateHead| head.lineage.restored = Some(mark(head.version));
+        let adjust = |head: &mut StateHead| head.lineage.restored = Some(snapshot.restore_mark(head.version));
         let undo = replace_content(states, &mut draft, NewContent::Version(content.into()), adjust).await?;
         Ok(Some(undo))
     }
@@ -198,7 +270,7 @@ mod tests {
             cluster.kill(killed).await;
             cluster.start(restarted);
             let states = cluster.node('b');
-            states.backup_since_term.set(stored.version.term).expect("not enabled yet");
+            states.backup.since_term.set(stored.version.term).expect("not enabled yet");
             save(states, "first").await;
             let resumptions = save(states, "second").await.resumptions;
             assert_eq!(resumptions.len(), count, "{names} without {killed}");
@@ -228,7 +300,7 @@ mod tests {
     async fn tombstone_stays_until_it_is_uploaded() {
         let cluster = Cluster::new("a");
         let states = cluster.node('a');
-        enable(states);
+        enable_uploads(states);
         save(states, "text").await;
         operations::delete(states, id()).await.expect("no fault");
         for stays in [true, false] {

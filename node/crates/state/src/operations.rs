@@ -11,7 +11,7 @@ use super::folder::scan::Snapshot;
 use super::folder::working::WorkingFolder;
 use super::history::archiver;
 use super::states::{OpenMode, States};
-use super::volume::Draft;
+use super::volume::{Draft, Volume};
 use crate::decide::survey::{StartingPoint, StateSurvey};
 use crate::disk::manifest::{FileEntry, Manifest};
 use proto::wire::{StateContent, StateHead, StateId, StateLabel};
@@ -320,6 +320,26 @@ pub async fn delete_session(states: &States, id: StateId) -> Result<()> {
 }
 
 pub async fn delete(states: &States, id: StateId) -> Result<()> {
+    let volume = open_for_deletion(states, id).await?;
+    let _exclusive = volume.evict().await;
+    let mut draft = volume.draft().await;
+    draft.head.retention_s = None; // the tombstone never expires
+    draft.delete().await
+}
+
+/// Deletes a state but not its snapshots, once its server has stopped and `upload` has backed up its last version.
+pub async fn delete_keeping_backup(
+    states: &States,
+    id: StateId,
+    upload: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let volume = open_for_deletion(states, id).await?;
+    let _exclusive = volume.evict().await;
+    upload.await?;
+    volume.draft().await.delete_keeping_backup().await
+}
+
+async fn open_for_deletion(states: &States, id: StateId) -> Result<Arc<Volume>> {
     let survey = states.client.survey(id).await?;
     let label = match survey.newest() {
         Some(head) if head.root.is_some() => head.label.clone(),
@@ -333,9 +353,5 @@ pub async fn delete(states: &States, id: StateId) -> Result<()> {
         }
     };
 
-    let volume = states.open(id, OpenMode::Overwrite(&label)).await?;
-    let _exclusive = volume.evict().await;
-    let mut draft = volume.draft().await;
-    draft.head.retention_s = None; // the tombstone never expires
-    draft.delete().await
+    states.open(id, OpenMode::Overwrite(&label)).await
 }

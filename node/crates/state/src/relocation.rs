@@ -146,7 +146,11 @@ impl<'a> Relocation<'a> {
             StateVersion { term: self.states.next_term(before.version.term), seq: 1, ..before.version };
         let mut after =
             StateHead { version, holders, has_strays: before.has_strays || drops_holder, ..before.clone() };
-        if from.len() == before.holders.len() && crate::offsite::predates_start(self.states, before) {
+        let predates_start = crate::offsite::predates_start(self.states, before);
+        after.is_unchecked |= predates_start && !self.states.holder().is_complete();
+        if from.len() < before.holders.len() {
+            after.takeover_term = Some(version.term);
+        } else if predates_start {
             after.record_resumption(before);
         }
         Some(Move { id, before: before.clone().into(), after: after.into(), from, to, chunks: Vec::new() })

@@ -91,7 +91,7 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
             || (newest.has_strays
                 && Rule::KeepTombstones.is_enabled()
                 && !states.holder().standing().dead_nodes().is_empty());
-        let is_needed = is_needed || !states.uploaded_deletions.release(copy.id, &own);
+        let is_needed = is_needed || !states.backup.release_tombstone(copy.id, &own);
         return if is_needed { Ok(()) } else { copy.run(move |copy| copy.remove(&own)).await };
     }
 

@@ -84,6 +84,8 @@ impl Holder {
             StoreRequest::History { id, timeline, request } => {
                 boxed(history::sharing::serve(self, link, id, timeline, request)).await?
             }
+            StoreRequest::BackupIdentity => return Ok(Reply::BackupIdentity(self.backup_inbox.identity())),
+            StoreRequest::CheckBackup(id) => self.backup_inbox.add_suspect(id),
             StoreRequest::Lost(id) => self.record_loss(id),
             StoreRequest::HandedOver(node) => self.standing().record_handover(node),
             StoreRequest::Ended(nodes) => self.ended_nodes.locked().extend(nodes),

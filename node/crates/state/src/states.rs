@@ -6,7 +6,8 @@ use super::error::{Result, StateError};
 use super::holder::{Holder, Ownership};
 use super::names::NameSource;
 use super::network::{Network, Seeds};
-use super::offsite::{self, UploadedDeletions};
+use super::offsite::{self, BackupLink};
+use super::recovery::{self, Advice, Occasion};
 use super::replication::{AcceptedClaim, Replication};
 use super::transfer::StoreRequest;
 use super::volume::{Draft, Volume};
@@ -56,6 +57,24 @@ pub enum OpenMode<'a> {
     /// Opens the state to replace its content. Damaged copies are ignored, but absent nodes are awaited, since they may
     /// still be writing.
     Overwrite(&'a StateLabel),
+    /// Opens the state only if the backup is ahead of the cluster. See [`recovery::recover`].
+    Recover(Occasion),
+}
+
+impl<'a> OpenMode<'a> {
+    /// Returns the label with which an absent state is created.
+    pub(super) fn label(self) -> Option<&'a StateLabel> {
+        match self {
+            Self::New(label) | Self::OrCreate(label) | Self::StoredAt(label, _) | Self::Overwrite(label) => {
+                Some(label)
+            }
+            Self::Existing | Self::Recover(_) => None,
+        }
+    }
+
+    pub(super) fn holder(self) -> Option<&'a NodeName> {
+        if let Self::StoredAt(_, holder) = self { Some(holder) } else { None }
+    }
 }
 
 type VolumeSlot = Arc<tokio::sync::Mutex<Weak<Volume>>>;
@@ -98,9 +117,7 @@ pub struct States {
     pub(super) stopping: CancellationToken,
     /// The number of folders with unsaved changes that a drain left on disk.
     pub(super) kept_folders: AtomicUsize,
-    pub(super) uploaded_deletions: UploadedDeletions,
-    /// No term from before this process is above this one. Set only with a backup.
-    pub(super) backup_since_term: OnceLock<u64>,
+    pub(super) backup: BackupLink,
     pub(super) names: OnceLock<Box<dyn NameSource>>,
     policies: Mutex<HashMap<String, StatePolicy>>,
     slots: Mutex<HashMap<StateId, VolumeSlot>>,
@@ -120,8 +137,7 @@ impl States {
             len_max: limits.len_max,
             stopping: CancellationToken::new(),
             kept_folders: AtomicUsize::new(0),
-            uploaded_deletions: UploadedDeletions::default(),
-            backup_since_term: OnceLock::new(),
+            backup: BackupLink::default(),
             names: OnceLock::new(),
             policies: Mutex::default(),
             slots: Mutex::default(),
@@ -257,9 +273,18 @@ impl States {
         let is_new = matches!(mode, OpenMode::New(_)) && self.holder().head(id).is_none();
         let mut survey =
             if is_new { StateSurvey::default() } else { self.survey_unowned(id, survey).await? };
-        let term = self.next_term(survey.term());
-        let mut head = self.initial_head(&survey, mode, term)?;
-        let resumed = offsite::resumed_head(self, &survey);
+        let advice = recovery::consult(self, id, &survey, mode).await?;
+        if matches!(mode, OpenMode::Recover(_)) && !advice.is_outdated() {
+            return Err(match self.decide(&survey, None) {
+                StartingPoint::WaitFor(nodes) => StateError::AwaitingNodes(nodes),
+                StartingPoint::From { .. } | StartingPoint::Damaged => StateError::NotFound,
+            });
+        }
+        let term = self.next_term(survey.term().max(advice.snapshot().map_or(0, |snapshot| snapshot.term())));
+        let mut head = self.initial_head(&survey, mode, term, &advice)?;
+        let resumed = offsite::resumed_head(self, &survey).filter(|_| !advice.is_outdated());
+        let surveyed = survey.newest().map(|head| head.version);
+        let is_takeover = survey.may_hide_version();
 
         let ownership = self.holder().take_ownership(id);
         if !is_new {
@@ -267,8 +292,14 @@ impl States {
             let store_id = if survey.has_lost_claimant() { LOST_STORE } else { self.store().id };
             let claim = OwnershipClaim { term, by: me.name.clone(), store_id: Some(store_id) };
             survey = self.send_claim(id, claim, survey).await?;
-            head = self.initial_head(&survey, mode, term)?; // the former owner may have written in the meantime
+            // The former owner may have written in the meantime.
+            if advice.is_outdated() && survey.newest().map(|head| head.version) != surveyed {
+                return Err(StateError::Fenced);
+            }
+            head = self.initial_head(&survey, mode, term, &advice)?;
         }
+        head.takeover_term = head.takeover_term.max(is_takeover.then_some(term));
+        head.is_unchecked = matches!(advice, Advice::Unknown);
 
         if let Some(resumed) =
             resumed.filter(|old| survey.newest().is_some_and(|new| new.version == old.version))
@@ -299,7 +330,9 @@ impl States {
         head.holders.retain(|name| *name != me.name);
         head.holders.insert(0, me.name);
         let replication = Replication::new(&self.client, &copy, claim);
-        Ok(Volume::new(ownership, Draft::new(&self.client, copy, head, replication)))
+        let mut draft = Draft::new(&self.client, copy, head, replication);
+        boxed(recovery::apply(self, &mut draft, advice)).await?;
+        Ok(Volume::new(ownership, draft))
     }
 
     /// Returns the other nodes that may believe that their copy is current, whether they have responded or not.
@@ -373,14 +406,15 @@ impl States {
     }
 
     /// Returns the head from which this node continues in `term`.
-    fn initial_head(&self, survey: &StateSurvey, mode: OpenMode<'_>, term: u64) -> Result<StateHead> {
-        let (label, holder) = match mode {
-            OpenMode::New(label) | OpenMode::OrCreate(label) | OpenMode::Overwrite(label) => {
-                (Some(label), None)
-            }
-            OpenMode::StoredAt(label, holder) => (Some(label), Some(holder)),
-            OpenMode::Existing => (None, None),
-        };
+    fn initial_head(
+        &self,
+        survey: &StateSurvey,
+        mode: OpenMode<'_>,
+        term: u64,
+        advice: &Advice,
+    ) -> Result<StateHead> {
+        let label = advice.snapshot().map(|snapshot| snapshot.label()).or(mode.label());
+        let is_replaced = matches!(mode, OpenMode::Overwrite(_)) || advice.is_outdated();
 
         // A node that missed the DELETE still has the session's record.
         let resumes_session = matches!(mode, OpenMode::StoredAt(..) | OpenMode::OrCreate(_));
@@ -390,9 +424,9 @@ impl States {
             return Err(StateError::SessionDeleted);
         }
 
-        let (found, may_have_lost) = match self.decide(survey, holder) {
+        let (found, may_have_lost) = match self.decide(survey, mode.holder()) {
             StartingPoint::From { head, may_have_lost } => (head, may_have_lost),
-            StartingPoint::Damaged if matches!(mode, OpenMode::Overwrite(_)) => (survey.newest(), true),
+            StartingPoint::Damaged if is_replaced => (survey.newest(), true),
             StartingPoint::WaitFor(nodes) => return Err(StateError::AwaitingNodes(nodes)),
             StartingPoint::Damaged => return Err(StateError::Damaged),
         };
@@ -401,7 +435,7 @@ impl States {
             Some(head) => head.clone(),
             None => self.empty_head(label.ok_or(StateError::NotFound)?),
         };
-        if may_have_lost || found.is_none() || survey.has_obsolete_tombstone() {
+        if may_have_lost || found.is_none() || advice.is_outdated() || survey.has_obsolete_tombstone() {
             let deletion = survey.newest().filter(|newest| newest.root.is_none());
             head.lineage = found.or(deletion).map(StateHead::continued_lineage).unwrap_or_default();
             head.resumptions.extend(deletion.iter().flat_map(|deletion| &deletion.resumptions));
@@ -409,8 +443,9 @@ impl States {
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;
         }
-        let is_first_use =
-            matches!(mode, OpenMode::OrCreate(_)) && survey.newest().is_none() && !may_have_lost;
+        let is_first_use = matches!(mode, OpenMode::OrCreate(_) | OpenMode::Recover(_))
+            && survey.newest().is_none()
+            && !may_have_lost;
         if is_first_use && head.label.session.is_none() && survey.is_cluster_pristine() {
             head.version.history = unverified::history(term);
         }

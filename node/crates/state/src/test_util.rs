@@ -1,5 +1,6 @@
 //! An in-process cluster with real disks and a network of channels.
 
+use crate::clock::Clock;
 use crate::{Checkout, FrameLink, Network, OpenMode, Result, StatePeer, States, Store, caller_state_id};
 use proto::id::{Incarnation, NodeName, NodeRef, Principal, RouteId, Tag};
 use proto::wire::{StateId, StateLabel, StateStream};
@@ -7,10 +8,12 @@ use ringway_metrics::Metrics;
 use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 #[derive(Debug)]
 struct RunningNode {
@@ -167,15 +170,35 @@ pub struct Cluster {
     network_state: Arc<Mutex<NetworkState>>,
     nodes: BTreeMap<char, Arc<States>>,
     dir: tempfile::TempDir,
+    /// Replaces the system's clock.
+    clock: Option<Arc<PausedClock>>,
+}
+
+/// A wall clock that follows tokio's.
+#[derive(Debug)]
+struct PausedClock {
+    origin: Instant,
+    since_epoch: Duration,
+}
+
+impl Clock for PausedClock {
+    fn now(&self) -> Duration {
+        self.since_epoch + self.origin.elapsed()
+    }
 }
 
 impl Cluster {
     /// Starts a cluster with one node per letter of `names`.
     pub fn new(names: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut cluster = Self { network_state: Arc::default(), nodes: BTreeMap::new(), dir };
+        let mut cluster = Self { network_state: Arc::default(), nodes: BTreeMap::new(), dir, clock: None };
         cluster.start(names);
         cluster
+    }
+
+    /// Creates a cluster without nodes, whose wall clocks read `since_epoch` at `origin`.
+    pub fn on_paused_clock(origin: Instant, since_epoch: Duration) -> Self {
+        Self { clock: Some(PausedClock { origin, since_epoch }.into()), ..Self::new("") }
     }
 
     /// Like [`Self::new`], with `min_state_copies = 1`.
@@ -191,7 +214,10 @@ impl Cluster {
     pub fn start(&mut self, names: &str) {
         for letter in names.chars() {
             let name: NodeName = letter.to_string().parse().expect("a name");
-            let store = Store::open(&self.disk(letter), "test", &name).expect("a store");
+            let mut store = Store::open(&self.disk(letter), "test", &name).expect("a store");
+            if let Some(clock) = &self.clock {
+                store.clock = clock.clone();
+            }
             let mut state = self.network_state.locked();
             state.starts += 1;
             let node = NodeRef { tag: Tag(letter.into()), inc: Incarnation(state.starts) };
@@ -214,11 +240,33 @@ impl Cluster {
 
     /// Kills nodes and waits for their background tasks to end. Needs a paused clock.
     pub async fn kill(&mut self, names: &str) {
-        self.network_state().running.retain(|name, _| !names.contains(*name));
-        self.nodes.retain(|name, _| !names.contains(*name));
+        names.chars().for_each(|name| self.remove(name));
         tokio::time::sleep(Duration::from_secs(100)).await;
         // Terms and history numbers follow the wall clock, which must advance during an outage too.
         std::thread::sleep(Duration::from_millis(20));
+    }
+
+    /// Kills a node without waiting for its background tasks.
+    pub fn remove(&mut self, name: char) {
+        self.network_state().running.remove(&name);
+        self.nodes.remove(&name);
+    }
+
+    /// Empties the disks of nodes that are not running.
+    pub fn wipe(&self, names: &str) {
+        names.chars().for_each(|name| crate::remove_tree(&self.disk(name)));
+    }
+
+    pub fn copy_disks(&self) -> tempfile::TempDir {
+        let copy = tempfile::tempdir().expect("a directory");
+        copy_tree(self.dir.path(), copy.path());
+        copy
+    }
+
+    /// Puts an earlier [copy](Self::copy_disks) in the place of all disks. No node may be running.
+    pub fn replace_disks(&self, copy: &tempfile::TempDir) {
+        crate::remove_tree(self.dir.path());
+        copy_tree(copy.path(), self.dir.path());
     }
 
     /// Makes a node dead to the others at once, even if a test's tasks still use it.
@@ -275,6 +323,15 @@ impl Cluster {
 
     pub fn changes(&self, node: char) -> u64 {
         self.node(node).holder().head(id()).map_or(0, |head| head.changes)
+    }
+}
+
+/// Skips the files that a running node removes meanwhile.
+fn copy_tree(from: &Path, to: &Path) {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(to).expect("a directory");
+    for path in fs::read_dir(from).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        let target = to.join(path.file_name().expect("a name"));
+        if path.is_dir() { copy_tree(&path, &target) } else { drop(fs::copy(&path, target)) }
     }
 }
 

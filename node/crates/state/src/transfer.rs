@@ -10,7 +10,7 @@ use super::network::FrameLink;
 use crate::decide::survey::{HolderReport, OwnershipClaim};
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef, Nonce};
-use proto::wire::{ChunkHash, StateHead, StateId, StateVersion, TimelineId};
+use proto::wire::{ChunkHash, ClusterIdentity, StateHead, StateId, StateVersion, TimelineId};
 use serde::{Deserialize, Serialize, Serializer};
 use std::io;
 use std::sync::Arc;
@@ -77,6 +77,10 @@ pub(super) enum StoreRequest {
     History { id: StateId, timeline: TimelineId, request: HistoryRequest },
     /// Incarnations that ended before the sender started.
     Ended(Vec<NodeRef>),
+    /// Requests the name under which the receiver's cluster claims the backup. Since 0.5.0.
+    BackupIdentity,
+    /// The backup of this state is damaged or incomplete. Since 0.5.0.
+    CheckBackup(StateId),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,6 +90,7 @@ pub(super) enum Reply {
     Need,
     Differences(Differences),
     Census(CensusPage),
+    BackupIdentity(Option<ClusterIdentity>),
     /// Whether each step of a batch has succeeded.
     Outcomes(Vec<bool>),
     Done,
@@ -173,9 +178,11 @@ impl Reply {
             Self::Done => Ok(Vec::new()),
             Self::Fenced => Err(StateError::Fenced),
             Self::Failed(reason) => Err(io::Error::other(reason).into()),
-            Self::Need | Self::Differences(_) | Self::Census(_) | Self::Outcomes(_) => {
-                Err(io::Error::other("unexpected reply").into())
-            }
+            Self::Need
+            | Self::Differences(_)
+            | Self::Census(_)
+            | Self::Outcomes(_)
+            | Self::BackupIdentity(_) => Err(io::Error::other("unexpected reply").into()),
         }
     }
 }

@@ -12,7 +12,7 @@ use super::holder::Ownership;
 use super::replication::{Replication, VersionContent};
 use super::transfer::{self, StoreRequest};
 use crate::disk::manifest::Manifest;
-use proto::wire::{StateHead, StateId};
+use proto::wire::{Lineage, StateHead, StateId, StateVersion};
 use ringway_runtime::{BoxFuture, boxed};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -200,6 +200,20 @@ impl Draft {
 
     /// Deletes the state. If `is_replaced`, the next client that uses the state is told of the deletion.
     pub(super) async fn delete_with_notice(&mut self, is_replaced: bool) -> Result<()> {
+        self.save_tombstone(is_replaced, |lineage| &mut lineage.deleted_after).await
+    }
+
+    /// Deletes the state for good, but not its snapshots in the backup.
+    pub(super) async fn delete_keeping_backup(&mut self) -> Result<()> {
+        self.head.retention_s = None;
+        self.save_tombstone(false, |lineage| &mut lineage.kept_after).await
+    }
+
+    async fn save_tombstone(
+        &mut self,
+        is_replaced: bool,
+        mark: fn(&mut Lineage) -> &mut Option<StateVersion>,
+    ) -> Result<()> {
         if self.is_deleted() && self.is_saved() {
             return Ok(());
         }
@@ -214,7 +228,7 @@ impl Draft {
             ..self.head.clone()
         };
         self.head.label.caller_name = None;
-        self.head.lineage.deleted_after = Some(self.head.version);
+        *mark(&mut self.head.lineage) = Some(self.head.version);
         self.recorder = Recorder::default();
         self.commit(VersionContent::default()).await
     }

@@ -1,6 +1,6 @@
 //! `/v1/state-history/ID`: lists, exports and restores the earlier versions of a state.
 
-use super::{Admin, archive_response, invalid, names, parameter};
+use super::{Admin, archive_response, invalid, names, parameter, recover};
 use crate::admin::query::has_flag;
 use crate::admin::respond::json_response;
 use hyper::{Method, StatusCode};
@@ -19,6 +19,9 @@ pub(in crate::admin) async fn handle(
 ) -> Result<Response> {
     let states = admin.backends.states();
     let (id, _) = names::resolve(admin, &names::decode(name)).await?;
+    if !has_flag(query, "force") {
+        recover(states, id).await?;
+    }
     let bad_time = || invalid("at_ms must be a Unix time in milliseconds");
     let at_ms =
         parameter(query, "at_ms").map(|text| text.parse::<u64>().map_err(|_| bad_time())).transpose()?;

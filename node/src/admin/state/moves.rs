@@ -85,21 +85,25 @@ async fn find_source(admin: &Admin, labels: &[(StateId, StateLabel)], name: &str
 async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool) -> Result<Value> {
     let states = admin.backends.states().clone();
     let from = from.parse().map_err(|()| invalid("from must be a state's id"))?;
+    super::recover(&states, from).await?;
     let mut source = find_label(&states, from).await?;
     names::complete(admin, vec![&mut source]).await;
     let target = to.label_for(&source)?;
     let id = names::id_of(&target)?;
 
+    super::recover(&states, id).await?;
+
     // The move continues if the operator disconnects.
-    let coverage = admin.offsite.coverage(&states);
+    let offsite = admin.offsite.clone();
     let moving = ringway_runtime::spawn(async move {
         let run = |extent| Box::pin(move_state(&states, from, &target, may_replace, extent));
         let mut kept_ms = None;
         // Deleting the source deletes its backup too.
-        if let Some(coverage) = coverage {
+        if let Some(coverage) = offsite.as_ref().and_then(|offsite| offsite.coverage()) {
             coverage.wait_for_recorded_restore(from).await?;
             kept_ms = run(MoveExtent::CopyOnly).await?.kept_ms;
-            coverage.wait_for_upload(id).await?;
+            let late = "the target has the data, but the source stays until the target is in the backup";
+            coverage.wait_for_upload(id, late).await?;
         }
         let moved = run(MoveExtent::Complete).await?;
         tracing::info!(%from, state = %id, "an operator has moved a state");

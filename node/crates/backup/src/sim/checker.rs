@@ -48,7 +48,7 @@ impl Checker {
         let tip = self.repository.read_tip(id).await?;
         self.repository.verify(id).await?;
         if let Some(new) = tip.catalog.snapshots().find(|snapshot| snapshot.commit == tip.commit).copied() {
-            let chunks = self.repository.read_index(&tip.folder, &[new]).await?.chunks;
+            let chunks = self.repository.read_index(&tip, &[new]).await?.chunks;
             if self.ledgers.locked()[&id].written[&new.root].1
                 != chunks.iter().map(|chunk| chunk.hash).collect()
             {

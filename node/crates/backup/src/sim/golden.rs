@@ -2,7 +2,7 @@
 //! change.
 
 use super::world::{Version, World, pass};
-use crate::catalog::{Catalog, Generation, ObjectUse, Snapshot};
+use crate::catalog::{Catalog, Generation, Label, ObjectUse, Snapshot};
 use crate::format::{BlockRef, Location, ObjectId, decode, encode, table_hash};
 use proto::wire::{StateId, StateVersion};
 use ringway_runtime::MutexExt;
@@ -14,14 +14,14 @@ async fn released_world() -> (World, StateId) {
         let data = (0..hex.len()).step_by(2).map(byte).collect();
         world.bucket.memory.objects.locked().insert(name.to_owned(), (data, 0));
     }
-    let id = world.repository().list().await.expect("a list").states[0].id.parse().expect("an id");
+    let id = world.repository().list(0).await.expect("a list").states[0].id.parse().expect("an id");
     (world, id)
 }
 
 #[tokio::test]
 async fn reads_format_1() {
     let (world, id) = released_world().await;
-    let state = world.repository().list().await.expect("a list").states.remove(0);
+    let state = world.repository().list(0).await.expect("a list").states.remove(0);
     assert_eq!((&*state.route, state.caller_name.as_deref()), ("/file-caller", Some("ann")));
     assert_eq!(world.repository().verify(id).await.expect("intact").snapshots, 1);
 }
@@ -47,7 +47,7 @@ async fn writes_format_1() {
     state.replace(Some(snapshot.root), chunks.iter().map(|chunk| read(&released, chunk)).collect());
     state.hashes = chunks.iter().map(|chunk| chunk.hash).collect();
     state.head.version = generation.version;
-    state.head.label = serde_json::from_str(&generation.label).expect("a label");
+    state.head.label = generation.label.state().expect("a label");
     state.head.len = snapshot.len;
     let current = World::new(0);
     let node = current.start_node(0);
@@ -59,11 +59,15 @@ async fn writes_format_1() {
     }
     let written = current.repository().read_tip(id).await.expect("a tip").catalog;
     tip.catalog.generations[0].snapshots[0].time_s = written.generations[0].snapshots[0].time_s;
+    let released_len = encode(&tip.catalog).len();
+    let (label, released_label) = (&written.generations[0].label, &mut tip.catalog.generations[0].label);
+    (released_label.writer, released_label.changes) = (label.writer, label.changes);
     assert_eq!(written, tip.catalog);
     let objects = current.bucket.memory.objects.locked();
     assert!(objects["meta/format"].0.starts_with(b"ringway backup 1\n"));
     for (name, (data, _)) in released.bucket.memory.objects.locked().iter() {
-        assert_eq!(objects[name].0.len(), data.len(), "{name}");
+        let added_len = if name.ends_with(".commit") { encode(&written).len() - released_len } else { 0 };
+        assert_eq!(objects[name].0.len(), data.len() + added_len, "{name}");
     }
 }
 
@@ -75,7 +79,7 @@ fn format_1_catalog_matches_golden_bytes() {
     let generation = Generation {
         lineage_id: 2,
         version: StateVersion { history: 3, term: 4, seq: 5 },
-        label: "{}".to_owned(),
+        label: Label::default(),
         snapshots: vec![Snapshot { commit: 6, time_s: 300, len: 8, root: [9; 32], table, is_pinned: true }],
         objects: [(ObjectId::of_commit(14), ObjectUse { len: 15, last_commit: 16 })].into(),
     };

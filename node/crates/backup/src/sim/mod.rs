@@ -1,6 +1,5 @@
-//! Runs real uploaders on a paused clock, over a faulty [`bucket`]. The [`checker`] asserts the crate's invariants.
+//! Runs real uploaders on a paused clock, over a faulty [bucket](crate::test_util). The [`checker`] asserts the crate's invariants.
 
-mod bucket;
 mod checker;
 mod golden;
 mod pasts;

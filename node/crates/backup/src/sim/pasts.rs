@@ -10,7 +10,7 @@ use ringway_runtime::MutexExt;
 const TARGET: StateId = StateId([2; 16]);
 
 async fn generation_count(world: &World) -> usize {
-    world.repository().list().await.expect("a list").states.len()
+    world.repository().list(0).await.expect("a list").states.len()
 }
 
 async fn roots(world: &World, id: StateId) -> Vec<ChunkHash> {
@@ -33,7 +33,7 @@ async fn old_disk_is_reported_and_the_right_disk_continues() {
     let (world, node, mut right) = uploaded(1).await;
     right.head.holders.push("a".parse().expect("a name"));
     // An earlier restore must not count as one of the newer data.
-    let selection = world.repository().select(ID, None, None).await.expect("a snapshot");
+    let selection = world.select(ID, None).await.expect("a snapshot");
     right.head.lineage.restored = Some(selection.restore_mark(right.head.version));
     let mut old = right.write(0, 1).clone();
     node.store(ID, right.write(0, 1));
@@ -48,7 +48,7 @@ async fn old_disk_is_reported_and_the_right_disk_continues() {
         }
         node.store(ID, &old);
         pass(4).await;
-        let selection = world.repository().select(ID, None, None).await.expect("a snapshot");
+        let selection = world.select(ID, None).await.expect("a snapshot");
         assert_eq!(Some(selection.root()), right.head.root);
         assert!(!selection.is_continued_by(&old.head));
         assert_eq!(world.metrics.backup_unrestored.get(), 1);
@@ -105,7 +105,7 @@ async fn move_carries_the_snapshots_until_they_expire() {
     node.store(ID, source.delete());
     pass(70).await;
     assert_eq!(repository.verify(TARGET).await.expect("intact").snapshots, 3);
-    let selection = repository.select(TARGET, None, Some(first_s)).await.expect("a snapshot");
+    let selection = world.select(TARGET, Some(first_s)).await.expect("a snapshot");
     let chunks = repository.download(&selection).await.expect("an index").try_concat().await.expect("chunks");
     assert_eq!((Some(selection.root()), chunks.len()), (first.head.root, 300));
 

@@ -53,6 +53,8 @@ async fn run_seed(seed: u64) {
     run.nodes[0].store(ID, &run.state);
     pass(HISTORY.as_secs() + 100).await;
     run.check_caught_up().await;
+    run.nodes[0].election.take_over().await.expect("no fault");
+    pass(100).await;
     let tip = run.world.repository().read_tip(ID).await.expect("a tip");
     assert_eq!(tip.garbage, []);
     if is_restored {
@@ -68,13 +70,13 @@ async fn run_with_old_disk(seed: u64) {
     run.start_cluster(1_000);
     run.inject_faults(10).await;
     let old_disk = run.state.clone();
-    let roots = |run: &Run| run.world.bucket.checker.ledgers.locked()[&ID].written.keys().copied().collect();
+    let roots = |run: &Run| run.world.checker.ledgers.locked()[&ID].written.keys().copied().collect();
     let old_roots: BTreeSet<_> = roots(&run);
     run.write();
     run.inject_faults(10).await;
     run.heal().await;
     let (newest, abandoned) = (run.state.head.root, &roots(&run) - &old_roots);
-    run.world.bucket.checker.ledgers.locked().entry(ID).or_default().abandoned = abandoned;
+    run.world.checker.ledgers.locked().entry(ID).or_default().abandoned = abandoned;
 
     run.state = old_disk;
     for term in [2_000, 3_000] {
@@ -88,7 +90,7 @@ async fn run_with_old_disk(seed: u64) {
     run.inject_faults(10).await;
     run.heal().await;
     assert!(!run.restore().await);
-    assert_eq!(run.world.repository().list().await.expect("a list").states.len(), 1);
+    assert_eq!(run.world.repository().list(0).await.expect("a list").states.len(), 1);
 }
 
 impl Run {
@@ -98,6 +100,7 @@ impl Run {
     }
 
     fn start_cluster(&mut self, term: u64) {
+        self.world.begin_cluster();
         self.nodes = [0, YEAR_S, -YEAR_S].map(|skew_s| self.world.start_node(skew_s)).into();
         self.state = Version::new(term);
         self.write();
@@ -139,13 +142,13 @@ impl Run {
         let len = if self.rng.below(12) == 0 { 140_000 } else { 10 };
         let version = self.state.write(self.rng.below(6), len);
         let content = (version.head.lineage_id(), version.chunks().iter().copied().collect());
-        let mut ledgers = self.world.bucket.checker.ledgers.locked();
+        let mut ledgers = self.world.checker.ledgers.locked();
         ledgers.entry(ID).or_default().written.insert(version.head.root.expect("written"), content);
     }
 
     fn delete(&mut self) {
         let tombstone = self.state.delete().head.clone();
-        let mut ledgers = self.world.bucket.checker.ledgers.locked();
+        let mut ledgers = self.world.checker.ledgers.locked();
         let ledger = ledgers.entry(ID).or_default();
         let erased = ledger
             .written
@@ -159,6 +162,7 @@ impl Run {
         self.nodes.swap(0, node);
         let head = &mut self.state.head;
         head.version.term += 1;
+        head.takeover_term = Some(head.version.term);
         if self.rng.below(4) == 0 {
             head.lineage = head.continued_lineage();
             head.version.history = head.version.term;
@@ -168,7 +172,7 @@ impl Run {
     /// Restores the first cluster's state, unless that has been deleted. Returns whether it did.
     async fn restore(&mut self) -> bool {
         let repository = self.world.repository();
-        let selection = repository.select(ID, None, None).await.ok();
+        let selection = self.world.select(ID, None).await.ok();
         let Some(selection) = selection.filter(|found| !found.is_continued_by(&self.state.head)) else {
             return false;
         };
@@ -177,7 +181,7 @@ impl Run {
         self.state.head.lineage.restored = Some(selection.restore_mark(self.state.head.version));
         self.state.replace(Some(selection.root()), chunks);
 
-        let mut ledgers = self.world.bucket.checker.ledgers.locked();
+        let mut ledgers = self.world.checker.ledgers.locked();
         let ledger = ledgers.entry(ID).or_default();
         ledger.is_restored = true;
         // The first cluster's last deletion may arrive after the operator has restored the content.
@@ -196,7 +200,7 @@ impl Run {
     }
 
     async fn check_caught_up(&self) {
-        assert_eq!(*self.world.bucket.checker.violation.locked(), None);
+        assert_eq!(*self.world.checker.violation.locked(), None);
         let head = &self.state.head;
         let generations = self.world.repository().read_tip(ID).await.expect("a tip").catalog.generations;
         let own = generations

@@ -1,14 +1,19 @@
 //! Costs and single scenarios.
 
 use super::world::{HISTORY, Node, Version, World, pass};
+use crate::claims::GRACE_S;
+use crate::election::POLL_INTERVAL;
 use crate::uploader::IDENTITY_INTERVAL;
-use crate::{BackupError, Progress, Repository};
+use crate::writer::AUDIT_INTERVAL;
+use crate::{BackupError, Progress, Repository, Role};
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
 use ringway_runtime::MutexExt;
 use std::time::Duration;
 
 pub(super) const ID: StateId = StateId([1; 16]);
+/// The requests with which a first node checks the store and claims it.
+const SETUP_REQUESTS: usize = 20;
 pub(super) const CHUNK_LEN: usize = 16 * 1024;
 
 /// Returns a world in which one node has uploaded a state of `chunks` chunks.
@@ -31,21 +36,22 @@ fn take_requests(world: &World) -> usize {
 }
 
 pub(super) fn stored_len(world: &World) -> usize {
-    world.bucket.memory.objects.locked().values().map(|(data, _)| data.len()).sum()
+    let objects = world.bucket.memory.objects.locked();
+    objects.iter().filter(|(name, _)| name.starts_with("states/")).map(|(_, (data, _))| data.len()).sum()
 }
 
 pub(super) async fn restorable_root(world: &World) -> Option<[u8; 32]> {
-    world.repository().select(ID, None, None).await.ok().map(|selection| selection.root())
+    world.select(ID, None).await.ok().map(|selection| selection.root())
 }
 
 #[tokio::test(start_paused = true)]
 async fn uploads_are_bundled_and_incremental() {
     let (world, node, mut state) = uploaded(1_000).await;
-    assert!(take_requests(&world) < 15);
+    assert!(take_requests(&world) < 15 + SETUP_REQUESTS);
     let full_len = stored_len(&world);
     node.store(ID, state.write(7, CHUNK_LEN));
     pass(4).await;
-    assert_eq!(take_requests(&world), 1);
+    assert_eq!(take_requests(&world), 2, "one commit, and one poll of the claims");
 
     let next_owner = world.start_node(0);
     next_owner.store(ID, state.write(700, CHUNK_LEN));
@@ -79,11 +85,13 @@ async fn idle_states_cost_no_requests() {
         node.store(StateId(number.to_le_bytes()), Version::new(1).write(0, 1));
     }
     pass(40).await;
-    assert_eq!(world.repository().list().await.expect("a list").states.len(), 201);
+    assert_eq!(world.repository().list(0).await.expect("a list").states.len(), 201);
     take_requests(&world);
     pass(2 * HISTORY.as_secs()).await;
     let identity_checks = 2 * HISTORY.as_secs() / IDENTITY_INTERVAL.as_secs() + 1;
-    assert!(take_requests(&world) as u64 <= identity_checks);
+    let polls = 2 * HISTORY.as_secs() / POLL_INTERVAL.as_secs() + identity_checks;
+    let daily_audits = 10 * 2;
+    assert!(take_requests(&world) as u64 <= identity_checks + polls + daily_audits);
     assert_eq!(node.uploader.lag_s(), 0);
 }
 
@@ -191,8 +199,7 @@ async fn wrong_clock_neither_dates_nor_expires_snapshots() {
         let node = world.start_node(skew_s);
         node.store(ID, state.write(0, 1));
         pass(4).await;
-        let root_at =
-            async |time_s| Some(world.repository().select(ID, None, Some(time_s)).await.ok()?.root());
+        let root_at = async |time_s| Some(world.select(ID, Some(time_s)).await.ok()?.root());
         assert_eq!(root_at(between_s - 10).await, None);
         assert_eq!(root_at(between_s).await, first_root);
         assert_eq!(root_at(between_s + 4).await, state.head.root);
@@ -207,7 +214,7 @@ async fn new_generation_becomes_main_only_after_old_one_is_deleted() {
     pass(2 * HISTORY.as_secs()).await;
     assert_eq!((restorable_root(&world).await, world.metrics.backup_unrestored.get()), (old.head.root, 1));
 
-    let delete = |number| world.repository().delete_generation(ID, number, Some(&new.head));
+    let delete = |number| world.repository().delete_generation(&node.election, ID, number, Some(&new.head));
     assert!(matches!(delete(2).await, Err(BackupError::InUse)));
     delete(1).await.expect("unused");
     assert_eq!(restorable_root(&world).await, new.head.root);
@@ -232,6 +239,85 @@ async fn verify_finds_damage_and_a_lost_object_is_uploaded_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_state_heals_within_a_day_or_when_it_is_suspect() {
+    for is_suspect in [false, true] {
+        let (world, node, state) = uploaded(20).await;
+        pass(40).await;
+        for (data, _) in
+            world.bucket.memory.objects.locked().values_mut().filter(|(data, _)| data.len() > CHUNK_LEN)
+        {
+            *data = vec![0; data.len()].into();
+        }
+        node.disk.suspects.locked().extend(is_suspect.then_some(ID));
+        pass(if is_suspect { 4 } else { AUDIT_INTERVAL.as_secs() }).await;
+        assert_eq!(world.repository().verify(ID).await.expect("intact").snapshots, 1);
+        assert_eq!((restorable_root(&world).await, world.metrics.backup_repairs.get()), (state.head.root, 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bucket_grows_in_proportion_to_the_snapshots() {
+    let (world, node, mut state) = uploaded(1).await;
+    for _ in 0..60 {
+        // A restore pins the snapshot before it, which keeps thinning out of this test.
+        let selection = world.select(ID, None).await.expect("a snapshot");
+        state.head.lineage.restored = Some(selection.restore_mark(state.head.version));
+        node.store(ID, state.write(0, 8));
+        pass(2).await;
+    }
+    pass(65).await;
+    let snapshots = world.repository().verify(ID).await.expect("intact").snapshots;
+    assert!(snapshots > 50 && stored_len(&world) < CHUNK_LEN + snapshots * 700, "{}", stored_len(&world));
+}
+
+/// Starts another cluster that restores the state, and deletes it once it is the writer.
+async fn succeed_and_delete(world: &World) -> Node {
+    world.begin_cluster();
+    let (node, mut state) = (world.start_node(0), Version::new(2));
+    let selection = world.select(ID, None).await.expect("a snapshot");
+    state.head.lineage.restored = Some(selection.restore_mark(state.head.version));
+    state.write(0, 1);
+    node.store(ID, state.delete());
+    pass(60).await;
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn predecessors_snapshots_are_erased_after_the_grace_period() {
+    let (world, ..) = uploaded(20).await;
+    let _successor = succeed_and_delete(&world).await;
+    assert_eq!(restorable_root(&world).await, None);
+    pass(GRACE_S - 100).await;
+    assert!(stored_len(&world) > 20 * CHUNK_LEN);
+    pass(200).await;
+    assert!(stored_len(&world) < CHUNK_LEN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn successor_resigns_when_a_cluster_without_claims_still_writes() {
+    let (world, _, state) = uploaded(1).await;
+    let write_as_0_4_0 = async || {
+        let mut tip = world.repository().read_tip(ID).await.expect("a tip");
+        let mut catalog = tip.catalog.clone();
+        let generation = &mut catalog.generations[0];
+        (generation.label.writer, generation.snapshots[0].time_s) = (None, world.bucket.memory.now_s());
+        generation.version.seq += 1;
+        world.repository().commit(&mut tip, catalog, Vec::new()).await.expect("no fault");
+    };
+    write_as_0_4_0().await;
+    let successor = succeed_and_delete(&world).await;
+    write_as_0_4_0().await;
+    assert_eq!(restorable_root(&world).await, state.head.root);
+
+    successor.disk.suspects.locked().push(ID);
+    pass(4).await;
+    assert_eq!(
+        (successor.election.role(), restorable_root(&world).await),
+        (Role::LockedOut, state.head.root)
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn objects_reveal_no_names_ids_or_hashes() {
     let (world, _, state) = uploaded(2).await;
     for (name, (data, _)) in world.bucket.memory.objects.locked().iter() {
@@ -248,7 +334,7 @@ async fn refuses_another_key_and_unconditional_writes() {
     let prepare = async |key| Repository::with_bucket(world.bucket.clone(), &key).prepare_for_writing().await;
     assert!(matches!(prepare(ClusterSecret::from_entropy([2; 32])).await, Err(BackupError::WrongKey)));
     world.network().ignores_conditions = true;
-    assert!(matches!(prepare(super::world::key()).await, Err(BackupError::NoConditionalWrites)));
+    assert!(matches!(prepare(crate::test_util::key()).await, Err(BackupError::NoConditionalWrites)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,38 +1,43 @@
 //! Simulated nodes, whose states a test sets directly.
 
-use super::bucket::{FaultyBucket, MemoryBucket, Network};
 use super::checker::Checker;
-use crate::{Duty, Repository, Source, SourceVersion, Uploader};
+use crate::test_util::{FaultyBucket, MemoryBucket, Network};
+use crate::{Duty, Election, Peers, Repository, Selection, Source, SourceVersion, Uploader};
 use async_trait::async_trait;
 use bytes::Bytes;
-use proto::id::ClusterSecret;
-use proto::wire::{ChunkHash, StateHead, StateId, StateVersion};
-use ringway_chaos::dice::SeededRng;
+use proto::wire::{ChunkHash, ClusterIdentity, StateHead, StateId, StateVersion};
 use ringway_metrics::Metrics;
-use ringway_runtime::MutexExt;
+use ringway_runtime::{MutexExt, boxed};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 pub(super) const HISTORY: Duration = Duration::from_secs(200);
 
 pub(super) struct World {
     pub(super) bucket: Arc<FaultyBucket>,
+    pub(super) checker: Arc<Checker>,
     pub(super) metrics: Arc<Metrics>,
+    /// What the nodes of the present cluster have announced.
+    identities: Mutex<Identities>,
 }
+
+type Identities = Arc<Mutex<Vec<ClusterIdentity>>>;
 
 /// Dropping a node kills it.
 pub(super) struct Node {
     pub(super) disk: Arc<Disk>,
     pub(super) uploader: Arc<Uploader>,
+    pub(super) election: Arc<Election>,
     task: JoinHandle<()>,
 }
 
 pub(super) struct Disk {
     pub(super) states: Mutex<BTreeMap<StateId, Version>>,
+    pub(super) suspects: Mutex<Vec<StateId>>,
+    identities: Identities,
     clock: Arc<MemoryBucket>,
     skew_s: i64,
 }
@@ -44,27 +49,23 @@ pub(super) struct Version {
     data: BTreeMap<ChunkHash, Bytes>,
 }
 
-pub(super) fn key() -> ClusterSecret {
-    ClusterSecret::from_entropy([1; 32])
-}
-
 pub(super) async fn pass(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
-        let memory = Arc::new(MemoryBucket { objects: Mutex::default(), started: Instant::now() });
-        let repository = Repository::with_bucket(memory.clone(), &key());
+        let memory = MemoryBucket::new();
+        let repository = memory.repository();
         let checker =
             Arc::new(Checker { repository, ledgers: Mutex::default(), violation: Mutex::default() });
-        let rng = SeededRng::new(seed);
-        let network =
-            Network { rng, is_down: false, is_faulty: false, ignores_conditions: false, requests: 0 };
-        Self {
-            bucket: Arc::new(FaultyBucket { memory, checker, network: network.into() }),
-            metrics: Metrics::new().into(),
-        }
+        let observing = checker.clone();
+        let observer = move |name: String| {
+            let checker = observing.clone();
+            boxed(async move { checker.check_after_change(&name).await })
+        };
+        let bucket = FaultyBucket::new(memory, seed, Some(Arc::new(observer)));
+        Self { bucket, checker, metrics: Metrics::new().into(), identities: Mutex::default() }
     }
 
     pub(super) fn network(&self) -> MutexGuard<'_, Network> {
@@ -72,7 +73,16 @@ impl World {
     }
 
     pub(super) fn repository(&self) -> &Repository {
-        &self.bucket.checker.repository
+        &self.checker.repository
+    }
+
+    pub(super) async fn select(&self, id: StateId, at_s: Option<u64>) -> crate::Result<Selection> {
+        self.bucket.memory.repository().look_up(id).await?.select(None, at_s)
+    }
+
+    /// Makes the nodes that start from now on another cluster.
+    pub(super) fn begin_cluster(&self) {
+        std::mem::take(&mut *self.identities.locked());
     }
 
     pub(super) fn start_node(&self, skew_s: i64) -> Node {
@@ -80,12 +90,28 @@ impl World {
     }
 
     pub(super) fn start_node_with_interval(&self, skew_s: i64, interval: Duration) -> Node {
-        let disk = Arc::new(Disk { states: Mutex::default(), clock: self.bucket.memory.clone(), skew_s });
-        let repository = Arc::new(Repository::with_bucket(self.bucket.clone(), &key()));
-        let uploader =
-            Arc::new(Uploader::new(repository, disk.clone(), self.metrics.clone(), interval, HISTORY));
-        let running = uploader.clone();
-        Node { disk, uploader, task: tokio::spawn(async move { running.run().await }) }
+        let (clock, identities) = (self.bucket.memory.clone(), self.identities.locked().clone());
+        let disk = Arc::new(Disk {
+            states: Mutex::default(),
+            suspects: Mutex::default(),
+            identities,
+            clock,
+            skew_s,
+        });
+        let repository = Arc::new(self.bucket.repository());
+        let election = Arc::new(Election::new(repository.clone(), disk.clone()));
+        let uploader = Uploader::new(
+            repository,
+            election.clone(),
+            disk.clone(),
+            self.metrics.clone(),
+            interval,
+            HISTORY,
+        );
+        let uploader = Arc::new(uploader);
+        let (electing, running) = (election.clone(), uploader.clone());
+        let task = tokio::spawn(async move { tokio::join!(electing.run(), running.run()).0 });
+        Node { disk, uploader, election, task }
     }
 }
 
@@ -128,6 +154,7 @@ impl Version {
     pub(super) fn resume(&mut self, term: u64) -> &Self {
         let stored = self.head.clone();
         self.head.version = StateVersion { term, seq: 1, ..stored.version };
+        self.head.takeover_term = Some(term);
         self.head.record_resumption(&stored);
         self
     }
@@ -163,6 +190,20 @@ impl SourceVersion for Version {
 
 #[async_trait]
 impl Source for Disk {
+    async fn peers(&self) -> Peers {
+        Peers { identities: self.identities.locked().clone(), ..Peers::default() }
+    }
+
+    fn announce(&self, identity: ClusterIdentity) {
+        let mut identities = self.identities.locked();
+        identities.retain(|other| other.id != identity.id);
+        identities.push(identity);
+    }
+
+    fn take_suspects(&self) -> Vec<StateId> {
+        std::mem::take(&mut self.suspects.locked())
+    }
+
     fn visit(&self, duty: Duty<'_>) {
         for (id, version) in self.states.locked().iter() {
             duty(*id, &version.head);

@@ -13,11 +13,12 @@ use anyhow::Context;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use hyper::Method;
-use ringway_backup::{ListedGeneration, ListedSnapshot, Listing, Repository, Verified};
+use ringway_backup::{BackupError, ListedGeneration, ListedSnapshot, Listing, Repository, Role, Verified};
 use ringway_config::{Flags, Variables};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
 
 /// A new cluster lacks all states. `--json` has the whole list.
 const NOTES_MAX: usize = 20;
@@ -35,7 +36,7 @@ pub(super) struct InspectArgs {
 
 enum Access {
     Node(AdminClient),
-    Direct(Repository),
+    Direct(Box<Repository>),
 }
 
 impl Access {
@@ -45,7 +46,9 @@ impl Access {
             let flags = Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() };
             let config = ringway_config::load(Some((file, &std::fs::read_to_string(file)?)), flags)?;
             ringway_http::proxy::install(config.outgoing_proxy);
-            anyhow::Ok(Self::Direct(Repository::new(&config.backup.context("the file has no [backup]")?)?))
+            anyhow::Ok(Self::Direct(
+                Repository::new(&config.backup.context("the file has no [backup]")?)?.into(),
+            ))
         };
         open().map_err(|error| CliError::Usage(format!("ringway: {}: {error}", file.display())))
     }
@@ -53,7 +56,7 @@ impl Access {
     async fn list(&self, state: Option<&str>) -> anyhow::Result<Listing> {
         match self {
             Self::Node(admin) => fetch_listing(admin, state).await,
-            Self::Direct(repository) => Ok(repository.list().await?),
+            Self::Direct(repository) => Ok(repository.list(UNIX_EPOCH.elapsed()?.as_secs()).await?),
         }
     }
 
@@ -91,7 +94,8 @@ pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
     };
     let mut rows = vec![heading.iter().map(ToString::to_string).collect()];
     for row in &listing.states {
-        let generation = format!("{}{}", row.generation, if row.main { "" } else { " (aside)" });
+        let generation =
+            row.generation.to_string() + &mark(row).map(|(mark, _)| format!(" ({mark})")).unwrap_or_default();
         for snapshot in &row.snapshots {
             rows.push(vec![generation.clone(), time(snapshot), format_size(snapshot.bytes)]);
         }
@@ -109,18 +113,49 @@ pub(super) async fn list(args: &InspectArgs) -> Result<(), CliError> {
         }
     }
     table::print(&rows);
-    if listing.states.iter().any(|row| !row.main) {
-        table::print_line(
-            "aside: began independently, as in a new cluster or on an old disk; a restore uses it only with --generation",
-        );
+    for (mark, meaning) in listing.states.iter().filter_map(mark).collect::<BTreeMap<_, _>>() {
+        table::print_line(&format!("{mark}: {meaning}"));
+    }
+    if let Some(note) = listing.role.and_then(explain_role) {
+        table::print_line(&note);
     }
     report_problems(&listing.problems)
 }
 
+fn explain_role(role: Role) -> Option<String> {
+    match role {
+        Role::Writer => None,
+        Role::LockedOut => Some(format!("warning: {}", BackupError::NotWriter)),
+        Role::Claiming => Some("note: this cluster does not write yet; a claim takes 10 s".to_owned()),
+        Role::ReadOnly => Some("note: this cluster only reads the backup (read_only)".to_owned()),
+    }
+}
+
+/// Returns why a restore of all states leaves a generation out, as a word and its meaning.
+fn mark(row: &ListedGeneration) -> Option<(&'static str, &'static str)> {
+    if row.superseded {
+        Some((
+            "superseded",
+            "stays for a week in case its cluster is alive, or until `ringway backup take-over`",
+        ))
+    } else if !row.main {
+        Some((
+            "aside",
+            "began independently, as in another cluster or on an old disk; a restore uses it only with --generation",
+        ))
+    } else {
+        row.deleted.then_some(("deleted", "kept by --keep-backup; only a restore by name brings it back"))
+    }
+}
+
 pub(super) async fn verify(args: &InspectArgs) -> Result<(), CliError> {
     let access = Access::new(args)?;
-    let Listing { states, mut problems, only_in_backup } =
+    let Listing { states, mut problems, only_in_backup, unerased, .. } =
         access.list_with_gaps(args.state.as_deref()).await?;
+    let still_stored = |id| {
+        format!("{id} is deleted, but its objects are still in the store; may the nodes delete objects?")
+    };
+    problems.extend(unerased.iter().map(still_stored));
     let states: BTreeMap<_, _> = states.iter().map(|row| (&row.id, row)).collect();
     for row in only_in_backup.iter().filter_map(|id| states.get(id)).take(NOTES_MAX) {
         eprintln!("note: only the backup has {}", describe(row));

@@ -18,7 +18,7 @@ use ringway_backup::{ListedGeneration, Listing};
 use ringway_state::SHARED_CALLER;
 
 /// The number of states that are verified or restored at once.
-const STATES_MAX: usize = 8;
+const STATES_MAX: usize = 32;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -37,6 +37,14 @@ enum BackupAction {
     Verify(InspectArgs),
     /// Restore one state, or all states that the cluster lacks
     Restore(restore::RestoreArgs),
+    /// Make this cluster the only writer of the backup, and its states the default for a restore
+    TakeOver {
+        /// Don't ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
     /// Delete data that the cluster has not restored from the backup
     Delete {
         /// An id from the list, or ROUTE:CALLER such as /memory:ann
@@ -59,11 +67,26 @@ pub(super) fn run(args: BackupArgs) -> Result<(), CliError> {
             BackupAction::List(args) => inspect::list(&args).await,
             BackupAction::Verify(args) => inspect::verify(&args).await,
             BackupAction::Restore(args) => restore::run(&args).await,
+            BackupAction::TakeOver { yes, admin } => take_over(&admin, yes).await,
             BackupAction::Delete { state, generation, yes, admin } => {
                 delete(&admin, &state, generation, yes).await
             }
         }
     })
+}
+
+async fn take_over(args: &AdminArgs, yes: bool) -> Result<(), CliError> {
+    let admin = AdminClient::new(args)?;
+    if !yes {
+        let question = "Any other cluster at this url stops backing up, and this cluster's states replace that cluster's as the default for a restore. Continue?";
+        confirm("backup take-over", question)?;
+    }
+    let response = admin.fetch_without_timeout(Method::POST, "/v1/backup-role", String::new()).await?;
+    if args.json {
+        return print_json(&response);
+    }
+    table::print_line("this cluster writes the backup");
+    Ok(())
 }
 
 async fn delete(args: &AdminArgs, state: &str, generation: usize, yes: bool) -> Result<(), CliError> {

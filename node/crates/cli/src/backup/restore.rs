@@ -26,7 +26,7 @@ pub(super) struct RestoreArgs {
     /// The state to replace or create: an id from the list, or ROUTE:CALLER such as /memory:ann
     #[arg(required_unless_present = "all", conflicts_with_all = ["all", "overwrite"])]
     state: Option<String>,
-    /// Restore every state that the cluster lacks, or that began empty or on an old disk in it
+    /// Restore every state that the cluster lacks, or has only damaged, outdated or in another generation
     #[arg(long)]
     all: bool,
     /// With --all, also replace the states that this cluster has backed up or restored
@@ -49,15 +49,25 @@ pub(super) struct RestoreArgs {
 #[derive(Deserialize, Serialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 enum Outcome {
-    Restored { bytes: u64, time_s: u64, kept_ms: Option<u64>, not_kept: bool },
+    Restored {
+        bytes: u64,
+        time_s: u64,
+        kept_ms: Option<u64>,
+        not_kept: bool,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fallback: Option<String>,
+    },
     Present,
     NoSnapshot,
-    Failed { error: String },
+    Failed {
+        error: String,
+    },
 }
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
     let admin = AdminClient::new(&args.admin)?;
-    let Listing { states, mut problems, .. } = fetch_listing(&admin, args.state.as_deref()).await?;
+    let Listing { mut states, mut problems, .. } = fetch_listing(&admin, args.state.as_deref()).await?;
+    states.retain(|row| !(args.all && row.deleted) && (args.generation.is_some() || !row.superseded));
     let (chosen, others): (Vec<_>, Vec<_>) =
         states.iter().partition(|row| args.generation.map_or(row.main, |number| number == row.generation));
     if args.generation.is_none() && !others.is_empty() {
@@ -73,7 +83,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
     if !args.yes {
         let states = count(chosen.len(), "state");
         let effect = if args.all && !args.overwrite {
-            "those that began empty or on an old disk"
+            "those that are damaged, outdated or of another generation"
         } else {
             "the present data"
         };
@@ -100,6 +110,13 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), CliError> {
     for (row, outcome) in &outcomes {
         match outcome {
             Outcome::Failed { error } => problems.push(format!("{}: {error}", describe(row))),
+            Outcome::Restored { fallback: Some(damage), time_s, .. } => {
+                let time = Moment(time_s * 1_000);
+                problems.push(format!(
+                    "{}: fell back to the snapshot of {time}, because {damage}",
+                    describe(row)
+                ));
+            }
             Outcome::NoSnapshot if !args.all => problems.push(BackupError::NoSnapshot.to_string()),
             Outcome::Restored { .. } | Outcome::Present | Outcome::NoSnapshot => {}
         }

@@ -3,7 +3,7 @@
 pub(crate) mod aging;
 pub(crate) mod expiry;
 pub mod placement;
-pub(crate) mod rules;
+pub mod rules;
 pub(crate) mod standing;
 pub mod survey;
 pub mod thinning;

@@ -1,7 +1,7 @@
 //! Names the safety rules, so that the simulator can show that each is needed. They are always on in the product.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub enum Rule {
     /// A lapse of the lease, during which the membership changed, ends a node's tenure.
     LapseEndsTenure,
     /// A holder is dropped only after it has been notified, or has ended.
@@ -35,16 +35,22 @@ pub(crate) enum Rule {
     /// The deletion of a caller's state is remembered forever, and that of a session's state beyond its retention and
     /// while a node is dead.
     KeepTombstones,
+    /// Until the cluster is complete, a state is created only if the backup lacks it.
+    AskIfAbsent,
+    /// A state whose last changes may be lost is compared with the backup.
+    AskAfterLoss,
+    /// Until the cluster is complete, a state from before the restart is compared with the backup.
+    AskAfterRestart,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 thread_local! {
-    pub(crate) static DISABLED: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
+    pub static DISABLED: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
 }
 
 impl Rule {
     pub(crate) fn is_enabled(self) -> bool {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "test-util"))]
         if DISABLED.get() == Some(self) {
             return false;
         }

@@ -93,6 +93,9 @@ pub struct HolderReport {
     /// The node knows of every caller's state. Since 0.4.0, like the following fields.
     #[serde(default)]
     pub is_informed: bool,
+    /// The node knows of every caller's state in the backup, too. See [`recovery`](crate::recovery). Since 0.5.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_complete: bool,
     /// Forgotten nodes may have had states that the node has never heard of.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_miss_states: bool,
@@ -216,6 +219,13 @@ impl StateSurvey {
         claim.term > newest.version.term
             && self.report_of(&claim.by).is_some_and(is_lost)
             && Rule::ClaimantIsHolder.is_enabled()
+    }
+
+    /// Returns whether a node may have had a version that no node reports, although none was acknowledged.
+    pub(crate) fn may_hide_version(&self) -> bool {
+        let holders = self.newest().into_iter().flat_map(|newest| &newest.holders);
+        let mut writers = holders.chain(self.latest_claim().map(|claim| &claim.by));
+        writers.any(|name| self.report_of(name).is_none_or(|report| report.stored.head.is_none()))
     }
 
     /// Returns whether no node has the state, and none can know yet which states exist.

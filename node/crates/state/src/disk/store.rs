@@ -345,7 +345,7 @@ impl Store {
     }
 
     /// Returns this node's wall clock in seconds since the Unix epoch.
-    pub(crate) fn now_s(&self) -> u64 {
+    pub fn now_s(&self) -> u64 {
         self.clock.now().as_secs()
     }
 

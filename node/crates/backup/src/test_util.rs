@@ -1,12 +1,13 @@
 //! A bucket in memory, and a faulty network in front of it.
 
-use super::checker::Checker;
+use crate::Repository;
 use crate::bucket::{Bucket, Visitor};
 use crate::error::{BackupError, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
-use ringway_chaos::dice::SeededRng;
-use ringway_runtime::MutexExt;
+use proto::id::ClusterSecret;
+pub use ringway_chaos::dice::SeededRng;
+use ringway_runtime::{BoxFuture, MutexExt};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -16,15 +17,31 @@ use tokio::time::{Instant, sleep};
 /// The longest delay of a request. It outlasts several rounds of garbage collection.
 const DELAY_MAX: Duration = Duration::from_secs(150);
 
-pub(super) struct MemoryBucket {
+pub struct MemoryBucket {
     /// Each object with its creation time.
-    pub(super) objects: Mutex<BTreeMap<String, (Bytes, u64)>>,
-    pub(super) started: Instant,
+    pub objects: Mutex<BTreeMap<String, (Bytes, u64)>>,
+    pub started: Instant,
+}
+
+pub fn key() -> ClusterSecret {
+    ClusterSecret::from_entropy([1; 32])
 }
 
 impl MemoryBucket {
-    pub(super) fn now_s(&self) -> u64 {
-        1_800_000_000 + self.started.elapsed().as_secs()
+    /// The Unix time at which a bucket starts.
+    pub const EPOCH_S: u64 = 1_800_000_000;
+
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self { objects: Mutex::default(), started: Instant::now() })
+    }
+
+    /// Returns a repository that has no faults or delays.
+    pub fn repository(self: &Arc<Self>) -> Repository {
+        Repository::with_bucket(self.clone(), &key())
+    }
+
+    pub fn now_s(&self) -> u64 {
+        Self::EPOCH_S + self.started.elapsed().as_secs()
     }
 }
 
@@ -65,21 +82,35 @@ impl Bucket for MemoryBucket {
     }
 }
 
-pub(super) struct Network {
-    pub(super) rng: SeededRng,
-    pub(super) is_down: bool,
-    pub(super) is_faulty: bool,
-    pub(super) ignores_conditions: bool,
-    pub(super) requests: usize,
+pub struct Network {
+    pub rng: SeededRng,
+    pub is_down: bool,
+    pub is_faulty: bool,
+    pub ignores_conditions: bool,
+    pub requests: usize,
 }
 
-pub(super) struct FaultyBucket {
-    pub(super) memory: Arc<MemoryBucket>,
-    pub(super) checker: Arc<Checker>,
-    pub(super) network: Mutex<Network>,
+/// Is called with an object's name after each change.
+pub type Observer = Arc<dyn Fn(String) -> BoxFuture<'static, ()> + Send + Sync>;
+
+pub struct FaultyBucket {
+    pub memory: Arc<MemoryBucket>,
+    observer: Option<Observer>,
+    pub network: Mutex<Network>,
 }
 
 impl FaultyBucket {
+    pub fn new(memory: Arc<MemoryBucket>, seed: u64, observer: Option<Observer>) -> Arc<Self> {
+        let rng = SeededRng::new(seed);
+        let network =
+            Network { rng, is_down: false, is_faulty: false, ignores_conditions: false, requests: 0 };
+        Arc::new(Self { memory, observer, network: network.into() })
+    }
+
+    pub fn repository(self: &Arc<Self>) -> Repository {
+        Repository::with_bucket(self.clone(), &key())
+    }
+
     /// Runs a request in a task of its own, so that it can take effect after its sender has given up or died.
     async fn send<T: Send + 'static>(
         &self,
@@ -101,12 +132,12 @@ impl FaultyBucket {
             return failure;
         }
 
-        let checker = self.checker.clone();
+        let observer = self.observer.clone();
         let task = tokio::spawn(async move {
             sleep(there).await;
             let result = request.await;
-            if let Some(name) = changed.filter(|_| result.is_ok()) {
-                checker.check_after_change(&name).await;
+            if let Some((name, observer)) = changed.filter(|_| result.is_ok()).zip(observer) {
+                observer(name).await;
             }
             sleep(back).await;
             result

@@ -1,15 +1,14 @@
 //! Checks that the backup has the versions that the cluster has.
 
-use crate::cluster::seconds_since_epoch;
+use crate::Offsite;
 use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId};
-use ringway_backup::{Listing, Progress, Repository};
+use ringway_backup::{BackupError, Listing, Progress, Role, Verified};
 use ringway_state::names::{display_name, live_label};
-use ringway_state::{Result, StateError, States, offsite};
+use ringway_state::{Result, StateError, offsite};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time that an upload gets before its absence is reported.
@@ -17,37 +16,62 @@ const UPLOAD_TIME: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const READS_MAX: usize = 32;
 
-pub(crate) struct Coverage {
-    pub(super) repository: Arc<Repository>,
-    pub(super) states: Arc<States>,
+pub struct Coverage<'a> {
+    pub(crate) offsite: &'a Offsite,
     /// The shortest time between two uploads of one state.
-    pub(super) interval: Duration,
+    pub(crate) interval: Duration,
 }
 
-impl Coverage {
-    /// Waits until the snapshots from which a move's source was restored belong to that source.
-    pub(crate) async fn wait_for_recorded_restore(&self, id: StateId) -> Result<()> {
-        let head = offsite::newest_head(&self.states, id).await?.ok_or(StateError::NotFound)?;
-        let late = "the state can't move until the backup has recorded its restore";
-        wait_until(late, || async { self.repository.has_recorded_restore(id, &head).await.unwrap_or(false) })
-            .await
+impl Offsite {
+    /// Lists the backup. With `verifies`, also [compares](Coverage::compare) it with the cluster.
+    pub async fn list(&self, verifies: bool) -> std::result::Result<Listing, BackupError> {
+        let mut listing = self.repository.list(self.states.store().now_s()).await?;
+        listing.role = Some(self.election.role());
+        match self.coverage() {
+            _ if !verifies => {}
+            Some(coverage) => coverage.compare(&mut listing).await,
+            None if listing.role == Some(Role::ReadOnly) => {}
+            None => listing.problems.push(BackupError::NotWriter.to_string()),
+        }
+        Ok(listing)
     }
 
-    /// Waits until the backup has the present version of a move's target, with the source's snapshots.
-    pub(crate) async fn wait_for_upload(&self, id: StateId) -> Result<()> {
-        let head = offsite::newest_head(&self.states, id).await?.ok_or(StateError::NotFound)?;
-        let late = "the target has the data, but the source stays until the target is in the backup";
-        let is_uploaded = || async {
-            let progress = self.repository.progress(id, &head, seconds_since_epoch().into()).await;
-            matches!(progress, Ok(Progress::Uploaded))
-        };
-        wait_until(late, is_uploaded).await
+    /// Reads all snapshots of a state, and has the state's uploader repair any damage.
+    pub async fn verify(&self, id: StateId) -> std::result::Result<Verified, BackupError> {
+        let verified = self.repository.verify(id).await;
+        if verified.as_ref().is_err_and(BackupError::is_damage) {
+            offsite::report_suspect(&self.states, id).await;
+        }
+        verified
+    }
+}
+
+impl Coverage<'_> {
+    /// Waits until the snapshots from which a move's source was restored belong to that source.
+    pub async fn wait_for_recorded_restore(&self, id: StateId) -> Result<()> {
+        let head = offsite::newest_head(&self.offsite.states, id).await?.ok_or(StateError::NotFound)?;
+        let late = "the state can't move until the backup has recorded its restore";
+        wait_until(late, || async {
+            self.offsite.repository.has_recorded_restore(id, &head).await.unwrap_or(false)
+        })
+        .await
+    }
+
+    /// Waits until the backup has a state's present version, with the snapshots of a move's source. Fails with the
+    /// message `late`.
+    pub async fn wait_for_upload(&self, id: StateId, late: &'static str) -> Result<()> {
+        let head = offsite::newest_head(&self.offsite.states, id).await?.ok_or(StateError::NotFound)?;
+        wait_until(late, || async { matches!(self.progress(id, &head).await, Ok(Progress::Uploaded)) }).await
     }
 
     /// Adds a problem for each state whose present version does not reach the backup in time, and names the states that
     /// only the backup has. Waits for the uploads that are due, because a busy state usually has one.
-    pub(crate) async fn compare(&self, listing: &mut Listing) {
-        let mut cluster = ringway_state::listing::Listing::new(&self.states);
+    async fn compare(&self, listing: &mut Listing) {
+        for id in listing.unerased.iter().filter_map(|id| id.parse().ok()) {
+            offsite::report_suspect(&self.offsite.states, id).await;
+        }
+
+        let mut cluster = ringway_state::listing::Listing::new(&self.offsite.states);
         let mut heads = BTreeMap::new();
         while let Some(page) = cluster.next_page().await {
             heads.extend(page.into_iter().map(|(id, survey)| (id, survey.newest().cloned())));
@@ -58,12 +82,13 @@ impl Coverage {
             missing.iter().map(|name| format!("node {name} has not listed its states")).collect();
         problems.extend(cluster.problem().map(|reason| reason.to_string()));
         if problems.is_empty() {
-            let ids: BTreeSet<_> = listing.states.iter().map(|row| &row.id).collect();
+            let ids: BTreeSet<_> =
+                listing.states.iter().filter(|row| row.main && !row.deleted).map(|row| &row.id).collect();
             let is_unknown = |id: &&String| id.parse().is_ok_and(|id: StateId| !heads.contains_key(&id));
             listing.only_in_backup = ids.into_iter().filter(is_unknown).cloned().collect();
         }
 
-        let (listed_at, now) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default());
+        let (listed_at, now) = (Instant::now(), Duration::from_secs(self.offsite.states.store().now_s()));
         let mut checks = Vec::new();
         for (id, head) in heads {
             let Some(head) = head.filter(|head| live_label(head).is_some()) else { continue };
@@ -84,7 +109,12 @@ impl Coverage {
     ) -> Option<String> {
         let name = display_name(&head.label);
         loop {
-            let overdue = match self.repository.progress(id, &head, seconds_since_epoch().into()).await {
+            let overdue = match self.progress(id, &head).await {
+                Ok(Progress::Diverged) => {
+                    return Some(format!(
+                        "{name} ({id}): a restore would use another generation than this cluster's"
+                    ));
+                }
                 Ok(progress) => progress.overdue(age + listed_at.elapsed(), self.interval)?,
                 Err(error) => return Some(format!("{name} ({id}): {error}")),
             };
@@ -92,14 +122,19 @@ impl Coverage {
                 return None;
             }
             if overdue >= UPLOAD_TIME {
+                offsite::report_suspect(&self.offsite.states, id).await;
                 return Some(format!("{name} ({id}): the backup lacks the present version"));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
+    async fn progress(&self, id: StateId, head: &StateHead) -> std::result::Result<Progress, BackupError> {
+        self.offsite.repository.progress(id, head, self.offsite.states.store().now_s()).await
+    }
+
     async fn is_deleted(&self, id: StateId) -> bool {
-        offsite::newest_head(&self.states, id)
+        offsite::newest_head(&self.offsite.states, id)
             .await
             .is_ok_and(|head| head.is_none_or(|head| head.root.is_none()))
     }

@@ -1,0 +1,87 @@
+//! Compares a cluster's version of a state with the default generation.
+
+use super::{Catalog, Generation};
+use crate::claims::Claims;
+use crate::rules::Rule;
+use proto::wire::StateHead;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// The repository has no change that the cluster lacks.
+    UpToDate,
+    /// The repository has later content, and the cluster has no change worth keeping instead.
+    Behind,
+    /// Like [`Self::Behind`], but the later change is a deletion.
+    Deleted,
+    /// Both have changed since they parted. Only an operator can choose.
+    Forked,
+}
+
+impl Catalog {
+    /// `head` is the version or tombstone from which the cluster would continue, and `newest` the last one that it has
+    /// heard of.
+    pub(crate) fn compare(
+        &self,
+        head: Option<&StateHead>,
+        newest: Option<&StateHead>,
+        claims: &Claims,
+    ) -> Comparison {
+        let Some(index) = self.default_generation(claims) else { return Comparison::UpToDate };
+        let default = &self.generations[index];
+        if newest.is_some_and(|newest| self.misses_deletion(newest))
+            || default.live_root() == head.and_then(|head| head.root)
+        {
+            return Comparison::UpToDate;
+        }
+
+        let behind = match default.live_root() {
+            Some(_) => Comparison::Behind,
+            None if Rule::DeleteOutdated.is_enabled() => Comparison::Deleted,
+            None => return Comparison::UpToDate,
+        };
+        let Some(head) = head else { return behind };
+        if self.find_own(head) == Some(index) {
+            let is_behind = default.version > head.version && Rule::CompareVersions.is_enabled();
+            return if is_behind { behind } else { Comparison::UpToDate };
+        }
+        if !head.is_as_restored() && self.is_restored_over(index, head) {
+            return Comparison::UpToDate;
+        }
+
+        let is_as_resumed = default.has_any_of(head.histories())
+            && default.skipped_by(head).is_some_and(|resumption| head.is_as_resumed(resumption));
+        if head.is_as_restored() || is_as_resumed || self.is_superseded(head, index) {
+            behind
+        } else if default.live_root().is_none() {
+            Comparison::UpToDate // the state was created again
+        } else {
+            Comparison::Forked
+        }
+    }
+
+    /// Returns whether the cluster has deleted the state after its last upload.
+    fn misses_deletion(&self, head: &StateHead) -> bool {
+        let uploaded = self.find_latest(|generation| generation.has_any_of(head.histories()));
+        let deleted = head.lineage.last_deleted();
+        deleted.is_some() && deleted >= uploaded.map(|index| self.generations[index].version)
+    }
+
+    /// Returns whether the cluster has restored the state since its last upload, and since the last change of `default`.
+    pub(super) fn is_restored_over(&self, default: usize, head: &StateHead) -> bool {
+        let uploaded = self.find_own(head).map(|own| self.generations[own].version);
+        let Generation { version, snapshots, .. } = &self.generations[default];
+        head.lineage.restored.is_some_and(|mark| {
+            // A destroyed cluster's last upload may arrive after its successor has read the catalog.
+            let began_earlier = snapshots.last().is_some_and(|last| last.time_s * 1_000 < mark.after.term);
+            let is_same = |(index, found)| index as usize == default && (found == *version || began_earlier);
+            Some(mark.after) >= uploaded && mark.supersedes.is_none_or(is_same)
+        })
+    }
+
+    /// Returns whether `head` has not changed since another cluster's generation `default` has taken its place.
+    pub(super) fn is_superseded(&self, head: &StateHead, default: usize) -> bool {
+        let own = self.find_own(head).filter(|own| *own != default);
+        let mut superseded = self.generations[self.main].label.superseded.iter();
+        superseded.any(|old| Some(old.generation) == own && head.saved_s <= old.at_s)
+    }
+}

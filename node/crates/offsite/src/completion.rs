@@ -1,0 +1,89 @@
+//! Makes the writing cluster [complete](ringway_state::recovery) after a start: restores each state that the cluster
+//! lacks or has in an outdated version, before a caller asks for that state.
+
+use crate::Offsite;
+use futures_util::{StreamExt, stream};
+use ringway_backup::{Folder, Role};
+use ringway_runtime::{Backoff, periodic};
+use ringway_state::recovery::{self, Occasion};
+use ringway_state::{StateError, offsite};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+/// Limit on the states that one node restores at once.
+const STATES_MAX: usize = 16;
+
+/// Never returns.
+pub(crate) async fn run(offsite: &Offsite) {
+    let states = &offsite.states;
+    let is_due = async || {
+        let is_complete = recovery::is_complete(states).await;
+        offsite.metrics.backup_complete.set(is_complete.into());
+        !is_complete
+            && offsite.election.role() == Role::Writer
+            && recovery::is_informed(states)
+            && !states.network().is_draining()
+    };
+    loop {
+        if is_due().await {
+            let needless = async {
+                while is_due().await {
+                    periodic::sleep(POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = needless => {}
+                () = recovery::complete_by(states, compare_all(offsite)) => continue,
+            }
+        }
+        periodic::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns once the cluster has each state of the backup.
+async fn compare_all(offsite: &Offsite) {
+    let mut backoff = Backoff::new(POLL_INTERVAL, RETRY_MAX);
+    let mut pending = loop {
+        match offsite.repository.folders(&offsite::known_ids(&offsite.states)).await {
+            Ok(folders) => break folders,
+            Err(_) => tokio::time::sleep(backoff.next_delay()).await, // the uploader reports a failing store
+        }
+    };
+    // All nodes do this work, each from another starting point.
+    let start = ringway_os::random().map_or(0, usize::from_le_bytes).checked_rem(pending.len());
+    pending.rotate_left(start.unwrap_or(0));
+
+    let restored_before = offsite.metrics.backup_restored.get();
+    while !pending.is_empty() {
+        let attempts = stream::iter(pending)
+            .map(|folder| async { compare(offsite, &folder).await.err().map(|error| (folder, error)) });
+        let failures: Vec<_> =
+            attempts.buffer_unordered(STATES_MAX).filter_map(std::future::ready).boxed().collect().await;
+        if let Some((_, error)) = failures.iter().find(|(_, error)| !error.is_transient()) {
+            tracing::error!(states = failures.len(), %error, "can't restore all states of the backup yet");
+        }
+        pending = failures.into_iter().map(|(folder, _)| folder).collect();
+        if !pending.is_empty() {
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+    let restored = offsite.metrics.backup_restored.get() - restored_before;
+    tracing::info!(restored, "the cluster has all states of the backup");
+}
+
+async fn compare(offsite: &Offsite, folder: &Folder) -> Result<(), StateError> {
+    let id = match folder.id {
+        Some(id) => Some(id),
+        None => offsite
+            .repository
+            .callers_state_in(folder)
+            .await
+            .map_err(|error| StateError::Backup(error.into()))?,
+    };
+    match id {
+        Some(id) => recovery::recover(&offsite.states, id, Occasion::Comparison).await.map(drop),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,111 @@
+//! Connects a node's [states](ringway_state::offsite) to their [backup](ringway_backup) in object storage
+//! (docs/backup.md). Neither of those crates knows the other.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`source`] | presents the states to the uploader |
+//! | [`advisor`] | presents the backup to the states, as their [holder of last resort](ringway_state::recovery) |
+//! | [`completion`] | restores all that the cluster lacks, in the background |
+//! | [`restore`], [`coverage`] | restore and verify for operators |
+//!
+//! # Invariants
+//!
+//! The simulator checks these with lost disks, stale survivors, a failing store and a second cluster.
+//!
+//! 1. A caller never reads a state that is older than the backup's newest, unless an operator has asked for that. The
+//!    exception is a cluster that starts on old copies of all its disks while the store is down.
+//! 2. A cluster never erases or supersedes the backup of another living cluster.
+//! 3. A deleted state does not come back by itself.
+//! 4. A restore or a verification succeeds only if the data is whole and the newest.
+
+mod advisor;
+mod completion;
+mod coverage;
+mod restore;
+#[cfg(test)]
+mod sim;
+mod source;
+
+pub use coverage::Coverage;
+pub use restore::{RestoreError, RestoreOutcome, RestoreRequest};
+
+use advisor::Advisor;
+use ringway_backup::{Election, Repository, Role, Uploader};
+use ringway_metrics::Metrics;
+use ringway_state::{States, offsite};
+use source::LocalStates;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a drain waits for uploads that the remaining nodes can finish instead.
+const FLUSH_WITH_HEIR_MAX: Duration = Duration::from_secs(5);
+
+/// One node's part in the backup.
+pub struct Offsite {
+    pub repository: Arc<Repository>,
+    pub election: Arc<Election>,
+    states: Arc<States>,
+    advisor: Arc<Advisor>,
+    /// `None` if the backup is read-only.
+    uploader: Option<Uploader>,
+    metrics: Arc<Metrics>,
+}
+
+impl Offsite {
+    /// Takes the settings `interval` and `history`. The states ask the backup from now on.
+    pub fn new(
+        repository: Arc<Repository>,
+        states: &Arc<States>,
+        metrics: &Arc<Metrics>,
+        interval: Duration,
+        history: Duration,
+    ) -> Self {
+        let source = Arc::new(LocalStates(states.clone()));
+        let election = Arc::new(Election::new(repository.clone(), source.clone()));
+        let advisor = Arc::new(Advisor::new(repository.clone(), election.clone()));
+        offsite::set_last_resort(states, Arc::downgrade(&advisor) as _);
+        let uploader = (election.role() != Role::ReadOnly).then(|| {
+            offsite::enable_uploads(states);
+            Uploader::new(repository.clone(), election.clone(), source, metrics.clone(), interval, history)
+        });
+        Self { repository, election, states: states.clone(), advisor, uploader, metrics: metrics.clone() }
+    }
+
+    /// Claims the backup, uploads changes, and restores what the cluster lacks. Never returns.
+    pub async fn run(&self) {
+        let writing = async {
+            if let Some(uploader) = &self.uploader {
+                tokio::join!(Box::pin(uploader.run()), Box::pin(completion::run(self)));
+            }
+        };
+        tokio::join!(Box::pin(self.election.run()), writing);
+    }
+
+    /// Returns `None` if this cluster only reads the backup.
+    pub fn coverage(&self) -> Option<Coverage<'_>> {
+        if self.election.role() == Role::LockedOut {
+            return None;
+        }
+        Some(Coverage { offsite: self, interval: self.uploader.as_ref()?.interval() })
+    }
+
+    pub fn update_gauges(&self) {
+        if let Some(uploader) = &self.uploader {
+            self.metrics.backup_lag.set(uploader.lag_s().cast_signed());
+            self.metrics.backup_locked_out.set((self.election.role() == Role::LockedOut).into());
+        }
+    }
+
+    /// Uploads a draining node's last changes.
+    pub async fn flush(&self, time_left: Duration, has_heir: bool) {
+        let Some(uploader) = &self.uploader else { return };
+        let limit = if has_heir { time_left.min(FLUSH_WITH_HEIR_MAX) } else { time_left };
+        if tokio::time::timeout(limit, uploader.flush()).await != Ok(true) {
+            let remedy = if has_heir { "the remaining nodes upload them" } else { "keep state_dir" };
+            tracing::warn!(
+                lag_s = uploader.lag_s(),
+                "the backup may lack this node's last changes; {remedy}"
+            );
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Presents a node's states to the uploader and the election.
+
+use async_trait::async_trait;
+use proto::wire::{ChunkHash, ClusterIdentity, StateHead, StateId};
+use ringway_backup::{Duty, Peers, Source, SourceVersion};
+use ringway_state::States;
+use ringway_state::decide::thinning;
+use ringway_state::offsite::{self, StoredVersion};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+const JOIN_POLL: Duration = Duration::from_millis(100);
+
+pub(crate) struct LocalStates(pub(crate) Arc<States>);
+
+struct LocalVersion(StoredVersion);
+
+#[async_trait]
+impl Source for LocalStates {
+    async fn peers(&self) -> Peers {
+        loop {
+            if let Some((identities, is_whole)) = offsite::peer_identities(&self.0).await {
+                return Peers {
+                    identities,
+                    has_silent: !is_whole,
+                    is_leaving: self.0.network().is_draining(),
+                };
+            }
+            tokio::time::sleep(JOIN_POLL).await;
+        }
+    }
+
+    fn announce(&self, identity: ClusterIdentity) {
+        offsite::announce_identity(&self.0, identity);
+    }
+
+    fn take_suspects(&self) -> Vec<StateId> {
+        offsite::take_suspects(&self.0)
+    }
+
+    fn visit(&self, duty: Duty<'_>) {
+        offsite::visit_duties(&self.0, duty);
+    }
+
+    async fn open(&self, id: StateId) -> io::Result<Box<dyn SourceVersion>> {
+        Ok(Box::new(LocalVersion(StoredVersion::open(&self.0, id).await.map_err(io::Error::other)?)))
+    }
+
+    fn confirm_deletion(&self, id: StateId) {
+        offsite::confirm_deletion(&self.0, id);
+    }
+
+    fn now_s(&self) -> u64 {
+        self.0.store().now_s()
+    }
+
+    fn thin(&self, times_s: &[u64], now_s: u64) -> Vec<bool> {
+        let times_ms: Vec<_> = times_s.iter().map(|time_s| time_s * 1_000).collect();
+        thinning::thin(&times_ms, now_s * 1_000, Duration::MAX)
+    }
+}
+
+#[async_trait]
+impl SourceVersion for LocalVersion {
+    fn head(&self) -> &StateHead {
+        &self.0.head
+    }
+
+    fn chunks(&self) -> &[ChunkHash] {
+        &self.0.chunks
+    }
+
+    async fn read(&self, chunks: &[ChunkHash]) -> io::Result<Vec<Vec<u8>>> {
+        self.0.read(chunks.to_vec()).await.map_err(io::Error::other)
+    }
+}
