@@ -1,4 +1,4 @@
-//! `ringway state move`: moves states one by one, and continues after a failure.
+//! `ringway state move`: moves several states at a time, and continues after a failure.
 
 use crate::admin::AdminClient;
 use crate::args::AdminArgs;
@@ -8,8 +8,14 @@ use crate::query::print_json;
 use crate::runtime::{CliError, build_runtime};
 use crate::table::{format_cell, print_line};
 use clap::Args;
+use futures_util::{StreamExt, stream};
 use hyper::Method;
 use serde_json::{Value, json};
+use std::collections::HashMap;
+use tokio::sync::Mutex;
+
+/// A move mostly waits: for other nodes' disks, and about 1.5 s for a backup.
+const CONCURRENT_MOVES_MAX: usize = 16;
 
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
@@ -46,10 +52,9 @@ impl MoveArgs {
 pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
     let admin = AdminClient::new(&args.admin)?;
     let runtime = build_runtime()?;
-    let request = |method, from: &str| {
-        runtime.block_on(admin.fetch_without_timeout(method, &args.path(from), String::new()))
-    };
-    let mut moves = request(Method::GET, &args.from)?["moves"].as_array().cloned().unwrap_or_default();
+    let plan =
+        runtime.block_on(admin.fetch_without_timeout(Method::GET, &args.path(&args.from), String::new()))?;
+    let moves = plan["moves"].as_array().cloned().unwrap_or_default();
     let count = moves.iter().filter(|row| row["problem"].is_null()).count();
     if count > 0 && !args.yes {
         let noun = if count == 1 { "state" } else { "states" };
@@ -60,27 +65,7 @@ pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
         confirm("state move", &question)?;
     }
 
-    for row in &mut moves {
-        if row["problem"].is_null() {
-            match request(Method::POST, &format_cell(&row["id"])) {
-                Ok(response) => {
-                    row["kept_ms"] = response["kept_ms"].clone();
-                    row["history_cut"] = response["history_cut"].clone();
-                }
-                Err(error) => row["problem"] = format!("{error:#}").into(),
-            }
-        }
-        if !args.admin.json {
-            print_line(&describe(row));
-        }
-        if row["history_cut"] == true {
-            eprintln!(
-                "warning: state_dir had no room for all earlier versions of {}",
-                format_cell(&row["to"])
-            );
-        }
-    }
-
+    let moves = runtime.block_on(move_all(&admin, args, moves));
     if args.admin.json {
         print_json(&json!({ "moves": moves }))?;
     } else if moves.is_empty() {
@@ -93,6 +78,43 @@ pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
             Err(anyhow::anyhow!("{failed} of {} moves failed; the command is safe to repeat", moves.len())
                 .into())
         }
+    }
+}
+
+/// Carries out the planned moves, and prints and returns their outcomes in the plan's order.
+async fn move_all(admin: &AdminClient, args: &MoveArgs, plan: Vec<Value>) -> Vec<Value> {
+    // Moves to one target take turns, so that the plan's order decides which data the target ends with.
+    let turns: HashMap<_, _> = plan.iter().map(|row| (format_cell(&row["to"]), Mutex::new(()))).collect();
+    let move_in_turn = async |row: Value| {
+        let _turn = turns[&format_cell(&row["to"])].lock().await;
+        move_one(admin, args, row).await
+    };
+    let outcomes = stream::iter(plan).map(&move_in_turn).buffered(CONCURRENT_MOVES_MAX);
+    outcomes.inspect(|row| print_outcome(args, row)).collect().await
+}
+
+/// Adds the outcome to a row of the plan.
+async fn move_one(admin: &AdminClient, args: &MoveArgs, mut row: Value) -> Value {
+    if !row["problem"].is_null() {
+        return row;
+    }
+    let path = args.path(&format_cell(&row["id"]));
+    match admin.fetch_without_timeout(Method::POST, &path, String::new()).await {
+        Ok(response) => {
+            row["kept_ms"] = response["kept_ms"].clone();
+            row["history_cut"] = response["history_cut"].clone();
+        }
+        Err(error) => row["problem"] = format!("{error:#}").into(),
+    }
+    row
+}
+
+fn print_outcome(args: &MoveArgs, row: &Value) {
+    if !args.admin.json {
+        print_line(&describe(row));
+    }
+    if row["history_cut"] == true {
+        eprintln!("warning: state_dir had no room for all earlier versions of {}", format_cell(&row["to"]));
     }
 }
 
