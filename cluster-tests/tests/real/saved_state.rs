@@ -3,6 +3,7 @@
 mod callers;
 mod history;
 mod outages;
+mod renames;
 mod rollouts;
 mod shared;
 

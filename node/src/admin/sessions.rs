@@ -128,9 +128,9 @@ fn session_json(admin: &Admin, owner: NodeRef, report: &SessionReport, full: boo
     let caller = Some(report.birth.principal).filter(|caller| *caller != Principal::ANYONE);
     let route = admin.backends.route(report.birth.route);
     let shared_route = route.as_ref().filter(|route| route.has_shared_state());
-    let shared_state = shared_route.map(|route| caller_state_id(&route.path, SHARED_CALLER));
+    let shared_state = shared_route.map(|route| caller_state_id(route.state_name(), SHARED_CALLER));
     let route = route.filter(|route| route.has_caller_state());
-    let caller_state = route.zip(caller).map(|(route, caller)| caller_state_id(&route.path, caller));
+    let caller_state = route.zip(caller).map(|(route, caller)| caller_state_id(route.state_name(), caller));
     json!({
         "id": if full { &sealed } else { short_id(&sealed) },
         "route": admin.backends.route_path(report.birth.route),

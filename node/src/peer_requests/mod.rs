@@ -149,9 +149,9 @@ impl PeerRequests {
         let (ours, theirs) = FrameLink::pair();
         match stream {
             StateStream::Store => ringway_runtime::spawn(backends.states().holder().clone().serve(ours)),
-            StateStream::Server(route) => ringway_runtime::spawn(
-                backends.host().hubs.clone().serve(backends.route_path(route).unwrap_or_default(), ours),
-            ),
+            StateStream::Server(route) => {
+                ringway_runtime::spawn(backends.host().hubs.clone().serve(route, ours))
+            }
         };
         ringway_runtime::spawn(relay_frames(reader, writer, theirs.to, theirs.from));
     }

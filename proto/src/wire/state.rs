@@ -282,7 +282,8 @@ fn digest(value: &impl Serialize) -> u64 {
 pub enum StateStream {
     /// A stream to the node's state store.
     Store,
-    /// A stream to a caller's server on this route.
+    /// A stream to a server. The id is that of the route's state name for a caller's or a shared server, and otherwise
+    /// that of the route's path.
     Server(RouteId),
 }
 

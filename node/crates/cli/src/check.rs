@@ -99,6 +99,9 @@ fn print_routes(routes: &[Arc<Route>]) {
     for route in routes {
         print_line(&format!("{} -> {}", route.path, join_list(&route.upstreams)));
         print_line(&format!("  auth: {}", describe_auth(route)));
+        if route.state_name() != route.path {
+            print_line(&format!("  state_name: {}", route.state_name()));
+        }
     }
     let local = routes.iter().filter(|route| route.command().is_some() && !route.keeps_state());
     let paths = join_list(local.map(|route| &route.path));

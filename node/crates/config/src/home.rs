@@ -76,7 +76,8 @@ impl ChildCommand {
         let path = match (folder, caller) {
             (Some(folder), _) if *mode == HomeMode::Private => Some(folder.join(SAVED_HOME)),
             (_, Some(caller)) if *is_per_caller && caller != Principal::ANYONE => {
-                let (prefix, route) = (node.home_prefix.unwrap_or_default(), RouteId::from_path(route).0);
+                let prefix = node.home_prefix.unwrap_or_default();
+                let route = RouteId::from_path(self.state_name_or(route)).0;
                 Some(state_dir.join("homes").join(format!("{prefix}-{route:08x}-{caller}")))
             }
             _ => None,

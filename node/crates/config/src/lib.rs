@@ -43,6 +43,7 @@ mod server_settings;
 mod shared_settings;
 mod size;
 mod state;
+mod state_name;
 mod takeover;
 mod template;
 #[cfg(any(test, feature = "test-util"))]

@@ -9,7 +9,7 @@ use super::route_upstreams::{child_command, parse_upstreams, read_upstreams, std
 use super::separation::SeparationSettings;
 use super::{
     AffinityKey, Auth, CallerValues, HiddenResources, Protocol, Upstream, affinity, auth, check_dir, merge,
-    tool_rules,
+    state_name, tool_rules,
 };
 use crate::time::{read_duration, read_timeout};
 use hyper::Uri;
@@ -97,6 +97,7 @@ pub(super) fn read(
             errors.add(None, format!("{}: {error}", route.path));
         }
     }
+    state_name::check_unique(&routes, errors);
     merge::resolve_members(&mut routes, errors);
     routes
 }
@@ -175,6 +176,7 @@ fn read_route(
         }),
     };
     apply_state_scope(&mut route, location, errors);
+    state_name::read(&mut table, &mut route, errors);
 
     route.tools = match tool_rules::read(&mut table, route.auth.as_deref(), errors) {
         Some(Located { location, .. }) if !route.speaks_mcp() => {
@@ -289,13 +291,17 @@ fn read_path(
         errors.add(location, "the route has no path");
         return None;
     };
+    check_path("path", &path, errors);
+    Some(path.value)
+}
+
+pub(super) fn check_path(key: &str, path: &Located<String>, errors: &mut ConfigErrors) {
     // The path must match the request line verbatim.
     let is_verbatim = path.value.parse::<Uri>().is_ok_and(|uri| uri.path() == path.value);
     if !path.value.starts_with('/') || !path.value.is_ascii() || !is_verbatim {
         let form = "of the form /name, as clients send it: ASCII without spaces, other letters as %C3%A4";
-        errors.add(path.location, format!("path {:?} is not {form}", path.value));
+        errors.add(path.location, format!("{key} {:?} is not {form}", path.value));
     }
-    Some(path.value)
 }
 
 fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {

@@ -185,6 +185,7 @@ fn command_json(command: &ChildCommand) -> Value {
         ("rebalance", command.is_pinned.then_some(json!(false))),
         ("roots", command.withholds_roots.then(|| json!("none"))),
         ("state_exclude", list(sorted(command.excluded_files.patterns()))),
+        ("state_name", command.state_name.as_ref().map(|name| json!(name))),
         ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),
     ];
     later.into_iter().fold(released, |others, (key, value)| with_setting(others, key, value))

@@ -76,6 +76,8 @@ pub struct ChildCommand {
     /// Timeout for the response to the child's first message.
     pub start_timeout: Duration,
     pub state: StatePolicy,
+    /// The route's `state_name`, if it differs from the route's path.
+    pub state_name: Option<String>,
     pub excluded_files: ExcludedFiles,
     /// Whether a shared server runs without a session, even if it supports sessions.
     pub is_sessionless: bool,

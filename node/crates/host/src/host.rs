@@ -64,9 +64,13 @@ impl Host {
     pub fn configure(&self, served: &ServedRoutes) {
         let mut commands = Vec::new();
         let mut removed = HashSet::new();
+        let mut names = HashSet::new();
         for (index, route) in served.iter().enumerate() {
             let Some(command) = route.command() else { continue };
-            self.states().set_policy(&route.path, command.state);
+            // After a rename, the configured route precedes the former one, and its policy applies to their states.
+            for name in route.names().into_iter().filter(|name| names.insert(*name)) {
+                self.states().set_policy(name, command.state);
+            }
             self.permits().set_route_limit(route.id, route.sessions_max);
             self.launcher.configure(&route.path, command);
             if served.is_former(index) {

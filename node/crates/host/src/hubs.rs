@@ -39,13 +39,12 @@ struct SlotState {
     refusal: Option<(Instant, Priority, JoinError)>,
 }
 
-type SlotKey = (RouteId, StateId);
-
 /// The processes on this node that relays are attached to: hubs by state, and [adopted](Self::adopt) ones.
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
-    slots: Mutex<HashMap<SlotKey, Weak<Slot>>>,
+    /// Each slot has the route of its latest session, which changes with a rename.
+    slots: Mutex<HashMap<StateId, (RouteId, Weak<Slot>)>>,
 }
 
 impl Hubs {
@@ -65,22 +64,23 @@ impl Hubs {
         let (mut peer, mut search, mut attempts) = (None::<StatePeer>, RoomSearch::default(), 1);
         let mut is_first_referral = true;
         loop {
-            let is_shared = self.launcher.current(launch).command.state.is_shared();
+            let current = self.launcher.current(launch);
+            let is_shared = current.command.state.is_shared();
+            // During a rename, the nodes know one state name under different paths.
+            let state_name = RouteId::from_path(current.state_name());
             let joining = async {
                 let join =
                     JoinRequest { search: (attempts < ATTEMPTS_MAX).then(|| search.clone()), ..join.clone() };
                 if let Some(peer) = &peer {
-                    let link =
-                        network.connect(peer.node, StateStream::Server(RouteId::from_path(&launch.route)));
+                    let link = network.connect(peer.node, StateStream::Server(state_name));
                     let opening =
                         if is_shared { Opening::Shared { shared: join } } else { Opening::PerCaller(join) };
                     return Some(link::join(link, &opening).await);
                 }
                 // In a task, so that a session that leaves can't interrupt a start.
-                let ((mut reply, replied), hubs, route) =
-                    (oneshot::channel(), self.clone(), launch.route.clone());
+                let ((mut reply, replied), hubs) = (oneshot::channel(), self.clone());
                 ringway_runtime::spawn(async move {
-                    let joined = Box::pin(hubs.join(route, join, is_shared, reply.closed())).await;
+                    let joined = Box::pin(hubs.join(state_name, join, is_shared, reply.closed())).await;
                     let _ = reply.send(joined);
                 });
                 replied.await.ok()
@@ -118,14 +118,15 @@ impl Hubs {
         }
     }
 
-    /// Serves another node's link to a server.
-    pub fn serve(self: Arc<Self>, route: String, mut link: FrameLink) -> BoxFuture<'static, ()> {
+    /// Serves another node's link to a server. `route` identifies a hub's state name, or else the route's path.
+    pub fn serve(self: Arc<Self>, route: RouteId, mut link: FrameLink) -> BoxFuture<'static, ()> {
         boxed(async move {
             let (join, is_shared) = match link.receive_json().await {
                 Ok(Opening::Shared { shared }) => (shared, true),
                 Ok(Opening::PerCaller(join)) => (join, false),
                 Ok(Opening::Remote(request)) => {
-                    return remote::serve(&self, route, request, link).await;
+                    let path = self.launcher.route_path(route).unwrap_or_default();
+                    return remote::serve(&self, path, request, link).await;
                 }
                 Err(_) => return,
             };
@@ -136,13 +137,13 @@ impl Hubs {
 
     async fn join(
         self: Arc<Self>,
-        route: String,
+        state_name: RouteId,
         mut join: JoinRequest,
         is_shared: bool,
         departure: impl Future<Output = ()>,
     ) -> Result<Attachment, JoinError> {
-        let command = self.launcher.command(&route).filter(|command| command.state.is_shared() == is_shared);
-        let command = command.ok_or(JoinError::Retry("the route's `state` differs between nodes".into()))?;
+        let differs = || JoinError::Retry("the route's `state` or `state_name` differs between nodes".into());
+        let (route, command) = self.launcher.hub_route(state_name, is_shared).ok_or_else(differs)?;
         let (scope, owner) =
             if is_shared { (Scope::Everyone, SHARED_CALLER) } else { (Scope::Caller, join.caller) };
         if is_shared {
@@ -157,8 +158,8 @@ impl Hubs {
         let mut policy =
             Policy { scope, resolved, profile: join.profile.clone(), ..self.launcher.policy(&launch) };
 
-        let id = caller_state_id(&launch.route, owner);
-        let slot = self.slot((RouteId::from_path(&launch.route), id), SlotState::default());
+        let id = caller_state_id(launch.state_name(), owner);
+        let slot = self.slot(RouteId::from_path(&launch.route), id, SlotState::default());
         let arrived = Instant::now();
         let SlotState { latest, refusal } = &mut *slot.lock().await;
         if let Some((actor, began)) = &*latest {
@@ -268,16 +269,17 @@ impl Hubs {
         actor.update(|machine| machine.policy.has_relay = has_relay);
         let id = random_state_id(); // no other session joins
         let state = SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None };
-        let slot = self.slot((RouteId::from_path(&launch.route), id), state);
+        let slot = self.slot(RouteId::from_path(&launch.route), id, state);
         ringway_runtime::spawn(self.clone().watch(id, launch.clone(), actor, slot));
     }
 
-    /// Returns the key's slot, which begins with `initial` if it is new.
-    fn slot(&self, key: SlotKey, initial: SlotState) -> Arc<Slot> {
+    /// Returns the state's slot, which begins with `initial` if it is new.
+    fn slot(&self, route: RouteId, id: StateId, initial: SlotState) -> Arc<Slot> {
         let mut slots = self.slots.locked();
-        slots.retain(|_, slot| slot.strong_count() > 0);
-        let slot = slots.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(Slot::new(initial)));
-        slots.insert(key, Arc::downgrade(&slot));
+        slots.retain(|_, (_, slot)| slot.strong_count() > 0);
+        let existing = slots.get(&id).and_then(|(_, slot)| slot.upgrade());
+        let slot = existing.unwrap_or_else(|| Arc::new(Slot::new(initial)));
+        slots.insert(id, (route, Arc::downgrade(&slot)));
         slot
     }
 
@@ -287,11 +289,15 @@ impl Hubs {
         id: StateId,
         owner: Principal,
     ) -> Result<Arc<Volume>, JoinError> {
-        if let Some(heir) = self.heir((RouteId::from_path(&launch.route), id)) {
+        if let Some(heir) = self.heir(RouteId::from_path(&launch.route), id) {
             return Err(JoinError::Ask(heir));
         }
         let content = launch.command.state_content().unwrap_or_default();
-        let label = StateLabel { caller: Some(owner), ..launch.label(content) };
+        let label = StateLabel {
+            route: launch.state_name().to_owned(),
+            caller: Some(owner),
+            ..launch.label(content)
+        };
         // After a move, a removed route's process would take writes that nobody reads, and might lock out the new one.
         let needs_state = launch.command.state.is_shared() && self.launcher.is_removed(&launch.route);
         let mode = if needs_state { OpenMode::Existing } else { OpenMode::OrCreate(&label) };
@@ -321,14 +327,14 @@ impl Hubs {
         while !actor.read(|machine| machine.life.is_ending()) {
             let configured = self.launcher.current(&launch).command;
             let is_outdated = if actor.read(Machine::has_sessions) {
-                needs_restart(&launch.command, &configured)
+                needs_restart(&launch.command, &configured) || self.launcher.is_renamed(&launch)
             } else {
                 launch.command != configured || self.launcher.is_removed(&launch.route)
             };
             let (scope, saving) = actor.read(|machine| (machine.policy.scope, machine.gate.saving));
             // A process without saved state outlasts a failed disk.
             let must_leave = (saving != Saving::Off || self.launcher.states.network().is_draining())
-                && self.heir((RouteId::from_path(&launch.route), id)).is_some();
+                && self.heir(RouteId::from_path(&launch.route), id).is_some();
             if must_leave || (is_outdated && scope != Scope::Session) {
                 actor.update(|machine| machine.leave(Leave::Retired));
             }
@@ -340,9 +346,9 @@ impl Hubs {
     /// Waits for the calls that this node runs for other nodes, and until the calls and open work of all hubs have
     /// finished or no active node remains.
     pub async fn wait_drained(&self) {
-        let is_awaited = |(key, slot): (&SlotKey, &Weak<Slot>)| {
+        let is_awaited = |(id, (route, slot)): (&StateId, &(RouteId, Weak<Slot>))| {
             let Some(slot) = slot.upgrade() else { return false };
-            let has_heir = self.heir(*key).is_some();
+            let has_heir = self.heir(*route, *id).is_some();
             let Ok(slot) = slot.try_lock() else { return has_heir };
             let is_serving = |machine: &Machine| {
                 let has_calls = machine.has_sessions() && machine.calls.awaited().next().is_some();
@@ -364,7 +370,7 @@ impl Hubs {
     }
 
     /// Returns the node that should take over the server, if this node is draining or its disk is down or full.
-    fn heir(&self, (route, id): SlotKey) -> Option<NodeName> {
+    fn heir(&self, route: RouteId, id: StateId) -> Option<NodeName> {
         let Launcher { states, permits, placement, .. } = &*self.launcher;
         let can_serve = states.network().me().is_active && !states.store().is_down();
         if can_serve && !permits.is_disk_full() {
@@ -377,7 +383,7 @@ impl Hubs {
 
     fn find_idlest(&self, route: RouteId, need: Need) -> Option<(Duration, Arc<Actor>)> {
         let slots = self.slots.locked();
-        let idle = slots.iter().filter(|((id, _), _)| *id == route).filter_map(|(_, slot)| {
+        let idle = slots.values().filter(|(id, _)| *id == route).filter_map(|(_, slot)| {
             let (actor, _) = slot.upgrade()?.try_lock().ok()?.latest.clone()?;
             Some((actor.read(|machine| evictable_for(machine, need))?, actor))
         });
@@ -415,7 +421,7 @@ fn evictable_for(machine: &Machine, need: Need) -> Option<Duration> {
 }
 
 /// Returns whether a reload must restart a server. A shared server may never be without sessions, and would otherwise
-/// keep its settings forever.
+/// keep its settings forever. After a change of `state_name`, a caller's sessions would use two states.
 fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
     fn start_settings(command: &ChildCommand) -> impl PartialEq {
         let ChildCommand { program, arguments, env, env_file, cwd, state, .. } = command;
@@ -423,6 +429,7 @@ fn needs_restart(running: &ChildCommand, configured: &ChildCommand) -> bool {
             [command.is_sandboxed, command.is_sessionless, command.state_tools.is_some(), state.is_serial];
         (program, arguments, env, env_file, cwd, state.scope, modes)
     }
-    (running.state.is_shared() || configured.state.is_shared())
-        && start_settings(running) != start_settings(configured)
+    let is_shared = running.state.is_shared() || configured.state.is_shared();
+    running.state_name != configured.state_name
+        || (is_shared && start_settings(running) != start_settings(configured))
 }

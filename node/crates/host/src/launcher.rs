@@ -138,6 +138,35 @@ impl Launcher {
         Some(self.commands.locked().get(route)?.command.borrow().clone())
     }
 
+    pub(super) fn route_path(&self, id: RouteId) -> Option<String> {
+        self.commands.locked().keys().find(|path| RouteId::from_path(path) == id).cloned()
+    }
+
+    /// Returns the path and the command of the route that runs the hubs of a state name. A renamed route shares that name
+    /// with its former path, and serves the sessions of both.
+    pub(super) fn hub_route(
+        &self,
+        state_name: RouteId,
+        is_shared: bool,
+    ) -> Option<(String, Arc<ChildCommand>)> {
+        let (commands, removed) = (self.commands.locked(), self.removed_routes.locked());
+        let routes = commands.iter().map(|(path, entry)| (path, entry.command.borrow().clone()));
+        let named = routes.filter(|(path, command)| {
+            RouteId::from_path(command.state_name_or(path)) == state_name
+                && command.state.is_shared() == is_shared
+        });
+        let (path, command) = named.min_by_key(|(path, _)| (removed.contains(*path), *path))?;
+        Some((path.clone(), command))
+    }
+
+    /// Returns whether a hub's route is removed, and another route has its state name.
+    pub(super) fn is_renamed(&self, launch: &LaunchSpec) -> bool {
+        self.is_removed(&launch.route)
+            && self
+                .hub_route(RouteId::from_path(launch.state_name()), launch.command.state.is_shared())
+                .is_some_and(|(path, _)| path != launch.route)
+    }
+
     /// Returns `launch` with the route's current command, which a reload may have changed.
     pub(super) fn current(&self, launch: &LaunchSpec) -> LaunchSpec {
         LaunchSpec { command: self.watch_command(launch).borrow().clone(), ..launch.clone() }

@@ -138,6 +138,12 @@ impl LaunchSpec {
         Self { route: route.to_owned(), command, env: BTreeMap::new(), caller: None, priority }
     }
 
+    /// Returns the route's name in the ids and labels of hubs' states.
+    pub(super) fn state_name(&self) -> &str {
+        self.command.state_name_or(&self.route)
+    }
+
+    /// Returns the label of a session's own state, which belongs to the route's path like the session.
     pub(super) fn label(&self, content: StateContent) -> StateLabel {
         StateLabel { route: self.route.clone(), content, ..StateLabel::default() }
     }

@@ -20,6 +20,8 @@ pub enum OrphanCause {
     RouteGone,
     /// Like [`Self::RouteGone`], for a session's state, which can't be moved.
     SessionRouteGone,
+    /// The state is named after the path of a route that has a `state_name`.
+    NameChanged,
     ScopeChanged,
     AuthChanged,
 }
@@ -29,11 +31,14 @@ impl OrphanCause {
     pub fn explain(self, route: &str) -> String {
         match self {
             Self::RouteGone => format!(
-                "the route {route} is gone; if it was renamed, run `ringway state move {route} NEW_PATH`"
+                "the route {route} is gone; if it was renamed, set `state_name = {route:?}` on the new route, or run `ringway state move {route} NEW_PATH`"
             ),
             Self::SessionRouteGone => {
                 format!("the route {route} is gone; its sessions' states stay until `ringway state delete`")
             }
+            Self::NameChanged => format!(
+                "the route {route} has another `state_name` now; remove that setting, or run `ringway state move {route} {route}`"
+            ),
             Self::ScopeChanged => {
                 format!("the route {route} has another `state` setting now; see `ringway state move`")
             }
@@ -46,11 +51,17 @@ impl OrphanCause {
 
 impl OrphanCheck<'_> {
     pub fn cause(&self, label: &StateLabel) -> Option<OrphanCause> {
-        let route = self.routes.iter().find(|route| route.path == label.route && route.command().is_some());
+        let route =
+            self.routes.iter().find(|route| route.is_named(&label.route) && route.command().is_some());
         if label.session.is_some() {
-            return route.is_none().then_some(OrphanCause::SessionRouteGone);
+            // A session can't continue at another path.
+            let is_gone = route.is_none_or(|route| route.path != label.route);
+            return is_gone.then_some(OrphanCause::SessionRouteGone);
         }
         let Some(route) = route else { return Some(OrphanCause::RouteGone) };
+        if route.state_name() != label.route {
+            return Some(OrphanCause::NameChanged);
+        }
         let caller = label.caller?;
         if caller == SHARED_CALLER {
             return (!route.has_shared_state()).then_some(OrphanCause::ScopeChanged);

@@ -7,7 +7,7 @@ use crate::state_names::orphan_check;
 use hyper::{Method, StatusCode};
 use proto::wire::{StateId, StateLabel};
 use ringway_auth::named::{has_two_methods, is_principal_of};
-use ringway_config::ServedRoutes;
+use ringway_config::{Route, ServedRoutes};
 use ringway_http::response::Response;
 use ringway_state::moving::{MoveExtent, Moved, move_state};
 use ringway_state::names::{display_name, find_label};
@@ -39,16 +39,18 @@ pub(in crate::admin) async fn handle(admin: &Admin, method: &Method, query: &str
 
 async fn plan(admin: &Admin, from: &str, to: &Destination) -> Result<Value> {
     let labels = names::list_labels(admin).await?;
-    let is_on_route = |label: &StateLabel| label.route == from && label.session.is_none();
+    // A route with a `state_name` may also have orphans under its path.
+    let state_name = names::with_state_name(to.served.configured(), from);
+    let is_on_route =
+        |label: &StateLabel| (label.route == from || label.route == state_name) && label.session.is_none();
     let mut sources: Vec<_> = labels.iter().filter(|(_, label)| is_on_route(label)).collect();
     if sources.is_empty() {
         let id = find_source(admin, &labels, from).await?;
         sources.extend(labels.iter().find(|(listed, _)| Some(*listed) == id));
     }
-    let is_to_callers =
-        to.served.configured().iter().any(|route| route.path == to.name && route.has_caller_state());
-    if !is_to_callers {
-        to.single_label()?;
+    if to.caller_route().is_none() {
+        let target = names::id_of(&to.single_label()?)?;
+        sources.retain(|(id, label)| label.route == from || *id != target);
         if sources.len() > 1 {
             return Err(invalid("several states can't move to one: name one as ROUTE:CALLER or by its id"));
         }
@@ -75,7 +77,11 @@ async fn find_source(admin: &Admin, labels: &[(StateId, StateLabel)], name: &str
     }
     let served = admin.backends.served_routes();
     let orphans = labels.iter().filter(|(_, label)| orphan_check(&served).cause(label).is_some());
-    match (names::find_named(orphans, name)?, names::label_for_name(&served, name)) {
+    let orphan = match names::find_named(orphans.clone(), name)? {
+        None => names::find_named(orphans, &names::with_state_name(served.configured(), name))?,
+        found => found,
+    };
+    match (orphan, names::label_for_name(&served, name)) {
         (Some(orphan), _) => Ok(Some(orphan)),
         (None, Ok(label)) => names::id_of(&label).map(Some),
         (None, Err(_)) => names::find_named(labels, name),
@@ -114,14 +120,16 @@ async fn move_one(admin: &Admin, from: &str, to: &Destination, may_replace: bool
 }
 
 impl Destination {
+    /// Returns the route of a destination that has a state for each caller.
+    fn caller_route(&self) -> Option<&Arc<Route>> {
+        self.served.configured().iter().find(|route| route.is_named(&self.name) && route.has_caller_state())
+    }
+
     /// Returns the label of a destination that is one state.
     fn single_label(&self) -> Result<StateLabel> {
-        let is_named = |path: &str| {
-            self.name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
-        };
+        let is_named = |route: &Route| names::strip_route(route, &self.name).is_some();
         let mut routes = self.served.configured().to_vec();
-        routes
-            .retain(|route| is_named(&route.path) && (route.has_caller_state() || route.has_shared_state()));
+        routes.retain(|route| is_named(route) && (route.has_caller_state() || route.has_shared_state()));
         if routes.is_empty() {
             return Err(invalid(
                 r#"the target must be a configured route with state = "caller" or "shared""#,
@@ -136,10 +144,10 @@ impl Destination {
             return Err(invalid("a session's state can't be moved: export and import it"));
         };
         let routes = self.served.configured();
-        let route = routes.iter().find(|route| route.path == self.name && route.has_caller_state());
-        let Some(auth) = route.and_then(|route| route.auth.as_ref()) else { return self.single_label() };
+        let Some(route) = self.caller_route() else { return self.single_label() };
+        let Some(auth) = &route.auth else { return self.single_label() };
 
-        let same_caller = StateLabel { route: self.name.clone(), ..source.clone() };
+        let same_caller = StateLabel { route: route.state_name().to_owned(), ..source.clone() };
         match source.whole_caller_name() {
             _ if caller == SHARED_CALLER => {
                 Err(invalid("a shared state has no caller: move it to ROUTE:CALLER"))

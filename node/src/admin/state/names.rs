@@ -36,10 +36,13 @@ pub(in crate::admin) async fn look_up(
     }
     if let Some(nonce) = Nonce::from_session_id(name) {
         let (own, label) = admin.backends.states().find(nonce).await?.ok_or(StateError::NotFound)?;
-        let is_shared = served.iter().any(|route| route.path == label.route && route.has_shared_state());
+        // A session's label has the route's path.
+        let route = served.iter().find(|route| route.path == label.route);
+        let state_name = route.map_or(label.route.as_str(), |route| route.state_name());
+        let is_shared = route.is_some_and(|route| route.has_shared_state());
         let caller = if is_shared { Some(SHARED_CALLER) } else { label.caller };
         let caller = caller.filter(|_| label.content == StateContent::RecordOnly);
-        return Ok(Ok((caller.map_or(own, |caller| caller_state_id(&label.route, caller)), None)));
+        return Ok(Ok((caller.map_or(own, |caller| caller_state_id(state_name, caller)), None)));
     }
 
     match label_for_name(&served, name) {
@@ -52,11 +55,12 @@ pub(in crate::admin) async fn look_up(
     }
 }
 
-/// Returns the label that `routes` give to `ROUTE:CALLER`, or to the route of a shared state.
+/// Returns the label that `routes` give to `ROUTE:CALLER`, or to the route of a shared state. `ROUTE` is a path or a
+/// state name.
 pub(super) fn label_for_name(routes: &[Arc<Route>], name: &str) -> Result<StateLabel> {
-    if routes.iter().any(|route| route.path == name && route.has_shared_state()) {
+    if let Some(route) = routes.iter().find(|route| route.is_named(name) && route.has_shared_state()) {
         return Ok(StateLabel {
-            route: name.to_owned(),
+            route: route.state_name().to_owned(),
             caller: Some(SHARED_CALLER),
             ..StateLabel::default()
         });
@@ -64,8 +68,7 @@ pub(super) fn label_for_name(routes: &[Arc<Route>], name: &str) -> Result<StateL
 
     let found =
         routes.iter().filter(|route| route.keeps_state() && !route.has_shared_state()).find_map(|route| {
-            let caller =
-                name.strip_prefix(&route.path)?.strip_prefix(':').filter(|caller| !caller.is_empty())?;
+            let caller = strip_route(route, name)?.strip_prefix(':').filter(|caller| !caller.is_empty())?;
             Some((route, route.auth.as_ref()?, caller))
         });
     let (route, auth, caller) = found.ok_or_else(|| {
@@ -76,11 +79,24 @@ pub(super) fn label_for_name(routes: &[Arc<Route>], name: &str) -> Result<StateL
     })?;
 
     let mut label =
-        StateLabel { route: route.path.clone(), caller: Some(principal), ..StateLabel::default() };
+        StateLabel { route: route.state_name().to_owned(), caller: Some(principal), ..StateLabel::default() };
     label.set_caller_name(
         caller.split_once(':').filter(|_| has_two_methods(auth)).map_or(caller, |(_, name)| name),
     );
     Ok(label)
+}
+
+/// Returns `:CALLER` or an empty text, if the `ROUTE` of `name` is the path or the state name of `route`.
+pub(super) fn strip_route<'a>(route: &Route, name: &'a str) -> Option<&'a str> {
+    let mut rests = route.names().into_iter().filter_map(|prefix| name.strip_prefix(prefix));
+    rests.find(|rest| rest.is_empty() || rest.starts_with(':'))
+}
+
+/// Replaces a route's path in `ROUTE` or `ROUTE:CALLER` with the route's state name.
+pub(super) fn with_state_name(routes: &[Arc<Route>], name: &str) -> String {
+    let mut renamed = routes.iter().filter(|route| route.state_name() != route.path);
+    let replaced = renamed.find_map(|route| Some([route.state_name(), strip_route(route, name)?].concat()));
+    replaced.unwrap_or_else(|| name.to_owned())
 }
 
 /// Returns the only state with this name, not counting sessions' states.

@@ -28,7 +28,9 @@ pub(super) async fn find(
     let host = nix::unistd::gethostname()?;
     let list = node.admin().fetch(Method::GET, "/v1/state", String::new()).await?;
     for state in list["states"].as_array().into_iter().flatten() {
-        let Some(route) = routes.iter().find(|route| state["route"] == route.path) else { continue };
+        let name = state["route"].as_str().unwrap_or_default();
+        let mut commands = routes.iter().filter(|route| route.command().is_some());
+        let Some(route) = commands.find(|route| route.is_named(name)) else { continue };
         let Some((command, id)) = route.command().zip(state["id"].as_str()) else { continue };
         let folder = cluster.state_dir().join("folders").join(id);
         let found = search(&folder, &command.excluded_files, &host.to_string_lossy());

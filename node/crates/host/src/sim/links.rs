@@ -1,9 +1,9 @@
 //! Carries the links between the nodes' hosts.
 
 use super::PlantedFault;
-use super::world::{Phase, ROUTES, World};
+use super::world::{Phase, World};
 use bytes::Bytes;
-use proto::id::{Principal, RouteId};
+use proto::id::Principal;
 use ringway_state::FrameLink;
 use ringway_state::test_util::ServerLink;
 use std::sync::{Arc, OnceLock};
@@ -22,10 +22,8 @@ pub(super) async fn accept(world: Arc<World>, mut links: mpsc::UnboundedReceiver
 
 async fn carry(world: Arc<World>, ServerLink { nodes, route, link }: ServerLink) {
     let [from, to] = nodes.map(|name| world.node(name));
-    let mut paths = ROUTES.into_iter().map(|scope| world.launch(scope, 0).route);
-    let path = paths.find(|path| RouteId::from_path(path) == route).unwrap_or_default();
     let (far, served) = FrameLink::pair();
-    tokio::spawn(to.hubs.clone().serve(path, served));
+    tokio::spawn(to.hubs.clone().serve(route, served));
 
     let opening = OnceLock::new();
     let forward = |from, to| carry_frames(&world, &opening, from, to);
