@@ -34,13 +34,16 @@ pub(crate) struct Index {
 }
 
 impl Repository {
-    /// Reads and authenticates all data of all snapshots of a state.
+    /// Reads and authenticates all data of all snapshots of a state, except those that remain for another cluster.
     pub async fn verify(&self, id: StateId) -> Result<Verified> {
         let (mut intact, mut attempts) = (BTreeSet::new(), 1);
         let mut tip = self.read_tip(id).await?;
         loop {
             let (catalog, claims) = (&tip.catalog, self.claims());
-            let needed = (0..catalog.generations.len()).filter(|index| !catalog.is_obsolete(*index, &claims));
+            let needed = (0..catalog.generations.len()).filter(|index| {
+                !catalog.is_obsolete(*index, &claims)
+                    && !claims.disowns(catalog.generations[*index].label.writer)
+            });
             let snapshots: Vec<_> =
                 needed.flat_map(|index| catalog.generations[index].snapshots.iter().copied()).collect();
             let verified = match tip.damage.take() {

@@ -183,7 +183,12 @@ impl Election {
         self.source.announce(candidate.identity);
 
         let next = match position {
-            Position::Rejected(_) => return Ok(Some(Role::LockedOut)),
+            // A peer may have made its claim after this node has read the record.
+            Position::Rejected(_) => {
+                let is_latest = self.role() == Role::LockedOut
+                    || self.repository.read_register().await?.claims == register.claims;
+                return Ok(is_latest.then_some(Role::LockedOut));
+            }
             Position::Last(claim) if claim.is_writing && register.is_lost => claims.clone(),
             Position::Last(claim) if claim.is_writing => return Ok(Some(Role::Writer)),
             Position::Last(claim) => {

@@ -1,6 +1,7 @@
 //! Checks the crate's invariants after each change of the bucket.
 
 use crate::catalog::Catalog;
+use crate::claims::Claims;
 use crate::repository::Repository;
 use proto::wire::{ChunkHash, StateHead, StateId};
 use ringway_runtime::MutexExt;
@@ -61,11 +62,14 @@ impl Checker {
 
 impl Ledger {
     fn check_successor(&mut self, catalog: Catalog) -> Result<(), &'static str> {
+        let current =
+            (0..catalog.generations.len()).filter(|index| !catalog.is_obsolete(*index, &Claims::default()));
+        let listed = current.flat_map(|index| &catalog.generations[index].snapshots);
         for (tombstone, roots) in &self.deletions {
             let own =
                 catalog.generations.iter().find(|generation| generation.lineage_id == tombstone.lineage_id());
             let is_known = own.is_some_and(|generation| generation.version >= tombstone.version);
-            if is_known && catalog.snapshots().any(|snapshot| roots.contains(&snapshot.root)) {
+            if is_known && listed.clone().any(|snapshot| roots.contains(&snapshot.root)) {
                 return Err("a deleted version is listed");
             }
         }
@@ -87,7 +91,10 @@ impl Ledger {
             if is_abandoned(old_root) && !is_abandoned(new_root) {
                 return Err("an old disk has superseded a newer snapshot");
             }
-            if index == before.main && index != catalog.main && new_root.is_some() {
+            let main = &catalog.generations[catalog.main];
+            let has_deleted =
+                self.deletions.iter().any(|(tombstone, _)| tombstone.lineage_id() == main.lineage_id);
+            if index == before.main && index != catalog.main && new_root.is_some() && !has_deleted {
                 return Err("another cluster has shadowed the main generation");
             }
         }

@@ -3,7 +3,7 @@
 use super::site::id_of;
 use proto::wire::ChunkHash;
 use ringway_backup::test_util::MemoryBucket;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) const CALLERS: u8 = 3;
@@ -31,8 +31,10 @@ pub(super) struct Checker {
 /// One caller's state. Its numbers ascend.
 #[derive(Default)]
 struct Ledger {
-    /// The number of each acknowledged version that counts if the backup has it.
+    /// The number of each acknowledged version.
     numbers: BTreeMap<ChunkHash, u64>,
+    /// The numbers that a caller must not fall behind, if the backup has them.
+    binding: BTreeSet<u64>,
     /// The numbers up to this one are deleted.
     deleted: u64,
     /// The numbers up to this one were deleted before a moment without lag.
@@ -57,12 +59,13 @@ impl Checker {
 
     pub(super) fn record_write(&mut self, caller: u8, root: ChunkHash, number: u64) {
         self.ledger(caller).numbers.insert(root, number);
+        self.ledger(caller).binding.insert(number);
     }
 
     /// A deletion that has failed may still take effect, but need not.
     pub(super) fn record_deletion(&mut self, caller: u8, last_number: u64, is_acknowledged: bool) {
         let ledger = self.ledger(caller);
-        ledger.numbers.clear();
+        ledger.binding.clear();
         if is_acknowledged {
             ledger.deleted = last_number;
         }
@@ -77,7 +80,7 @@ impl Checker {
         for caller in 0..CALLERS {
             let newest = self.newest_in_backup(caller).await;
             let ledger = self.ledger(caller);
-            ledger.numbers.retain(|_, number| Some(*number) <= newest);
+            ledger.binding.retain(|number| Some(*number) <= newest);
             ledger.deleted = ledger.erased;
         }
     }
@@ -87,13 +90,20 @@ impl Checker {
         let lookup = self.bucket.repository().look_up(id_of(caller)).await.expect("no fault");
         let last_roots =
             (1..100).filter_map(|generation| Some(lookup.select(Some(generation), None).ok()?.root()));
-        last_roots.filter_map(|root| self.ledgers[&caller].numbers.get(&root).copied()).max()
+        let Ledger { numbers, binding, .. } = &self.ledgers[&caller];
+        last_roots.filter_map(|root| binding.get(numbers.get(&root)?).copied()).max()
     }
 
-    /// Returns the number that a new cluster would read, if production has written it.
-    pub(super) async fn default_in_backup(&self, caller: u8) -> Option<u64> {
-        let lookup = self.bucket.repository().look_up(id_of(caller)).await.expect("no fault");
-        self.ledgers[&caller].numbers.get(&lookup.select(None, None).ok()?.root()).copied()
+    /// Returns the number that each caller would read in a new cluster. [`FOREIGN`] stands for any unknown one.
+    pub(super) async fn defaults_in_backup(&self) -> Vec<Option<u64>> {
+        let mut defaults = Vec::new();
+        for (caller, Ledger { numbers, .. }) in &self.ledgers {
+            let lookup = self.bucket.repository().look_up(id_of(*caller)).await.expect("no fault");
+            let selection = lookup.select(None, None).ok();
+            defaults
+                .push(selection.map(|selection| numbers.get(&selection.root()).copied().unwrap_or(FOREIGN)));
+        }
+        defaults
     }
 
     /// Checks a number that production has read, given what the backup had before.

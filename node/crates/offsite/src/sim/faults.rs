@@ -158,8 +158,7 @@ impl Run {
         self.work().await?;
         self.production.kill("ab").await;
         self.production.cluster.wipe("ab");
-        // A copy whose holders are all present is not known to be stale, and is served while the store is down.
-        self.repair_store();
+        self.disturb_store();
         self.restart(NODES).await
     }
 
@@ -176,7 +175,7 @@ impl Run {
     /// Another cluster starts with the same settings, and changes everything. Production may be cut off meanwhile.
     async fn start_second_cluster(&mut self) -> Checked {
         self.settle().await?;
-        let expected = self.backed_up().await;
+        let (expected, defaults) = (self.backed_up().await, self.checker.defaults_in_backup().await);
         self.production.network().is_down = self.rng.below(2) == 0;
         let mut staging = Site::new(&self.bucket, self.rng.next_u64());
         staging.start("s").await;
@@ -199,13 +198,8 @@ impl Run {
         self.repair_store();
         pass(5).await;
         staging.kill("s").await;
-        for (caller, expected) in (0..).zip(expected) {
-            let default = self.checker.default_in_backup(caller).await;
-            ensure(default == expected, Invariant::SparesLivingCluster, || {
-                format!("{default:?} hides {expected:?}")
-            })?;
-        }
-        Ok(())
+        let found = self.checker.defaults_in_backup().await;
+        ensure(found == defaults, Invariant::SparesLivingCluster, || format!("{found:?} hides {defaults:?}"))
     }
 
     async fn backed_up(&self) -> Vec<Option<u64>> {
@@ -223,7 +217,6 @@ impl Run {
         {
             let mut objects = self.bucket.objects.locked();
             let name = objects.keys().nth(self.rng.below(objects.len())).expect("an object").clone();
-            println!("damaging {name}");
             let (data, time_s) = objects.remove(&name).expect("listed");
             let mut data = data.to_vec();
             if !data.is_empty() && self.rng.below(2) == 0 {
@@ -235,17 +228,13 @@ impl Run {
 
         for _ in 0..20 {
             if self.verify().await {
-                for (caller, current) in (0..).zip(current) {
-                    let default = self.checker.default_in_backup(caller).await;
-                    let describe = || format!("verified, with {default:?} instead of {current:?}");
-                    ensure(
-                        default.is_none() || default == current.flatten(),
-                        Invariant::SuccessIsTrue,
-                        describe,
-                    )?;
-                    let is_whole = self.bucket.repository().verify(id_of(caller)).await.is_ok();
-                    ensure(is_whole, Invariant::SuccessIsTrue, describe)?;
+                let (found, current) =
+                    (self.checker.defaults_in_backup().await, current.into_iter().map(Option::flatten));
+                let mut is_whole = found.iter().copied().eq(current);
+                for caller in 0..CALLERS {
+                    is_whole &= self.bucket.repository().verify(id_of(caller)).await.is_ok();
                 }
+                ensure(is_whole, Invariant::SuccessIsTrue, || format!("verified, with {found:?}"))?;
                 pass(70).await; // until a node has looked at the claims again
                 return Ok(());
             }
