@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// How long a superseded cluster may object, and how long its snapshots are safe from its successor.
-pub(crate) const GRACE_S: u64 = 7 * 24 * 3_600;
+pub const GRACE_S: u64 = 7 * 24 * 3_600;
 
 /// Stored as JSON, so that later versions can add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

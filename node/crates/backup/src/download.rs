@@ -36,6 +36,7 @@ pub(crate) struct Index {
 impl Repository {
     /// Reads and authenticates all data of all snapshots of a state, except those that remain for another cluster.
     pub async fn verify(&self, id: StateId) -> Result<Verified> {
+        self.open().await?;
         let (mut intact, mut attempts) = (BTreeSet::new(), 1);
         let mut tip = self.read_tip(id).await?;
         loop {

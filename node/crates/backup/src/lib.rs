@@ -62,6 +62,7 @@ mod uploader;
 mod writer;
 
 pub use catalog::Comparison;
+pub use claims::GRACE_S;
 pub use download::Verified;
 pub use election::{Election, Role};
 pub use error::{BackupError, Result};

@@ -2,8 +2,9 @@
 
 use super::{Admin, invalid, recover};
 use crate::newer_version::all_run_at_least;
-use proto::wire::StateId;
-use ringway_state::{Result, StateError, operations};
+use proto::wire::{RestoreMark, StateId};
+use ringway_backup::GRACE_S;
+use ringway_state::{Result, StateError, offsite, operations};
 use serde::Serialize;
 
 /// Earlier versions erase the snapshots of every deleted state.
@@ -14,6 +15,8 @@ const FIRST_VERSION_THAT_KEEPS: &str = "0.5.0";
 #[serde(rename_all = "snake_case")]
 pub(super) enum BackupFate {
     Erased,
+    /// The state may also have a superseded generation, which stays until its week is over.
+    ErasedLater,
     Kept,
     /// This cluster only reads the backup.
     Untouched,
@@ -25,12 +28,18 @@ pub(super) async fn delete(admin: &Admin, id: StateId, keeps_backup: bool) -> Re
     let coverage = admin.offsite.as_ref().map(|offsite| offsite.coverage());
     let recovered = recover(states, id).await;
     if !keeps_backup {
+        let head = offsite::newest_head(states, id).await.ok().flatten();
+        let is_recent = |mark: RestoreMark| mark.after.term / 1_000 + GRACE_S > states.store().now_s();
+        let is_successor = head.is_some_and(|head| {
+            head.lineage.restored.is_some_and(|mark| mark.from != head.lineage_id() && is_recent(mark))
+        });
+        let fate = if is_successor { BackupFate::ErasedLater } else { BackupFate::Erased };
         // A deletion hides all snapshots, so the backup's answer matters only for a state that the cluster lacks.
         match operations::delete(states, id).await {
             Err(StateError::NotFound) => recovered.and(Err(StateError::NotFound)),
             deleted => deleted,
         }?;
-        return Ok(coverage.map(|writing| writing.map_or(BackupFate::Untouched, |_| BackupFate::Erased)));
+        return Ok(coverage.map(|writing| writing.map_or(BackupFate::Untouched, |_| fate)));
     }
 
     let coverage = coverage

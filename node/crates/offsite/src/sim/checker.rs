@@ -31,7 +31,7 @@ pub(super) struct Checker {
 /// One caller's state. Its numbers ascend.
 #[derive(Default)]
 struct Ledger {
-    /// The number of each acknowledged version.
+    /// The number of each version.
     numbers: BTreeMap<ChunkHash, u64>,
     /// The numbers that a caller must not fall behind, if the backup has them.
     binding: BTreeSet<u64>,
@@ -57,9 +57,18 @@ impl Checker {
         self.ledgers.get_mut(&caller).expect("a caller")
     }
 
-    pub(super) fn record_write(&mut self, caller: u8, root: ChunkHash, number: u64) {
-        self.ledger(caller).numbers.insert(root, number);
-        self.ledger(caller).binding.insert(number);
+    pub(super) fn record_write(
+        &mut self,
+        caller: u8,
+        root: Option<ChunkHash>,
+        number: u64,
+        is_acknowledged: bool,
+    ) {
+        let ledger = self.ledger(caller);
+        if let Some(root) = root {
+            ledger.numbers.entry(root).or_insert(number);
+        }
+        ledger.binding.extend(is_acknowledged.then_some(number));
     }
 
     /// A deletion that has failed may still take effect, but need not.

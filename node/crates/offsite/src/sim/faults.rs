@@ -105,8 +105,9 @@ impl Run {
         let read = visit.read();
         self.checker.check_read(caller, read, newest)?;
         self.last_number += 1;
-        if writes && let Ok(root) = visit.write(self.last_number).await {
-            self.checker.record_write(caller, root, self.last_number);
+        if writes {
+            let is_acknowledged = visit.write(self.last_number).await.is_ok();
+            self.checker.record_write(caller, visit.root(), self.last_number, is_acknowledged);
         }
         Ok(Some(read))
     }

@@ -131,10 +131,13 @@ impl Visit {
         self.checkout.text.as_ref().map(|text| text.parse().expect("a number"))
     }
 
-    /// Returns the root of the new version.
-    pub(super) async fn write(&mut self, number: u64) -> Result<ChunkHash> {
-        self.checkout.begin_save().await.commit(Some(number.to_string().into()), false).await?;
-        Ok(self.states.holder().head(self.checkout.volume.id).and_then(|head| head.root).expect("saved"))
+    pub(super) async fn write(&mut self, number: u64) -> Result<()> {
+        self.checkout.begin_save().await.commit(Some(number.to_string().into()), false).await
+    }
+
+    /// Returns the root of this node's copy. A write that has failed may have changed it too.
+    pub(super) fn root(&self) -> Option<ChunkHash> {
+        self.states.holder().head(self.checkout.volume.id)?.root
     }
 }
 
