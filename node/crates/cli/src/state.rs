@@ -277,9 +277,10 @@ fn apply(target: &Target, change: Change, yes: bool) -> Result<(), CliError> {
     }
     table::print_line(&format!("{done} {}", format_cell(&response["id"])));
     let snapshots = match response["backup"].as_str() {
-        Some("erased") => {
-            Some("its snapshots are being erased; a superseded cluster's stay for up to a week")
-        }
+        Some("erased") => Some("its snapshots in the backup are being erased"),
+        Some("erased_later") => Some(
+            "its snapshots are being erased; those of the previous cluster stay for a week after the recovery, or until `ringway backup take-over`",
+        ),
         Some("kept") => Some("its snapshots stay; `ringway backup restore` brings the state back"),
         Some("untouched") => Some("this cluster only reads the backup, so its snapshots stay"),
         _ => None,

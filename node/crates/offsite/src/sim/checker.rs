@@ -31,7 +31,7 @@ pub(super) struct Checker {
 /// One caller's state. Its numbers ascend.
 #[derive(Default)]
 struct Ledger {
-    /// The number of each version.
+    /// The number of each version. An empty one has 0.
     numbers: BTreeMap<ChunkHash, u64>,
     /// The numbers that a caller must not fall behind, if the backup has them.
     binding: BTreeSet<u64>,
@@ -109,8 +109,9 @@ impl Checker {
         for (caller, Ledger { numbers, .. }) in &self.ledgers {
             let lookup = self.bucket.repository().look_up(id_of(*caller)).await.expect("no fault");
             let selection = lookup.select(None, None).ok();
-            defaults
-                .push(selection.map(|selection| numbers.get(&selection.root()).copied().unwrap_or(FOREIGN)));
+            let number =
+                selection.map(|selection| numbers.get(&selection.root()).copied().unwrap_or(FOREIGN));
+            defaults.push(number.filter(|number| *number > 0));
         }
         defaults
     }

@@ -104,6 +104,7 @@ impl Run {
         };
         let read = visit.read();
         self.checker.check_read(caller, read, newest)?;
+        self.checker.record_write(caller, visit.root(), read.unwrap_or(0), false);
         self.last_number += 1;
         if writes {
             let is_acknowledged = visit.write(self.last_number).await.is_ok();
