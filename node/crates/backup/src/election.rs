@@ -42,6 +42,8 @@ pub struct Election {
     repository: Arc<Repository>,
     source: Arc<dyn Source>,
     pub(crate) status: watch::Sender<Status>,
+    /// Whether the last regular poll has failed.
+    has_failed: watch::Sender<bool>,
     /// Locked throughout a poll.
     candidate: Mutex<Candidate>,
 }
@@ -59,7 +61,13 @@ impl Election {
         let identity = ClusterIdentity { id: u64::from_le_bytes(random()), has_claimed: false };
         let role = if repository.is_read_only { Role::ReadOnly } else { Role::Claiming };
         let candidate = Mutex::new(Candidate { identity, waiting_since: None, polled_at: None });
-        Self { repository, source, status: watch::Sender::new((role, 0)), candidate }
+        Self {
+            repository,
+            source,
+            status: watch::Sender::new((role, 0)),
+            has_failed: watch::Sender::new(false),
+            candidate,
+        }
     }
 
     pub fn role(&self) -> Role {
@@ -67,9 +75,19 @@ impl Election {
     }
 
     /// Waits until the role is one of those that `is_wanted` accepts, and returns that role.
-    pub async fn wait_for(&self, is_wanted: impl Fn(Role) -> bool) -> Role {
+    pub(crate) async fn wait_for(&self, is_wanted: impl Fn(Role) -> bool) -> Role {
         let mut status = self.status.subscribe();
         status.wait_for(|(role, _)| is_wanted(*role)).await.expect("this election holds the sender").0
+    }
+
+    /// Waits until the cluster's claim is decided. Returns `None` if the store fails, or refuses the claim's write.
+    pub async fn decided_role(&self) -> Option<Role> {
+        let mut has_failed = self.has_failed.subscribe();
+        tokio::select! {
+            biased;
+            role = self.wait_for(|role| role != Role::Claiming) => Some(role),
+            _ = has_failed.wait_for(|has_failed| *has_failed) => None,
+        }
     }
 
     /// Follows the claims. Never returns.
@@ -78,6 +96,7 @@ impl Election {
         loop {
             let mut candidate = self.candidate.lock().await;
             let outcome = self.poll(&mut candidate).await;
+            self.has_failed.send_replace(outcome.is_err());
             if let Err(error) = &outcome
                 && self.role() == Role::Claiming
                 && logged.replace(std::mem::discriminant(error)) != Some(std::mem::discriminant(error))

@@ -82,9 +82,10 @@ impl Advisor {
         // Another cluster's data replaces this cluster's only if this cluster succeeds the other one.
         let is_behind = matches!(lookup.compare(head, newest), Comparison::Behind | Comparison::Deleted);
         if is_behind && doubt != Doubt::Requested && head.is_some_and(|head| lookup.is_foreign_to(head)) {
-            let role = timeout(ANSWER_TIMEOUT, self.election.wait_for(|role| role != Role::Claiming)).await;
-            if role != Ok(Role::Writer) {
-                return Ok(if role.is_ok() { Advice::Keep } else { Advice::Unknown });
+            match timeout(ANSWER_TIMEOUT, self.election.decided_role()).await {
+                Ok(Some(Role::Writer)) => {}
+                Ok(Some(_)) => return Ok(Advice::Keep),
+                Ok(None) | Err(_) => return Ok(Advice::Unknown),
             }
             lookup = self.look_up(id, ANSWER_TIMEOUT).await?;
             if lookup.is_writer_imposed() {

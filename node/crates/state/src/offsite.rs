@@ -240,6 +240,7 @@ mod tests {
     use super::*;
     use crate::test_util::{CALLER, Cluster, ROUTE, id};
     use crate::{Manifest, operations, repair};
+    use proto::wire::StateLabel;
     use std::time::Duration;
 
     async fn save(states: &States, text: &str) -> StateHead {
