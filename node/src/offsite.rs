@@ -1,5 +1,7 @@
 //! Starts a node's part in the [backup](ringway_offsite).
 
+use crate::cluster::Cluster;
+use crate::newer_version::all_run_at_least;
 use anyhow::Context;
 use ringway_backup::{BackupError, Repository};
 use ringway_config::BackupSettings;
@@ -23,14 +25,24 @@ pub(crate) async fn open_repository(settings: &BackupSettings) -> anyhow::Result
     }
 }
 
+/// Returns whether a node would erase snapshots that this version keeps: those of an abridged catalog, or of a state
+/// that was deleted with `--keep-backup`.
+pub(crate) fn has_older_peers(cluster: &Cluster) -> bool {
+    !all_run_at_least(&cluster.topology(), "0.5.0")
+}
+
 /// Runs the backup on a thread of its own, so that hashing and encryption delay no call.
 pub(crate) fn start(
     settings: &BackupSettings,
     repository: Arc<Repository>,
+    cluster: Arc<Cluster>,
     states: &Arc<States>,
     metrics: &Arc<Metrics>,
 ) -> anyhow::Result<Arc<Offsite>> {
-    let offsite = Arc::new(Offsite::new(repository, states, metrics, settings.interval, settings.history));
+    let has_older_peers = move || has_older_peers(&cluster);
+    let offsite =
+        Offsite::new(repository, states, metrics, settings.interval, settings.history, has_older_peers);
+    let offsite = Arc::new(offsite);
     let (running, runtime) = (offsite.clone(), ringway_runtime::cores::build_runtime()?);
     std::thread::Builder::new().name("backup".to_owned()).spawn(move || runtime.block_on(running.run()))?;
     if !settings.is_read_only {

@@ -118,7 +118,9 @@ impl Components {
         let states = States::new(store, limits, Arc::new(network), metrics).context("state_dir")?;
         let backends = Backends::new(metrics, traces.clone(), states);
         backends.configure(&routes);
-        let start = |(settings, repository)| offsite::start(settings, repository, backends.states(), metrics);
+        let start = |(settings, repository)| {
+            offsite::start(settings, repository, cluster.clone(), backends.states(), metrics)
+        };
         let offsite = config.backup.as_ref().zip(repository).map(start).transpose()?;
 
         let sessions =

@@ -15,8 +15,8 @@ pub(crate) const BUNDLE_LEN: usize = 4 * 1024 * 1024;
 /// it.
 const INLINE_LEN_MAX: usize = 128 * 1024;
 /// A commit stays as long as a snapshot needs its data, and so does its catalog. Data is therefore stored in the commit
-/// only if it is larger than the catalog, or the catalog is below this size. Otherwise n snapshots would take n² bytes.
-const SMALL_CATALOG_LEN: usize = 1024;
+/// only if the catalog is abridged, below this size, or smaller than the data. Otherwise n snapshots would take n² bytes.
+pub(crate) const SMALL_CATALOG_LEN: usize = 512;
 /// How many chunks are read from the disk at once. Together they take at most 2 MiB.
 const CHUNKS_PER_READ: usize = 32;
 /// How much old data an upload may copy into new objects, in addition to one average chunk for each new chunk.
@@ -100,7 +100,8 @@ impl KnownBlocks {
 
         let keys = &context.repository.keys;
         let commit = tip.commit + 1;
-        let is_inline = format::encode(&tip.catalog).len() <= buffer.bytes.len().max(SMALL_CATALOG_LEN);
+        let is_inline = tip.may_abridge
+            || format::encode(&tip.catalog).len() <= buffer.bytes.len().max(SMALL_CATALOG_LEN);
         let own = if is_inline { ObjectId::of_commit(commit) } else { ObjectId::new_bundle(commit) };
         let relocate = |block: &BlockRef| (block.hash, Location { object: own, ..block.location });
         let inline: HashMap<_, _> = buffer.blocks.iter().map(relocate).collect();

@@ -18,7 +18,7 @@
 //! | default generation | the one that a restore uses; the writing cluster's own, unless that has forked |
 //! | catalog | the list of one state's generations |
 //! | commit | a numbered object with a catalog, and with the chunks of a small change |
-//! | tip | the commit with the highest number; only its catalog counts |
+//! | tip | the commit with the highest number; only its catalog counts, with the base of an abridged one |
 //! | bundle | an object with chunks, written for one commit number |
 //!
 //! # Invariants

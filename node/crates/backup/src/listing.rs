@@ -235,7 +235,7 @@ impl Repository {
                 let tip = self.read_folder(folder, StateId([0; 16])).await?;
                 Ok((tip.cached.map(|_| tip.catalog), tip.damage))
             }
-            read => Ok((Some(read?.0), None)),
+            read => Ok((Some(read?.catalog), None)),
         }
     }
 }

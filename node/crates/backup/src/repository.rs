@@ -1,7 +1,7 @@
 //! An encrypted bucket: checks access to it, and reads and writes commits.
 
 use crate::bucket::{Bucket, RemoteBucket};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, WholeCommits};
 use crate::error::{BackupError, Result};
 use crate::format::{Keys, ObjectId, STATES_FOLDER};
 use crate::register::Register;
@@ -49,6 +49,9 @@ pub(crate) struct Tip {
     /// Zero if the state has no commit.
     pub(crate) commit: u64,
     pub(crate) catalog: Catalog,
+    whole: WholeCommits,
+    /// Whether the next commit may have an abridged catalog.
+    pub(crate) may_abridge: bool,
     /// Why the commit is unreadable. The catalog is then that of the last readable commit, or empty.
     pub(crate) damage: Option<BackupError>,
     /// The commit that holds the catalog, so that its blocks need no further request.
@@ -62,6 +65,20 @@ pub(crate) struct Tip {
     pub(crate) garbage: Vec<ObjectId>,
     /// No later commit existed at this time.
     known_at: Instant,
+}
+
+impl Tip {
+    /// Returns the number of commits since the last whole catalog.
+    pub(crate) fn abridged_commits(&self) -> u64 {
+        self.commit - self.whole.last
+    }
+}
+
+/// A commit with its whole catalog.
+pub(crate) struct Commit {
+    pub(crate) catalog: Catalog,
+    whole: WholeCommits,
+    object: (ObjectId, Bytes),
 }
 
 /// What a list of all objects shows of one state's folder.
@@ -194,7 +211,7 @@ impl Repository {
     async fn check_key_of_commits(&self) -> Result<()> {
         let mut failure = BackupError::NoRepository;
         for (folder, summary) in self.list_folders().await?.into_iter().take(KEY_PROBES_MAX) {
-            match self.read_commit(&folder, summary.commit).await {
+            match self.read_stored_catalog(&folder, summary.commit).await {
                 Err(BackupError::Damaged(_)) => failure = BackupError::WrongKey,
                 Err(error) if error.is_damage() => {}
                 read => return read.map(drop),
@@ -225,16 +242,34 @@ impl Repository {
                 (found, damage) => break (known_at, listed, found, damage),
             }
         };
-        let (catalog, cached) = found.unzip();
-        let (catalog, commit) = (catalog.unwrap_or_else(|| Catalog::new(id)), last_commit(&listed));
+        let commit = last_commit(&listed);
+        let (catalog, whole, cached) = match found {
+            Some(Commit { catalog, whole, object }) => (catalog, whole, Some(object)),
+            None => (Catalog::new(id), WholeCommits::ending_at(commit), None),
+        };
 
         let needed = catalog.objects();
-        let kept = catalog.spare_commits().chain([ObjectId::of_commit(commit), ObjectId::marker_of(commit)]);
+        let spare = Some(whole.previous).filter(|previous| catalog.has_snapshot_up_to(*previous));
+        let kept = [commit, whole.last].into_iter().chain(spare).map(ObjectId::of_commit);
+        let kept = kept.chain([ObjectId::marker_of(commit)]);
         let unused = &(&listed - &needed) - &kept.collect();
         let unused: Vec<_> = unused.into_iter().filter(|object| object.commit <= commit).collect();
         let (garbage, unknown) = if damage.is_some() { (Vec::new(), unused) } else { (unused, Vec::new()) };
         let (missing, is_marked) = (&needed - &listed, listed.contains(&ObjectId::marker_of(commit)));
-        Ok(Tip { folder, commit, catalog, damage, cached, unknown, is_marked, missing, garbage, known_at })
+        Ok(Tip {
+            folder,
+            commit,
+            catalog,
+            whole,
+            may_abridge: false,
+            damage,
+            cached,
+            unknown,
+            is_marked,
+            missing,
+            garbage,
+            known_at,
+        })
     }
 
     /// Returns the last readable commit with its catalog, and the damage of the very last commit.
@@ -242,11 +277,11 @@ impl Repository {
         &self,
         folder: &str,
         listed: &BTreeSet<ObjectId>,
-    ) -> Result<(Option<(Catalog, (ObjectId, Bytes))>, Option<BackupError>)> {
+    ) -> Result<(Option<Commit>, Option<BackupError>)> {
         let mut damage = None;
         for object in listed.iter().rev().filter(|object| object.bundle.is_none()) {
             match self.read_commit(folder, object.commit).await {
-                Ok((catalog, bytes)) => return Ok((Some((catalog, (*object, bytes))), damage)),
+                Ok(commit) => return Ok((Some(commit), damage)),
                 // The commits before a deletion must not bring the state back.
                 Err(error) if error.is_damage() && listed.contains(&ObjectId::marker_of(object.commit)) => {
                     break;
@@ -258,7 +293,16 @@ impl Repository {
         Ok((None, damage))
     }
 
-    pub(crate) async fn read_commit(&self, folder: &str, commit: u64) -> Result<(Catalog, Bytes)> {
+    pub(crate) async fn read_commit(&self, folder: &str, commit: u64) -> Result<Commit> {
+        let (mut catalog, bytes) = self.read_stored_catalog(folder, commit).await?;
+        let whole = catalog.take_whole_commits(commit);
+        if whole.last != commit {
+            catalog.expand(&self.read_stored_catalog(folder, whole.last).await?.0);
+        }
+        Ok(Commit { catalog, whole, object: (ObjectId::of_commit(commit), bytes) })
+    }
+
+    async fn read_stored_catalog(&self, folder: &str, commit: u64) -> Result<(Catalog, Bytes)> {
         let name = ObjectId::of_commit(commit).name_in(folder);
         let object = self.bucket.get(&name, None).await?;
         Ok((self.keys.open_trailer(&name, &object).ok_or(BackupError::Damaged(name))?, object))
@@ -272,7 +316,10 @@ impl Repository {
         let began = Instant::now();
         let commit = tip.commit + 1;
         let name = ObjectId::of_commit(commit).name_in(&tip.folder);
-        self.keys.seal_trailer(&name, &catalog, &mut blocks);
+        let is_abridged = tip.may_abridge && catalog.extends(&tip.catalog, commit);
+        let whole =
+            if is_abridged { tip.whole } else { WholeCommits { last: commit, previous: tip.whole.last } };
+        self.keys.seal_trailer(&name, &catalog.to_stored(commit, whole), &mut blocks);
         let len = blocks.len() as u64;
         self.bucket.create(&name, blocks.into()).await?;
 
@@ -280,7 +327,7 @@ impl Repository {
         if may_reuse_name && self.find_last_commit(&tip.folder).await? != commit {
             return Err(BackupError::Conflict);
         }
-        (tip.commit, tip.catalog, tip.known_at) = (commit, catalog, began);
+        (tip.commit, tip.catalog, tip.whole, tip.known_at) = (commit, catalog, whole, began);
         (tip.damage, tip.cached, tip.is_marked) = (None, None, false);
         Ok(len)
     }

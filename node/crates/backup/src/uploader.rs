@@ -37,7 +37,6 @@ pub struct Uploader {
     complete_until: watch::Sender<Instant>,
     /// Since when the repository may lack a change. `None` only if it is known to lack none.
     behind_since: Mutex<Option<Instant>>,
-    is_flushing: AtomicBool,
     wake: Notify,
 }
 
@@ -61,6 +60,7 @@ struct Entry {
     is_large: bool,
     is_unrestored: bool,
     is_unerased: bool,
+    is_abridged: bool,
     /// Whether a verification has failed since the last upload began.
     is_suspect: bool,
     seen_at: Instant,
@@ -97,12 +97,12 @@ impl Uploader {
                 source,
                 metrics,
                 history_s: history.as_secs(),
+                is_flushing: AtomicBool::new(false),
                 bundle_permits,
             },
             interval,
             complete_until: watch::Sender::new(Instant::now()),
             behind_since: Mutex::new(Some(Instant::now())),
-            is_flushing: AtomicBool::new(false),
             wake: Notify::new(),
         }
     }
@@ -127,7 +127,7 @@ impl Uploader {
             return true;
         }
         let began = Instant::now();
-        self.is_flushing.store(true, Relaxed);
+        self.context.is_flushing.store(true, Relaxed);
         self.wake.notify_one();
         let mut complete_until = self.complete_until.subscribe();
         tokio::select! {
@@ -177,7 +177,7 @@ impl Uploader {
             tokio::select! {
                 biased;
                 () = sleep_until(next_scan) => {
-                    let is_flushing = self.is_flushing.load(Relaxed);
+                    let is_flushing = self.context.is_flushing.load(Relaxed);
                     schedule.scan(&*self.context.source, is_flushing);
                     self.publish(&schedule, probing_since);
                     let pause = if is_flushing { FLUSH_SCAN_INTERVAL } else { SCAN_INTERVAL };
@@ -230,6 +230,7 @@ impl Uploader {
             tracing::warn!(state = %id, "a restore would use other data than this state has, because both have changed; see `ringway backup`");
         }
         (entry.is_unrestored, entry.is_unerased) = (writer.is_unrestored, writer.is_unerased);
+        entry.is_abridged = writer.is_abridged;
         let has_garbage = writer.has_garbage();
         if !writer.has_added_snapshot {
             // Without a new snapshot, don't wait for the interval. The last snapshot's time then always shows when the
@@ -296,14 +297,17 @@ impl Schedule {
                 is_large: false,
                 is_unrestored: false,
                 is_unerased: false,
+                is_abridged: false,
                 is_suspect: false,
                 seen_at: now,
             });
             entry.seen_at = now;
             entry.is_large = head.len > LARGE_LEN;
             entry.is_suspect |= suspects.contains(&id);
-            let is_pending =
-                entry.uploaded != Some(Revision::of(head)) || entry.failures > 0 || entry.is_suspect;
+            let is_pending = entry.uploaded != Some(Revision::of(head))
+                || entry.failures > 0
+                || entry.is_suspect
+                || (is_flushing && entry.is_abridged);
             entry.pending_since = is_pending.then(|| entry.pending_since.unwrap_or(previous_scan));
 
             let is_urgent = is_flushing || entry.is_suspect;

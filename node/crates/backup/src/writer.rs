@@ -1,23 +1,26 @@
 //! Brings one state's catalog up to date, and removes its garbage.
 
 use crate::audit::{Audit, audit};
-use crate::bundler::{Basis, KnownBlocks};
+use crate::bundler::{Basis, KnownBlocks, SMALL_CATALOG_LEN};
 use crate::carrier::carry;
 use crate::catalog::{Catalog, Comparison, Generation, Placement, Snapshot};
 use crate::claims::Claims;
 use crate::election::{Election, OBJECTION_TIME};
 use crate::error::{BackupError, Result};
-use crate::format::{ObjectId, random};
+use crate::format::{ObjectId, encode, random};
 use crate::repository::{COMMIT_LIFETIME_MIN, Repository, Tip};
 use crate::source::{Source, SourceVersion};
 use proto::wire::{StateHead, StateId};
 use ringway_metrics::Metrics;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 const CONFLICTS_MAX: usize = 3;
+/// Limit on the abridged catalogs in a row.
+const ABRIDGED_MAX: u64 = 7;
 /// An idle state's snapshots expire up to this much late, so that one commit drops many of them.
 const EXPIRY_DELAY_MAX_S: u64 = 24 * 3_600;
 /// How often a state is checked while an alert is due for it, since an operator may remove the cause elsewhere.
@@ -31,6 +34,8 @@ pub(crate) struct Context {
     pub(crate) source: Arc<dyn Source>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) history_s: u64,
+    /// Whether the node is about to stop.
+    pub(crate) is_flushing: AtomicBool,
     /// One permit for each full bundle in memory.
     pub(crate) bundle_permits: Semaphore,
 }
@@ -60,6 +65,8 @@ pub(crate) struct Writer {
     pub(crate) is_unrestored: bool,
     /// Whether the store has refused the last deletion of garbage.
     pub(crate) is_unerased: bool,
+    /// Whether the state's last catalog is abridged. The next sweep replaces it with a whole one.
+    pub(crate) is_abridged: bool,
     /// Whether the last run has added a snapshot.
     pub(crate) has_added_snapshot: bool,
 }
@@ -101,7 +108,14 @@ impl Writer {
         let sweep = self.sweep.filter(|(due_at, _)| *due_at <= now);
         let audit = self.next_audit.filter(|(due_at, _)| *due_at <= now).map(|(_, audit)| audit);
         let mut tip = match self.tip.take().filter(|_| sweep.is_none() && audit.is_none()) {
-            Some(tip) => tip,
+            // The state is busy. A node of 0.4.0 would delete the snapshots that an abridged catalog leaves out.
+            Some(mut tip) => {
+                tip.may_abridge = tip.abridged_commits() < ABRIDGED_MAX
+                    && encode(&tip.catalog).len() > SMALL_CATALOG_LEN
+                    && !context.is_flushing.load(Relaxed)
+                    && !context.source.has_older_peers();
+                tip
+            }
             None => Box::new(context.repository.read_tip(id).await?),
         };
         let claims = context.election.mandate().await?;
@@ -163,6 +177,7 @@ impl Writer {
         let now_s = context.repository.now_s().min(context.source.now_s());
         let mut catalog = tip.catalog.clone();
         let placement = catalog.advance(head, claims, context.repository.now_s());
+        tip.may_abridge &= catalog.snapshots().eq(tip.catalog.snapshots());
         let (mut inline, mut next_blocks, mut expiry_s) = (Vec::new(), None, None);
         let mut is_repair = false;
         if let Some(Placement { generation, mut base, moved, .. }) = placement {
@@ -196,7 +211,8 @@ impl Writer {
                     Box::pin(carry(context, tip, generation, mark)).await?;
                 }
             }
-            expiry_s = expire(context, generation, next_blocks.is_some() || is_repair, now_s);
+            let has_changed = next_blocks.is_some() || is_repair || tip.abridged_commits() > 0;
+            expiry_s = expire(context, generation, has_changed && !tip.may_abridge, now_s);
         }
         let erasure_s = catalog.erase_obsolete(claims, now_s).map(|due_s| due_s - now_s);
 
@@ -209,13 +225,15 @@ impl Writer {
             Comparison::Forked => true,
         };
 
-        if catalog != tip.catalog || (tip.damage.is_some() && placement.is_some()) {
+        let needs_whole = tip.damage.is_some() || (tip.abridged_commits() > 0 && !tip.may_abridge);
+        if catalog != tip.catalog || (needs_whole && placement.is_some()) {
             context.election.mandate().await?; // the upload may have taken long
             let len = context.repository.commit(tip, catalog, inline).await?;
             context.metrics.backup_uploaded.inc_by(len);
             self.has_added_snapshot = next_blocks.is_some();
             self.blocks = next_blocks;
         }
+        self.is_abridged = placement.is_some() && tip.abridged_commits() > 0;
         if is_repair {
             (tip.missing, tip.unknown) = Default::default();
             context.metrics.backup_repairs.inc();

@@ -12,7 +12,10 @@ use std::time::Duration;
 
 const JOIN_POLL: Duration = Duration::from_millis(100);
 
-pub(crate) struct LocalStates(pub(crate) Arc<States>);
+pub(crate) struct LocalStates {
+    pub(crate) states: Arc<States>,
+    pub(crate) has_older_peers: Box<dyn Fn() -> bool + Send + Sync>,
+}
 
 struct LocalVersion(StoredVersion);
 
@@ -20,39 +23,43 @@ struct LocalVersion(StoredVersion);
 impl Source for LocalStates {
     async fn peers(&self) -> Peers {
         loop {
-            if let Some((identities, is_whole)) = offsite::peer_identities(&self.0).await {
+            if let Some((identities, is_whole)) = offsite::peer_identities(&self.states).await {
                 return Peers {
                     identities,
                     has_silent: !is_whole,
-                    is_leaving: self.0.network().is_draining(),
+                    is_leaving: self.states.network().is_draining(),
                 };
             }
             tokio::time::sleep(JOIN_POLL).await;
         }
     }
 
+    fn has_older_peers(&self) -> bool {
+        (self.has_older_peers)()
+    }
+
     fn announce(&self, identity: ClusterIdentity) {
-        offsite::announce_identity(&self.0, identity);
+        offsite::announce_identity(&self.states, identity);
     }
 
     fn take_suspects(&self) -> Vec<StateId> {
-        offsite::take_suspects(&self.0)
+        offsite::take_suspects(&self.states)
     }
 
     fn visit(&self, duty: Duty<'_>) {
-        offsite::visit_duties(&self.0, duty);
+        offsite::visit_duties(&self.states, duty);
     }
 
     async fn open(&self, id: StateId) -> io::Result<Box<dyn SourceVersion>> {
-        Ok(Box::new(LocalVersion(StoredVersion::open(&self.0, id).await.map_err(io::Error::other)?)))
+        Ok(Box::new(LocalVersion(StoredVersion::open(&self.states, id).await.map_err(io::Error::other)?)))
     }
 
     fn confirm_deletion(&self, id: StateId) {
-        offsite::confirm_deletion(&self.0, id);
+        offsite::confirm_deletion(&self.states, id);
     }
 
     fn now_s(&self) -> u64 {
-        self.0.store().now_s()
+        self.states.store().now_s()
     }
 
     fn thin(&self, times_s: &[u64], now_s: u64) -> Vec<bool> {

@@ -1,14 +1,11 @@
 //! Deletes a state for an operator, and tells what becomes of its backup.
 
 use super::{Admin, invalid, recover};
-use crate::newer_version::all_run_at_least;
+use crate::offsite::has_older_peers;
 use proto::wire::{RestoreMark, StateId};
 use ringway_backup::GRACE_S;
 use ringway_state::{Result, StateError, offsite, operations};
 use serde::Serialize;
-
-/// Earlier versions erase the snapshots of every deleted state.
-const FIRST_VERSION_THAT_KEEPS: &str = "0.5.0";
 
 /// What becomes of a deleted state's snapshots.
 #[derive(Serialize)]
@@ -45,7 +42,7 @@ pub(super) async fn delete(admin: &Admin, id: StateId, keeps_backup: bool) -> Re
     let coverage = coverage
         .flatten()
         .ok_or_else(|| invalid("this cluster writes no backup that could keep the state"))?;
-    if !all_run_at_least(&admin.cluster.topology(), FIRST_VERSION_THAT_KEEPS) {
+    if has_older_peers(&admin.cluster) {
         return Err(invalid("nodes older than 0.5.0 would erase the snapshots; upgrade those nodes first"));
     }
     recovered?;

@@ -1,5 +1,6 @@
 //! A generation's label. It is stored as a JSON string, so that versions after 0.4.0 can add fields.
 
+use super::WholeCommits;
 use proto::wire::{StateLabel, StateVersion};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -21,6 +22,9 @@ pub(crate) struct Label {
     /// The generations that were the default before this one, the oldest first. Only the main generation has any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) superseded: Vec<Superseded>,
+    /// Set only in the main generation of a [stored](super::Catalog::to_stored) catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) whole: Option<WholeCommits>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

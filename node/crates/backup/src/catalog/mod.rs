@@ -1,8 +1,10 @@
 //! The list of one state's snapshots, and the rules for changing it. Part of [format 1](crate::format). No IO.
 
+mod abridged;
 mod comparison;
 mod label;
 
+pub(crate) use abridged::WholeCommits;
 pub use comparison::Comparison;
 pub(crate) use label::Label;
 
@@ -319,13 +321,6 @@ impl Catalog {
 
     pub(crate) fn objects(&self) -> BTreeSet<ObjectId> {
         self.generations.iter().flat_map(|generation| generation.objects.keys()).copied().collect()
-    }
-
-    /// Returns the commits of the last two snapshots. A reader falls back to their catalogs if the tip is damaged.
-    pub(crate) fn spare_commits(&self) -> impl Iterator<Item = ObjectId> {
-        let snapshots =
-            self.generations.get(self.main).into_iter().flat_map(|main| main.snapshots.iter().rev());
-        snapshots.take(2).map(|snapshot| ObjectId::of_commit(snapshot.commit))
     }
 
     pub(crate) fn snapshots(&self) -> impl Iterator<Item = &Snapshot> {

@@ -9,6 +9,7 @@ use crate::{BackupError, Progress, Repository, Role};
 use proto::id::ClusterSecret;
 use proto::wire::StateId;
 use ringway_runtime::MutexExt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(super) const ID: StateId = StateId([1; 16]);
@@ -255,19 +256,52 @@ async fn idle_state_heals_within_a_day_or_when_it_is_suspect() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn bucket_grows_in_proportion_to_the_snapshots() {
-    let (world, node, mut state) = uploaded(1).await;
-    for _ in 0..60 {
-        // A restore pins the snapshot before it, which keeps thinning out of this test.
+/// Adds snapshots that thinning keeps, because a restore follows each.
+async fn add_pinned_snapshots(world: &World, node: &Node, state: &mut Version, count: usize) {
+    for _ in 0..count {
         let selection = world.select(ID, None).await.expect("a snapshot");
         state.head.lineage.restored = Some(selection.restore_mark(state.head.version));
         node.store(ID, state.write(0, 8));
         pass(2).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bucket_grows_in_proportion_to_the_snapshots() {
+    let (world, node, mut state) = uploaded(1).await;
+    add_pinned_snapshots(&world, &node, &mut state, 60).await;
     pass(65).await;
     let snapshots = world.repository().verify(ID).await.expect("intact").snapshots;
     assert!(snapshots > 50 && stored_len(&world) < CHUNK_LEN + snapshots * 700, "{}", stored_len(&world));
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_is_abridged_only_while_the_state_is_busy_and_all_nodes_can_read_that() {
+    for (has_older_peers, is_flushed) in [(false, false), (false, true), (true, false)] {
+        let (world, node, mut state) = uploaded(1).await;
+        add_pinned_snapshots(&world, &node, &mut state, 20).await;
+        node.disk.has_older_peers.store(has_older_peers, Relaxed);
+        let abridged_commits =
+            async || world.repository().read_tip(ID).await.expect("a tip").abridged_commits();
+        let mut was_abridged = false;
+        for _ in 0..40 {
+            node.store(ID, state.write(0, 8));
+            pass(2).await;
+            was_abridged = abridged_commits().await > 0;
+            if was_abridged {
+                break;
+            }
+        }
+        assert_eq!(was_abridged, !has_older_peers);
+        assert!(world.repository().verify(ID).await.expect("intact").snapshots > 20);
+
+        if is_flushed {
+            assert!(node.uploader.flush().await)
+        } else {
+            pass(35).await
+        }
+        assert_eq!((abridged_commits().await, restorable_root(&world).await), (0, state.head.root));
+    }
 }
 
 /// Starts another cluster that restores the state, and deletes it once it is the writer.

@@ -10,6 +10,7 @@ use ringway_metrics::Metrics;
 use ringway_runtime::{MutexExt, boxed};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -37,6 +38,7 @@ pub(super) struct Node {
 pub(super) struct Disk {
     pub(super) states: Mutex<BTreeMap<StateId, Version>>,
     pub(super) suspects: Mutex<Vec<StateId>>,
+    pub(super) has_older_peers: AtomicBool,
     identities: Identities,
     clock: Arc<MemoryBucket>,
     skew_s: i64,
@@ -94,6 +96,7 @@ impl World {
         let disk = Arc::new(Disk {
             states: Mutex::default(),
             suspects: Mutex::default(),
+            has_older_peers: false.into(),
             identities,
             clock,
             skew_s,
@@ -192,6 +195,10 @@ impl SourceVersion for Version {
 impl Source for Disk {
     async fn peers(&self) -> Peers {
         Peers { identities: self.identities.locked().clone(), ..Peers::default() }
+    }
+
+    fn has_older_peers(&self) -> bool {
+        self.has_older_peers.load(Relaxed)
     }
 
     fn announce(&self, identity: ClusterIdentity) {
