@@ -61,7 +61,7 @@ async fn new_cluster_refuses_callers_until_it_can_ask_the_backup() {
     let (config, [ann, _]) = configure(&folder).await;
     let cluster = start_named(&config, &["a"]).await;
     let refusal = format!("{:#}", ann.read(cluster.listen("a")).await.unwrap_err());
-    assert!(refusal.contains("state_unavailable") && refusal.contains("backup"), "{refusal}");
+    assert!(refusal.contains("the backup may have this state"), "{refusal}");
     fs::create_dir(&folder).unwrap();
     ann.write(cluster.listen("a"), 1).await.unwrap();
 }
