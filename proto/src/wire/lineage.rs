@@ -10,6 +10,8 @@ const RESUMPTIONS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
     pub id: u64,
+    /// A digest of the backup's address and key, in which nodes may differ during a rollout.
+    pub backup: u64,
     /// Whether the backup has ever listed a claim of this name.
     pub has_claimed: bool,
 }
@@ -75,6 +77,11 @@ pub struct Resumption {
 }
 
 impl Resumption {
+    /// Returns whether the state existed on those disks.
+    pub fn had_content(&self) -> bool {
+        self.root_prefix.is_some()
+    }
+
     /// Returns whether the state has continued without the content of `version`.
     pub fn skips(&self, version: StateVersion, root: Option<ChunkHash>) -> bool {
         let is_unchanged = version.history == self.from.history && root.map(prefix) == self.root_prefix;

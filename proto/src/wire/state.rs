@@ -152,6 +152,8 @@ impl StateHead {
         self.label.content != StateContent::RecordOnly
             && other.history < self.version.history
             && (other.history != self.origin.history || other > self.origin)
+            && (self.lineage.restored.and_then(|mark| mark.supersedes))
+                .is_none_or(|(_, restored)| other.history != restored.history || other > restored)
     }
 }
 

@@ -104,3 +104,16 @@ async fn deletion_keeps_the_backup_on_request() {
     command(&cluster, "backup restore /file-caller:ann --yes").await.assert_code(0);
     assert_eq!(read_restored(&ann, cluster.listen("a")).await, [1]);
 }
+
+#[tokio::test]
+async fn drain_during_the_claim_uploads_the_last_changes() {
+    let (config, [ann, _]) = configure(&places::scratch("backup").unwrap()).await;
+    for notes in [vec![1], vec![1, 2]] {
+        let mut cluster = start_named(&config, &["a"]).await;
+        ann.write(cluster.listen("a"), notes.len() as u64).await.unwrap();
+        assert_eq!(ann.read(cluster.listen("a")).await.unwrap(), notes);
+        cluster.terminate("a", TIMEOUT).await.unwrap();
+    }
+    let cluster = start_named(&config, &["a"]).await;
+    assert_eq!(ann.read(cluster.listen("a")).await.unwrap(), [1, 2]);
+}

@@ -56,6 +56,17 @@ impl Claims {
         2 * self.disowned.len() + usize::from(self.last().is_some_and(|last| last.is_imposed))
     }
 
+    /// Returns a number that changes with the writing claim.
+    pub(crate) fn epoch(&self) -> u64 {
+        let writing = self.chain.iter().rfind(|claim| claim.is_writing);
+        writing.map_or(0, |claim| claim.cluster ^ (claim.since_s << 1 | u64::from(claim.is_imposed)))
+    }
+
+    /// Returns whether another cluster has made a claim while `cluster` was still alive.
+    pub(crate) fn has_superseded_before(&self, cluster: u64, alive_s: u64) -> bool {
+        self.chain.windows(2).any(|pair| pair[0].cluster == cluster && pair[1].since_s < alive_s)
+    }
+
     /// Locates a cluster. Its nodes have several `identities` if they started before they had found each other.
     pub(crate) fn position(&self, identities: &[ClusterIdentity], now_s: u64) -> Position {
         let mut own = self.in_grace(now_s).iter().copied();
@@ -123,7 +134,8 @@ mod tests {
     use super::*;
 
     fn position(claims: &Claims, ids: &[u64], now_s: u64) -> Position {
-        let identities: Vec<_> = ids.iter().map(|&id| ClusterIdentity { id, has_claimed: true }).collect();
+        let identities: Vec<_> =
+            ids.iter().map(|&id| ClusterIdentity { id, backup: 0, has_claimed: true }).collect();
         claims.position(&identities, now_s)
     }
 

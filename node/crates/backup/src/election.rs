@@ -42,14 +42,16 @@ pub struct Election {
     repository: Arc<Repository>,
     source: Arc<dyn Source>,
     pub(crate) status: watch::Sender<Status>,
-    /// Whether the last regular poll has failed.
-    has_failed: watch::Sender<bool>,
+    /// Why the last regular poll has failed.
+    failure: watch::Sender<Option<BackupError>>,
     /// Locked throughout a poll.
     candidate: Mutex<Candidate>,
 }
 
 struct Candidate {
     identity: ClusterIdentity,
+    /// As saved on disk.
+    cut_off: Option<(ClusterIdentity, u64)>,
     /// When this node first saw its cluster's claim waiting for an objection.
     waiting_since: Option<(Claim, Instant)>,
     /// When the last successful poll began.
@@ -58,14 +60,20 @@ struct Candidate {
 
 impl Election {
     pub fn new(repository: Arc<Repository>, source: Arc<dyn Source>) -> Self {
-        let identity = ClusterIdentity { id: u64::from_le_bytes(random()), has_claimed: false };
+        let identity =
+            ClusterIdentity { id: u64::from_le_bytes(random()), backup: repository.id, has_claimed: false };
         let role = if repository.is_read_only { Role::ReadOnly } else { Role::Claiming };
-        let candidate = Mutex::new(Candidate { identity, waiting_since: None, polled_at: None });
+        let candidate = Mutex::new(Candidate {
+            identity,
+            cut_off: source.cut_off(),
+            waiting_since: None,
+            polled_at: None,
+        });
         Self {
             repository,
             source,
             status: watch::Sender::new((role, 0)),
-            has_failed: watch::Sender::new(false),
+            failure: watch::Sender::new(None),
             candidate,
         }
     }
@@ -80,13 +88,18 @@ impl Election {
         status.wait_for(|(role, _)| is_wanted(*role)).await.expect("this election holds the sender").0
     }
 
-    /// Waits until the cluster's claim is decided. Returns `None` if the store fails, or refuses the claim's write.
-    pub async fn decided_role(&self) -> Option<Role> {
-        let mut has_failed = self.has_failed.subscribe();
+    /// Returns why the last poll has failed.
+    pub fn failure(&self) -> Option<BackupError> {
+        self.failure.borrow().clone()
+    }
+
+    /// Waits until the cluster's claim is decided, or a poll fails.
+    pub async fn decided_role(&self) -> Result<Role> {
+        let mut failure = self.failure.subscribe();
         tokio::select! {
             biased;
-            role = self.wait_for(|role| role != Role::Claiming) => Some(role),
-            _ = has_failed.wait_for(|has_failed| *has_failed) => None,
+            role = self.wait_for(|role| role != Role::Claiming) => Ok(role),
+            Ok(failed) = failure.wait_for(Option::is_some) => Err(failed.clone().expect("a failure")),
         }
     }
 
@@ -95,8 +108,10 @@ impl Election {
         let mut logged = None;
         loop {
             let mut candidate = self.candidate.lock().await;
+            self.learn_identity(&mut candidate).await;
             let outcome = self.poll(&mut candidate).await;
-            self.has_failed.send_replace(outcome.is_err());
+            self.failure.send_replace(outcome.clone().err());
+            self.record_contact(&mut candidate, outcome.is_ok()).await;
             if let Err(error) = &outcome
                 && self.role() == Role::Claiming
                 && logged.replace(std::mem::discriminant(error)) != Some(std::mem::discriminant(error))
@@ -107,6 +122,34 @@ impl Election {
                 candidate.waiting_since.map(|(_, since)| OBJECTION_TIME.saturating_sub(since.elapsed()));
             drop(candidate);
             sleep(wait.filter(|wait| !wait.is_zero()).unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Adopts the identity of a running cluster. This needs no store, so the identity outlasts a rollout during an outage.
+    async fn learn_identity(&self, candidate: &mut Candidate) {
+        if !candidate.identity.has_claimed && !self.repository.is_read_only {
+            let known = self.peers().await.identities.into_iter().find(|identity| identity.has_claimed);
+            candidate.identity = known.unwrap_or(candidate.identity);
+            self.source.announce(candidate.identity);
+        }
+    }
+
+    async fn peers(&self) -> Peers {
+        let mut peers = self.source.peers().await;
+        peers.identities.retain(|identity| identity.backup == self.repository.id);
+        peers
+    }
+
+    /// Leaves proof on disk that a cut-off cluster was alive, so that it can object even after a restart of all nodes.
+    async fn record_contact(&self, candidate: &mut Candidate, has_reached_store: bool) {
+        let saved = candidate.cut_off;
+        let identity = Some(candidate.identity)
+            .filter(|identity| identity.has_claimed)
+            .or(saved.map(|(saved, _)| saved));
+        let cut_off = identity.filter(|_| !has_reached_store).map(|identity| (identity, self.source.now_s()));
+        if cut_off != saved {
+            candidate.cut_off = cut_off;
+            self.source.save_cut_off(cut_off).await;
         }
     }
 
@@ -186,17 +229,19 @@ impl Election {
     /// Returns the cluster's role, or else changes the record.
     async fn step(&self, candidate: &mut Candidate, register: &Register) -> Result<Option<Role>> {
         let claims = &*register.claims;
-        let is_settled =
-            claims.last().is_some_and(|last| last.cluster == candidate.identity.id && last.is_writing);
-        let mut peers = if is_settled { Peers::default() } else { self.source.peers().await };
-        peers.identities.insert(0, candidate.identity);
+        let was_alive =
+            |(former, alive_s): &(ClusterIdentity, u64)| claims.has_superseded_before(former.id, *alive_s);
+        let former = candidate.cut_off.filter(was_alive).map(|(former, _)| former);
+        let is_last = claims.last().is_some_and(|last| last.cluster == candidate.identity.id);
+        let mut peers = if is_last { Peers::default() } else { self.peers().await };
+        peers.identities.splice(..0, [candidate.identity].into_iter().chain(former));
 
         let position = claims.position(&peers.identities, self.repository.now_s());
         if let Position::Last(Claim { cluster: id, .. })
         | Position::Superseded(Claim { cluster: id, .. })
         | Position::Rejected(id) = position
         {
-            candidate.identity = ClusterIdentity { id, has_claimed: true };
+            candidate.identity = ClusterIdentity { id, has_claimed: true, ..candidate.identity };
         }
         // Peers that find a claim must be able to recognize it, even before its response has arrived here.
         self.source.announce(candidate.identity);

@@ -35,6 +35,12 @@ impl Repository {
         self.register.locked().claims.clone()
     }
 
+    /// Returns a number that changes whenever another claim begins to write. `None` until the claims have been read.
+    pub fn epoch(&self) -> Option<u64> {
+        let register = self.register.locked();
+        register.listed_at.map(|_| register.claims.epoch())
+    }
+
     /// Checks the repository if that has not happened yet. A bucket without a repository is empty.
     pub async fn open(&self) -> Result<()> {
         let has_read = self.register.locked().listed_at.is_some();

@@ -31,6 +31,8 @@ const KEY_PROBES_MAX: usize = 4;
 pub(crate) const COMMIT_LIFETIME_MIN: Duration = Duration::from_secs(30);
 
 pub struct Repository {
+    /// A digest of the address and the key.
+    pub id: u64,
     pub(crate) bucket: Arc<dyn Bucket>,
     pub(crate) keys: Keys,
     pub(crate) is_read_only: bool,
@@ -101,11 +103,14 @@ impl Repository {
     /// Validates the settings, without any request.
     pub fn new(settings: &BackupSettings) -> Result<Self> {
         let bucket = Arc::new(RemoteBucket::new(settings)?);
-        Ok(Self { is_read_only: settings.is_read_only, ..Self::with_bucket(bucket, &settings.key) })
+        let digest = settings.key.derive("backup id", &settings.target.to_string());
+        let id = u64::from_le_bytes(*digest.first_chunk().expect("32 bytes"));
+        Ok(Self { id, is_read_only: settings.is_read_only, ..Self::with_bucket(bucket, &settings.key) })
     }
 
     pub(crate) fn with_bucket(bucket: Arc<dyn Bucket>, key: &ClusterSecret) -> Self {
         Self {
+            id: 0,
             bucket,
             keys: Keys::new(key),
             is_read_only: false,

@@ -52,15 +52,9 @@ impl Lookup {
         self.tip.catalog.compare(head, newest, &self.claims)
     }
 
-    /// Returns whether the default generation comes from another cluster than `head`.
-    pub fn is_foreign_to(&self, head: &StateHead) -> bool {
-        self.default_index()
-            .is_some_and(|index| !self.tip.catalog.generations[index].has_any_of(head.histories()))
-    }
-
-    /// Returns whether an operator has chosen the writing cluster's states over all others.
-    pub fn is_writer_imposed(&self) -> bool {
-        self.claims.last().is_some_and(|last| last.is_imposed)
+    /// Returns whether a later cluster has taken the place of the one that has written `head`.
+    pub fn has_superseded(&self, head: &StateHead) -> bool {
+        self.default_index().is_some_and(|index| self.tip.catalog.superseded_s(head, index).is_some())
     }
 
     /// Chooses the last snapshot up to `at_s`. Generations are numbered from 1.

@@ -27,6 +27,15 @@ pub trait Source: Send + Sync {
     /// Sets the identity that this node reports to others.
     fn announce(&self, identity: ClusterIdentity);
 
+    /// Returns what [`Self::save_cut_off`] has last saved, perhaps in an earlier process.
+    fn cut_off(&self) -> Option<(ClusterIdentity, u64)>;
+
+    /// Saves on disk that this cluster was the writer, and could not reach the store at a Unix time.
+    async fn save_cut_off(&self, cut_off: Option<(ClusterIdentity, u64)>);
+
+    /// Reports that the repository is ahead of this node's copy of a state.
+    fn report_outdated(&self, id: StateId);
+
     /// Returns the states whose backup has failed a verification since the last call.
     fn take_suspects(&self) -> Vec<StateId>;
 

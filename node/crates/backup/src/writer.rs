@@ -216,12 +216,14 @@ impl Writer {
         }
         let erasure_s = catalog.erase_obsolete(claims, now_s).map(|due_s| due_s - now_s);
 
-        // A generation that is ahead is normal for a former owner. No other node can have continued from the version of
-        // a sole holder, however.
-        let may_be_former_owner = placement.is_none() && head.holders.len() != 1;
-        self.is_unrestored = match catalog.compare(Some(head), None, claims) {
+        let comparison = catalog.compare(Some(head), None, claims);
+        self.is_unrestored = match comparison {
             Comparison::UpToDate => false,
-            Comparison::Behind | Comparison::Deleted => !may_be_former_owner,
+            Comparison::Behind | Comparison::Deleted => {
+                context.source.report_outdated(catalog.id);
+                // This is normal for a former owner. No other node can have continued from a sole holder's version.
+                head.holders.len() == 1
+            }
             Comparison::Forked => true,
         };
 
@@ -243,7 +245,7 @@ impl Writer {
             tracing::warn!(state = %tip.catalog.id, "an older version of Ringway may have deleted this state before its present use; its earlier snapshots stay until they expire");
         }
         let waits = [expiry_s, erasure_s].into_iter().flatten().map(Duration::from_secs);
-        let wait = waits.chain(self.is_unrestored.then_some(ALERT_CHECK_INTERVAL)).min();
+        let wait = waits.chain((comparison != Comparison::UpToDate).then_some(ALERT_CHECK_INTERVAL)).min();
         self.next_check = wait.and_then(|wait| Instant::now().checked_add(wait));
         Ok(())
     }

@@ -4,6 +4,7 @@ use futures_util::TryStreamExt;
 use proto::wire::{ChunkHash, RestoreMark, StateId, StateLabel, StateVersion};
 use ringway_backup::{BackupError, Comparison, Election, Lookup, Repository, Role, Selection};
 use ringway_runtime::{BoxFuture, boxed};
+use ringway_state::decide::survey::BackupEpoch;
 use ringway_state::offsite::Download;
 use ringway_state::recovery::{Advice, Doubt, LastResort, Question, Snapshot};
 use ringway_state::{Result, StateError};
@@ -44,6 +45,10 @@ fn failure(error: BackupError) -> StateError {
     StateError::Backup(if error.is_damage() { Unreadable(error).into() } else { error.into() })
 }
 
+fn no_response() -> BackupError {
+    BackupError::Store("no response in time".to_owned())
+}
+
 impl Advisor {
     pub(crate) fn new(repository: Arc<Repository>, election: Arc<Election>) -> Self {
         Self { repository, election, progress: broadcast::Sender::new(PROGRESS_QUEUE_LEN) }
@@ -61,7 +66,7 @@ impl Advisor {
     async fn look_up(&self, id: StateId, time_max: Duration) -> Result<Lookup> {
         let Ok(lookup) = timeout(time_max, self.repository.look_up(id)).await else {
             self.repository.mark_unreachable();
-            return Err(failure(BackupError::Store("no response in time".to_owned())));
+            return Err(failure(no_response()));
         };
         let lookup = lookup.map_err(failure)?;
         lookup.damage().map_or(Ok(lookup), |damage| Err(failure(damage)))
@@ -79,18 +84,14 @@ impl Advisor {
             Doubt::Lost | Doubt::Requested => self.look_up(id, ANSWER_TIMEOUT).await?,
         };
 
-        // Another cluster's data replaces this cluster's only if this cluster succeeds the other one.
+        // A successor's data replaces this cluster's only if that successor is gone.
         let is_behind = matches!(lookup.compare(head, newest), Comparison::Behind | Comparison::Deleted);
-        if is_behind && doubt != Doubt::Requested && head.is_some_and(|head| lookup.is_foreign_to(head)) {
-            match timeout(ANSWER_TIMEOUT, self.election.decided_role()).await {
-                Ok(Some(Role::Writer)) => {}
-                Ok(Some(_)) => return Ok(Advice::Keep),
-                Ok(None) | Err(_) => return Ok(Advice::Unknown),
-            }
-            lookup = self.look_up(id, ANSWER_TIMEOUT).await?;
-            if lookup.is_writer_imposed() {
+        if is_behind && doubt != Doubt::Requested && head.is_some_and(|head| lookup.has_superseded(head)) {
+            let role = timeout(ANSWER_TIMEOUT, self.election.decided_role()).await;
+            if role.unwrap_or_else(|_| Err(no_response())).map_err(failure)? != Role::Writer {
                 return Ok(Advice::Keep);
             }
+            lookup = self.look_up(id, ANSWER_TIMEOUT).await?;
         }
 
         Ok(match lookup.compare(head, newest) {
@@ -106,6 +107,11 @@ impl Advisor {
 impl LastResort for Advisor {
     fn advise<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Advice>> {
         boxed(self.answer(question))
+    }
+
+    fn is_current(&self, epoch: BackupEpoch) -> bool {
+        epoch.backup == self.repository.id
+            && self.repository.epoch().is_none_or(|writer| writer == epoch.writer)
     }
 }
 

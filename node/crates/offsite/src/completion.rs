@@ -5,6 +5,7 @@ use crate::Offsite;
 use futures_util::{StreamExt, stream};
 use ringway_backup::{Folder, Role};
 use ringway_runtime::{Backoff, periodic};
+use ringway_state::decide::survey::BackupEpoch;
 use ringway_state::recovery::{self, Occasion};
 use ringway_state::{StateError, offsite};
 use std::time::Duration;
@@ -25,8 +26,19 @@ pub(crate) async fn run(offsite: &Offsite) {
             && recovery::is_informed(states)
             && !states.network().is_draining()
     };
+    let mut was_locked_out = false;
     loop {
-        if is_due().await {
+        // The other cluster may change any state until this one writes.
+        let role = offsite.election.role();
+        was_locked_out = role == Role::LockedOut || (was_locked_out && role == Role::Claiming);
+        if was_locked_out {
+            offsite::doubt_present_versions(states);
+        }
+
+        if is_due().await
+            && let Some(writer) = offsite.repository.epoch()
+        {
+            let epoch = BackupEpoch { backup: offsite.repository.id, writer };
             let needless = async {
                 while is_due().await {
                     periodic::sleep(POLL_INTERVAL).await;
@@ -35,7 +47,7 @@ pub(crate) async fn run(offsite: &Offsite) {
             tokio::select! {
                 biased;
                 () = needless => {}
-                () = recovery::complete_by(states, compare_all(offsite)) => continue,
+                () = recovery::complete_by(states, epoch, compare_all(offsite)) => continue,
             }
         }
         periodic::sleep(POLL_INTERVAL).await;

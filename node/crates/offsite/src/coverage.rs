@@ -5,7 +5,7 @@ use futures_util::{StreamExt, stream};
 use proto::wire::{StateHead, StateId};
 use ringway_backup::{BackupError, Listing, Progress, Role, Verified};
 use ringway_state::names::{display_name, live_label};
-use ringway_state::{Result, StateError, offsite};
+use ringway_state::{Result, StateError, offsite, recovery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
@@ -25,7 +25,13 @@ pub struct Coverage<'a> {
 impl Offsite {
     /// Lists the backup. With `verifies`, also [compares](Coverage::compare) it with the cluster.
     pub async fn list(&self, verifies: bool) -> std::result::Result<Listing, BackupError> {
-        let mut listing = self.repository.list(self.states.store().now_s()).await?;
+        let mut listing = match self.repository.list(self.states.store().now_s()).await {
+            // The cluster may be unable to create the repository.
+            Err(BackupError::NoRepository) => {
+                Err(self.election.failure().unwrap_or(BackupError::NoRepository))
+            }
+            listing => listing,
+        }?;
         listing.role = Some(self.election.role());
         match self.coverage() {
             _ if !verifies => {}
@@ -47,6 +53,12 @@ impl Offsite {
 }
 
 impl Coverage<'_> {
+    /// Waits until the cluster has all states of the backup.
+    pub async fn wait_until_complete(&self) -> Result<()> {
+        let late = "the cluster may still lack states of its backup; run `ringway backup restore --all`, or try again later";
+        wait_until(late, || recovery::is_complete(&self.offsite.states)).await
+    }
+
     /// Waits until the snapshots from which a move's source was restored belong to that source.
     pub async fn wait_for_recorded_restore(&self, id: StateId) -> Result<()> {
         let head = offsite::newest_head(&self.offsite.states, id).await?.ok_or(StateError::NotFound)?;

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`source`] | presents the states to the uploader |
 //! | [`advisor`] | presents the backup to the states, as their [holder of last resort](ringway_state::recovery) |
-//! | [`completion`] | restores all that the cluster lacks, in the background |
+//! | [`completion`], [`refresh`] | restore what the cluster lacks, or has in an outdated version, in the background |
 //! | [`restore`], [`coverage`] | restore and verify for operators |
 //!
 //! # Invariants
@@ -21,6 +21,7 @@
 mod advisor;
 mod completion;
 mod coverage;
+mod refresh;
 mod restore;
 #[cfg(test)]
 mod sim;
@@ -30,12 +31,14 @@ pub use coverage::Coverage;
 pub use restore::{RestoreError, RestoreOutcome, RestoreRequest};
 
 use advisor::Advisor;
+use proto::wire::StateId;
 use ringway_backup::{Election, Repository, Role, Uploader};
 use ringway_metrics::Metrics;
 use ringway_state::{States, offsite};
 use source::LocalStates;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{Mutex, mpsc};
 
 /// How long a drain waits for uploads that the remaining nodes can finish instead.
 const FLUSH_WITH_HEIR_MAX: Duration = Duration::from_secs(5);
@@ -48,6 +51,8 @@ pub struct Offsite {
     advisor: Arc<Advisor>,
     /// `None` if the backup is read-only.
     uploader: Option<Uploader>,
+    /// The states that the uploader has found to be outdated. It reports each at most once per upload.
+    outdated: Mutex<mpsc::UnboundedReceiver<StateId>>,
     metrics: Arc<Metrics>,
 }
 
@@ -62,8 +67,12 @@ impl Offsite {
         history: Duration,
         has_older_peers: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        let source =
-            Arc::new(LocalStates { states: states.clone(), has_older_peers: Box::new(has_older_peers) });
+        let (report, outdated) = mpsc::unbounded_channel();
+        let source = Arc::new(LocalStates {
+            states: states.clone(),
+            outdated: report,
+            has_older_peers: Box::new(has_older_peers),
+        });
         let election = Arc::new(Election::new(repository.clone(), source.clone()));
         let advisor = Arc::new(Advisor::new(repository.clone(), election.clone()));
         offsite::set_last_resort(states, Arc::downgrade(&advisor) as _);
@@ -71,14 +80,27 @@ impl Offsite {
             offsite::enable_uploads(states);
             Uploader::new(repository.clone(), election.clone(), source, metrics.clone(), interval, history)
         });
-        Self { repository, election, states: states.clone(), advisor, uploader, metrics: metrics.clone() }
+        Self {
+            repository,
+            election,
+            states: states.clone(),
+            advisor,
+            uploader,
+            outdated: outdated.into(),
+            metrics: metrics.clone(),
+        }
     }
 
     /// Claims the backup, uploads changes, and restores what the cluster lacks. Never returns.
     pub async fn run(&self) {
         let writing = async {
             if let Some(uploader) = &self.uploader {
-                tokio::join!(Box::pin(uploader.run()), Box::pin(completion::run(self)));
+                let outdated = &mut *self.outdated.lock().await;
+                tokio::join!(
+                    Box::pin(uploader.run()),
+                    Box::pin(completion::run(self)),
+                    Box::pin(refresh::run(self, outdated))
+                );
             }
         };
         tokio::join!(Box::pin(self.election.run()), writing);

@@ -138,7 +138,8 @@ impl Offsite {
         let is_kept = |present: &StateHead| {
             present.root != seen_root && present.root.is_some() && is_met(Some(present))
         };
-        Ok(match download.restore(&self.states, &snapshot, is_kept).await? {
+        let is_latest = request.is_for_latest() && !request.overwrites && fallback.is_none();
+        Ok(match download.restore(&self.states, &snapshot, is_latest, is_kept).await? {
             Some(undo) => {
                 tracing::info!(state = %id, "an operator has restored a state from the backup");
                 let (len, time_s) = (snapshot.selection.len(), snapshot.selection.time_s());

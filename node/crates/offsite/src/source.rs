@@ -9,11 +9,13 @@ use ringway_state::offsite::{self, StoredVersion};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 const JOIN_POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct LocalStates {
     pub(crate) states: Arc<States>,
+    pub(crate) outdated: mpsc::UnboundedSender<StateId>,
     pub(crate) has_older_peers: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -40,6 +42,19 @@ impl Source for LocalStates {
 
     fn announce(&self, identity: ClusterIdentity) {
         offsite::announce_identity(&self.states, identity);
+    }
+
+    fn cut_off(&self) -> Option<(ClusterIdentity, u64)> {
+        offsite::cut_off(&self.states)
+    }
+
+    async fn save_cut_off(&self, cut_off: Option<(ClusterIdentity, u64)>) {
+        // A failing disk is reported elsewhere.
+        let _ = offsite::save_cut_off(&self.states, cut_off).await;
+    }
+
+    fn report_outdated(&self, id: StateId) {
+        let _ = self.outdated.send(id);
     }
 
     fn take_suspects(&self) -> Vec<StateId> {

@@ -11,7 +11,7 @@ use super::history::{archiver, file::HISTORY_SUFFIX, sharing};
 use super::network::{Network, Seeds, StatePeer};
 use super::offsite::BackupInbox;
 use super::transfer::StoreRequest;
-use crate::decide::survey::{HolderReport, is_unreported_loss};
+use crate::decide::survey::{BackupEpoch, HolderReport, is_unreported_loss};
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateHead, StateId, StateStream, StateVersion};
 use ringway_metrics::{Metrics, OutcomeLabels};
@@ -59,7 +59,7 @@ pub struct Holder {
     pub(super) ended_nodes: Mutex<HashSet<NodeRef>>,
     standing: Mutex<Standing>,
     /// The tenure in which the cluster was found [complete](super::recovery).
-    pub(super) complete_in: Mutex<Option<Tenure>>,
+    pub(super) complete_in: Mutex<Option<(Tenure, BackupEpoch)>>,
     pub(super) backup_inbox: BackupInbox,
     pub(super) clocks: PeerClocks,
     started: Instant,
@@ -209,10 +209,11 @@ impl Holder {
         self.standing().tenure()
     }
 
-    /// Returns whether the cluster is known to be [complete](super::recovery).
-    pub(super) fn is_complete(&self) -> bool {
+    /// Returns the backup for which the cluster is known to be [complete](super::recovery).
+    pub(super) fn complete_for(&self) -> Option<BackupEpoch> {
         let standing = self.standing();
-        standing.knows_all_states() && *self.complete_in.locked() == Some(standing.tenure())
+        let (tenure, epoch) = (*self.complete_in.locked())?;
+        (standing.knows_all_states() && tenure == standing.tenure()).then_some(epoch)
     }
 
     /// Returns the tenure in which copies count as current. `None` without a lease, or while the disk is down.
@@ -316,7 +317,7 @@ impl Holder {
         let may_miss_states = standing.may_miss_states();
         let is_pristine = !standing.has_lost_peer();
         drop(standing);
-        let is_complete = self.is_complete();
+        let complete_for = self.complete_for();
 
         let report = |id| {
             let status = self.copies.locked().get(&id).map(|copy| copy.status()).unwrap_or_default();
@@ -335,7 +336,7 @@ impl Holder {
                 awaited: awaited.clone(),
                 is_leaving: self.network.is_draining(),
                 is_informed,
-                is_complete,
+                complete_for,
                 may_miss_states,
                 is_pristine,
                 later: status.later_head().map(Box::new),

@@ -12,14 +12,15 @@ use super::transfer::{Reply, StoreRequest};
 use proto::wire::{ChunkHash, ClusterIdentity, StateContent, StateHead, StateId};
 use ringway_runtime::MutexExt;
 use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 /// What the states know of the backup. Unset without one.
 #[derive(Debug, Default)]
 pub(super) struct BackupLink {
     pub(super) last_resort: OnceLock<Weak<dyn LastResort>>,
-    /// No term from before this process is above this one. Unset if the backup is read-only.
-    since_term: OnceLock<u64>,
+    /// The backup may be ahead of the versions up to this term. Zero if the backup is read-only.
+    since_term: AtomicU64,
     /// The tombstones that the backup knows of.
     uploaded_deletions: Mutex<HashSet<StateId>>,
 }
@@ -28,7 +29,7 @@ impl BackupLink {
     /// Returns whether the backup no longer needs a head that is about to be removed.
     pub(super) fn release_tombstone(&self, id: StateId, stored: &StoredMetadata) -> bool {
         let is_needed = stored.head.as_ref().is_some_and(|head| head.root.is_none() && has_content(head));
-        !is_needed || self.since_term.get().is_none() || self.uploaded_deletions.locked().remove(&id)
+        !is_needed || self.since_term.load(Relaxed) == 0 || self.uploaded_deletions.locked().remove(&id)
     }
 }
 
@@ -57,12 +58,18 @@ pub fn set_last_resort(states: &States, backup: Weak<dyn LastResort>) {
 /// Keeps each tombstone until [`confirm_deletion`], so that a deletion outlasts an outage of the backup and a restart.
 /// Also makes heads record their [resumptions](proto::wire::Resumption).
 pub fn enable_uploads(states: &States) {
-    states.backup.since_term.get_or_init(|| states.next_term(0));
+    doubt_present_versions(states);
 }
 
-/// Returns whether `head` may come from an old copy of a disk.
+/// Has each state that exists now compared with the backup before its next use, until the cluster is complete.
+pub fn doubt_present_versions(states: &States) {
+    states.backup.since_term.store(states.next_term(0), Relaxed);
+}
+
+/// Returns whether `head` may come from an old copy of a disk, or from a time when another cluster wrote the backup.
 pub(super) fn predates_start(states: &States, head: &StateHead) -> bool {
-    states.backup.since_term.get().is_some_and(|since| head.version.term <= *since)
+    let since_term = states.backup.since_term.load(Relaxed);
+    since_term > 0 && head.version.term <= since_term
 }
 
 /// Sets the identity that other nodes learn from this one.
@@ -70,12 +77,22 @@ pub fn announce_identity(states: &States, identity: ClusterIdentity) {
     *states.holder().backup_inbox.identity.locked() = Some(identity);
 }
 
+pub fn cut_off(states: &States) -> Option<(ClusterIdentity, u64)> {
+    states.store().cut_off()
+}
+
+/// Saves that the cluster of this identity ran at a Unix time, but could not reach the backup.
+pub async fn save_cut_off(states: &States, cut_off: Option<(ClusterIdentity, u64)>) -> Result<()> {
+    let store = states.store().clone();
+    states.store().run(move || Ok(store.save_cut_off(cut_off)?)).await
+}
+
 /// Returns the identities of the other nodes, and whether every node has responded. Returns `None` while this node has
 /// not found its cluster.
 pub async fn peer_identities(states: &States) -> Option<(Vec<ClusterIdentity>, bool)> {
     let network = states.network();
-    let has_joined = network.me().is_active || network.is_draining();
-    if !has_joined || !network.is_leased() || states.holder().standing().has_never_joined() {
+    let is_member = (network.me().is_active && network.is_leased()) || network.is_draining();
+    if !is_member || states.holder().standing().has_never_joined() {
         return None;
     }
     let (mut identities, mut is_whole) = (Vec::new(), true);
@@ -214,10 +231,12 @@ impl Download {
     }
 
     /// Replaces or creates the state for an operator, unless `is_kept` returns true for its present head.
+    /// `is_latest` says that the operator has asked for whatever is the latest, so that the state may follow later snapshots.
     pub async fn restore(
         self,
         states: &States,
         snapshot: &dyn Snapshot,
+        is_latest: bool,
         is_kept: impl FnOnce(&StateHead) -> bool,
     ) -> Result<Option<Undo>> {
         let id = self.0.id;
@@ -229,7 +248,10 @@ impl Download {
             return Ok(None);
         }
 
-        let adjust = |head: &mut StateHead| head.lineage.restored = Some(snapshot.restore_mark(head.version));
+        let adjust = |head: &mut StateHead| {
+            let mark = snapshot.restore_mark(head.version);
+            head.lineage.restored = Some(if is_latest { mark.automatic(snapshot.root()) } else { mark });
+        };
         let undo = replace_content(states, &mut draft, NewContent::Version(content.into()), adjust).await?;
         Ok(Some(undo))
     }
@@ -271,7 +293,7 @@ mod tests {
             cluster.kill(killed).await;
             cluster.start(restarted);
             let states = cluster.node('b');
-            states.backup.since_term.set(stored.version.term).expect("not enabled yet");
+            states.backup.since_term.store(stored.version.term, Relaxed);
             save(states, "first").await;
             let resumptions = save(states, "second").await.resumptions;
             assert_eq!(resumptions.len(), count, "{names} without {killed}");

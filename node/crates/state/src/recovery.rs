@@ -1,11 +1,11 @@
 //! Asks the backup before a state is opened that the cluster may lack, or may have in an outdated version.
 //!
 //! The backup is the holder of last resort. A cluster is *complete* once one of its nodes has compared every state in
-//! the backup with the cluster's, in that node's present [tenure](crate::decide::standing). A complete cluster asks only
+//! the backup with the cluster's, in that node's present [tenure](crate::decide::standing) and under the backup's present writer. A complete cluster asks only
 //! about a state whose holders have lost it.
 
 use super::decide::rules::Rule;
-use super::decide::survey::{StartingPoint, StateSurvey};
+use super::decide::survey::{BackupEpoch, StartingPoint, StateSurvey};
 use super::error::{Result, StateError};
 use super::offsite::{Download, predates_start};
 use super::operations::{NewContent, replace_content};
@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// The backup, as the states see it.
 pub trait LastResort: Debug + Send + Sync {
     fn advise<'a>(&'a self, question: Question<'a>) -> BoxFuture<'a, Result<Advice>>;
+
+    /// Returns whether `epoch` is this backup's, as far as this node knows.
+    fn is_current(&self, epoch: BackupEpoch) -> bool;
 }
 
 /// A snapshot in the backup.
@@ -63,7 +66,7 @@ pub enum Doubt {
 pub enum Advice {
     /// The backup has nothing newer.
     Keep,
-    /// The backup can't tell now, and the cluster has a version to continue from.
+    /// The backup can't tell now. Given only for [`Doubt::Restarted`].
     Unknown,
     /// The state has been deleted since.
     Delete,
@@ -114,22 +117,35 @@ pub async fn recover(states: &States, id: StateId, occasion: Occasion) -> Result
     }
 }
 
+/// Stops the state's server wherever it runs, so that the state can be recovered.
+pub async fn stop_server(states: &States, id: StateId) {
+    states.client.call_all(states.client.live_nodes(), &StoreRequest::Evict(id)).await;
+}
+
 /// Returns whether the cluster is complete, and learns that from a peer if necessary.
 pub async fn is_complete(states: &States) -> bool {
     let tenure = states.holder().tenure();
-    if !states.holder().is_complete() && is_informed(states) {
+    if !knows_backup(states) && is_informed(states) {
         let peers = states.network().others();
-        let replies = states.client.call_all(peers, &StoreRequest::Look(StateId([0; 16]))).await;
-        // After the comparison, this node has a pointer to each state that the peer knows.
-        let has_complete_peer = replies.into_iter().any(|(peer, reports)| {
-            reports.is_ok_and(|reports| reports.iter().any(|(_, report)| report.is_complete))
-                && states.holder().standing().has_compared(peer.node)
-        });
-        if has_complete_peer {
-            *states.holder().complete_in.locked() = Some(tenure);
+        for (peer, reports) in states.client.call_all(peers, &StoreRequest::Look(StateId([0; 16]))).await {
+            // After the comparison, this node has a pointer to each state that the peer knows.
+            let has_compared = states.holder().standing().has_compared(peer.node);
+            let mut epochs = reports.into_iter().flatten().filter_map(|(_, report)| report.complete_for);
+            if let Some(epoch) = epochs.find(|epoch| has_compared && is_current(states, *epoch)) {
+                *states.holder().complete_in.locked() = Some((tenure, epoch));
+            }
         }
     }
-    states.holder().is_complete()
+    knows_backup(states)
+}
+
+/// Like [`is_complete`], without asking any peer.
+pub(super) fn knows_backup(states: &States) -> bool {
+    states.holder().complete_for().is_some_and(|epoch| is_current(states, epoch))
+}
+
+fn is_current(states: &States, epoch: BackupEpoch) -> bool {
+    last_resort(states).is_ok_and(|backup| backup.is_some_and(|backup| backup.is_current(epoch)))
 }
 
 /// Returns whether this node knows which states the cluster has.
@@ -138,10 +154,10 @@ pub fn is_informed(states: &States) -> bool {
 }
 
 /// Runs a comparison with the whole backup, after which the cluster is complete.
-pub async fn complete_by(states: &States, comparison: impl Future<Output = ()>) {
+pub async fn complete_by(states: &States, epoch: BackupEpoch, comparison: impl Future<Output = ()>) {
     let tenure = states.holder().tenure();
     comparison.await;
-    *states.holder().complete_in.locked() = Some(tenure);
+    *states.holder().complete_in.locked() = Some((tenure, epoch));
 }
 
 /// Asks the backup about a state that is about to be claimed, if there is a doubt.
@@ -174,7 +190,8 @@ fn question<'a>(
         StartingPoint::WaitFor(_) => return None,
     };
     let tombstone = newest.filter(|newest| newest.root.is_none());
-    let is_complete = survey.reports.iter().any(|report| report.is_complete);
+    let is_complete =
+        survey.reports.iter().filter_map(|report| report.complete_for).any(|epoch| is_current(states, epoch));
     let is_of_session = label.is_some_and(|label| label.session.is_some());
 
     let doubt = match (mode, head) {

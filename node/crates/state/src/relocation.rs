@@ -147,7 +147,7 @@ impl<'a> Relocation<'a> {
         let mut after =
             StateHead { version, holders, has_strays: before.has_strays || drops_holder, ..before.clone() };
         let predates_start = crate::offsite::predates_start(self.states, before);
-        after.is_unchecked |= predates_start && !self.states.holder().is_complete();
+        after.is_unchecked |= predates_start && !crate::recovery::knows_backup(self.states);
         if from.len() < before.holders.len() {
             after.takeover_term = Some(version.term);
         } else if predates_start {

@@ -443,7 +443,8 @@ impl States {
             head.origin = deletion.unwrap_or(&head).version;
             head.version.history = term;
         }
-        let is_first_use = matches!(mode, OpenMode::OrCreate(_) | OpenMode::Recover(_))
+        let is_first_use = matches!(mode, OpenMode::OrCreate(_))
+            && !advice.is_outdated()
             && survey.newest().is_none()
             && !may_have_lost;
         if is_first_use && head.label.session.is_none() && survey.is_cluster_pristine() {

@@ -263,10 +263,10 @@ impl Cluster {
         copy
     }
 
-    /// Puts an earlier [copy](Self::copy_disks) in the place of all disks. No node may be running.
-    pub fn replace_disks(&self, copy: &tempfile::TempDir) {
-        crate::remove_tree(self.dir.path());
-        copy_tree(copy.path(), self.dir.path());
+    /// Puts an earlier [copy](Self::copy_disks) in the place of the disks of nodes that are not running.
+    pub fn replace_disks(&self, copy: &tempfile::TempDir, names: &str) {
+        self.wipe(names);
+        names.chars().for_each(|name| copy_tree(&copy.path().join(name.to_string()), &self.disk(name)));
     }
 
     /// Makes a node dead to the others at once, even if a test's tasks still use it.

@@ -38,6 +38,9 @@ pub(in crate::admin) async fn handle(admin: &Admin, method: &Method, query: &str
 }
 
 async fn plan(admin: &Admin, from: &str, to: &Destination) -> Result<Value> {
+    if let Some(coverage) = admin.offsite.as_ref().and_then(|offsite| offsite.coverage()) {
+        coverage.wait_until_complete().await?;
+    }
     let labels = names::list_labels(admin).await?;
     // A route with a `state_name` may also have orphans under its path.
     let state_name = names::with_state_name(to.served.configured(), from);

@@ -3,7 +3,7 @@
 use super::{Catalog, Generation};
 use crate::claims::Claims;
 use crate::rules::Rule;
-use proto::wire::StateHead;
+use proto::wire::{Resumption, StateHead};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
@@ -44,19 +44,43 @@ impl Catalog {
             let is_behind = default.version > head.version && Rule::CompareVersions.is_enabled();
             return if is_behind { behind } else { Comparison::UpToDate };
         }
-        if !head.is_as_restored() && self.is_restored_over(index, head) {
+
+        let is_copy = self.has_pending_restore(head);
+        if is_copy && self.has_lost_commits_since_restore(head) {
             return Comparison::UpToDate;
         }
-
-        let is_as_resumed = default.has_any_of(head.histories())
-            && default.skipped_by(head).is_some_and(|resumption| head.is_as_resumed(resumption));
-        if head.is_as_restored() || is_as_resumed || self.is_superseded(head, index) {
-            behind
-        } else if default.live_root().is_none() {
-            Comparison::UpToDate // the state was created again
-        } else {
-            Comparison::Forked
+        let resumption = default.skipped_by(head).filter(|_| default.has_any_of(head.histories()));
+        if (is_copy && head.is_as_restored())
+            || resumption.is_some_and(|resumption| head.is_as_resumed(resumption))
+        {
+            return behind;
         }
+        if self.is_restored_over(index, head) {
+            return Comparison::UpToDate;
+        }
+        let superseded_s = self.superseded_s(head, index);
+        let is_imposed = claims.last().is_some_and(|last| last.is_imposed);
+        if superseded_s.is_some_and(|at_s| head.saved_s <= at_s) && !is_imposed {
+            return behind;
+        }
+
+        let has_earlier_data =
+            is_copy || superseded_s.is_some() || resumption.is_some_and(Resumption::had_content);
+        let is_created_again = default.live_root().is_none() && !has_earlier_data;
+        if is_created_again { Comparison::UpToDate } else { Comparison::Forked }
+    }
+
+    /// Returns whether this catalog is older than the one from which the cluster has restored the state.
+    fn has_lost_commits_since_restore(&self, head: &StateHead) -> bool {
+        head.lineage.restored.and_then(|mark| mark.supersedes).is_some_and(|(index, version)| {
+            self.generations.get(index as usize).is_none_or(|generation| generation.version < version)
+        })
+    }
+
+    /// Returns whether the cluster has restored the state since its last upload.
+    pub(super) fn has_pending_restore(&self, head: &StateHead) -> bool {
+        let uploaded = self.find_own(head).map(|own| self.generations[own].version);
+        head.lineage.restored.is_some_and(|mark| Some(mark.after) >= uploaded)
     }
 
     /// Returns whether the cluster has deleted the state after its last upload.
@@ -68,20 +92,23 @@ impl Catalog {
 
     /// Returns whether the cluster has restored the state since its last upload, and since the last change of `default`.
     pub(super) fn is_restored_over(&self, default: usize, head: &StateHead) -> bool {
-        let uploaded = self.find_own(head).map(|own| self.generations[own].version);
         let Generation { version, snapshots, .. } = &self.generations[default];
         head.lineage.restored.is_some_and(|mark| {
             // A destroyed cluster's last upload may arrive after its successor has read the catalog.
             let began_earlier = snapshots.last().is_some_and(|last| last.time_s * 1_000 < mark.after.term);
             let is_same = |(index, found)| index as usize == default && (found == *version || began_earlier);
-            Some(mark.after) >= uploaded && mark.supersedes.is_none_or(is_same)
+            self.has_pending_restore(head) && mark.supersedes.is_none_or(is_same)
         })
     }
 
-    /// Returns whether `head` has not changed since another cluster's generation `default` has taken its place.
-    pub(super) fn is_superseded(&self, head: &StateHead, default: usize) -> bool {
-        let own = self.find_own(head).filter(|own| *own != default);
-        let mut superseded = self.generations[self.main].label.superseded.iter();
-        superseded.any(|old| Some(old.generation) == own && head.saved_s <= old.at_s)
+    /// Returns when the generation `default` took the place of that of `head`.
+    pub(crate) fn superseded_s(&self, head: &StateHead, default: usize) -> Option<u64> {
+        let own = self.find_own(head).filter(|own| *own != default)?;
+        self.generations[self.main]
+            .label
+            .superseded
+            .iter()
+            .find(|old| old.generation == own)
+            .map(|old| old.at_s)
     }
 }

@@ -103,8 +103,10 @@ impl Catalog {
         let claim = claims.last()?;
         let mut default = self.default_generation(claims);
         let is_restored_over = default.is_some_and(|default| self.is_restored_over(default, head));
-        let is_outdated = default.is_some_and(|default| self.is_superseded(head, default));
-        if is_outdated && !is_restored_over && !claim.is_imposed {
+        // Deleting a copy says nothing about the changes that its source has had since.
+        let is_outdated_copy = self.has_pending_restore(head) && !is_restored_over;
+        let comparison = self.compare(Some(head), Some(head), claims);
+        if matches!(comparison, Comparison::Behind | Comparison::Deleted) {
             return None;
         }
 
@@ -121,10 +123,6 @@ impl Catalog {
             default = self.default_generation(claims);
         }
 
-        // Deleting a copy says nothing about the changes that its source has had since.
-        let is_outdated_copy =
-            head.lineage.restored.is_some_and(|mark| mark.after >= known) && !is_restored_over;
-        let is_deletion = head.lineage.last_deleted() >= Some(known) && !is_outdated_copy;
         let mut placement =
             Placement { generation: own, base: None, moved: None, may_follow_deletion: false };
         let mut source = None;
@@ -135,11 +133,10 @@ impl Catalog {
         let may_supersede = |default: usize| {
             let other = &self.generations[default];
             let is_imposed = claim.is_imposed && !other.has_any_of(head.histories());
-            match other.live_root() {
-                _ if default == own => true,
-                Some(_) => is_restored_over || is_deletion || is_imposed,
-                None => head.root.is_some(),
-            }
+            let is_later = comparison == Comparison::UpToDate
+                && (head.root.is_some() || other.live_root().is_some())
+                && !(is_outdated_copy && head.lineage.last_deleted() >= Some(known));
+            default == own || is_later || is_imposed
         };
         if default.is_none_or(may_supersede) {
             self.make_main(own, default, now_s);

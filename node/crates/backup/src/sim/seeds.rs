@@ -1,7 +1,8 @@
 //! Seeded runs: a cluster writes under faults and is destroyed, and a second one takes over its backup.
 
 use super::world::{HISTORY, Node, Version, World, pass};
-use crate::SourceVersion;
+use crate::claims::Claims;
+use crate::{Comparison, SourceVersion};
 use futures_util::TryStreamExt;
 use proto::wire::StateId;
 use ringway_chaos::dice::SeededRng;
@@ -202,8 +203,14 @@ impl Run {
     async fn check_caught_up(&self) {
         assert_eq!(*self.world.checker.violation.locked(), None);
         let head = &self.state.head;
-        let generations = self.world.repository().read_tip(ID).await.expect("a tip").catalog.generations;
-        let own = generations
+        let catalog = self.world.repository().read_tip(ID).await.expect("a tip").catalog;
+        if !head.resumptions.is_empty()
+            && catalog.compare(Some(head), None, &Claims::default()) == Comparison::Behind
+        {
+            return; // an unchanged copy from an old disk is not uploaded
+        }
+        let own = catalog
+            .generations
             .iter()
             .rfind(|generation| generation.lineage_id == head.lineage_id())
             .expect("uploaded");

@@ -207,6 +207,14 @@ impl Source for Disk {
         identities.push(identity);
     }
 
+    fn cut_off(&self) -> Option<(ClusterIdentity, u64)> {
+        None
+    }
+
+    async fn save_cut_off(&self, _: Option<(ClusterIdentity, u64)>) {}
+
+    fn report_outdated(&self, _: StateId) {}
+
     fn take_suspects(&self) -> Vec<StateId> {
         std::mem::take(&mut self.suspects.locked())
     }

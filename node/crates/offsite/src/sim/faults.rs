@@ -169,7 +169,7 @@ impl Run {
         let copy = self.production.cluster.copy_disks();
         self.work().await?;
         self.production.kill(NODES).await;
-        self.production.cluster.replace_disks(&copy);
+        self.production.cluster.replace_disks(&copy, NODES);
         self.repair_store();
         self.restart(NODES).await
     }
@@ -191,6 +191,14 @@ impl Run {
             }
         }
         pass(40).await;
+        if self.production.network().is_down {
+            // The cluster is alive although each of its nodes restarts, in turn or at once.
+            for names in [&[][..], &["a", "b", "c"], &[NODES]][self.rng.below(3)] {
+                self.production.kill(names).await;
+                self.production.start(names).await;
+                pass(5).await;
+            }
+        }
         let remaining = self.backed_up().await;
         ensure(remaining == expected, Invariant::SparesLivingCluster, || {
             format!("{expected:?} is {remaining:?}")

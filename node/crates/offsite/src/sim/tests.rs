@@ -206,7 +206,89 @@ async fn old_cluster_continues_from_its_successor() {
     assert!(site.wait_for_uploads().await);
 
     site.kill(NODES).await;
-    site.cluster.replace_disks(&old_disks);
+    site.cluster.replace_disks(&old_disks, NODES);
     site.start(NODES).await;
     assert_eq!((read(&site, 0).await.ok(), read(&site, 1).await.ok()), (Some(Some(3)), Some(None)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_from_before_a_recovery_changes_nothing() {
+    for disasters in [1, 2] {
+        let (_, mut site) = backed_up().await;
+        write(&site, 1, 1).await;
+        assert!(site.wait_for_uploads().await);
+        let old_disks = site.cluster.copy_disks();
+        site.replace().await;
+        write(&site, 0, 3).await;
+        site::delete(site.node(0), 1).await.expect("deleted");
+        assert!(site.wait_for_uploads().await);
+        if disasters == 2 {
+            site.replace().await;
+            pass(20).await;
+        }
+
+        site.kill("a").await;
+        site.cluster.replace_disks(&old_disks, "a");
+        site.start("a").await;
+        pass(5).await;
+        assert_eq!((read(&site, 0).await.ok(), read(&site, 1).await.ok()), (Some(Some(3)), Some(None)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn planned_move_takes_the_old_clusters_last_changes() {
+    let (bucket, mut old) = backed_up().await;
+    write(&old, 1, 1).await;
+    assert!(old.wait_for_uploads().await);
+    let mut new = Site::new(&bucket, 1);
+    new.start(NODES).await;
+    assert_eq!((read(&new, 0).await.ok(), read(&new, 1).await.ok()), (Some(Some(2)), Some(Some(1))));
+
+    write(&old, 0, 3).await;
+    site::delete(old.node(0), 1).await.expect("deleted");
+    write(&old, 2, 1).await;
+    assert!(old.wait_for_uploads().await);
+    old.kill(NODES).await;
+    new.node(0).election.take_over().await.expect("no fault");
+    for (caller, expected) in [(0, Some(3)), (1, None), (2, Some(1))] {
+        assert_eq!(read(&new, caller).await.ok(), Some(expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_writer_finds_the_callers_of_its_successor() {
+    let (bucket, former) = backed_up().await;
+    let mut successor = Site::new(&bucket, 1);
+    successor.start("s").await;
+    successor.node(0).election.take_over().await.expect("no fault");
+    write(&successor, 1, 7).await;
+    assert!(successor.wait_for_uploads().await);
+    assert_eq!(read(&former, 1).await.ok(), Some(Some(7)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_disks_that_were_only_read_catch_up_when_the_store_returns() {
+    let (_, mut site) = backed_up().await;
+    write(&site, 1, 1).await;
+    write(&site, 2, 1).await;
+    let old_disks = site.cluster.copy_disks();
+    write(&site, 0, 3).await;
+    for caller in [1, 2] {
+        site::delete(site.node(0), caller).await.expect("deleted");
+    }
+    assert!(site.wait_for_uploads().await);
+    site.kill(NODES).await;
+    site.cluster.replace_disks(&old_disks, NODES);
+    site.network().is_down = true;
+    site.start(NODES).await;
+    assert_eq!((read(&site, 0).await.ok(), read(&site, 1).await.ok()), (Some(Some(2)), Some(Some(1))));
+    write(&site, 2, 4).await;
+
+    site.network().is_down = false;
+    assert!(site.wait_for_uploads().await);
+    assert_eq!(site.node(0).list(true).await.expect("a list").problems.len(), 1, "one state has forked");
+    site.replace().await;
+    for (caller, expected) in [(0, Some(3)), (1, None), (2, None)] {
+        assert_eq!(read(&site, caller).await.ok(), Some(expected));
+    }
 }

@@ -15,6 +15,13 @@ use proto::wire::{StateHead, StateVersion, TimelineId};
 use ringway_decisions::records::BACKUPS;
 use serde::{Deserialize, Serialize};
 
+/// Identifies a backup, and the cluster that writes it. Another writer may add states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupEpoch {
+    pub backup: u64,
+    pub writer: u64,
+}
+
 /// An id that no store has. In a claim, it records that an earlier claimant has lost its disk.
 pub(crate) const LOST_STORE: u64 = u64::MAX;
 
@@ -94,8 +101,8 @@ pub struct HolderReport {
     #[serde(default)]
     pub is_informed: bool,
     /// The node knows of every caller's state in the backup, too. See [`recovery`](crate::recovery). Since 0.5.0.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_complete: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_for: Option<BackupEpoch>,
     /// Forgotten nodes may have had states that the node has never heard of.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_miss_states: bool,

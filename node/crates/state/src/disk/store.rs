@@ -11,7 +11,7 @@ use crate::history::files::HistoryFiles;
 use crate::history::reclaim::Reclaiming;
 use nix::fcntl::{Flock, FlockArg};
 use proto::id::{ClusterSecret, NodeName, Tag};
-use proto::wire::StateId;
+use proto::wire::{ClusterIdentity, StateId};
 use ringway_os::random;
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,9 @@ struct StoreIdentity {
     /// Whether the store began empty, and is still getting its copies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_restoring: bool,
+    /// The cluster's name in the backup, and a Unix time at which the cluster ran but could not reach the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cut_off: Option<(ClusterIdentity, u64)>,
 }
 
 impl StoreIdentity {
@@ -145,6 +148,7 @@ impl Store {
             secret: None,
             roster: Roster::default(),
             is_restoring: false,
+            cut_off: None,
         };
         Self {
             id: identity.id,
@@ -239,6 +243,14 @@ impl Store {
 
     pub(crate) fn set_restoring(&self, is_restoring: bool) -> io::Result<()> {
         self.update(|identity| identity.is_restoring = is_restoring)
+    }
+
+    pub(crate) fn cut_off(&self) -> Option<(ClusterIdentity, u64)> {
+        self.identity.locked().cut_off
+    }
+
+    pub(crate) fn save_cut_off(&self, cut_off: Option<(ClusterIdentity, u64)>) -> io::Result<()> {
+        self.update(|identity| identity.cut_off = cut_off)
     }
 
     fn update(&self, change: impl FnOnce(&mut StoreIdentity)) -> io::Result<()> {

@@ -19,7 +19,7 @@ fn empty(node: &str) -> HolderReport {
         awaited: Vec::new(),
         is_leaving: false,
         is_informed: false,
-        is_complete: false,
+        complete_for: None,
         may_miss_states: false,
         is_pristine: false,
         later: None,
