@@ -93,17 +93,20 @@ impl Coverage<'_> {
         let mut problems: Vec<_> =
             missing.iter().map(|name| format!("node {name} has not listed its states")).collect();
         problems.extend(cluster.problem().map(|reason| reason.to_string()));
+        let restorable = listing.states.iter().filter(|row| row.main && !row.deleted);
+        let ids: BTreeSet<StateId> = restorable.filter_map(|row| row.id.parse().ok()).collect();
         if problems.is_empty() {
-            let ids: BTreeSet<_> =
-                listing.states.iter().filter(|row| row.main && !row.deleted).map(|row| &row.id).collect();
-            let is_unknown = |id: &&String| id.parse().is_ok_and(|id: StateId| !heads.contains_key(&id));
-            listing.only_in_backup = ids.into_iter().filter(is_unknown).cloned().collect();
+            listing.only_in_backup =
+                ids.iter().filter(|id| !heads.contains_key(id)).map(StateId::to_string).collect();
         }
 
         let (listed_at, now) = (Instant::now(), Duration::from_secs(self.offsite.states.store().now_s()));
         let mut checks = Vec::new();
         for (id, head) in heads {
-            let Some(head) = head.filter(|head| live_label(head).is_some()) else { continue };
+            // A deleted state matters only if a restore would bring it back.
+            let is_checked =
+                |head: &StateHead| live_label(head).is_some() || (head.root.is_none() && ids.contains(&id));
+            let Some(head) = head.filter(is_checked) else { continue };
             let age = now.saturating_sub(Duration::from_secs(head.saved_s));
             checks.push(self.find_gap(id, head, age, listed_at));
         }
@@ -130,12 +133,14 @@ impl Coverage<'_> {
                 Ok(progress) => progress.overdue(age + listed_at.elapsed(), self.interval)?,
                 Err(error) => return Some(format!("{name} ({id}): {error}")),
             };
-            if self.is_deleted(id).await {
+            if head.root.is_some() && self.is_deleted(id).await {
                 return None;
             }
             if overdue >= UPLOAD_TIME {
                 offsite::report_suspect(&self.offsite.states, id).await;
-                return Some(format!("{name} ({id}): the backup lacks the present version"));
+                let lacking =
+                    if head.root.is_some() { "the present version" } else { "the state's deletion" };
+                return Some(format!("{name} ({id}): the backup lacks {lacking}"));
             }
             sleep(POLL_INTERVAL).await;
         }
