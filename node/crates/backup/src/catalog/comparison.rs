@@ -79,8 +79,7 @@ impl Catalog {
 
     /// Returns whether the cluster has restored the state since its last upload.
     pub(super) fn has_pending_restore(&self, head: &StateHead) -> bool {
-        let uploaded = self.find_own(head).map(|own| self.generations[own].version);
-        head.lineage.restored.is_some_and(|mark| Some(mark.after) >= uploaded)
+        head.lineage.restored.is_some_and(|mark| mark.after >= self.recorded_version(head))
     }
 
     /// Returns whether the cluster has deleted the state after its last upload.

@@ -268,12 +268,16 @@ impl Catalog {
         wanted.max_by_key(|(_, generation)| generation.version.term).map(|(index, _)| index)
     }
 
-    fn add_generation(&mut self, head: &StateHead) -> usize {
-        // After a restart from outdated disks, begin at the disks' version, so that earlier restores and moves are not
-        // applied again.
+    /// Returns the version of `head`'s lineage up to which the catalog has recorded all events. After a restart from
+    /// outdated disks, that is the disks' version, so that earlier restores and moves are not applied again.
+    fn recorded_version(&self, head: &StateHead) -> StateVersion {
         let left = self.generations.iter().filter(|generation| generation.has_any_of(head.histories()));
-        let version =
-            left.filter_map(|generation| Some(generation.skipped_by(head)?.from)).max().unwrap_or_default();
+        let resumed = || left.filter_map(|generation| Some(generation.skipped_by(head)?.from)).max();
+        self.find_own(head).map(|own| self.generations[own].version).or_else(resumed).unwrap_or_default()
+    }
+
+    fn add_generation(&mut self, head: &StateHead) -> usize {
+        let version = self.recorded_version(head);
         self.generations.push(Generation { lineage_id: head.lineage_id(), version, ..Generation::default() });
         self.generations.len() - 1
     }
