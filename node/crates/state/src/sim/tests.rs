@@ -1,5 +1,6 @@
 use super::clients::{reset, visit};
 use super::history::FIRST_SEED;
+use super::membership::STEP;
 use super::world::World;
 use crate::decide::rules::{DISABLED, Rule};
 use crate::rng::{Rng, seeds};
@@ -7,7 +8,7 @@ use ringway_runtime::MutexExt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A faster allocator, since the simulation spends much of its time allocating.
 #[global_allocator]
@@ -57,12 +58,12 @@ fn run_worlds(seeds: Range<u64>) {
     assert!(failed == 0 && writes > 0);
 }
 
-/// Each rule, with a world that fails without it. [`Rule::StoreClaim`] has a scripted world instead.
-const COUNTEREXAMPLES: [(Rule, u64); 15] = [
+/// Each rule, with a world that fails without it. [`Rule::StoreClaim`] and [`Rule::AwaitUnaskedPeers`] have scripted
+/// worlds instead.
+const COUNTEREXAMPLES: [(Rule, u64); 14] = [
     (Rule::SaveReturns, 43467),
     (Rule::ClaimantIsKnown, 73089),
     (Rule::ClaimantIsHolder, 22554),
-    (Rule::AwaitUnaskedPeers, 83979),
     (Rule::AwaitSeeds, 7),
     (Rule::LapseEndsTenure, 72),
     (Rule::AwaitRelease, 48),
@@ -137,4 +138,46 @@ async fn outgrow_read_only_disk(disabled: Option<Rule>) -> Vec<String> {
 async fn claim_must_reach_a_holders_disk() {
     assert_eq!(outgrow_read_only_disk(None).await, [""; 0]);
     assert_ne!(outgrow_read_only_disk(Some(Rule::StoreClaim)).await, [""; 0]);
+}
+
+/// Runs a world that seeds almost never produce: a node creates a state before hearing that two peers have restarted,
+/// and only those peers survive. Returns the violations.
+async fn create_before_hearing_of_peers(disabled: Option<Rule>) -> Vec<String> {
+    const NEW_STATE: usize = 3;
+    DISABLED.set(disabled);
+    let world = World::new(Rng::new(0), false);
+    world.machines().all.truncate(1);
+    for _ in 0..3 {
+        world.machines().add();
+    }
+    let membership = world.boot().await;
+
+    let former_peers = world.machines().view(0).peers.clone();
+    for index in [2, 3] {
+        world.stop(index, false);
+        world.start(index);
+        sleep(Duration::from_secs(20)).await;
+    }
+
+    // Gossip stalls for less than a lease.
+    drop(membership);
+    world.machines().view_mut(0).peers = former_peers;
+    let (host, states) = world.node(0).expect("a node");
+    let _ = timeout(STEP * 2, visit(&host, &states, NEW_STATE, 1)).await;
+
+    world.stop(0, false);
+    world.stop(1, false);
+    for _ in 0..10 {
+        world.machines().step_membership();
+        sleep(STEP).await;
+    }
+    let (host, states) = world.node(2).expect("a node");
+    let _ = visit(&host, &states, NEW_STATE, 0).await;
+    world.ledger.locked().violations.clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_awaits_a_node_that_only_peers_know() {
+    assert_eq!(create_before_hearing_of_peers(None).await, [""; 0]);
+    assert_ne!(create_before_hearing_of_peers(Some(Rule::AwaitUnaskedPeers)).await, [""; 0]);
 }
