@@ -10,7 +10,7 @@ use proto::wire::StateId;
 use ringway_backup::{BackupError, ListedGeneration, Repository};
 use ringway_http::body::channel_body;
 use ringway_http::response::Response;
-use ringway_offsite::{Offsite, RestoreOutcome, RestoreRequest};
+use ringway_offsite::{Offsite, RestoreOutcome, RestoreRequest, TakeOverError};
 use ringway_runtime::boxed;
 use ringway_state::operations::Undo;
 use ringway_state::{SHARED_CALLER, offsite};
@@ -37,7 +37,13 @@ pub(super) async fn handle(admin: &Admin, method: &Method, name: &str, query: &s
 pub(super) async fn handle_role(admin: &Admin, method: &Method) -> Response {
     respond(admin, |offsite| async move {
         if *method == Method::POST {
-            offsite.election.take_over().await?;
+            match offsite.take_over().await {
+                Ok(()) => {}
+                Err(TakeOverError::Refused(error)) => return Err(error.into()),
+                Err(error @ TakeOverError::Outdated(_)) => {
+                    return Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()));
+                }
+            }
         }
         Ok(json_response(StatusCode::OK, &json!({ "role": offsite.election.role() })))
     })

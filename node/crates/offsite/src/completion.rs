@@ -13,7 +13,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// Limit on the states that one node restores at once.
-const STATES_MAX: usize = 16;
+pub(crate) const STATES_MAX: usize = 16;
 
 /// Never returns.
 pub(crate) async fn run(offsite: &Offsite) {

@@ -32,9 +32,9 @@ pub use restore::{RestoreError, RestoreOutcome, RestoreRequest};
 
 use advisor::Advisor;
 use proto::wire::StateId;
-use ringway_backup::{Election, Repository, Role, Uploader};
+use ringway_backup::{BackupError, Election, Repository, Role, Uploader};
 use ringway_metrics::Metrics;
-use ringway_state::{States, offsite};
+use ringway_state::{StateError, States, offsite};
 use source::LocalStates;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +42,16 @@ use tokio::sync::{Mutex, mpsc};
 
 /// How long a drain waits for uploads that the remaining nodes can finish instead.
 const FLUSH_WITH_HEIR_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum TakeOverError {
+    #[error(transparent)]
+    Refused(#[from] BackupError),
+    #[error(
+        "this cluster writes the backup, but a state may still lack the former writer's last changes: {0}"
+    )]
+    Outdated(#[from] StateError),
+}
 
 /// One node's part in the backup.
 pub struct Offsite {
@@ -104,6 +114,12 @@ impl Offsite {
             }
         };
         tokio::join!(Box::pin(self.election.run()), writing);
+    }
+
+    /// Makes this cluster the only writer, and brings its unchanged copies up to the former writer's last changes.
+    pub async fn take_over(&self) -> Result<(), TakeOverError> {
+        self.election.take_over().await?;
+        Ok(refresh::refresh_all(self).await?)
     }
 
     /// Returns `None` if this cluster only reads the backup.

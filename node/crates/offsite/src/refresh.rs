@@ -1,8 +1,9 @@
-//! Replaces the copies that the uploader finds to be behind the backup, such as those of a node that returns from
-//! before a recovery, or that were opened from old disks while the store was down.
+//! Replaces the copies that are behind the backup, such as those of a node that returns from before a recovery, those
+//! that were opened from old disks while the store was down, and those of a cluster that has just taken the backup over.
 
 use crate::Offsite;
-use futures_util::{StreamExt, stream};
+use crate::completion::STATES_MAX;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use proto::wire::StateId;
 use ringway_backup::Comparison;
 use ringway_runtime::Backoff;
@@ -11,7 +12,6 @@ use ringway_state::{StateError, offsite};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-const STATES_MAX: usize = 4;
 /// The uploader reports a state again later, so a few attempts are enough. These take about half a minute.
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -19,16 +19,28 @@ const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// Returns only if the uploader is gone.
 pub(crate) async fn run(offsite: &Offsite, outdated: &mut mpsc::UnboundedReceiver<StateId>) {
-    let refresh = |id| async move {
-        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        for _ in 0..ATTEMPTS_MAX {
-            if matches!(is_refreshed(offsite, id).await, Ok(true)) {
-                return;
-            }
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-    };
-    stream::poll_fn(|context| outdated.poll_recv(context)).for_each_concurrent(STATES_MAX, refresh).await;
+    let reported = stream::poll_fn(|context| outdated.poll_recv(context));
+    reported.for_each_concurrent(STATES_MAX, |id| refresh(offsite, id).map(drop)).await;
+}
+
+/// Replaces every outdated copy, including those that servers are using. Stops at the first failure.
+pub(crate) async fn refresh_all(offsite: &Offsite) -> Result<(), StateError> {
+    let ids = stream::iter(offsite::known_ids(&offsite.states)).map(Ok);
+    ids.try_for_each_concurrent(STATES_MAX, |id| refresh(offsite, id)).await
+}
+
+async fn refresh(offsite: &Offsite, id: StateId) -> Result<(), StateError> {
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+    let mut attempts = 1..ATTEMPTS_MAX;
+    loop {
+        let error = match is_refreshed(offsite, id).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => StateError::Fenced,
+            Err(error) => error,
+        };
+        attempts.next().ok_or(error)?;
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
 }
 
 async fn is_refreshed(offsite: &Offsite, id: StateId) -> Result<bool, StateError> {

@@ -137,6 +137,11 @@ impl Visit {
         self.checkout.begin_save().await.commit(Some(number.to_string().into()), false).await
     }
 
+    /// Keeps the state open as an idle server does, until the state is evicted.
+    pub(super) async fn idle(self) {
+        self.checkout.evicted().await;
+    }
+
     /// Returns the root of this node's copy. A write that has failed may have changed it too.
     pub(super) fn root(&self) -> Option<ChunkHash> {
         self.states.holder().head(self.checkout.volume.id)?.root

@@ -243,13 +243,15 @@ async fn planned_move_takes_the_old_clusters_last_changes() {
     let mut new = Site::new(&bucket, 1);
     new.start(NODES).await;
     assert_eq!((read(&new, 0).await.ok(), read(&new, 1).await.ok()), (Some(Some(2)), Some(Some(1))));
+    let server = tokio::spawn(Visit::begin(new.node(1), 0).await.expect("no fault").idle());
 
     write(&old, 0, 3).await;
     site::delete(old.node(0), 1).await.expect("deleted");
     write(&old, 2, 1).await;
     assert!(old.wait_for_uploads().await);
     old.kill(NODES).await;
-    new.node(0).election.take_over().await.expect("no fault");
+    new.node(0).take_over().await.expect("no fault");
+    assert!(server.is_finished());
     for (caller, expected) in [(0, Some(3)), (1, None), (2, Some(1))] {
         assert_eq!(read(&new, caller).await.ok(), Some(expected));
     }
