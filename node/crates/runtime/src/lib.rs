@@ -9,6 +9,7 @@ mod locked;
 pub mod periodic;
 mod poll_on_wake;
 pub mod priority;
+mod rules;
 #[cfg(any(test, feature = "test-util"))]
 pub mod test_util;
 

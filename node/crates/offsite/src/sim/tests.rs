@@ -194,8 +194,8 @@ async fn earlier_time_corrects_an_automatic_recovery_once() {
     assert_eq!(read(&site, 0).await.ok(), Some(Some(1)));
 }
 
-#[tokio::test(start_paused = true)]
-async fn old_cluster_continues_from_its_successor() {
+/// Returns a successor that has changed the state 0 and deleted the state 1, and the disks of its predecessor.
+async fn recovered_and_changed() -> (Site, tempfile::TempDir) {
     let (_, mut site) = backed_up().await;
     write(&site, 1, 1).await;
     assert!(site.wait_for_uploads().await);
@@ -204,6 +204,12 @@ async fn old_cluster_continues_from_its_successor() {
     write(&site, 0, 3).await;
     site::delete(site.node(0), 1).await.expect("deleted");
     assert!(site.wait_for_uploads().await);
+    (site, old_disks)
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_cluster_continues_from_its_successor() {
+    let (mut site, old_disks) = recovered_and_changed().await;
 
     site.kill(NODES).await;
     site.cluster.replace_disks(&old_disks, NODES);
@@ -214,14 +220,7 @@ async fn old_cluster_continues_from_its_successor() {
 #[tokio::test(start_paused = true)]
 async fn node_from_before_a_recovery_changes_nothing() {
     for disasters in [1, 2] {
-        let (_, mut site) = backed_up().await;
-        write(&site, 1, 1).await;
-        assert!(site.wait_for_uploads().await);
-        let old_disks = site.cluster.copy_disks();
-        site.replace().await;
-        write(&site, 0, 3).await;
-        site::delete(site.node(0), 1).await.expect("deleted");
-        assert!(site.wait_for_uploads().await);
+        let (mut site, old_disks) = recovered_and_changed().await;
         if disasters == 2 {
             site.replace().await;
             pass(20).await;

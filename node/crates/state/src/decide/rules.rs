@@ -43,17 +43,4 @@ pub enum Rule {
     AskAfterRestart,
 }
 
-#[cfg(any(test, feature = "test-util"))]
-thread_local! {
-    pub static DISABLED: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
-}
-
-impl Rule {
-    pub(crate) fn is_enabled(self) -> bool {
-        #[cfg(any(test, feature = "test-util"))]
-        if DISABLED.get() == Some(self) {
-            return false;
-        }
-        true
-    }
-}
+ringway_runtime::switchable_rules!(Rule);
