@@ -42,7 +42,7 @@ pub struct Election {
     repository: Arc<Repository>,
     source: Arc<dyn Source>,
     pub(crate) status: watch::Sender<Status>,
-    /// Why the last regular poll has failed.
+    /// Why the last poll has failed.
     failure: watch::Sender<Option<BackupError>>,
     /// Locked throughout a poll.
     candidate: Mutex<Candidate>,
@@ -155,9 +155,16 @@ impl Election {
 
     /// Returns the claims if this cluster may write now.
     pub(crate) async fn mandate(&self) -> Result<Arc<Claims>> {
+        let mut failure = self.failure.subscribe();
         let candidate = &mut *self.candidate.lock().await;
         if candidate.polled_at.is_none_or(|time| time.elapsed() > POLL_VALIDITY) {
-            self.poll(candidate).await?;
+            // Callers that have queued behind a failed poll share its error, so that a store that hangs costs one timeout.
+            if failure.has_changed().is_ok_and(|has_changed| has_changed) {
+                failure.borrow_and_update().clone().map_or(Ok(()), Err)?;
+            }
+            let outcome = self.poll(candidate).await;
+            self.failure.send_replace(outcome.clone().err());
+            outcome?;
         }
         let claims = self.repository.claims();
         let is_own =

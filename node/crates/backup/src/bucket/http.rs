@@ -72,12 +72,13 @@ impl HttpService for Transport {
 }
 
 impl Transport {
-    /// Makes one attempt. The failure of an idle connection says nothing about the store, and so does not count.
+    /// Makes one attempt. A closed idle connection says nothing about the store, and so does not count.
     async fn send(&self, request: &Request<Bytes>) -> io::Result<Response<Bytes>> {
-        if let Some(connection) = self.pool.take(request.uri())
-            && let Ok(response) = self.exchange(connection, request).await
-        {
-            return Ok(response);
+        if let Some(connection) = self.pool.take(request.uri()) {
+            match self.exchange(connection, request).await {
+                Err(error) if error.kind() != io::ErrorKind::TimedOut => {}
+                outcome => return outcome,
+            }
         }
 
         let new_connector = || Connector::new(&Authorities::system_roots(), None).ok();
