@@ -30,7 +30,7 @@ async fn promtool_accepts_rules_tests_and_example_config() {
     let _cpu = Cost::HalfCore.reserve().await;
     let dir = places::workspace().join("deploy/prometheus");
     for (arguments, output) in [
-        (["check", "rules", "alerts.yml"], "24 rules found"),
+        (["check", "rules", "alerts.yml"], "28 rules found"),
         (["check", "config", "prometheus.yml"], "is valid prometheus config"),
         (["test", "rules", "alerts_test.yml"], "SUCCESS"),
     ] {
