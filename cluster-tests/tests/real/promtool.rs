@@ -90,7 +90,7 @@ async fn every_grafana_query_finds_scraped_data() {
     }
     let rules = prometheus.get("rules").await.unwrap();
     let rules = rules["groups"][0]["rules"].as_array().unwrap().clone();
-    assert!(rules.len() == 24 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
+    assert!(rules.len() == 28 && rules.iter().all(|rule| rule["health"] == "ok"), "{rules:?}");
 }
 
 #[tokio::test]
