@@ -1,16 +1,18 @@
 //! Authenticates the callers of each route by the method that the route configures.
 
+use arc_swap::ArcSwap;
 use hyper::header::{HeaderName, HeaderValue};
 use ipnet::IpNet;
-use proto::id::{Fingerprint, Principal, RouteId};
+use proto::id::{Fingerprint, Principal, RouteId, SealKeys};
 use proto::wire::Caller;
 use ringway_auth::api_keys::ApiKeys;
 use ringway_auth::caller::{CallerIdentity, Denied};
 use ringway_auth::caller_names::CallerNames;
 use ringway_auth::header::CallerHeader;
 use ringway_auth::jwt::TokenVerifier;
+use ringway_auth::login::LoginSeal;
 use ringway_auth::metadata::TokenError;
-use ringway_auth::{SharedOAuthClient, api_keys, bearer, metadata, signatures};
+use ringway_auth::{api_keys, bearer, metadata, signatures};
 use ringway_config as config;
 use ringway_config::{Route, Upstream};
 use ringway_http::forwarded::{self, PROXY_HEADERS};
@@ -18,6 +20,7 @@ use ringway_http::headers::{FieldName, Headers};
 use ringway_runtime::out_of_line;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -33,8 +36,16 @@ pub(crate) struct Authenticator {
     /// checks it.
     has_shared_clients: bool,
     trusted_proxies: Vec<IpNet>,
-    /// The callers' names, which are kept across reloads.
+    pub(crate) context: AuthContext,
+}
+
+/// What all of a node's authenticators share.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthContext {
     pub(crate) names: Arc<CallerNames>,
+    pub(crate) seal_keys: Arc<ArcSwap<SealKeys>>,
+    /// Where issuers' keys are saved; `None` if `state_dir` is unusable.
+    pub(crate) state_dir: Option<PathBuf>,
 }
 
 /// The caller of a request, with its identity if the route authenticates callers.
@@ -54,12 +65,31 @@ enum AuthMethod {
 }
 
 impl Authenticator {
-    /// Reuses the methods of `previous` whose settings are unchanged, along with their cached keys.
-    pub(crate) fn new(
-        routes: &[Arc<Route>],
-        trusted_proxies: Vec<IpNet>,
-        previous: Option<&Self>,
-    ) -> anyhow::Result<Self> {
+    /// Creates an authenticator without routes.
+    pub(crate) fn new(context: AuthContext) -> Self {
+        Self {
+            routes: HashMap::new(),
+            methods: Vec::new(),
+            caller_headers: Vec::new(),
+            has_shared_clients: false,
+            trusted_proxies: Vec::new(),
+            context,
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Self {
+        let keys = SealKeys::new(&[proto::id::DEVELOPMENT_SECRET], "ringway");
+        Self::new(AuthContext {
+            names: Arc::default(),
+            seal_keys: ArcSwap::from_pointee(keys).into(),
+            state_dir: None,
+        })
+    }
+
+    /// Returns the authenticator for a configuration. It reuses the methods whose settings are unchanged, along with
+    /// their cached keys.
+    pub(crate) fn updated(&self, routes: &[Arc<Route>], trusted_proxies: Vec<IpNet>) -> anyhow::Result<Self> {
         signatures::install_provider();
         let mut by_route = HashMap::new();
         let mut methods: Vec<(Arc<config::Auth>, AuthMethod)> = Vec::new();
@@ -68,8 +98,11 @@ impl Authenticator {
             let method = match methods.iter().find(|(setting, _)| setting == auth) {
                 Some((_, method)) => method.clone(),
                 None => {
-                    let mut known = previous.into_iter().flat_map(|previous| &previous.methods);
-                    let known = known.find(|(setting, _)| setting == auth).map(|(_, method)| method.clone());
+                    let known = self
+                        .methods
+                        .iter()
+                        .find(|(setting, _)| setting == auth)
+                        .map(|(_, method)| method.clone());
                     let method = known.map_or_else(|| AuthMethod::new(auth), Ok)?;
                     methods.push((auth.clone(), method.clone()));
                     method
@@ -79,8 +112,9 @@ impl Authenticator {
         }
 
         let rules = routes.iter().flat_map(|route| &route.tools).flatten();
-        let passed = routes.iter().flat_map(|route| route.caller_values.claims());
-        let claims: BTreeSet<_> = rules.flat_map(|rule| rule.claims.keys()).chain(passed).cloned().collect();
+        let others =
+            routes.iter().flat_map(|route| route.caller_values.claims().chain(route.required_claims.keys()));
+        let claims: BTreeSet<_> = rules.flat_map(|rule| rule.claims.keys()).chain(others).cloned().collect();
         for tokens in methods.iter().filter_map(|(_, method)| method.token_verifier()) {
             tokens.track_claims(&claims);
         }
@@ -94,13 +128,13 @@ impl Authenticator {
             method.token_verifier().is_some_and(|tokens| tokens.shared_client.is_some())
         };
         let has_shared_clients = by_route.values().any(has_shared_client);
-        let names = previous.map(|previous| previous.names.clone()).unwrap_or_default();
-        Ok(Self { routes: by_route, methods, caller_headers, has_shared_clients, trusted_proxies, names })
+        let context = self.context.clone();
+        Ok(Self { routes: by_route, methods, caller_headers, has_shared_clients, trusted_proxies, context })
     }
 
     /// Returns an authenticator for some of this one's routes.
     pub(crate) fn restricted_to(&self, routes: &[Arc<Route>]) -> anyhow::Result<Self> {
-        Self::new(routes, self.trusted_proxies.clone(), Some(self))
+        self.updated(routes, self.trusted_proxies.clone())
     }
 
     /// Removes headers that only trusted proxies may set. Must be called before anything else reads the headers.
@@ -118,7 +152,7 @@ impl Authenticator {
         forwarded::client_address(headers, from, |address| self.is_trusted_proxy(address))
     }
 
-    /// Authenticates the caller; `Anyone` on a route without `auth`.
+    /// Authenticates the caller; `Anyone` on a route without `auth`. Does not apply `require`.
     pub(crate) async fn check(
         &self,
         route: &Route,
@@ -126,15 +160,17 @@ impl Authenticator {
     ) -> Result<AuthenticatedCaller, Denied> {
         let known = match self.routes.get(&route.id) {
             None => return Ok(AuthenticatedCaller { caller: Caller::Anyone, identity: None }),
-            Some(AuthMethod::Token(tokens)) => out_of_line(|| tokens.check(headers)).await?,
+            Some(AuthMethod::Token(tokens)) => {
+                out_of_line(|| tokens.check(headers, self.login_seal(route))).await?
+            }
             Some(AuthMethod::Header(header)) => header.check(headers)?,
             Some(AuthMethod::ApiKey(keys, tokens)) => match (keys.check(headers), tokens) {
                 (Some(checked), _) => checked?,
-                (None, Some(tokens)) => out_of_line(|| tokens.check(headers)).await?,
+                (None, Some(tokens)) => out_of_line(|| tokens.check(headers, self.login_seal(route))).await?,
                 (None, None) => return Err(Denied::BadCredentials("An API key is required")),
             },
         };
-        self.names.remember(known.principal, &known.identity.name);
+        self.context.names.remember(known.principal, &known.identity.name, known.identity.alias());
         Ok(AuthenticatedCaller { caller: Caller::Known(known.principal), identity: Some(known.identity) })
     }
 
@@ -175,7 +211,7 @@ impl Authenticator {
         for (_, method) in &self.methods {
             let AuthMethod::ApiKey(keys, _) = method else { continue };
             for caller in keys.snapshot().values() {
-                self.names.remember(caller.principal, &caller.identity.name);
+                self.context.names.remember(caller.principal, &caller.identity.name, None);
             }
         }
     }
@@ -226,14 +262,12 @@ impl Authenticator {
         self.has_shared_clients
     }
 
-    /// Returns the route's OAuth client for MCP clients that can't register at the issuer.
-    pub(crate) fn shared_client(&self, route: &Route) -> Option<Arc<SharedOAuthClient>> {
-        self.routes.get(&route.id)?.token_verifier()?.shared_client.clone()
+    pub(crate) fn token_verifier(&self, route: &Route) -> Option<&TokenVerifier> {
+        self.routes.get(&route.id)?.token_verifier().map(Arc::as_ref)
     }
 
-    /// Returns a route's resource identifier: its URL as clients see it.
-    pub(crate) fn resource(&self, route: &Route, origin: metadata::RequestOrigin<'_>) -> Option<String> {
-        Some(metadata::resource_id(self.routes.get(&route.id)?.token_verifier()?, &route.path, origin))
+    pub(crate) fn login_seal(&self, route: &Route) -> LoginSeal<'_> {
+        LoginSeal { keys: &self.context.seal_keys, route: route.id }
     }
 
     /// Whether this is the path of a route's metadata document.
@@ -304,7 +338,8 @@ impl Authenticator {
         let mut tasks = JoinSet::new();
         for (_, method) in &self.methods {
             if let Some(tokens) = method.token_verifier().cloned() {
-                tasks.spawn(async move { tokens.keys.refresh().await });
+                let state_dir = self.context.state_dir.clone();
+                tasks.spawn(async move { tokens.keys.refresh(state_dir.as_deref()).await });
             }
             if let Some(secret) =
                 method.token_verifier().and_then(|tokens| tokens.shared_client.as_ref()?.secret.clone())
@@ -364,9 +399,9 @@ mod tests {
         let routes =
             || load(Some((&folder.join("node.toml"), text)), Flags::default()).expect("valid").routes;
         let (previous, after) = (routes(), routes());
-        let auth = Authenticator::new(&previous, Vec::new(), None).expect("the keys are there");
+        let auth = Authenticator::for_test().updated(&previous, Vec::new()).expect("the keys are there");
         std::fs::remove_dir_all(&folder).expect("a removable folder");
-        assert!(Authenticator::new(&after, Vec::new(), None).is_err());
-        assert!(Authenticator::new(&after, Vec::new(), Some(&auth)).is_ok());
+        assert!(Authenticator::for_test().updated(&after, Vec::new()).is_err());
+        assert!(auth.updated(&after, Vec::new()).is_ok());
     }
 }

@@ -27,6 +27,7 @@ mod router;
 mod sessions;
 mod state_names;
 mod state_network;
+mod stream_credential;
 
 #[cfg(feature = "test-util")]
 #[path = "../testing/fuzzing/mod.rs"]

@@ -3,6 +3,7 @@
 use crate::backends::Backends;
 use crate::cluster_queries::ClusterQueries;
 use proto::id::Principal;
+use proto::wire::CallerName;
 use ringway_auth::named::is_principal_of;
 use ringway_config::ServedRoutes;
 use ringway_runtime::{BoxFuture, boxed, periodic};
@@ -20,7 +21,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct ClusterNames(pub(crate) Weak<ClusterQueries>);
 
 impl NameSource for ClusterNames {
-    fn name_of(&self, caller: Principal) -> BoxFuture<'_, Option<String>> {
+    fn has_aliases(&self) -> bool {
+        self.0.upgrade().is_some_and(|queries| queries.has_aliases())
+    }
+
+    fn name_of(&self, caller: Principal) -> BoxFuture<'_, Option<CallerName>> {
         boxed(async move { self.0.upgrade()?.query_names(&[caller]).await.remove(&caller) })
     }
 }

@@ -3,17 +3,30 @@
 use super::Admin;
 use data_encoding::HEXLOWER;
 use proto::id::Principal;
+use proto::wire::CallerName;
 use serde_json::{Value, json};
 
-/// Adds `caller_name` where it is missing: the name of the row's `caller`, or null if no node knows it.
+/// Sets `caller_name` to the name of the row's `caller`, or to null if no node knows it. If that name is an alias,
+/// `caller_subject` has the token's subject.
 pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
     let Some(rows) = rows.as_array_mut() else { return };
-    let callers: Vec<_> =
-        rows.iter().filter(|row| row["caller_name"].is_null()).filter_map(caller_of).collect();
+    let has_aliases = admin.queries.has_aliases();
+    let may_lack_name =
+        |row: &Value| row["caller_name"].is_null() || (has_aliases && row["caller_subject"].is_null());
+    let callers: Vec<_> = rows.iter().filter(|row| may_lack_name(row)).filter_map(caller_of).collect();
     admin.front.load().auth().remember_key_names();
     let names = admin.queries.query_names(&callers).await;
-    for row in rows.iter_mut().filter(|row| row["caller_name"].is_null()) {
-        row["caller_name"] = json!(caller_of(row).and_then(|caller| names.get(&caller)));
+    for row in rows.iter_mut().filter(|row| may_lack_name(row)) {
+        match caller_of(row).and_then(|caller| names.get(&caller)) {
+            Some(CallerName { name, alias: Some(alias) }) => {
+                row["caller_name"] = json!(alias);
+                row["caller_subject"] = json!(name);
+            }
+            known if row["caller_name"].is_null() => {
+                row["caller_name"] = json!(known.map(|known| &known.name))
+            }
+            _ => {}
+        }
     }
 }
 

@@ -45,6 +45,7 @@ impl ClientService {
             cluster: cluster.clone(),
             routes: components.routes.clone(),
             auth: components.auth.clone(),
+            latest_auth: components.latest_auth.clone(),
             audit: audit.clone(),
             metrics: metrics.clone(),
             traces: components.traces.clone(),

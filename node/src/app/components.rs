@@ -2,7 +2,7 @@
 
 use super::sockets::Sockets;
 use super::tasks::Tasks;
-use crate::authenticator::Authenticator;
+use crate::authenticator::{AuthContext, Authenticator};
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
@@ -13,6 +13,7 @@ use crate::router::Router;
 use crate::sessions::Sessions;
 use crate::state_names::{ClusterNames, warn_of_orphans};
 use crate::state_network::StateNetwork;
+use crate::stream_credential::LatestAuth;
 use anyhow::Context;
 use proto::id::SealKeys;
 use proto::wire::NodeInfo;
@@ -83,6 +84,7 @@ pub(super) struct Components {
     pub(super) events: Arc<Events>,
     pub(super) routes: Arc<ServedRoutes>,
     pub(super) auth: Arc<Authenticator>,
+    pub(super) latest_auth: LatestAuth,
     pub(super) cluster: Arc<Cluster>,
     pub(super) endpoint: Arc<PeerEndpoint>,
     pub(super) peers: Arc<Peers>,
@@ -107,11 +109,14 @@ impl Components {
     ) -> anyhow::Result<Self> {
         let Telemetry { metrics, traces, events, .. } = telemetry;
         let routes = Arc::new(ServedRoutes::default().updated(&config.routes));
-        let auth = Arc::new(Authenticator::new(&routes, config.trusted_proxies.clone(), None)?);
-
         let seal = SealKeys::new(&config.secrets, config.cluster.as_str());
         let cluster = Arc::new(Cluster::new(me, seal).isolated(config.isolated));
         let peers = Peers::new(endpoint.clone());
+
+        let state_dir = (!store.is_volatile).then(|| config.state_folders.parent.clone());
+        let context = AuthContext { names: Arc::default(), seal_keys: cluster.seal.clone(), state_dir };
+        let auth = Arc::new(Authenticator::new(context).updated(&routes, config.trusted_proxies.clone())?);
+        let latest_auth = LatestAuth::new(routes.clone(), auth.clone());
 
         let network = StateNetwork { cluster: cluster.clone(), peers: peers.clone(), zone: me.zone.clone() };
         let limits = StateLimits::from(&config.state_folders);
@@ -123,8 +128,14 @@ impl Components {
         };
         let offsite = config.backup.as_ref().zip(repository).map(start).transpose()?;
 
-        let sessions =
-            Arc::new(Sessions::new(&cluster, &peers, metrics, backends.clone(), &config.new_sessions));
+        let sessions = Arc::new(Sessions::new(
+            &cluster,
+            &peers,
+            metrics,
+            backends.clone(),
+            &config.new_sessions,
+            latest_auth.clone(),
+        ));
         let router = Router::new(
             cluster.clone(),
             sessions.clone(),
@@ -141,7 +152,7 @@ impl Components {
             peers: peers.clone(),
             metrics: metrics.clone(),
             events: events.clone(),
-            names: auth.names.clone(),
+            names: auth.context.names.clone(),
         });
         backends.states().set_name_source(Box::new(ClusterNames(Arc::downgrade(&queries))));
 
@@ -153,6 +164,7 @@ impl Components {
             events: events.clone(),
             routes,
             auth,
+            latest_auth,
             cluster,
             endpoint,
             peers,

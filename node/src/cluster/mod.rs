@@ -54,7 +54,7 @@ pub(crate) struct Cluster {
     /// The current incarnation; changes when this node is reborn.
     inc: AtomicU64,
     /// Keys for session ids; replaced when the cluster's secrets change.
-    seal: ArcSwap<SealKeys>,
+    pub(crate) seal: Arc<ArcSwap<SealKeys>>,
     /// The state machine that decides whether this node holds its lease, and which other nodes have ended.
     lease: Arc<Mutex<Lease>>,
     /// Expiry of this node's lease, by [`clock::now`].
@@ -98,7 +98,7 @@ impl Cluster {
             tag: me.node.tag,
             isolated: false,
             inc: AtomicU64::new(me.node.inc.0),
-            seal: ArcSwap::from_pointee(seal),
+            seal: Arc::new(ArcSwap::from_pointee(seal)),
             lease: lease.clone(),
             serves_until: AtomicU64::new(0),
             lapses: AtomicU64::new(0),

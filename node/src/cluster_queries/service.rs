@@ -3,8 +3,8 @@
 use super::ClusterQueries;
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{
-    CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed, StderrLine,
-    StderrListed,
+    CallerName, CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed,
+    StderrLine, StderrListed,
 };
 use ringway_peer::Peers;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -25,7 +25,7 @@ impl ClusterQueries {
     }
 
     pub(crate) fn local_names(&self, GetCallerNames { callers }: GetCallerNames) -> CallerNamesListed {
-        CallerNamesListed { names: self.names.find(&callers) }
+        CallerNamesListed::new(self.names.find(&callers))
     }
 
     /// Returns the last minute's calls of each of `routes`, and the nodes that did not respond.
@@ -70,10 +70,20 @@ impl ClusterQueries {
         (lines, unreachable)
     }
 
+    /// Returns whether any route has a `caller_claim`.
+    pub(crate) fn has_aliases(&self) -> bool {
+        self.backends
+            .served_routes()
+            .iter()
+            .any(|route| route.jwt().is_some_and(|jwt| jwt.caller_claim.is_some()))
+    }
+
     /// Returns the names of those callers that some node knows. Only the entry nodes of a caller's requests see its token.
-    pub(crate) async fn query_names(&self, callers: &[Principal]) -> HashMap<Principal, String> {
+    pub(crate) async fn query_names(&self, callers: &[Principal]) -> HashMap<Principal, CallerName> {
         let mut names: HashMap<_, _> = self.names.find(callers).into_iter().collect();
-        let is_missing = |caller: &Principal| !names.contains_key(caller);
+        let has_aliases = self.has_aliases();
+        let is_missing =
+            |caller: &Principal| names.get(caller).is_none_or(|known| has_aliases && known.alias.is_none());
         let missing: HashSet<_> = callers.iter().copied().filter(is_missing).collect();
         let deadline = tokio::time::Instant::now() + NAMES_TIMEOUT;
         for chunk in Vec::from_iter(missing).chunks(GetCallerNames::CALLERS_MAX) {
@@ -86,10 +96,10 @@ impl ClusterQueries {
                 }
             };
             let (nodes, _) = self.query_peers(fetch).await;
-            for (caller, name) in nodes.into_iter().flat_map(|(_, listed)| listed.names) {
-                self.names.remember(caller, &name);
-                names.insert(caller, name);
+            for (caller, known) in nodes.into_iter().flat_map(|(_, listed)| listed.into_callers()) {
+                self.names.remember(caller, &known.name, known.alias.as_deref());
             }
+            names.extend(self.names.find(chunk));
         }
         names
     }

@@ -83,7 +83,7 @@ mod tests {
         }
         let config = load(Some((&folder.join("node.toml"), &CONFIG.replace(old, new))), Flags::default());
         let routes = config.expect("valid").routes;
-        let auth = Authenticator::new(&routes, Vec::new(), None).expect("readable keys");
+        let auth = Authenticator::for_test().updated(&routes, Vec::new()).expect("readable keys");
         fs::remove_dir_all(&folder).expect("removed");
         of_settings(&routes).into_iter().chain(of_keys(&routes, &auth)).collect()
     }

@@ -19,6 +19,8 @@ use crate::drain_signal::DrainSignal;
 use crate::routed_request;
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use crate::router::{RouteError, Router};
+use crate::sessions::REVOKED_QUERY;
+use crate::stream_credential::StreamCredential;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::header;
@@ -40,14 +42,21 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// How long a POST waits for its message's outcome before it gets 202. Some clients send one message at a time and time
 /// out after 5 s; a missing session is usually detected at once.
 const POST_WAIT: Duration = Duration::from_secs(1);
+const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Front {
     /// Prepends the `endpoint` event to the stream, and reattaches the stream if the session's owner is lost.
-    pub(super) fn wrap_sse_stream(&self, mut response: Response, mut request: RoutedRequest) -> Response {
+    pub(super) fn wrap_sse_stream(
+        &self,
+        mut response: Response,
+        mut request: RoutedRequest,
+        api_key: Option<Box<StreamCredential>>,
+    ) -> Response {
         let sealed = response.headers_mut().take(SESSION_ID);
         let Some(sealed) = sealed.filter(|_| mcp::is_event_stream(response.headers())) else {
             return response;
@@ -69,13 +78,21 @@ impl Front {
         let session = id.nonce;
         request.affinity = Affinity::Session(id.clone());
 
-        let delete = session_request(&request, Method::DELETE, Affinity::Session(id), Bytes::new());
-        let end = EndSessionOnDrop { router: self.router.clone(), request: Some(delete) };
+        let delete =
+            || session_request(&request, Method::DELETE, Affinity::Session(id.clone()), Bytes::new());
+        let revocation = api_key.map(|key| {
+            AbortOnDropHandle::new(ringway_runtime::spawn(end_when_revoked(
+                key,
+                self.router.clone(),
+                delete(),
+            )))
+        });
+        let end = EndSessionOnDrop { router: self.router.clone(), request: Some(delete()) };
 
         let events = EventTracker::new(StreamRole::Standalone, Calls::None);
         response.map(|body| {
-            let body = self.reattaching(body, request, events, StreamKind::HttpSse).into_body();
-            with_guard(with_prefix(endpoint.into(), self.replies.observe(session, body)), end)
+            let body = self.reattaching(body, request, events, StreamKind::HttpSse, None).into_body();
+            with_guard(with_prefix(endpoint.into(), self.replies.observe(session, body)), (end, revocation))
         })
     }
 
@@ -144,6 +161,19 @@ fn session_request(
 fn message_to_client(request: &RoutedRequest, affinity: Affinity, message: Bytes) -> RoutedRequest {
     let post = session_request(request, Method::POST, affinity, message);
     RoutedRequest { directive: Some(Directive::SendToClient), ..post }
+}
+
+/// Tells the session's owner that the stream's API key is revoked, until the stream has ended. The owner lets running
+/// calls finish, and may change meanwhile.
+async fn end_when_revoked(key: Box<StreamCredential>, router: Arc<Router>, mut delete: RoutedRequest) {
+    key.ended().await;
+    delete.target += REVOKED_QUERY;
+    while !matches!(
+        Box::pin(router.run(&delete, Hop::Entry)).await,
+        Err(RouteError::Refused(Refusal::Gone(_)))
+    ) {
+        tokio::time::sleep(REVOCATION_INTERVAL).await;
+    }
 }
 
 /// Ends the session on drop, that is when the client's stream ends for any reason.

@@ -70,6 +70,16 @@ impl Gateway for MemberGateway {
         })
     }
 
+    fn admits(&self, request: MemberRequest) -> BoxFuture<Option<bool>> {
+        let front = self.front.load_full();
+        Box::pin(async move {
+            let route = front.routes.by_id(RouteId::from_path(&request.member))?;
+            let identity =
+                front.auth.identify(&request.merged, &request.client_headers, request.principal).await?;
+            Some(identity.find_unmet(route).is_none())
+        })
+    }
+
     fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>> {
         let front = self.front.load();
         let id = front.cluster.seal_keys().open(session.id.as_deref()?).ok()?;
@@ -127,7 +137,7 @@ impl Front {
             calls: None,
         };
         let (response, outcome) = match self.read_member_request(request, &mut record).await {
-            Ok(parsed) => self.respond(parsed, &mut record).await,
+            Ok(parsed) => self.respond(parsed, None, &mut record).await,
             Err(refused) => {
                 let outcome = self.record_rejection(&refused);
                 let mut response = errors::rejection(refused);

@@ -32,6 +32,7 @@ use proto::wire::{Reason, Refusal};
 use record::RequestRecord;
 use request::read::ParsedRequest;
 use request::rejection::Rejection;
+use ringway_auth::login::LoginStep;
 use ringway_config::{Endpoint, find_route};
 use ringway_http::headers::name;
 use ringway_http::response::Response;
@@ -76,11 +77,15 @@ impl Front {
         let span = self.traces.start_request_span(&mut request.headers, &method);
         let trace = tracing::enabled!(tracing::Level::DEBUG).then(|| trace_id(&request.headers));
         let document = self.serve_metadata(&request, &guard);
-        let login = self.match_login(&request, &guard);
-        // A plain HTTP service applies its own origin policy, unless `auth` keeps preflights from reaching it.
-        let checks_origin = document.is_some()
-            || login.is_some()
-            || route.is_some_and(|route| route.speaks_mcp() || route.auth.is_some());
+        let login = self.match_login(&request);
+        let checks_origin = match &login {
+            // The consent form accepts only its own origin, whatever `allowed_origins` says.
+            Some(login) => login.step != LoginStep::Consent,
+            // A plain HTTP service applies its own origin policy, unless `auth` keeps preflights from reaching it.
+            None => {
+                document.is_some() || route.is_some_and(|route| route.speaks_mcp() || route.auth.is_some())
+            }
+        };
         let is_foreign =
             checks_origin && !request::origin::is_allowed(&request, &self.allowed_origins, guard.is_tls());
         let origin = request.headers.get_owned(name::ORIGIN).filter(|_| checks_origin && !is_foreign);
@@ -126,7 +131,8 @@ impl Front {
                     }
                     Ok(parsed) => {
                         if self.wait_for_turn().await {
-                            self.respond(parsed, &mut record).await
+                            let credential = self.stream_credential(&parsed);
+                            self.respond(parsed, credential, &mut record).await
                         } else {
                             self.reject_queued_request(&parsed)
                         }
@@ -169,7 +175,10 @@ impl Front {
                 "gone"
             }
             Rejection::Preflight(_) => "preflight",
-            Rejection::Denied(..) | Rejection::InsufficientScope(_) | Rejection::Tool(_) => "denied",
+            Rejection::Denied(..)
+            | Rejection::Forbidden(_)
+            | Rejection::InsufficientScope(_)
+            | Rejection::Tool(_) => "denied",
             Rejection::Undelivered(..) | Rejection::ConnectionLimit(_) | Rejection::BuffersFull(_) => {
                 "undelivered"
             }

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::drain_signal::DrainSignal;
 use crate::front::request::host::AllowedHosts;
 use crate::router::Router;
+use crate::stream_credential::LatestAuth;
 use arc_swap::ArcSwap;
 use ringway_config::{Config, ServedRoutes};
 use ringway_http::via::Via;
@@ -30,6 +31,7 @@ pub(crate) struct Front {
     /// Publishes the routes of later configurations to open streams.
     pub(super) latest_routes: watch::Sender<Arc<ServedRoutes>>,
     pub(super) auth: Arc<Authenticator>,
+    pub(super) latest_auth: LatestAuth,
     pub(super) hosts: AllowedHosts,
     pub(super) allowed_origins: Vec<String>,
     pub(super) audit: Option<AuditTrail>,
@@ -58,6 +60,7 @@ pub(crate) struct FrontParts {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) routes: Arc<ServedRoutes>,
     pub(crate) auth: Arc<Authenticator>,
+    pub(crate) latest_auth: LatestAuth,
     pub(crate) audit: Option<AuditTrail>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) traces: Traces,
@@ -79,6 +82,7 @@ impl Front {
             cluster: parts.cluster,
             routes: parts.routes,
             auth: parts.auth,
+            latest_auth: parts.latest_auth,
             audit: parts.audit,
             metrics: parts.metrics,
             traces: parts.traces,
@@ -117,6 +121,7 @@ impl Front {
         });
         current.store(front.clone());
         // Notify clients only after the new `Front` is in place, so that they list their tools under the new rules.
+        front.latest_auth.replace(routes.clone(), front.auth.clone());
         front.latest_routes.send_replace(routes);
     }
 
@@ -130,6 +135,7 @@ impl Front {
             latest_routes: self.latest_routes.clone(),
             routes,
             auth,
+            latest_auth: self.latest_auth.clone(),
             hosts: self.hosts.clone(),
             allowed_origins: self.allowed_origins.clone(),
             audit: self.audit.clone(),

@@ -194,7 +194,7 @@ impl Reloader {
 fn prepare(path: &Path, text: &[u8], flags: Flags, before: &Front) -> Result<PreparedConfig, ConfigErrors> {
     let config = config::load_file(Some((path, text)), flags, KEY_FILE_CHECKS)?;
     let routes = Arc::new(before.routes().updated(&config.routes));
-    let auth = Authenticator::new(&routes, config.trusted_proxies.clone(), Some(before.auth()));
+    let auth = before.auth().updated(&routes, config.trusted_proxies.clone());
     let auth = auth.map_err(|error| config_error(&format!("auth: {error:#}")))?;
     Ok(PreparedConfig { config, routes, auth: Arc::new(auth) })
 }

@@ -166,6 +166,13 @@ impl Exchange {
         }
 
         let sent = match &mut permit {
+            // A bridge keeps the events of an absent client by itself.
+            Some(permit)
+                if request.route.rechecks_streams && request.route.jwt().is_some() && !live.is_bridged() =>
+            {
+                let send = || self.send(request, replica, headers.clone());
+                out_of_line(|| sole_reader::continue_or_request(send, &headers, permit)).await
+            }
             Some(permit) => {
                 out_of_line(|| {
                     sole_reader::request_exclusive(|| self.send(request, replica, headers.clone()), permit)

@@ -25,6 +25,7 @@ mod http_sse;
 mod listing;
 mod members;
 mod open_queue;
+mod parked_stream;
 mod rate_limiter;
 mod record_updates;
 mod recovery;
@@ -45,11 +46,13 @@ use crate::backends::opening::Candidates;
 use crate::backends::{Backends, Proxy};
 use crate::cluster::Cluster;
 use crate::routed_request::RoutedRequest;
+use crate::stream_credential::LatestAuth;
 use admission::Admission;
 use create::SessionCreator;
 use deps::SessionDeps;
 use exchange::Exchange;
 use http_sse::LegacySse;
+pub(crate) use http_sse::REVOKED_QUERY;
 pub(crate) use listing::SessionDirectory;
 use proto::id::SessionId;
 use proto::wire::{Reason, Refusal};
@@ -91,6 +94,7 @@ impl Sessions {
         metrics: &Arc<Metrics>,
         backends: Arc<Backends>,
         limits: &SessionLimits,
+        auth: LatestAuth,
     ) -> Self {
         let proxy = Proxy::new(cluster, &backends);
         let table = Arc::new(SessionTable::new(cluster.me(), cluster.sessions(), metrics));
@@ -116,6 +120,7 @@ impl Sessions {
             saver: saver.clone(),
         });
         let legacy_sse = Arc::new(LegacySse {
+            auth,
             deps: deps.clone(),
             proxy,
             creator: creator.clone(),

@@ -1,12 +1,13 @@
 //! Sends a GET for an event stream so that it is the stream's only reader at the upstream.
 
+use super::parked_stream::Unparked;
 use super::stream_readers::{ReadPermit, SessionStream};
 use super::table::live::{LiveSession, SessionGuard};
 use bytes::Bytes;
 use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
 use ringway_http::body::{BodyError, BodyStream, full, pending_body, poll_body};
-use ringway_http::headers::EVENT_STREAM;
+use ringway_http::headers::{EVENT_STREAM, Headers};
 use ringway_http::response::Response;
 use ringway_runtime::Backoff;
 use std::time::Duration;
@@ -24,6 +25,22 @@ const CONFLICT_TIME_MAX: Duration = Duration::from_secs(4);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Like [`request_exclusive`], for a client that leaves its standalone stream whenever its token expires.
+pub(super) async fn continue_or_request<F: Future<Output = Result<Response, Refusal>>>(
+    send: impl Fn() -> F,
+    headers: &Headers,
+    permit: &mut ReadPermit,
+) -> Result<Response, Refusal> {
+    let Some(parked) = permit.parked_stream() else { return request_exclusive(send, permit).await };
+    match parked.take(headers) {
+        Some(Unparked::Continued(response)) => return Ok(parked.attach(headers, response)),
+        Some(Unparked::Closed) => permit.record_close(),
+        None => {}
+    }
+    let response = request_exclusive(send, permit).await?;
+    Ok(if permit.has_ended() { response } else { parked.attach(headers, response) })
+}
 
 /// Requests a stream as its only reader. A displaced reader gets a stream that ends without events.
 pub(super) async fn request_exclusive<F: Future<Output = Result<Response, Refusal>>>(

@@ -4,6 +4,7 @@
 //!
 //! The entry node decides what a displaced client gets (`front::response::reattach`).
 
+use super::parked_stream::ParkedStream;
 use bytes::Bytes;
 use ringway_http::body::{BodyError, BodyStream, NextChunk};
 use ringway_runtime::MutexExt;
@@ -37,6 +38,7 @@ struct ReaderList {
     closed: Option<Instant>,
     /// Whether this node no longer owns the session.
     is_gone: bool,
+    parked: Option<Arc<ParkedStream>>,
 }
 
 /// A stream's reader, registered before its request is sent upstream.
@@ -90,6 +92,9 @@ impl StreamReaders {
     pub(super) fn end(&self) {
         let mut list = self.0.locked();
         list.is_gone = true;
+        if let Some(parked) = list.parked.take() {
+            parked.close();
+        }
         for reader in std::mem::take(&mut list.readers) {
             reader.end(BodyError::Moved);
         }
@@ -154,6 +159,13 @@ impl ReadPermit {
     /// Returns when the upstream will have noticed that the previous readers are gone.
     fn ready_at(&self) -> Option<Instant> {
         self.readers.0.locked().closed.map(|closed| closed + CLOSE_NOTICE_TIME)
+    }
+
+    /// Returns the session's slot for an unread standalone stream, unless the session is gone.
+    pub(super) fn parked_stream(&self) -> Option<Arc<ParkedStream>> {
+        let mut list = self.readers.0.locked();
+        let is_usable = !list.is_gone && self.reader.stream == Some(SessionStream::Standalone);
+        is_usable.then(|| list.parked.get_or_insert_default().clone())
     }
 
     pub(super) fn record_close(&self) {

@@ -2,8 +2,8 @@
 //! send a code to another site.
 
 use hyper::Uri;
-use ringway_auth::login_forms::{LoginForm, Registration};
-use ringway_auth::redirects;
+use ringway_auth::login::forms::{LoginForm, Registration};
+use ringway_auth::login::redirects;
 use ringway_auth::scopes::Scopes;
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ fn check_forms(form: &LoginForm) {
         callback: "cb".to_owned(),
         audiences: &[],
         scopes,
-        rule_scopes: Vec::new(),
+        rule_scopes: &[],
+        login_params: &BTreeMap::new(),
     };
 
     for pairs in [form.authorization_params(&route), form.token_params(&route), form.result_params()]

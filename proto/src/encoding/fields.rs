@@ -46,6 +46,8 @@ pub enum Field {
     CallerValues = 15,
     /// In `HandOverSession`: for how many milliseconds the session has been unused.
     IdleTime = 16,
+    /// In `CallerNamesListed`: the callers' aliases.
+    CallerAliases = 17,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

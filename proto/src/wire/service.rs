@@ -2,6 +2,7 @@
 //! Nodes before 0.4.0 do not respond. The limits keep each response within one frame.
 
 use super::{FrameKind, WireMessage};
+use crate::encoding::{ExtensionFields, Field};
 use crate::id::{Principal, RouteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -96,17 +97,45 @@ pub struct GetCallerNames {
 }
 
 impl GetCallerNames {
-    pub const CALLERS_MAX: usize = 200;
+    pub const CALLERS_MAX: usize = 100;
+}
+
+/// How operators know a caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallerName {
+    /// The name from which the caller's principal derives, such as a token's subject.
+    pub name: String,
+    /// The value of the route's `caller_claim`.
+    pub alias: Option<String>,
 }
 
 /// Omits the callers that the node does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallerNamesListed {
     pub names: Vec<(Principal, String)>,
+    /// The aliases, by the position in `names`.
+    #[serde(skip)]
+    pub aliases: BTreeMap<usize, String>,
 }
 
 impl CallerNamesListed {
     pub const NAME_CHARS_MAX: usize = 128;
+
+    pub fn new(callers: Vec<(Principal, CallerName)>) -> Self {
+        let aliases =
+            callers.iter().enumerate().filter_map(|(index, (_, known))| Some((index, known.alias.clone()?)));
+        Self {
+            aliases: aliases.collect(),
+            names: callers.into_iter().map(|(caller, known)| (caller, known.name)).collect(),
+        }
+    }
+
+    pub fn into_callers(self) -> impl Iterator<Item = (Principal, CallerName)> {
+        let Self { names, mut aliases } = self;
+        (0..)
+            .zip(names)
+            .map(move |(index, (caller, name))| (caller, CallerName { name, alias: aliases.remove(&index) }))
+    }
 }
 
 impl WireMessage for GetRouteCalls {
@@ -131,6 +160,18 @@ impl WireMessage for GetCallerNames {
 
 impl WireMessage for CallerNamesListed {
     const KIND: FrameKind = FrameKind::CallerNamesListed;
+
+    fn fields(&self) -> ExtensionFields {
+        let mut fields = ExtensionFields::default();
+        if !self.aliases.is_empty() {
+            fields.set(Field::CallerAliases, &self.aliases);
+        }
+        fields
+    }
+
+    fn apply_fields(&mut self, fields: &ExtensionFields) {
+        self.aliases = fields.get(Field::CallerAliases).unwrap_or_default();
+    }
 }
 
 #[cfg(test)]
@@ -150,8 +191,8 @@ mod tests {
         assert_golden(&StderrListed { lines: vec![line] }, "012a00000006010501610162");
         let (caller, hex) = (Principal([7; 16]), "07".repeat(16));
         assert_golden(&GetCallerNames { callers: vec![caller] }, &format!("012b0000001101{hex}"));
-        let names = vec![(caller, "a".into())];
-        assert_golden(&CallerNamesListed { names }, &format!("012c0000001301{hex}0161"));
+        let names = vec![(caller, CallerName { name: "a".into(), alias: None })];
+        assert_golden(&CallerNamesListed::new(names), &format!("012c0000001301{hex}0161"));
     }
 
     #[test]
@@ -161,9 +202,10 @@ mod tests {
         let lines = vec![line; StderrListed::LINES_MAX];
         assert!(encode_frame(&StderrListed { lines }, WireVersion::NEWEST).is_ok());
 
-        let name = (Principal([255; 16]), text(CallerNamesListed::NAME_CHARS_MAX));
+        let name = text(CallerNamesListed::NAME_CHARS_MAX);
+        let name = (Principal([255; 16]), CallerName { alias: Some(name.clone()), name });
         let names = vec![name; GetCallerNames::CALLERS_MAX];
-        assert!(encode_frame(&CallerNamesListed { names }, WireVersion::NEWEST).is_ok());
+        assert!(encode_frame(&CallerNamesListed::new(names), WireVersion::NEWEST).is_ok());
 
         let durations = (0..128).map(|bucket| (u32::MAX - bucket, u64::MAX)).collect();
         let routes = vec![RouteCalls { durations, ..RouteCalls::default() }; GetRouteCalls::ROUTES_MAX];

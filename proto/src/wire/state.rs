@@ -50,6 +50,9 @@ pub struct StateLabel {
     /// The caller's name, for operators. Nodes before 0.4.0 drop this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller_name: Option<String>,
+    /// The value of the route's `caller_claim`. Nodes before 0.5.0 drop this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller_alias: Option<String>,
     /// The session's nonce and home. `None` for a caller's state.
     pub session: Option<(Nonce, NodeRef)>,
     pub content: StateContent,
@@ -61,6 +64,21 @@ impl StateLabel {
 
     pub fn set_caller_name(&mut self, name: &str) {
         self.caller_name = Some(name.chars().take(Self::NAME_CHARS_MAX).collect());
+    }
+
+    /// Records the names that a node has reported for the caller.
+    pub fn update_names(&mut self, known: super::CallerName) {
+        self.set_caller_name(&known.name);
+        self.caller_alias = known.alias.or(self.caller_alias.take());
+    }
+
+    pub fn clear_names(&mut self) {
+        (self.caller_name, self.caller_alias) = (None, None);
+    }
+
+    /// Returns the caller's name for lists.
+    pub fn readable_caller_name(&self) -> Option<&str> {
+        self.caller_alias.as_deref().or(self.caller_name.as_deref())
     }
 
     /// Returns the caller's name, unless it may be truncated.
@@ -211,7 +229,14 @@ impl StateRef {
 impl Record {
     pub fn label(&self, route: String, content: StateContent) -> StateLabel {
         let caller = Some(self.birth.principal).filter(|principal| *principal != Principal::ANYONE);
-        StateLabel { route, caller, caller_name: None, session: Some((self.nonce, self.birth.home)), content }
+        StateLabel {
+            route,
+            caller,
+            caller_name: None,
+            caller_alias: None,
+            session: Some((self.nonce, self.birth.home)),
+            content,
+        }
     }
 
     /// Encodes the record for storage with its `state`, omitting the fields that change between owners.

@@ -14,6 +14,7 @@ use ringway_text::{DecodeError, decode_text, is_unprintable};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Distinguishes API keys from other tokens, also for secret scanners.
 const PREFIX: &str = "rwkey1.";
@@ -29,6 +30,7 @@ pub struct ApiKeys {
     file: PathBuf,
     digests: ArcSwap<Digests>,
     fingerprint: ArcSwap<Fingerprint>,
+    reloads: watch::Sender<()>,
 }
 
 /// A file of API keys is invalid.
@@ -102,7 +104,12 @@ impl ApiKeys {
     pub fn read(file: &Path) -> anyhow::Result<Self> {
         let digests = parse(&std::fs::read(file)?)?;
         let fingerprint = ArcSwap::from_pointee(fingerprint_of(&digests));
-        Ok(Self { file: file.to_owned(), fingerprint, digests: ArcSwap::from_pointee(digests) })
+        Ok(Self {
+            file: file.to_owned(),
+            fingerprint,
+            digests: ArcSwap::from_pointee(digests),
+            reloads: watch::Sender::default(),
+        })
     }
 
     /// Authenticates a request by its API key. Returns `None` if it carries no API key.
@@ -127,6 +134,11 @@ impl ApiKeys {
         **self.fingerprint.load()
     }
 
+    /// Returns a receiver that is notified after the keys have changed.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.reloads.subscribe()
+    }
+
     /// Reloads the file whenever it changes. Never returns.
     pub async fn watch(&self) {
         watch_file(&self.file, |bytes| self.reload(bytes)).await;
@@ -139,6 +151,7 @@ impl ApiKeys {
                 tracing::info!(%file, keys = digests.len(), "the API keys were loaded");
                 self.fingerprint.store(fingerprint_of(&digests).into());
                 self.digests.store(digests.into());
+                self.reloads.send_replace(());
             }
             Err(error) => {
                 tracing::error!(%file, why = error.to_string(), "invalid API key file; keeping the previous keys")
@@ -166,7 +179,12 @@ mod tests {
         let (spare, line) = new_key("alice").expect("a name");
         let file = format!("\u{feff}# scripts\r\n{one}\r\n\r\n  {other}  \r\n{line}");
         let digests = ArcSwap::from_pointee(parse(file.as_bytes()).expect("keys"));
-        let keys = ApiKeys { file: PathBuf::new(), digests, fingerprint: ArcSwap::default() };
+        let keys = ApiKeys {
+            file: PathBuf::new(),
+            digests,
+            fingerprint: ArcSwap::default(),
+            reloads: watch::Sender::default(),
+        };
         let headers_with = |text: &str| {
             let value = HeaderValue::from_str(text).expect("a value");
             Headers::from_iter([(AUTHORIZATION, value)])

@@ -1,8 +1,9 @@
 //! The result of authentication: the caller's identity, or the reason for denial.
 
+use crate::claims::{EMAIL, claim_matches};
 use proto::id::Principal;
 use ring::digest;
-use ringway_config::CallerAttributes;
+use ringway_config::{CallerAttributes, Route};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,11 @@ pub struct CallerIdentity {
     pub issuer: Option<Box<str>>,
     /// The token's subject, the API key's name, or the name given by the trusted proxy.
     pub name: Box<str>,
+    pub(crate) alias: Alias,
+    /// The last second of Unix time in which the caller's token is accepted.
+    pub valid_until_s: Option<u64>,
+    /// Whether the `email` claim may be an address that the caller does not own.
+    pub(crate) has_unverified_email: bool,
     pub(crate) scopes: Vec<Box<str>>,
     /// The URIs of the route's API, if the issuer may have omitted them from `scopes`.
     pub(crate) apis: Arc<[String]>,
@@ -27,7 +33,37 @@ pub struct CallerIdentity {
     pub(crate) claims: BTreeMap<Box<str>, Value>,
 }
 
+/// A caller's readable name: the value of the route's `caller_claim`.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) enum Alias {
+    #[default]
+    NotConfigured,
+    Known(Box<str>),
+    /// The token lacks the claim, so the caller may have any alias.
+    Unknown,
+}
+
 impl CallerIdentity {
+    pub fn alias(&self) -> Option<&str> {
+        if let Alias::Known(alias) = &self.alias { Some(alias) } else { None }
+    }
+
+    /// Returns the first claim that the route or its `auth` requires, and that the caller does not satisfy.
+    pub fn find_unmet<'a>(&self, route: &'a Route) -> Option<UnmetClaim<'a>> {
+        let of_tokens = route.jwt().filter(|_| self.issuer.is_some()).map(|jwt| &jwt.required_claims);
+        of_tokens.into_iter().flatten().chain(&route.required_claims).find_map(|(claim, accepted)| {
+let why = match self.claims.get(claim.as_str()) {
+_ if self.issuer.is_none() => "The route requires claims, which only a token has",
+_ if claim == EMAIL && self.has_unverified_email => "The issuer has not verified the user's email address",
+Some(value) if accepted.iter().any(|accepted| claim_matches(value, accepted)) => return None,
+Some(Value::Null) => "The token lacks a claim that the route requires",
+Some(_) => "The route is not open to this user",
+None => "The issuer has left a required claim out of the token, as it does for users with many groups",
+};
+Some(UnmetClaim { claim, why })
+})
+    }
+
     pub(super) fn named(name: &str) -> Arc<Self> {
         Arc::new(Self { name: name.into(), ..Self::default() })
     }
@@ -48,6 +84,14 @@ impl CallerAttributes for CallerIdentity {
     fn claim(&self, name: &str) -> Option<&Value> {
         if self.issuer.is_some() { self.claims.get(name) } else { Some(&Value::Null) }
     }
+}
+
+/// A required claim that a caller does not satisfy.
+#[derive(Debug)]
+pub struct UnmetClaim<'a> {
+    pub claim: &'a str,
+    /// The message for the caller.
+    pub why: &'static str,
 }
 
 /// Reason why authentication failed.

@@ -2,14 +2,14 @@
 
 use lru::LruCache;
 use proto::id::Principal;
-use proto::wire::CallerNamesListed;
+use proto::wire::{CallerName, CallerNamesListed};
 use std::sync::{PoisonError, RwLock};
 
 /// Limit on remembered callers: about 2 MiB of typical names. An evicted caller is added again by its next request.
 const CALLERS_MAX: usize = 20_000;
 
 #[derive(Debug)]
-pub struct CallerNames(RwLock<LruCache<Principal, String>>);
+pub struct CallerNames(RwLock<LruCache<Principal, CallerName>>);
 
 impl Default for CallerNames {
     fn default() -> Self {
@@ -19,22 +19,29 @@ impl Default for CallerNames {
 }
 
 impl CallerNames {
-    pub fn remember(&self, caller: Principal, name: &str) {
-        if self.0.read().unwrap_or_else(PoisonError::into_inner).contains(&caller) {
+    /// Records a caller's names. A known alias outlasts the caller's requests to routes without one.
+    pub fn remember(&self, caller: Principal, name: &str, alias: Option<&str>) {
+        let alias = alias.map(truncate);
+        let is_current = |known: &CallerName| alias.is_none() || known.alias.as_deref() == alias;
+        if self.0.read().unwrap_or_else(PoisonError::into_inner).peek(&caller).is_some_and(is_current) {
             return;
         }
         let mut names = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        names.put(caller, name.chars().take(CallerNamesListed::NAME_CHARS_MAX).collect());
+        names.put(caller, CallerName { name: truncate(name).to_owned(), alias: alias.map(str::to_owned) });
         if names.len() > CALLERS_MAX {
             names.pop_lru();
         }
     }
 
     /// Returns the known names among `callers`.
-    pub fn find(&self, callers: &[Principal]) -> Vec<(Principal, String)> {
+    pub fn find(&self, callers: &[Principal]) -> Vec<(Principal, CallerName)> {
         let names = self.0.read().unwrap_or_else(PoisonError::into_inner);
         callers.iter().filter_map(|caller| Some((*caller, names.peek(caller)?.clone()))).collect()
     }
+}
+
+fn truncate(name: &str) -> &str {
+    name.char_indices().nth(CallerNamesListed::NAME_CHARS_MAX).map_or(name, |(end, _)| &name[..end])
 }
 
 #[cfg(test)]
@@ -46,10 +53,11 @@ mod tests {
         let caller = |number: usize| Principal((number as u128).to_be_bytes());
         let names = CallerNames::default();
         for number in 0..CALLERS_MAX {
-            names.remember(caller(number), "ann");
+            names.remember(caller(number), "ann", None);
         }
-        names.remember(caller(CALLERS_MAX), &"x".repeat(1_000));
+        names.remember(caller(CALLERS_MAX), &"x".repeat(1_000), None);
         let found = names.find(&[0, 1, CALLERS_MAX].map(caller));
+        let found = Vec::from_iter(found.into_iter().map(|(caller, known)| (caller, known.name)));
         assert_eq!(found, [(caller(1), "ann".into()), (caller(CALLERS_MAX), "x".repeat(128))]);
     }
 }

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(super) const EMAIL: &str = "email";
+
 /// A token's claims. Parsing fails if a named claim is repeated or has the wrong type.
 #[derive(Deserialize, Serialize)]
 pub struct Claims {
@@ -32,12 +34,21 @@ impl Claims {
         !self.others.contains_key("events") && !kinds.any(is_other)
     }
 
-    /// Whether the token is for one of these audiences. Cognito's access tokens have `client_id` in place of `aud`.
+    /// Whether the token is for one of these audiences.
     pub fn has_audience(&self, audiences: &[String]) -> bool {
+        self.audiences().any(|named| audiences.iter().any(|own| own == named))
+    }
+
+    /// Cognito's access tokens have `client_id` in place of `aud`.
+    pub(super) fn audiences(&self) -> impl Iterator<Item = &str> {
         let cognito =
             || self.others.get("client_id").filter(|_| self.string_claim("token_use") == Some("access"));
-        let named = self.others.get("aud").or_else(cognito);
-        named.into_iter().flat_map(string_values).any(|named| audiences.iter().any(|own| own == named))
+        self.others.get("aud").or_else(cognito).into_iter().flat_map(string_values)
+    }
+
+    /// Whether the issuer has verified the `email` claim; `None` if the token does not say.
+    pub(super) fn is_email_verified(&self) -> Option<bool> {
+        self.others.get("email_verified").map(|claim| claim_matches(claim, "true"))
     }
 
     pub fn scopes(&self) -> Vec<Box<str>> {
@@ -76,6 +87,19 @@ impl Claims {
 fn find_claim<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     let nested = |(dot, _)| find_claim(object.get(&name[..dot])?, &name[dot + 1..]);
     object.get(name).filter(|value| !value.is_null()).or_else(|| name.rmatch_indices('.').find_map(nested))
+}
+
+/// Returns whether a claim equals `value`, or is a list that contains it.
+pub(super) fn claim_matches(claim: &Value, value: &str) -> bool {
+    match claim {
+        Value::String(text) => text == value,
+        Value::Array(list) => list.iter().any(|item| claim_matches(item, value)),
+        Value::Bool(_) | Value::Number(_) => {
+            let text = claim.to_string();
+            text == value
+        }
+        Value::Null | Value::Object(_) => false,
+    }
 }
 
 /// Iterates over a claim that is a string or a list of strings.

@@ -1,4 +1,4 @@
-//! The secret of a [`SharedOAuthClient`](crate::SharedOAuthClient). While its file is empty or unreadable, the previous
+//! The secret of a [`SharedOAuthClient`](crate::login::SharedOAuthClient). While its file is empty or unreadable, the previous
 //! secret stays in use.
 
 use ringway_os::file_watch::watch_file;

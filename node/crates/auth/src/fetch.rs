@@ -30,6 +30,8 @@ pub enum IssuerError {
     Fetch(#[from] client::FetchError),
     #[error("answered {0}")]
     Status(StatusCode),
+    #[error("answered {0} with neither a token nor an OAuth error")]
+    NoToken(StatusCode),
     #[error(transparent)]
     Metadata(#[from] serde_json::Error),
     #[error(transparent)]

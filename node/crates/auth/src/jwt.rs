@@ -2,11 +2,11 @@
 //! cached by digest until they expire or the issuer's keys change.
 
 use super::bearer::extract_token;
-use super::caller::{CallerIdentity, Denied, VerifiedCaller as Caller, hash_identity};
-use super::claims::Claims;
-use super::client::SharedOAuthClient;
+use super::caller::{Alias, CallerIdentity, Denied, VerifiedCaller as Caller, hash_identity};
+use super::claims::{Claims, EMAIL};
 use super::key_set::KeySet;
 use super::keys::{IssuerKeys, KeyMiss, KeySnapshot};
+use super::login::{IdToken, LoginSeal, SharedOAuthClient};
 use super::scopes::Scopes;
 use super::signatures::ALGORITHMS;
 use jsonwebtoken::errors::ErrorKind;
@@ -16,14 +16,16 @@ use ring::digest::{SHA256, digest};
 use ringway_config::Jwt;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
-use serde_json::Number;
+use ringway_text::join_list;
+use serde_json::{Number, Value};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Allowed clock skew.
-const LEEWAY_S: u64 = 60;
+pub(crate) const LEEWAY_S: u64 = 60;
 /// Capacity of the token cache. Entries take about 400 bytes: 4 MiB in all.
 const VERIFIED_MAX: usize = 10_000;
 
@@ -34,7 +36,10 @@ pub struct TokenVerifier {
     pub(crate) audiences: Vec<String>,
     pub scopes: Scopes,
     pub shared_client: Option<Arc<SharedOAuthClient>>,
-    /// Names of the claims that tool rules refer to.
+    /// The client whose ID tokens are verified instead of access tokens.
+    id_token_client: Option<String>,
+    caller_claim: Option<String>,
+    /// Names of the claims that settings refer to.
     claims: Mutex<BTreeSet<String>>,
     pub keys: IssuerKeys,
     verified: Mutex<LruCache<[u8; 32], CachedToken>>,
@@ -60,11 +65,17 @@ impl TokenVerifier {
     pub fn new(jwt: &Jwt) -> anyhow::Result<Self> {
         let keys = IssuerKeys::new(&jwt.jwks, jwt.ca.as_ref())?;
         let scopes = Scopes::new(&jwt.scopes, &jwt.required_scopes, &jwt.audiences);
-        let shared_client =
-            jwt.client.as_ref().map(|client| SharedOAuthClient::new(jwt, client, scopes.clone()));
+        let shared_client = jwt.client.as_ref().map(|client| SharedOAuthClient::new(jwt, client));
         Ok(Self {
             scopes,
             shared_client: shared_client.transpose()?.map(Arc::new),
+            id_token_client: jwt
+                .client
+                .as_ref()
+                .filter(|client| client.uses_id_token)
+                .map(|client| client.id.clone()),
+            caller_claim: jwt.caller_claim.clone(),
+            claims: Mutex::new(jwt.required_claims.keys().chain(&jwt.caller_claim).cloned().collect()),
             ..Self::with_keys(jwt.issuer.clone(), jwt.audiences.clone(), keys)
         })
     }
@@ -76,6 +87,8 @@ impl TokenVerifier {
             scopes: Scopes::new(&[], &[], &audiences),
             audiences,
             shared_client: None,
+            id_token_client: None,
+            caller_claim: None,
             claims: Mutex::default(),
             keys,
             verified: Mutex::new(LruCache::new(capacity)),
@@ -92,13 +105,27 @@ impl TokenVerifier {
         }
     }
 
-    pub async fn check(&self, headers: &Headers) -> Result<Caller, Denied> {
-        let token = extract_token(headers)?;
+    /// Authenticates a request by its bearer token, which must have the required scopes.
+    pub async fn check(&self, headers: &Headers, seal: LoginSeal<'_>) -> Result<Caller, Denied> {
+        let mut token = Cow::Borrowed(extract_token(headers)?);
+        if self.id_token_client.is_some() {
+            let foreign = Denied::BadCredentials("The token is not from a login at this route");
+            token = Cow::Owned(seal.open::<IdToken>(&token).ok_or(foreign)?.0);
+        }
+        let caller = self.identify(&token).await?;
+        if !caller.identity.has_scopes(&self.scopes.required) {
+            return Err(Denied::InsufficientScope);
+        }
+        Ok(caller)
+    }
+
+    /// Verifies a token of the issuer.
+    pub(crate) async fn identify(&self, token: &str) -> Result<Caller, Denied> {
         let mut token_digest = [0; 32];
         token_digest.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
         let mut keys = self.keys.snapshot();
         if let Some(caller) = self.cached_caller(&token_digest, keys.version) {
-            return self.require_scopes(caller);
+            return Ok(caller);
         }
 
         let keys_at_arrival = keys.clone();
@@ -122,22 +149,13 @@ impl TokenVerifier {
                         CachedToken { caller: caller.clone(), until_s, version: keys.version },
                     );
                 }
-                self.require_scopes(caller)
+                Ok(caller)
             }
             Err(VerifyError::Invalid(reason)) => Err(Denied::BadCredentials(reason)),
             Err(VerifyError::Key(KeyMiss::UnknownKey)) => Err(unknown_key_error(&keys)),
             Err(VerifyError::Key(KeyMiss::Signature)) => {
                 Err(Denied::BadCredentials("The token's signature is not the issuer's"))
             }
-        }
-    }
-
-    /// Returns the caller if its token has all scopes that the route requires.
-    fn require_scopes(&self, caller: Caller) -> Result<Caller, Denied> {
-        if caller.identity.has_scopes(&self.scopes.required) {
-            Ok(caller)
-        } else {
-            Err(Denied::InsufficientScope)
         }
     }
 
@@ -159,7 +177,7 @@ impl TokenVerifier {
     fn verify(&self, token: &str, keys: Option<&Arc<KeySet>>) -> Result<(Caller, u64), VerifyError> {
         let header =
             decode_header(token).map_err(|_| VerifyError::Invalid("This is not a JSON Web Token"))?;
-        if header.typ.as_deref().is_some_and(is_non_access_type) {
+        if self.id_token_client.is_none() && header.typ.as_deref().is_some_and(is_non_access_type) {
             return Err(VerifyError::Invalid(NOT_ACCESS_TOKEN));
         }
         if !ALGORITHMS.contains(&header.alg) {
@@ -169,9 +187,8 @@ impl TokenVerifier {
         let mut validation = Validation::new(header.alg);
         validation.leeway = LEEWAY_S;
         validation.validate_nbf = true;
-        validation.set_issuer(&[&self.issuer]);
-        validation.set_audience(&self.audiences);
-        validation.set_required_spec_claims(&["exp", "iss", "sub"]); // `check_claims` requires an audience
+        validation.validate_aud = false;
+        validation.set_required_spec_claims(&["exp", "iss", "sub"]);
         let keys = keys.ok_or(VerifyError::Key(KeyMiss::UnknownKey))?;
         let mut failure = VerifyError::Key(KeyMiss::UnknownKey);
         for key in keys.candidates(header.kid.as_deref(), header.alg) {
@@ -186,29 +203,65 @@ impl TokenVerifier {
         Err(failure)
     }
 
-    /// Runs the checks that the library omits: it accepts an `iss` with several values, for example.
+    /// Checks the claims of a token that the issuer has signed. A mismatch is usually the operator's mistake, so the log
+    /// gets the token's value.
     fn check_claims(&self, claims: &Claims) -> Result<(Caller, u64), VerifyError> {
-        if !claims.may_be_access_token() {
+        let is_id_token = self.id_token_client.is_some();
+        if claims.iss != self.issuer {
+            tracing::info!(found = claims.iss, expected = self.issuer, "the token's iss differs from issuer");
+            return Err(VerifyError::Invalid("The token is from another issuer"));
+        }
+        if !is_id_token && !claims.may_be_access_token() {
             return Err(VerifyError::Invalid(NOT_ACCESS_TOKEN));
         }
-        if !claims.has_audience(&self.audiences) {
-            return Err(VerifyError::Invalid(error_message(&ErrorKind::InvalidAudience)));
+        let audiences = if is_id_token { self.id_token_client.as_slice() } else { &self.audiences };
+        if !claims.has_audience(audiences) {
+            let (found, expected) = (join_list(claims.audiences()), join_list(audiences));
+            tracing::info!(found, expected, "the token's aud is not in audience");
+            return Err(VerifyError::Invalid("The token is for another audience"));
         }
 
         let is_in_time =
             claims.nbf.as_ref().and_then(Number::as_f64).is_none_or(|nbf| nbf <= (now_s() + LEEWAY_S) as f64);
-        if claims.iss != self.issuer || claims.sub.is_empty() || !is_in_time {
+        if claims.sub.is_empty() || !is_in_time {
             return Err(VerifyError::Invalid("The token's claims are not accepted"));
         }
 
         let until_s =
             (claims.exp.as_f64().unwrap_or(0.0).clamp(0.0, u32::MAX as f64) as u64).saturating_add(LEEWAY_S);
+        if until_s < now_s() {
+            return Err(VerifyError::Invalid(error_message(&ErrorKind::ExpiredSignature))); // the library rounds `exp`
+        }
+
+        // Access tokens rarely have `email_verified`, whereas anybody can get an ID token from a public issuer.
+        let has_unverified_email = !claims.is_email_verified().unwrap_or(!is_id_token);
+        let mut selected = claims.select(&self.claims.locked());
+        if has_unverified_email && is_id_token {
+            selected.remove(EMAIL);
+        }
+        let alias = self.caller_claim.as_deref().map_or(Alias::NotConfigured, |claim| {
+            match selected.get(claim).and_then(Value::as_str) {
+                Some(alias) if !(alias.is_empty() || claim == EMAIL && has_unverified_email) => {
+                    Alias::Known(alias.into())
+                }
+                Some(_) | None => {
+                    tracing::info!(
+                        claim,
+                        "the token has no verified text in caller_claim; using its subject"
+                    );
+                    Alias::Unknown
+                }
+            }
+        });
         let identity = CallerIdentity {
+            alias,
+            valid_until_s: Some(until_s),
+            has_unverified_email,
             issuer: Some(claims.iss.as_str().into()),
             name: claims.sub.as_str().into(),
             scopes: claims.scopes(),
             apis: if claims.has_scp_claim() { self.scopes.apis.clone() } else { Arc::default() },
-            claims: claims.select(&self.claims.locked()),
+            claims: selected,
         };
         let principal = hash_identity("jwt", [claims.iss.as_bytes(), claims.sub.as_bytes()]);
         Ok((Caller { principal, identity: Arc::new(identity) }, until_s))
@@ -228,6 +281,9 @@ fn is_non_access_type(typ: &str) -> bool {
 fn unknown_key_error(keys: &KeySnapshot) -> Denied {
     match keys.set {
         None => Denied::KeysUnavailable,
+        Some(_) if keys.is_stale => {
+            Denied::BadCredentials("The token's key is unknown, and the issuer's keys can't be fetched")
+        }
         Some(_) => Denied::BadCredentials("The token is signed with a key that the issuer does not publish"),
     }
 }
@@ -237,14 +293,12 @@ fn error_message(kind: &ErrorKind) -> &'static str {
     match kind {
         ErrorKind::ExpiredSignature => "The token has expired",
         ErrorKind::ImmatureSignature => "The token is not valid yet",
-        ErrorKind::InvalidIssuer => "The token is from another issuer",
-        ErrorKind::InvalidAudience => "The token is for another audience",
         ErrorKind::MissingRequiredClaim(_) => "The token lacks one of exp, iss and sub",
         _ => "The token is malformed",
     }
 }
 
-fn now_s() -> u64 {
+pub(crate) fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 

@@ -4,6 +4,7 @@
 
 use super::fetch::{Authorities, FETCH_TIME_MAX, fetch};
 use super::key_set::KeySet;
+use super::saved_keys::SavedKeys;
 use hyper::Uri;
 use proto::id::Fingerprint;
 use ringway_config::Jwks;
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Bounds how long a revoked key stays valid. New keys are fetched on demand.
@@ -29,6 +31,8 @@ pub(crate) struct KeySnapshot {
     pub set: Option<Arc<KeySet>>,
     /// Incremented on every change; tokens verified with an older version must be verified again.
     pub version: u64,
+    /// Whether the latest fetch has failed, so that the issuer may have other keys.
+    pub is_stale: bool,
     /// Counts of fetches, successful or not. One runs at a time: `finished <= started <= requested <= finished + 1`.
     requested: u64,
     started: u64,
@@ -124,6 +128,7 @@ impl IssuerKeys {
                     requested: 1,
                     started: 1,
                     finished: 1,
+                    is_stale: false,
                 })
             }
         }
@@ -146,18 +151,27 @@ impl IssuerKeys {
         Some(tokio::time::timeout(2 * FETCH_TIME_MAX, fetched).await.ok()?.ok()?.clone())
     }
 
-    /// Keeps the keys up to date. Never returns.
-    pub async fn refresh(&self) {
+    /// Keeps the keys up to date. Fetched keys are saved in `state_dir`. Never returns.
+    pub async fn refresh(&self, state_dir: Option<&Path>) {
         match &self.source {
             KeySource::File(path) => watch_file(path, |bytes| self.reload(bytes, &path.display())).await,
             KeySource::Url { uri, authorities, ca } => {
-                self.refresh_from_url(uri, authorities.clone(), ca.as_deref()).await;
+                let saved = state_dir.map(|dir| SavedKeys::new(dir, uri));
+                self.refresh_from_url(uri, authorities.clone(), ca.as_deref(), saved).await;
             }
         }
     }
 
-    async fn refresh_from_url(&self, uri: &Uri, mut authorities: Authorities, ca: Option<&Path>) {
+    async fn refresh_from_url(
+        &self,
+        uri: &Uri,
+        mut authorities: Authorities,
+        ca: Option<&Path>,
+        saved: Option<SavedKeys>,
+    ) {
         let mut is_healthy = true;
+        // Saves run one at a time and in the background, so that a hung disk can't delay new keys.
+        let mut saving = JoinSet::new();
         loop {
             // The CA file may have been replaced.
             if let Some(Ok(read)) = ca.map(Authorities::read) {
@@ -168,18 +182,34 @@ impl IssuerKeys {
                 snapshot.requested = snapshot.started;
             });
             let fetched = fetch(uri, &authorities).await;
-            let parsed = fetched.and_then(|bytes| Ok(KeySet::parse(&bytes)?));
-            if let Err(error) = &parsed
-                && is_healthy
-            {
-                tracing::warn!(%uri, %error, "can't fetch the issuer's keys; keeping the known ones");
-            } else if parsed.is_ok() && !is_healthy {
-                tracing::info!(%uri, "fetching the issuer's keys works again");
-            }
-            is_healthy = parsed.is_ok();
+            let parsed = fetched.and_then(|bytes| Ok((KeySet::parse(&bytes)?, bytes)));
+            let was_healthy = std::mem::replace(&mut is_healthy, parsed.is_ok());
+            let set = match parsed {
+                Ok((set, json)) => {
+                    if !was_healthy {
+                        tracing::info!(%uri, "fetching the issuer's keys works again");
+                    }
+                    if let Some(saved) = saved.clone()
+                        && (saving.is_empty() || saving.try_join_next().is_some())
+                    {
+                        saving.spawn(async move {
+                            if let Err(error) = saved.store(&json).await {
+                                tracing::warn!(%error, "can't save the issuer's keys in state_dir");
+                            }
+                        });
+                    }
+                    Some(set)
+                }
+                Err(error) if was_healthy => {
+                    tracing::warn!(%uri, %error, "can't fetch the issuer's keys; keeping the known ones");
+                    self.fall_back(uri, saved.as_ref()).await
+                }
+                Err(_) => None,
+            };
             self.snapshot.send_modify(|snapshot| {
                 snapshot.finished += 1;
-                if let Ok(set) = parsed {
+                snapshot.is_stale = !is_healthy;
+                if let Some(set) = set {
                     snapshot.set = Some(Arc::new(set));
                     snapshot.version += 1;
                 }
@@ -192,6 +222,18 @@ impl IssuerKeys {
             )
             .await;
         }
+    }
+
+    /// Returns the saved keys if no others are known.
+    async fn fall_back(&self, uri: &Uri, saved: Option<&SavedKeys>) -> Option<KeySet> {
+        let loaded = saved.filter(|_| self.snapshot.borrow().set.is_none())?.load().await;
+        match &loaded {
+            Ok(_) => tracing::info!(%uri, "using the issuer's keys that are saved in state_dir"),
+            Err(error) => {
+                tracing::warn!(%uri, %error, "no saved keys either: this node refuses tokens until the issuer is back")
+            }
+        }
+        loaded.ok()
     }
 
     fn reload(&self, bytes: &[u8], from: &dyn std::fmt::Display) {
@@ -267,7 +309,7 @@ pub(crate) mod tests {
         assert_eq!((0..100).filter(|_| limiter.try_acquire(after(3_600))).count(), 5);
     }
 
-    fn key_set(kid: &str) -> String {
+    pub(crate) fn key_set(kid: &str) -> String {
         json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": ED, "kid": kid}]}).to_string()
     }
 
@@ -293,7 +335,7 @@ pub(crate) mod tests {
         let uri = format!("http://{}/jwks", listener.local_addr().expect("bound")).parse().expect("a URL");
         let keys = Arc::new(IssuerKeys::new(&Jwks::Url(uri), None).expect("nothing is read yet"));
         let refreshed = keys.clone();
-        ringway_runtime::spawn(async move { refreshed.refresh().await });
+        ringway_runtime::spawn(async move { refreshed.refresh(None).await });
         (listener, keys)
     }
 

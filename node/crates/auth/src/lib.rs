@@ -5,14 +5,13 @@
 //!
 //! The result is a `Principal`: a digest that identifies the caller, to which sessions are bound. Only the audit trail
 //! and tool rules see the caller's name. The principal derives from issuer and subject, so it is the same for all
-//! tokens of a caller. A stream may outlive the token that opened it.
+//! tokens of a caller.
 
 pub mod api_keys;
 pub mod bearer;
 pub mod caller;
 pub mod caller_names;
 pub mod claims;
-mod client;
 mod client_secret;
 mod fetch;
 pub mod header;
@@ -20,15 +19,14 @@ pub mod jwt;
 mod key_files;
 mod key_set;
 mod keys;
-pub mod login_forms;
+pub mod login;
 pub mod metadata;
 pub mod named;
-pub mod redirects;
+mod saved_keys;
 pub mod scopes;
 pub mod signatures;
 pub mod tool_access;
 
-pub use client::SharedOAuthClient;
 pub use client_secret::{ClientSecret, ClientSecretError};
 pub use fetch::IssuerError;
 pub use key_files::KEY_FILE_CHECKS;

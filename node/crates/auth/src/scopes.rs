@@ -75,6 +75,11 @@ impl Scopes {
         own.into_iter().map(|scope| self.qualify(api, scope)).collect()
     }
 
+    /// Returns whether the scopes have Entra's form, in which they also select the API.
+    pub(super) fn select_api(&self) -> bool {
+        self.api_prefix(&[], &[]).is_some()
+    }
+
     /// Returns the prefix that short names need in a login, if the issuer is known to shorten names.
     fn api_prefix<'a>(&'a self, granted: &[Box<str>], needed: &'a [String]) -> Option<&'a str> {
         let is_granted = |scope: &str| granted.iter().any(|other| **other == *scope);

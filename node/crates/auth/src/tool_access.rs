@@ -1,8 +1,8 @@
 //! Decides which tools of a route a caller may see and call, by the route's rules.
 
-use super::caller::CallerIdentity;
+use super::caller::{Alias, CallerIdentity};
+use super::claims::claim_matches;
 use ringway_config::ToolRule;
-use serde_json::Value;
 use wildmatch::WildMatch;
 
 /// Whether a caller may use a tool.
@@ -36,7 +36,19 @@ pub fn decide_access<'a>(rules: &'a [ToolRule], caller: Option<&CallerIdentity>,
 /// Returns whether the rule applies to this caller, ignoring scopes.
 fn applies_to(rule: &ToolRule, caller: Option<&CallerIdentity>) -> bool {
     let is_named = |names: &[WildMatch]| {
-        caller.is_some_and(|caller| names.iter().any(|name| name.matches(&caller.name)))
+        let is_listed = |own: &str| names.iter().any(|name| name.matches(own));
+        caller.is_some_and(|caller| {
+            is_listed(&caller.name)
+                || match &caller.alias {
+                    Alias::NotConfigured => false,
+                    // Issuers keep the capitals with which an address was entered.
+                    Alias::Known(alias) => {
+                        is_listed(alias) || (alias.contains('@') && is_listed(&alias.to_ascii_lowercase()))
+                    }
+                    // Otherwise a caller could escape a deny rule by asking for a token without the claim.
+                    Alias::Unknown => rule.denies && !names.is_empty(),
+                }
+        })
     };
     let has_claim = |name: &String, value: &String| {
         caller.is_some_and(|caller| match caller.claims.get(name.as_str()) {
@@ -50,23 +62,10 @@ fn applies_to(rule: &ToolRule, caller: Option<&CallerIdentity>) -> bool {
         && rule.claims.iter().all(|(name, value)| has_claim(name, value))
 }
 
-/// Returns whether a claim equals `value`, or is a list that contains it.
-fn claim_matches(claim: &Value, value: &str) -> bool {
-    match claim {
-        Value::String(text) => text == value,
-        Value::Array(list) => list.iter().any(|item| claim_matches(item, value)),
-        Value::Bool(_) | Value::Number(_) => {
-            let text = claim.to_string();
-            text == value
-        }
-        Value::Null | Value::Object(_) => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn rule(name: &str) -> ToolRule {
         ToolRule { names: vec![WildMatch::new(name)], ..ToolRule::default() }
@@ -80,6 +79,22 @@ mod tests {
         assert_eq!(decide_access(&rules, Some(&caller), "a"), Access::Denied);
         caller.claims.insert("groups".into(), Value::Null);
         assert_eq!(decide_access(&rules, Some(&caller), "a"), Access::Granted(&rules[1]));
+    }
+
+    #[test]
+    fn deny_rule_matches_subject_alias_and_unknown_alias() {
+        let callers = Some(["bob@corp.test", "id-7"].map(WildMatch::new).into());
+        let rules = [ToolRule { denies: true, callers, ..rule("*") }, rule("*")];
+        for (name, alias, is_denied) in [
+            ("id-1", Alias::Known("ann@corp.test".into()), false),
+            ("id-7", Alias::Known("ann@corp.test".into()), true),
+            ("id-2", Alias::Known("Bob@corp.test".into()), true),
+            ("id-2", Alias::Unknown, true),
+            ("id-2", Alias::NotConfigured, false),
+        ] {
+            let caller = CallerIdentity { name: name.into(), alias, ..CallerIdentity::default() };
+            assert_eq!(decide_access(&rules, Some(&caller), "a") == Access::Denied, is_denied, "{caller:?}");
+        }
     }
 
     #[test]

@@ -52,7 +52,7 @@ fn open(client: Client, members: &[MemberSession]) -> Pipe {
                 () = merger.stopped() => None,
             };
             let Some(ServerBoundMessage { message, origin }) = message else { return };
-            merger.handle(&message, origin);
+            merger.handle(&message, origin).await;
         }
     });
     Pipe { needs_client_info: true, state, ..Pipe::new(to, from) }

@@ -107,6 +107,12 @@ impl Connector {
         })
     }
 
+    pub(crate) fn has_api_key(&self) -> bool {
+        let mut headers =
+            self.headers.get(AUTHORIZATION).map(|value| (AUTHORIZATION, value.clone())).into_iter().collect();
+        ringway_auth::api_keys::strip_key(&mut headers).is_some()
+    }
+
     /// Creates a connector for a local cluster, with `callers` test users unless the flags name a user.
     pub(crate) fn local(args: &ClientArgs, setup: &mut Setup, callers: usize) -> Result<Self, CliError> {
         let mut connector = Self::new(args)?;

@@ -2,7 +2,8 @@
 
 use super::raw::{ConfigErrors, ConfigTable, Located, Location, StringOrTable, parse_file, resolve_path};
 use super::url::redacted;
-use crate::auth_settings::{Auth, Jwks, Jwt, RegisteredClient};
+use crate::auth_settings::{Auth, Jwks, Jwt};
+use crate::{claims, login};
 use hyper::Uri;
 use hyper::header::HeaderName;
 use ipnet::IpNet;
@@ -168,7 +169,25 @@ fn read_jwt(
 
     let jwks = table.take_string("jwks", errors);
     let ca = table.take_string("ca", errors);
-    let client = read_client(&mut table, issuer.as_ref(), base_dir, checks, errors);
+    let client = login::read_client(&mut table, issuer.as_ref(), base_dir, checks, errors);
+    if client.as_ref().is_some_and(|client| client.uses_id_token) {
+        if !required_scopes.is_empty() {
+            errors.add(
+                location,
+                "an ID token has no scopes: with use_id_token, replace required_scopes by require",
+            );
+        } else if scopes.is_empty() {
+            scopes = ["openid", "email"].map(str::to_owned).into();
+        } else if !scopes.iter().any(|scope| scope == "openid") {
+            errors.add(location, "use_id_token needs \"openid\" in scopes");
+        }
+    }
+
+    let required_claims = claims::read_required(&mut table, errors);
+    let caller_claim = table.take_string("caller_claim", errors);
+    if let Some(empty) = caller_claim.as_ref().filter(|setting| setting.value.trim().is_empty()) {
+        errors.add(empty.location, "caller_claim is empty: name a claim, such as \"email\"");
+    }
     table.finish(errors);
     for (key, is_set) in [
         ("issuer", issuer.as_ref().is_some_and(|setting| !setting.value.is_empty())),
@@ -202,54 +221,15 @@ fn read_jwt(
         audiences,
         scopes,
         required_scopes,
+        required_claims: required_claims.map(|setting| setting.value).unwrap_or_default(),
+        caller_claim: caller_claim.map(|setting| setting.value),
         client,
         jwks,
         ca: ca.map(|setting| setting.value),
     })
 }
 
-/// Reads `client_id` and its related keys.
-fn read_client(
-    table: &mut ConfigTable<'_>,
-    issuer: Option<&Located<String>>,
-    base_dir: Option<&Path>,
-    checks: KeyFileChecks,
-    errors: &mut ConfigErrors,
-) -> Option<RegisteredClient> {
-    let id = table.take_string("client_id", errors);
-    let secret_file = table.take_string("client_secret_file", errors);
-    let redirects = table.take_strings("redirects", errors);
-    let dependent_location = secret_file
-        .as_ref()
-        .map(|setting| setting.location)
-        .or(redirects.as_ref().map(|setting| setting.location));
-    let Some(id) = id else {
-        if let Some(location) = dependent_location {
-            errors.add(location, "client_secret_file and redirects require client_id");
-        }
-        return None;
-    };
-
-    // The issuer's metadata is fetched from this URL.
-    if issuer.is_some_and(|issuer| !issuer.value.starts_with("https://") && !is_loopback_url(&issuer.value)) {
-        errors.add(id.location, "client_id requires issuer to be an https:// URL");
-    }
-    let secret_file = secret_file.map(|setting| {
-        let path = resolve_path(base_dir, &setting.value);
-        if let Err(error) = (checks.client_secret)(&path) {
-            errors.add(setting.location, error);
-        }
-        path
-    });
-    let redirects = redirects.map(|setting| setting.value).unwrap_or_default();
-    Some(RegisteredClient {
-        id: id.value,
-        secret_file,
-        redirects: redirects.into_iter().map(|setting| setting.value).collect(),
-    })
-}
-
-fn is_loopback_url(url: &str) -> bool {
+pub(super) fn is_loopback_url(url: &str) -> bool {
     let host = url.parse::<Uri>().ok().and_then(|url| url.host().map(str::to_owned)).unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host == "localhost" || address.is_ok_and(|address| address.is_loopback())

@@ -19,7 +19,15 @@ pub enum Auth {
 impl Auth {
     /// Returns whether callers may present an issuer's tokens.
     pub fn accepts_tokens(&self) -> bool {
-        matches!(self, Self::Jwt(_) | Self::ApiKeys(_, Some(_)))
+        self.jwt().is_some()
+    }
+
+    pub fn jwt(&self) -> Option<&Jwt> {
+        match self {
+            Self::Jwt(jwt) => Some(jwt),
+            Self::ApiKeys(_, jwt) => jwt.as_ref(),
+            Self::Header(_) => None,
+        }
     }
 }
 
@@ -33,6 +41,10 @@ pub struct Jwt {
     pub scopes: Vec<String>,
     /// Scopes that every token must have.
     pub required_scopes: Vec<String>,
+    /// Claims that every token must have.
+    pub required_claims: RequiredClaims,
+    /// The claim with a caller's readable name.
+    pub caller_claim: Option<String>,
     /// Lent to MCP clients that can't register themselves at the issuer.
     pub client: Option<RegisteredClient>,
     pub jwks: Jwks,
@@ -40,13 +52,28 @@ pub struct Jwt {
     pub ca: Option<PathBuf>,
 }
 
+impl Jwt {
+    /// Returns whether callers are identified by ID tokens instead of access tokens.
+    pub fn uses_id_token(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.uses_id_token)
+    }
+}
+
+/// The accepted values of each claim. A token must have one of the values of every claim.
+pub type RequiredClaims = BTreeMap<String, Vec<String>>;
+
 /// A client that an operator has registered at the issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisteredClient {
     pub id: String,
     pub secret_file: Option<PathBuf>,
-    /// Allowed redirect URIs in addition to loopback, as patterns of `auth::redirects`.
-    pub redirects: Vec<String>,
+    /// Allowed redirect URIs in addition to loopback, as patterns of `auth::redirects`. `None` selects the default.
+    pub redirects: Option<Vec<String>>,
+    /// The `consent` setting. [`Route::asks_consent`](crate::Route::asks_consent) has the effective value.
+    pub(crate) consent: Option<bool>,
+    /// Parameters of the issuer's login that override the client's. An empty value removes the parameter.
+    pub login_params: BTreeMap<String, String>,
+    pub uses_id_token: bool,
 }
 
 /// The source of the issuer's keys.

@@ -1,7 +1,7 @@
 //! Editions: the table of defaults that have changed.
 //!
 //! A released default never changes for an existing file. A later edition replaces the default, and each entry has a
-//! route setting that overrides it in any edition. No other code depends on the edition.
+//! setting that overrides it in any edition. No other code depends on the edition.
 
 use super::raw::{ConfigErrors, ConfigTable, Located};
 use ringway_text::join_list;
@@ -29,40 +29,61 @@ impl fmt::Display for Edition {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SafeDefault {
     since: Edition,
-    /// The route setting with the same effect.
+    /// The setting with the same effect, and the table that it belongs in.
     setting: &'static str,
+    table: &'static str,
     /// What happens in earlier editions.
     risk: &'static str,
 }
 
+const ROUTE: &str = "the route";
+
 pub(super) const DROPS_VERIFIED_TOKEN: SafeDefault = SafeDefault {
     since: Edition(2027),
     setting: r#"authorization = "drop""#,
+    table: ROUTE,
     risk: "the server receives each caller's token, and can use the token at other routes",
 };
 pub(super) const PLAIN_ROUTE_INHERITS_AUTH: SafeDefault = SafeDefault {
     since: Edition(2027),
     setting: r#"auth = "inherit""#,
+    table: ROUTE,
     risk: "a plain HTTP route is open to anyone, despite the top-level auth",
+};
+pub(super) const ASKS_CONSENT: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: "consent = true",
+    table: "auth's jwt",
+    risk: "an application gets a logged-in user's tokens without the user's consent",
+};
+pub(super) const RECHECKS_PLAIN_STREAMS: SafeDefault = SafeDefault {
+    since: Edition(2027),
+    setting: "recheck_streams = true",
+    table: ROUTE,
+    risk: "WebSockets and event streams stay open after their token has expired or their key is revoked",
 };
 pub(super) const PRIVATE_HOME: SafeDefault = SafeDefault {
     since: Edition(2027),
     setting: r#"home = "private""#,
+    table: ROUTE,
     risk: "all users share the files in the node's home directory, which may include logins",
 };
 pub(super) const WORKS_IN_STATE_FOLDER: SafeDefault = SafeDefault {
     since: Edition(2027),
     setting: r#"cwd = "{state}""#,
+    table: ROUTE,
     risk: "files with relative paths go to the node's working directory, which is shared and not saved",
 };
 pub(super) const WITHHOLDS_ROOTS: SafeDefault = SafeDefault {
     since: Edition(2027),
     setting: r#"roots = "none""#,
+    table: ROUTE,
     risk: "a client's roots can move the server out of its state folder",
 };
 pub(super) const REFUSES_UNATTRIBUTED_REQUESTS: SafeDefault = SafeDefault {
     since: Edition(2027),
     setting: r#"unattributed_requests = "refuse""#,
+    table: ROUTE,
     risk: "a question from the shared server can reach the wrong caller",
 };
 
@@ -114,9 +135,9 @@ impl Defaults {
     }
 
     pub(super) fn into_warnings(self) -> Vec<String> {
-        let warning = |(SafeDefault { since, setting, risk }, routes)| {
+        let warning = |(SafeDefault { since, setting, table, risk }, routes)| {
             format!(
-                "unsafe default on {}: {risk}; add {setting} to the route, or edition = \"{since}\" at the top of \
+                "unsafe default on {}: {risk}; add {setting} to {table}, or edition = \"{since}\" at the top of \
                  the file",
                 join_list(routes)
             )

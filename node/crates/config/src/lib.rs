@@ -3,6 +3,7 @@
 //! Settings come from flags, environment variables and a TOML file. [`raw`] reads the raw settings and
 //! collects errors with their locations; [`Config`] is the validated result.
 
+mod access;
 mod addresses;
 mod affinity;
 mod audit;
@@ -11,6 +12,7 @@ mod auth_settings;
 mod backup;
 mod build;
 mod caller_values;
+mod claims;
 mod collector;
 mod command;
 mod confidential;
@@ -26,6 +28,7 @@ mod launch;
 mod limits;
 mod literal_references;
 mod log_filter;
+mod login;
 mod merge;
 mod outgoing_proxy;
 mod pasted;
@@ -61,7 +64,7 @@ pub use addresses::OwnAddress;
 pub use affinity::{AffinityKey, Protocol, is_mirrored};
 pub use audit::AuditTarget;
 pub use auth::KeyFileChecks;
-pub use auth_settings::{Auth, Jwks, Jwt, RegisteredClient, ToolRule};
+pub use auth_settings::{Auth, Jwks, Jwt, RegisteredClient, RequiredClaims, ToolRule};
 pub use backup::{BackupSettings, BackupTarget};
 pub use build::{load, load_file};
 pub use caller_values::{CallerAttributes, CallerValues, decode_caller_values, encode_caller_values};

@@ -69,7 +69,13 @@ fn read_member(
     if route.is_none() {
         errors.add(location, "merge: a member needs the path of a route, as in { route = \"/github\" }");
     }
-    Some(MergedMember { route: route?.value, prefix, passed_headers: Vec::new(), location })
+    Some(MergedMember {
+        route: route?.value,
+        prefix,
+        passed_headers: Vec::new(),
+        requires_claims: false,
+        location,
+    })
 }
 
 /// Checks each merged route against its members, and applies the members' settings that concern it.
@@ -85,6 +91,7 @@ pub(super) fn resolve_members(routes: &mut [Route], errors: &mut ConfigErrors) {
                 errors.add(member.location, format!("merge: the route {:?} {conflict}", member.route));
             }
             member.passed_headers = passed_headers(route);
+            member.requires_claims = !route.required_claims.is_empty();
             let values = route.caller_values.clone();
             // The merged route uses the tools' annotations to decide whether a lost call may be retried.
             let is_trusted = route.trust_annotations;

@@ -1,6 +1,9 @@
 //! A configured route, and path matching.
 
-use super::{AffinityKey, Auth, CallerValues, ChildCommand, MergedMember, Protocol, ToolRule, Upstream};
+use super::{
+    AffinityKey, Auth, CallerValues, ChildCommand, Jwt, MergedMember, Protocol, RequiredClaims, ToolRule,
+    Upstream,
+};
 use proto::id::RouteId;
 use proto::protocol::OnLoss;
 use std::sync::Arc;
@@ -34,6 +37,12 @@ pub struct Route {
     pub trust_annotations: bool,
     /// How callers are authenticated, if they are.
     pub auth: Option<Arc<Auth>>,
+    /// The claims that a caller needs for this route, in addition to those that `auth` requires.
+    pub required_claims: RequiredClaims,
+    /// Whether the login proxy asks users to approve each client.
+    pub asks_consent: bool,
+    /// Whether a stream ends with the token or API key that has opened it.
+    pub rechecks_streams: bool,
     /// The request values that the route's settings refer to. On a merged route, includes those of the members.
     pub caller_values: CallerValues,
     /// Rules for which tools callers may use; `None` allows all.
@@ -117,7 +126,21 @@ impl Route {
         matches!(*self.upstreams, [Upstream::Merged])
     }
 
-    /// Returns whether every caller that `other` admits may use this route too.
+    pub fn jwt(&self) -> Option<&Jwt> {
+        self.auth.as_ref()?.jwt()
+    }
+
+    /// Returns whether callers present a token or an API key.
+    pub fn has_credentials(&self) -> bool {
+        matches!(self.auth.as_deref(), Some(Auth::Jwt(_) | Auth::ApiKeys(..)))
+    }
+
+    /// Returns the scopes that this route's tool rules name.
+    pub fn rule_scopes(&self) -> impl Iterator<Item = &String> {
+        self.tools.iter().flatten().flat_map(|rule| &rule.scopes)
+    }
+
+    /// Returns whether a caller that `other` has authenticated is authenticated for this route too.
     pub fn accepts_callers_of(&self, other: &Self) -> bool {
         self.auth.is_none() || self.auth == other.auth
     }

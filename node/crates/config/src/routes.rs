@@ -1,5 +1,6 @@
 //! Reads and validates the routes of a configuration.
 
+use super::access::AccessSettings;
 use super::auth::KeyFileChecks;
 use super::edition::{self, Defaults};
 use super::literal_references::LiteralReferences;
@@ -81,6 +82,7 @@ pub(super) fn read(
         };
         let mut shorthand = Route { auth, ..mcp_route("/mcp".into(), upstreams) };
         defaults.forget_route(&shorthand.path);
+        AccessSettings::default().apply(&mut shorthand, location, defaults, errors);
         SeparationSettings::default().apply(&mut shorthand, defaults, errors);
         let before = routes.len();
         routes.retain(|route| route.id != shorthand.id);
@@ -187,6 +189,7 @@ fn read_route(
     };
 
     read_options(&mut table, &mut route, errors);
+    AccessSettings::read(&mut table, errors).apply(&mut route, location, context.defaults, errors);
     SeparationSettings::read(&mut table, errors).apply(&mut route, context.defaults, errors);
     table.reject_node_keys(crate::keys::is_node_key, errors);
     table.finish(errors);
@@ -325,6 +328,9 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         body_len_max: BODY_LEN_MAX_DEFAULT,
         trust_annotations: true,
         auth: None,
+        required_claims: Default::default(),
+        asks_consent: false,
+        rechecks_streams: false,
         tools: None,
         audits_arguments: false,
     }

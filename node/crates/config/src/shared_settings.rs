@@ -77,8 +77,20 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
         route.auth.as_deref().map(auth_json),
         first_with_same_auth,
     ]);
-    let settings = with_setting(released, "call_timeout", route.call_timeout.map(|time| json!(time)));
-    with_setting(settings, "sessionless", route.sessionless.map(Value::from))
+    let usually_rechecks = route.speaks_mcp() && route.has_credentials();
+    with_settings(
+        released,
+        [
+            ("call_timeout", route.call_timeout.map(|time| json!(time))),
+            ("sessionless", route.sessionless.map(Value::from)),
+            ("consent", route.asks_consent.then_some(json!(true))),
+            (
+                "recheck_streams",
+                (route.rechecks_streams != usually_rechecks).then(|| json!(route.rechecks_streams)),
+            ),
+            ("require", (!route.required_claims.is_empty()).then(|| json!(route.required_claims))),
+        ],
+    )
 }
 
 fn key_json(key: &AffinityKey) -> Value {
@@ -99,13 +111,32 @@ fn auth_json(auth: &Auth) -> Value {
 }
 
 fn jwt_json(jwt: &Jwt) -> Value {
-    let Jwt { issuer, audiences, scopes, required_scopes, client, jwks, ca: _ } = jwt;
-    let client = client.as_ref().map(|client| json!([client.id, sorted(&client.redirects)]));
+    let Jwt {
+        issuer,
+        audiences,
+        scopes,
+        required_scopes,
+        required_claims,
+        caller_claim,
+        client,
+        jwks,
+        ca: _,
+    } = jwt;
+    let params = client.as_ref().map(|client| &client.login_params).filter(|params| !params.is_empty());
+    let client = client.as_ref().map(|client| json!([client.id, sorted(client.redirects.iter().flatten())]));
     let url = match jwks {
         Jwks::Url(url) => Some(url.to_string()),
         Jwks::File(_) => None,
     };
-    json!([issuer, sorted(audiences), sorted(scopes), sorted(required_scopes), client, url])
+    with_settings(
+        json!([issuer, sorted(audiences), sorted(scopes), sorted(required_scopes), client, url]),
+        [
+            ("caller_claim", caller_claim.as_ref().map(|claim| json!(claim))),
+            ("login_params", params.map(|params| json!(params))),
+            ("require", (!required_claims.is_empty()).then(|| json!(required_claims))),
+            ("use_id_token", jwt.uses_id_token().then_some(json!(true))),
+        ],
+    )
 }
 
 fn upstream_json(upstream: &Upstream) -> Value {
@@ -128,15 +159,15 @@ fn server_json(HttpServer { url, settings }: &HttpServer) -> Value {
         settings.tls_name,
         settings.health_check,
     ]);
-    with_setting(released, "headers_command", settings.headers_command.as_deref().map(command_json))
+    with_settings(released, [("headers_command", settings.headers_command.as_deref().map(command_json))])
 }
 
-/// Adds a setting that earlier versions lack, if it is set.
-fn with_setting(others: Value, key: &str, value: Option<Value>) -> Value {
-    match value {
+/// Adds those settings that earlier versions lack and that are set.
+fn with_settings<const N: usize>(released: Value, later: [(&str, Option<Value>); N]) -> Value {
+    later.into_iter().fold(released, |others, (key, value)| match value {
         Some(value) => json!([others, key, value]),
         None => others,
-    }
+    })
 }
 
 fn is_sidecar(url: &UpstreamUrl) -> bool {
@@ -188,5 +219,5 @@ fn command_json(command: &ChildCommand) -> Value {
         ("state_name", command.state_name.as_ref().map(|name| json!(name))),
         ("unattributed_requests", command.refuses_unattributed.then(|| json!("refuse"))),
     ];
-    later.into_iter().fold(released, |others, (key, value)| with_setting(others, key, value))
+    with_settings(released, later)
 }

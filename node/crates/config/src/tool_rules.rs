@@ -4,8 +4,7 @@ use super::Auth;
 use super::raw::{ConfigErrors, ConfigTable, Located, Location};
 use super::rule_conflicts::{Conflict, find_conflicts};
 use crate::auth_settings::ToolRule;
-use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use crate::claims::single_values;
 use wildmatch::WildMatch;
 
 /// The start of the tool error for a call above `calls_per_minute`.
@@ -80,56 +79,18 @@ fn read_rule(
     }
 
     table.finish(errors);
-    let mut flat_claims = BTreeMap::new();
-    if let Some(Located { value, location }) = claims
-        && let Err(error) = flatten("", value, &mut flat_claims)
-    {
-        errors.add(location, error);
-    }
+    let claims = claims.and_then(|Located { value, location }| {
+        single_values(value).map_err(|error| errors.add(location, error)).ok()
+    });
 
     ToolRule {
         names: patterns(names),
         denies,
         callers: callers.is_some().then(|| patterns(strings(callers))),
         scopes: strings(scopes),
-        claims: flat_claims,
+        claims: claims.unwrap_or_default(),
         calls_per_minute: limit.map(|setting| u32::try_from(setting.value).unwrap_or(u32::MAX)),
     }
-}
-
-/// A rule's `claim` is invalid. Holds the claim's name.
-#[derive(Debug, thiserror::Error)]
-enum ClaimError {
-    #[error("claim {0}: expected one value; write a rule for each alternative")]
-    NotOneValue(String),
-    #[error("claim {0} is set twice")]
-    Duplicate(String),
-}
-
-/// TOML reads the unquoted key `realm_access.roles` as nested tables. This restores the dotted name.
-fn flatten(
-    prefix: &str,
-    table: Map<String, Value>,
-    claims: &mut BTreeMap<String, String>,
-) -> Result<(), ClaimError> {
-    for (key, value) in table {
-        let name = format!("{prefix}{key}");
-        let text = match value {
-            Value::Object(nested) if !nested.is_empty() => {
-                flatten(&format!("{name}."), nested, claims)?;
-                continue;
-            }
-            Value::String(text) => text,
-            Value::Bool(_) | Value::Number(_) => value.to_string(),
-            Value::Null | Value::Array(_) | Value::Object(_) => {
-                return Err(ClaimError::NotOneValue(name));
-            }
-        };
-        if claims.insert(name.clone(), text).is_some() {
-            return Err(ClaimError::Duplicate(name));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

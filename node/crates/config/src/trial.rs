@@ -46,7 +46,8 @@ impl TrialOverrides {
     pub(super) fn replace_api_keys(&self, routes: &mut [Route]) {
         let Some(file) = &self.api_keys else { return };
         for route in routes {
-            if matches!(route.auth.as_deref(), Some(Auth::Jwt(_) | Auth::ApiKeys(..))) {
+            if route.has_credentials() {
+                route.required_claims.clear(); // keys have no claims
                 route.auth = Some(Arc::new(Auth::ApiKeys(file.clone(), None)));
             }
         }

@@ -31,6 +31,8 @@ pub struct MergedMember {
     pub prefix: String,
     /// The client's headers that this member gets and others don't, since they may hold credentials.
     pub passed_headers: Vec<HeaderName>,
+    /// Whether the member's route has `require`.
+    pub requires_claims: bool,
     pub(super) location: Option<Location>,
 }
 

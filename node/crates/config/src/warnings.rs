@@ -24,6 +24,7 @@ pub(super) fn find(routes: &[Arc<Route>]) -> impl Iterator<Item = String> {
         .chain(missing_programs(routes))
         .chain(withheld_variables(routes))
         .chain(misplaced_auth_warning(routes))
+        .chain(crate::access::audience_warnings(routes))
         .chain(no_routes)
 }
 

@@ -68,7 +68,8 @@ pub(crate) async fn store_for_peer(
 
 async fn write(volume: &Volume, label: StateLabel, record: &Record, state: &StateRef) -> Result<()> {
     let mut draft = volume.draft().await;
-    draft.head.label = StateLabel { caller_name: draft.head.label.caller_name.take(), ..label };
+    let StateLabel { caller_name, caller_alias, .. } = std::mem::take(&mut draft.head.label);
+    draft.head.label = StateLabel { caller_name, caller_alias, ..label };
     draft.touch();
 
     let mut manifest = draft.manifest().await?;

@@ -87,7 +87,10 @@ pub(crate) fn describe_caller(
 
 /// Returns whether a member with this route can be listed without a caller.
 pub fn can_prepare(route: &Route) -> bool {
-    !(may_know_caller(route) || route.keeps_state() || (route.auth.is_some() && route.tools.is_some()))
+    !(may_know_caller(route)
+        || !route.required_claims.is_empty()
+        || route.keeps_state()
+        || (route.auth.is_some() && route.tools.is_some()))
 }
 
 /// Returns whether a member's lists may depend on the caller. Only a stdio command that starts in the same way and

@@ -122,7 +122,9 @@ impl Call {
 
         let noun = if kind == ListKind::Tools { "tool" } else { "prompt" };
         let json = self.request.json.clone();
-        match resolved {
+        match resolved
+            .and_then(|found| if found.0.member.is_excluded { Err(Unresolved::Unknown) } else { Ok(found) })
+        {
             Ok((mount, own)) if own == name => Ok((mount, json)),
             Ok((mount, own)) => Ok((mount, edit::replace(json, path, |_| Value::from(own).to_string()))),
             Err(Unresolved::Unknown) => {

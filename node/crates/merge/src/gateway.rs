@@ -37,6 +37,10 @@ pub trait Gateway: Debug + Send + Sync {
     /// Returns whether the rules of the request's member refuse `tool` only because the caller's token lacks scopes.
     fn needs_scopes(&self, request: MemberRequest, tool: String) -> BoxFuture<bool>;
 
+    /// Returns whether the caller has the claims that the request's member requires, or `None` if the caller's
+    /// credentials can't be verified now.
+    fn admits(&self, request: MemberRequest) -> BoxFuture<Option<bool>>;
+
     /// Ends the session of a stdio member, and keeps its durable state. Returns `None` for members that this
     /// node knows to be of another kind.
     fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>>;
@@ -124,7 +128,26 @@ impl Client {
 
     pub(crate) fn has_scope_rules(&self, member: &str) -> bool {
         let Some(route) = self.gateway.route(RouteId::from_path(member)) else { return false };
-        route.tools.iter().flatten().any(|rule| !rule.scopes.is_empty())
+        route.rule_scopes().next().is_some()
+    }
+
+    /// Returns the positions of the members of `merged` whose `require` excludes the caller. While the caller's claims
+    /// are unknown, `was_admitted` decides; the member's route still checks each request.
+    pub(crate) async fn excluded_members(
+        &self,
+        merged: &Route,
+        headers: &Arc<Headers>,
+        was_admitted: impl Fn(&str) -> bool,
+    ) -> Vec<usize> {
+        let mut excluded = Vec::new();
+        for (index, member) in merged.members.iter().enumerate().filter(|(_, member)| member.requires_claims)
+        {
+            let verdict = self.gateway.admits(self.request(Method::POST, &member.route, None, headers)).await;
+            if !verdict.unwrap_or_else(|| was_admitted(&member.route)) {
+                excluded.push(index);
+            }
+        }
+        excluded
     }
 
     pub(crate) fn is_stdio(&self, member: &str) -> bool {

@@ -41,7 +41,8 @@ pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, 
             }
         }
 
-        while mounts.iter().all(|mount| mount.member.capabilities().is_none()) {
+        let admitted = || mounts.iter().filter(|mount| !mount.member.is_excluded);
+        while admitted().next().is_some() && admitted().all(|mount| mount.member.capabilities().is_none()) {
             if let Some(error) = error_if_all_members_failed(mounts, id) {
                 return error;
             }
@@ -125,7 +126,7 @@ fn longest_wait(context: &Context, member: &str) -> Duration {
 fn error_if_all_members_failed(mounts: &[Mount], id: &RawValue) -> Option<ErrorResponse> {
     let mut reason = Reason::Overloaded;
     let mut details = Vec::new();
-    for Mount { member, .. } in mounts {
+    for Mount { member, .. } in mounts.iter().filter(|mount| !mount.member.is_excluded) {
         let SessionState::Failed(failure) = &*member.state.borrow() else { return None };
         if !matches!(failure.reason, Reason::Overloaded | Reason::Limited(_)) {
             reason = Reason::UpstreamUnreachable;

@@ -12,7 +12,7 @@ use crate::task_ids::ClientTasks;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
-use proto::wire::MemberSession;
+use proto::wire::{MemberSession, Reason};
 use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_http::response::Response;
 use ringway_mcp::{Id, Message, edit};
@@ -64,6 +64,8 @@ pub(crate) struct Startup {
 pub(crate) struct Member {
     /// The member route's path.
     pub(crate) path: String,
+    /// Whether the member's `require` excludes the caller.
+    pub(crate) is_excluded: bool,
     pub(crate) context: Arc<Context>,
     pub(crate) state: watch::Sender<SessionState>,
     pub(crate) startup: watch::Sender<Startup>,
@@ -132,6 +134,7 @@ impl Member {
         let is_used = matches!(state, SessionState::Open(_));
         let member = Self {
             path: path.to_owned(),
+            is_excluded: false,
             context: context.clone(),
             startup: watch::Sender::new(Startup { is_used, ..Startup::default() }),
             entry: Mutex::default(),
@@ -152,6 +155,16 @@ impl Member {
             challenge: LastChallenge::default(),
         };
         (Arc::new(member), queued)
+    }
+
+    /// Creates a member that offers nothing and is never opened. It keeps its prefix from the other members.
+    pub(crate) fn excluded(context: &Arc<Context>, path: &str) -> Arc<Self> {
+        let failure = Failure::not_run(Reason::NoUpstream, "it is not open to this caller");
+        let (mut member, _) = Self::new(context, path, SessionState::Failed(failure));
+        Arc::get_mut(&mut member).expect("the member is new").is_excluded = true;
+        *member.expected_capabilities.locked() = Some(0);
+        member.removed.cancel();
+        member
     }
 
     pub(crate) fn list(&self, kind: ListKind) -> &watch::Sender<ListCache> {
@@ -289,9 +302,9 @@ impl Member {
 
 /// Adds the `former` members that `current` lacks, or has under another prefix, to the absent members of `context`.
 pub(crate) fn record_absent(context: &Context, former: &[Mount], current: &[Mount]) {
-    for mount in former {
-        if !current.iter().any(|other| other.member.path == mount.member.path && other.prefix == mount.prefix)
-        {
+    for mount in former.iter().filter(|mount| !mount.member.is_excluded) {
+        let mut usable = current.iter().filter(|other| !other.member.is_excluded);
+        if !usable.any(|other| other.member.path == mount.member.path && other.prefix == mount.prefix) {
             context.absent.locked().add(mount.to_absent());
         }
     }

@@ -5,7 +5,7 @@ use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
-use crate::member::{Mount, record_absent};
+use crate::member::{Member, Mount, record_absent};
 use crate::{handshake, joining, member_ids, task_ids, upkeep};
 use hyper::header::AUTHORIZATION;
 use proto::wire::MemberSession;
@@ -36,6 +36,8 @@ pub struct Merger {
     is_resumed: bool,
     /// The configuration that `mounts` reflects.
     route: Option<Arc<Route>>,
+    /// The positions of the members that exclude the caller.
+    excluded: Vec<usize>,
     mounts: Arc<[Mount]>,
     /// Whether a member may refuse the client's token.
     may_challenge: bool,
@@ -54,6 +56,7 @@ impl Merger {
             resumed: resumed.to_vec(),
             is_resumed: !resumed.is_empty(),
             route: None,
+            excluded: Vec::new(),
             may_challenge: false,
             mounts: Arc::default(),
             cancellations: HashMap::new(),
@@ -72,9 +75,9 @@ impl Merger {
         self.context.stop.cancelled().await;
     }
 
-    /// Handles a client's message without blocking. The first message must be `initialize`. `origin` is the HTTP
-    /// request that carried the message, if any.
-    pub fn handle(&mut self, json: &Message, origin: Option<ClientRequestInfo>) {
+    /// Handles a client's message without waiting for a member. The first message must be `initialize`. `origin` is
+    /// the HTTP request that carried the message, if any.
+    pub async fn handle(&mut self, json: &Message, origin: Option<ClientRequestInfo>) {
         let (headers, refusal) = origin.map(|origin| (origin.headers, origin.auth_failure)).unzip();
         if let Some(headers) = &headers {
             self.share_new_token(headers);
@@ -85,7 +88,13 @@ impl Merger {
         let message = Outgoing { json: json.clone(), headers };
         // Copied, so that the connection's read buffer is not kept.
         self.context.initialize.get_or_init(|| json.detached());
-        self.apply_configuration();
+        let route = self.context.client.current_route();
+        let was_admitted = |path: &str| match self.mounts.iter().find(|mount| mount.member.path == path) {
+            Some(mount) => !mount.member.is_excluded,
+            None => self.resumed.iter().any(|session| session.route == path),
+        };
+        let excluded = self.context.client.excluded_members(&route, &message.headers, was_admitted).await;
+        self.apply_configuration(route, excluded);
         let method = json.method();
         match json.kind() {
             Kind::Request { token, .. } => self.start_request(token.clone(), message, refusal.flatten()),
@@ -130,18 +139,21 @@ impl Merger {
         }
     }
 
-    /// Starts the members that the configuration has added, and stops those that it has removed.
-    fn apply_configuration(&mut self) {
+    /// Starts the members that a reload or a new token has added, and stops those that it has removed.
+    fn apply_configuration(&mut self, route: Arc<Route>, excluded: Vec<usize>) {
         let context = &self.context;
-        let route = context.client.current_route();
-        if self.route.as_ref().is_some_and(|known| Arc::ptr_eq(known, &route)) {
+        if self.route.as_ref().is_some_and(|known| Arc::ptr_eq(known, &route)) && self.excluded == excluded {
             return;
         }
 
         let is_reload = self.route.is_some();
-        let mut former: Vec<&Mount> = self.mounts.iter().collect();
+        let mut former: Vec<&Mount> = self.mounts.iter().filter(|mount| !mount.member.is_excluded).collect();
         let mut mounts = Vec::with_capacity(route.members.len());
-        for MergedMember { route: path, prefix, .. } in &route.members {
+        for (position, MergedMember { route: path, prefix, .. }) in route.members.iter().enumerate() {
+            if excluded.contains(&position) {
+                mounts.push(Mount { member: Member::excluded(context, path), prefix: prefix.clone() });
+                continue;
+            }
             let known =
                 former.iter().position(|mount| mount.member.path == *path).map(|index| former.remove(index));
             let member = match known {
@@ -179,6 +191,7 @@ impl Merger {
             member.passed_headers.contains(&AUTHORIZATION) || context.client.has_scope_rules(&member.route)
         });
         self.route = Some(route);
+        self.excluded = excluded;
     }
 
     fn start_request(

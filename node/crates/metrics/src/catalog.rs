@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 77] = [
+pub(super) const CATALOG: [MetricInfo; 78] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -203,6 +203,11 @@ pub(super) const CATALOG: [MetricInfo; 77] = [
         "ringway_state_copies_min",
         "",
         "Fewest confirmed copies of a state that this node holds; 0 without states",
+    ),
+    counter(
+        "ringway_login_errors_total",
+        "route, reason = issuer_unavailable, client_rejected, grant_rejected, login_refused, token_unusable",
+        "Logins and refreshes through the login proxy that failed at the issuer",
     ),
     counter(
         "ringway_member_events_total",

@@ -71,6 +71,7 @@ pub struct Metrics {
     pub state_copies_min: Gauge,
     pub state_dead_peers: Gauge,
     pub saved_states: Family<OutcomeLabels, Counter>,
+    pub login_errors: RouteFamily<ErrorLabels>,
     pub member_events: RouteFamily<MemberLabels>,
     pub state_losses: RouteFamily<LossLabels>,
     pub reattached: Family<OutcomeLabels, Counter>,
@@ -148,6 +149,7 @@ impl Metrics {
             state_copies_min: Gauge::default(),
             state_dead_peers: Gauge::default(),
             saved_states: Family::default(),
+            login_errors: RouteFamily::default(),
             member_events: RouteFamily::default(),
             state_losses: RouteFamily::default(),
             reattached: Family::default(),
@@ -200,6 +202,7 @@ impl Metrics {
         self.add("ringway_state_copies_min", self.state_copies_min.clone());
         self.add("ringway_state_dead_peers", self.state_dead_peers.clone());
         self.add("ringway_saved_states_total", self.saved_states.clone());
+        self.add("ringway_login_errors_total", self.login_errors.family.clone());
         self.add("ringway_member_events_total", self.member_events.family.clone());
         self.add("ringway_state_losses_total", self.state_losses.family.clone());
         self.add("ringway_reattached_total", self.reattached.clone());
@@ -337,6 +340,7 @@ mod tests {
             .member_events
             .get_or_create(&MemberLabels { route: route(), member: route(), event: "lost" })
             .inc();
+        metrics.login_errors.get_or_create(&ErrorLabels { route: route(), reason: "login_refused" }).inc();
         metrics.state_losses.get_or_create(&LossLabels { route: route(), evidence: "disowned" }).inc();
         metrics.reattached.get_or_create(&OutcomeLabels { outcome: "resumed" }).inc();
         metrics.upstream_errors.get_or_create(&ErrorLabels { route: route(), reason: "overloaded" }).inc();

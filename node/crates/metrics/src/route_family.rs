@@ -46,6 +46,7 @@ impl Metrics {
         let keep = |path: &str| path.is_empty() || is_served(RouteId::from_path(path));
         self.requests.retain(|labels| keep(&labels.route));
         self.opened.retain(|labels| keep(&labels.route));
+        self.login_errors.retain(|labels| keep(&labels.route));
         self.member_events.retain(|labels| keep(&labels.route) && keep(&labels.member));
         self.state_losses.retain(|labels| keep(&labels.route));
         self.upstream_errors.retain(|labels| keep(&labels.route));

@@ -114,6 +114,7 @@ async fn copy_content(
         // Report a replacement only if the target had content, or if the source had one to report.
         head.is_replaced = head.root.is_some() || source.head.is_replaced;
         head.label.caller_name = label.caller_name.or(head.label.caller_name.take());
+        head.label.caller_alias = label.caller_alias.or(head.label.caller_alias.take());
         if label.content == StateContent::Folder {
             head.label.content = label.content;
         }

@@ -4,7 +4,7 @@ use crate::disk::device::{Disk, FileSystem};
 use crate::disk::pack::{Pack, PackPath};
 use crate::{Result, SHARED_CALLER, StateError, States, Store};
 use proto::id::Principal;
-use proto::wire::{StateContent, StateHead, StateId, StateLabel};
+use proto::wire::{CallerName, StateContent, StateHead, StateId, StateLabel};
 use ringway_runtime::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,25 +19,30 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Finds a caller's name, which only the entry nodes of its requests have seen.
 pub trait NameSource: Debug + Send + Sync {
-    fn name_of(&self, caller: Principal) -> BoxFuture<'_, Option<String>>;
+    fn name_of(&self, caller: Principal) -> BoxFuture<'_, Option<CallerName>>;
+
+    /// Returns whether any route gives callers an alias. Unlike a name, an alias can change.
+    fn has_aliases(&self) -> bool;
 }
 
 /// Adds the caller's name to the label of a state that is in use.
 #[derive(Debug, Default)]
 pub(crate) struct NameLookup {
     last_attempt: Option<Instant>,
+    is_done: bool,
 }
 
 impl NameLookup {
     pub(crate) async fn complete(&mut self, states: &States, label: &mut StateLabel) {
-        if label.caller_name.is_none()
-            && let Some(caller) = label.caller.filter(|caller| *caller != SHARED_CALLER)
+        if let Some(caller) = label.caller.filter(|caller| *caller != SHARED_CALLER)
             && let Some(source) = states.names.get()
+            && (label.caller_name.is_none() || (!self.is_done && source.has_aliases()))
             && self.last_attempt.is_none_or(|time| time.elapsed() > RETRY_INTERVAL)
         {
             self.last_attempt = Some(Instant::now());
             if let Ok(Some(name)) = timeout(LOOKUP_TIMEOUT, source.name_of(caller)).await {
-                label.set_caller_name(&name);
+                label.update_names(name);
+                self.is_done = true;
             }
         }
     }
@@ -45,7 +50,7 @@ impl NameLookup {
 
 /// Names a state as operators do: `ROUTE:CALLER`, or only the route if the state is shared or has no caller.
 pub fn display_name(label: &StateLabel) -> String {
-    match (label.caller, &label.caller_name) {
+    match (label.caller, label.readable_caller_name()) {
         (None | Some(SHARED_CALLER), _) => label.route.clone(),
         (Some(_), Some(name)) => format!("{}:{name}", label.route),
         (Some(caller), None) => format!("{}:{:.8}", label.route, caller.to_string()),

@@ -227,7 +227,7 @@ impl Draft {
             is_announced: false,
             ..self.head.clone()
         };
-        self.head.label.caller_name = None;
+        self.head.label.clear_names();
         *mark(&mut self.head.lineage) = Some(self.head.version);
         self.recorder = Recorder::default();
         self.commit(VersionContent::default()).await

@@ -6,7 +6,7 @@ use crate::admin::respond::json_response;
 use crate::state_names::orphan_check;
 use hyper::{Method, StatusCode};
 use proto::wire::{StateId, StateLabel};
-use ringway_auth::named::{has_two_methods, is_principal_of};
+use ringway_auth::named::{is_principal_of, needs_prefix};
 use ringway_config::{Route, ServedRoutes};
 use ringway_http::response::Response;
 use ringway_state::moving::{MoveExtent, Moved, move_state};
@@ -158,7 +158,7 @@ impl Destination {
             Some(name) if is_principal_of(auth, name, caller) => Ok(same_caller),
             Some(name) if self.is_by_name => {
                 // An API key's principal depends only on its name, and would have matched above.
-                let prefix = if has_two_methods(auth) { "token:" } else { "" };
+                let prefix = if needs_prefix(auth) { "token:" } else { "" };
                 names::label_for_name(routes, &format!("{}:{prefix}{name}", self.name))
             }
             Some(_) => Err(invalid(

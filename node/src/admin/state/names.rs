@@ -3,8 +3,8 @@
 use super::{Admin, invalid};
 use proto::id::Nonce;
 use proto::wire::{StateContent, StateId, StateLabel};
-use ringway_auth::named::{has_two_methods, principal_for_name};
-use ringway_config::Route;
+use ringway_auth::named::{needs_prefix, principal_for_name};
+use ringway_config::{Auth, Route};
 use ringway_state::listing::Listing;
 use ringway_state::names::{display_name, live_label};
 use ringway_state::{Result, SHARED_CALLER, StateError, caller_state_id};
@@ -47,9 +47,14 @@ pub(in crate::admin) async fn look_up(
 
     match label_for_name(&served, name) {
         Ok(label) => Ok(Ok((id_of(&label)?, Some(label)))),
-        // The state's route may be gone.
+        // The state's route may be gone, or the caller's name may be an alias.
         Err(error) if name.starts_with('/') => {
-            Ok(find_named(&list_labels(admin).await?, name)?.map(|id| (id, None)).ok_or(error))
+            let labels = list_labels(admin).await?;
+            let found = match find_named(&labels, name)? {
+                None => find_named(&labels, &with_state_name(served.configured(), name))?,
+                found => found,
+            };
+            Ok(found.map(|id| (id, None)).ok_or(error))
         }
         Err(error) => Err(error),
     }
@@ -75,13 +80,20 @@ pub(super) fn label_for_name(routes: &[Arc<Route>], name: &str) -> Result<StateL
         invalid("expected a state's id, a session's id, ROUTE:CALLER of a route with state and auth, or the ROUTE of a shared state")
     })?;
     let principal = principal_for_name(auth, caller).ok_or_else(|| {
-        invalid("the route takes API keys and tokens: write ROUTE:key:NAME or ROUTE:token:SUBJECT")
+        invalid(match **auth {
+            Auth::ApiKeys(..) => {
+                "the route takes API keys and tokens: write ROUTE:key:NAME or ROUTE:token:SUBJECT"
+            }
+            Auth::Jwt(_) | Auth::Header(_) => {
+                "with caller_claim, only a listed state has a bare name: write ROUTE:token:SUBJECT"
+            }
+        })
     })?;
 
     let mut label =
         StateLabel { route: route.state_name().to_owned(), caller: Some(principal), ..StateLabel::default() };
     label.set_caller_name(
-        caller.split_once(':').filter(|_| has_two_methods(auth)).map_or(caller, |(_, name)| name),
+        caller.split_once(':').filter(|_| needs_prefix(auth)).map_or(caller, |(_, name)| name),
     );
     Ok(label)
 }
@@ -104,8 +116,11 @@ pub(super) fn find_named<'a>(
     labels: impl IntoIterator<Item = &'a (StateId, StateLabel)>,
     name: &str,
 ) -> Result<Option<StateId>> {
-    let mut named =
-        labels.into_iter().filter(|(_, label)| label.session.is_none() && display_name(label) == name);
+    let has_name = |label: &StateLabel| {
+        display_name(label) == name
+            || label.caller_name.as_ref().is_some_and(|caller| format!("{}:{caller}", label.route) == name)
+    };
+    let mut named = labels.into_iter().filter(|(_, label)| label.session.is_none() && has_name(label));
     match (named.next(), named.next()) {
         (found, None) => Ok(found.map(|(id, _)| *id)),
         (_, Some(_)) => Err(invalid("several states have this name: use an id from `ringway state`")),
@@ -136,7 +151,11 @@ pub(super) async fn list_labels(admin: &Admin) -> Result<Vec<(StateId, StateLabe
 
 /// Adds the names that running nodes know to labels that were saved without one.
 pub(super) async fn complete(admin: &Admin, mut labels: Vec<&mut StateLabel>) {
-    labels.retain(|label| label.caller_name.is_none() && label.caller != Some(SHARED_CALLER));
+    let has_aliases = admin.queries.has_aliases();
+    labels.retain(|label| {
+        (label.caller_name.is_none() || (has_aliases && label.caller_alias.is_none()))
+            && label.caller != Some(SHARED_CALLER)
+    });
     let callers: Vec<_> = labels.iter().filter_map(|label| label.caller).collect();
     if callers.is_empty() {
         return;
@@ -144,6 +163,8 @@ pub(super) async fn complete(admin: &Admin, mut labels: Vec<&mut StateLabel>) {
     admin.front.load().auth().remember_key_names();
     let names = admin.queries.query_names(&callers).await;
     for label in labels {
-        label.caller_name = label.caller.and_then(|caller| names.get(&caller).cloned());
+        if let Some(known) = label.caller.and_then(|caller| names.get(&caller)) {
+            label.update_names(known.clone());
+        }
     }
 }

@@ -1,23 +1,28 @@
 //! Authenticates callers, before the request body is read.
 
 use super::origin;
+use super::read::ParsedRequest;
 use super::rejection::Rejection;
 use crate::authenticator::{AuthenticatedCaller, Authenticator};
 use crate::front::connection::table::RequestGuard;
 use crate::front::response::errors;
 use crate::front::state::Front;
+use crate::stream_credential::StreamCredential;
 use hyper::Method;
 use hyper::header::{self, HeaderValue};
-use ringway_auth::caller::Denied;
+use proto::wire::RequestKind;
+use ringway_auth::caller::{CallerIdentity, Denied, UnmetClaim};
 use ringway_auth::metadata::RequestOrigin;
 use ringway_config::Route;
 use ringway_http::forwarded;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
+use std::sync::Arc;
 
 /// Why a caller was not admitted.
 pub(in crate::front) enum AuthFailure {
-    Rejected(Rejection),
+    /// Has the identity of a caller who is known, but may not use the route.
+    Rejected(Rejection, Option<Arc<CallerIdentity>>),
     /// Reported only after the body is read, so that the error can name the request's calls.
     KeysUnavailable,
 }
@@ -30,12 +35,18 @@ impl Front {
         request: &Request,
     ) -> Result<AuthenticatedCaller, AuthFailure> {
         match self.auth.check(route, &request.headers).await {
-            Ok(caller) => Ok(caller),
+            Ok(caller) => match caller.identity.as_ref().and_then(|identity| identity.find_unmet(route)) {
+                None => Ok(caller),
+                Some(UnmetClaim { claim, why }) => {
+                    tracing::info!(claim, why, "caller rejected by require");
+                    Err(AuthFailure::Rejected(Rejection::Forbidden(why), caller.identity))
+                }
+            },
             Err(Denied::KeysUnavailable) => Err(AuthFailure::KeysUnavailable),
             Err(Denied::InsufficientScope) => {
                 tracing::info!("caller rejected: the token lacks a scope that the route requires");
                 let challenge = self.auth.scope_challenge(route, request_origin(request, guard), None, &[]);
-                Err(AuthFailure::Rejected(Rejection::InsufficientScope(Box::new(challenge))))
+                Err(AuthFailure::Rejected(Rejection::InsufficientScope(Box::new(challenge)), None))
             }
             Err(Denied::BadCredentials(why)) => {
                 // A client's first request before its login has no credentials.
@@ -46,9 +57,27 @@ impl Front {
                 }
                 let challenge =
                     self.auth.challenge(route, request_origin(request, guard), &request.headers, why);
-                Err(AuthFailure::Rejected(Rejection::Denied(why, Box::new(challenge))))
+                Err(AuthFailure::Rejected(Rejection::Denied(why, Box::new(challenge)), None))
             }
         }
+    }
+
+    /// Returns the credential of a client's request whose response may never end by itself.
+    #[inline]
+    pub(in crate::front) fn stream_credential(
+        &self,
+        parsed: &ParsedRequest,
+    ) -> Option<Box<StreamCredential>> {
+        let ParsedRequest { request, api_key, upgrade_client, .. } = parsed;
+        if !request.route.rechecks_streams
+            || !(request.method == Method::GET
+                || request.kind == RequestKind::Listens
+                || upgrade_client.is_some())
+        {
+            return None;
+        }
+        let authorization = api_key.clone().or_else(|| request.headers.get_owned(header::AUTHORIZATION))?;
+        Some(Box::new(self.latest_auth.watch(&request.route, authorization)))
     }
 
     /// Serves the route's protected resource metadata (RFC 9728) if that is requested. It needs no authentication.

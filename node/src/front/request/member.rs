@@ -35,13 +35,19 @@ impl Front {
         // caller.
         let may_be_renewal = merged.auth.is_some()
             && headers.get(modern::METHOD).is_some_and(|method| method == ringway_mcp::Method::Listen.name());
-        let identity = if route.tools.is_some() || self.audit.is_some() || may_be_renewal {
+        // A session must end even if its caller has lost access.
+        let needs_claims = !route.required_claims.is_empty() && record.method != Method::DELETE;
+        let identity = if needs_claims || route.tools.is_some() || self.audit.is_some() || may_be_renewal {
             self.auth.identify(&merged, &client_headers, principal).await
         } else {
             None
         };
-        if may_be_renewal && identity.is_none() {
+        if (may_be_renewal || needs_claims) && identity.is_none() {
             return Err(Rejection::denied(EXPIRED));
+        }
+        if needs_claims && let Some(unmet) = identity.as_ref().and_then(|identity| identity.find_unmet(route))
+        {
+            return Err(Rejection::Forbidden(unmet.why));
         }
         let incoming = Incoming {
             route,

@@ -161,8 +161,9 @@ impl Front {
         let authentication = match self.authenticate(route, guard, &request).await {
             Ok(authenticated) => Ok(authenticated),
             Err(AuthFailure::KeysUnavailable) => Err(Reason::KeysUnknown),
-            Err(AuthFailure::Rejected(rejection)) => {
-                record.calls = out_of_line(|| self.read_rejected_body(route, request, started)).await;
+            Err(AuthFailure::Rejected(rejection, identity)) => {
+                record.calls =
+                    out_of_line(|| self.read_rejected_body(route, identity, request, started)).await;
                 return Err(rejection);
             }
         };
@@ -235,6 +236,7 @@ impl Front {
     async fn read_rejected_body(
         &self,
         route: &Arc<Route>,
+        identity: Option<Arc<CallerIdentity>>,
         request: Request,
         started: Instant,
     ) -> Option<CallTracker> {
@@ -250,7 +252,7 @@ impl Front {
                 .ok()?;
         let mut calls = mcp::read_calls(&body, true).ok()?.1.calls;
         calls.truncate(REJECTED_CALLS_MAX);
-        let audit = RequestAudit::new(trail, None, &headers, &body, route, &calls);
+        let audit = RequestAudit::new(trail, identity, &headers, &body, route, &calls);
         Some(CallTracker::new(None, Some(audit), route, calls, started))
     }
 }

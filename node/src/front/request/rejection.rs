@@ -45,6 +45,8 @@ pub(in crate::front) enum Rejection {
     Gone(GoneReason, Calls),
     /// Authentication failed, with the reason and the challenge.
     Denied(&'static str, Box<HeaderValue>),
+    /// The caller lacks a claim that the route requires.
+    Forbidden(&'static str),
     /// The caller's token lacks a scope that this challenge names.
     InsufficientScope(Box<HeaderValue>),
     /// A tool rule denies or rate-limits the call, with the response to send.

@@ -2,10 +2,11 @@
 //! spliced.
 
 use crate::front::state::{Front, OpenStreamGuard};
+use crate::stream_credential::{StreamCredential, credential_ended};
+use hyper::Version;
 use hyper::body::Body;
 use hyper::header::{self, HeaderValue};
 use hyper::upgrade::OnUpgrade;
-use hyper::{StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use ringway_http::body::{BodyError, BodyStream, full};
 use ringway_http::headers::Headers;
@@ -51,18 +52,13 @@ impl UpgradeRequest {
 
 impl Front {
     /// Completes an upgrade that the upstream accepted: returns the 101 response, and copies both directions until they
-    /// end or the node drains.
+    /// end, the credential ends or the node drains.
     pub(in crate::front) fn complete_upgrade(
         &self,
         response: Response,
-        client: Option<UpgradeClient>,
+        UpgradeClient { upgrade, link }: UpgradeClient,
+        credential: Option<Box<StreamCredential>>,
     ) -> Response {
-        let Some(UpgradeClient { upgrade, link }) =
-            client.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
-        else {
-            return response;
-        };
-
         let (head, body) = response.into_parts();
         let open = OpenStreamGuard::new(self.metrics.clone());
         let drain_signal = self.drain_signal.clone();
@@ -77,6 +73,7 @@ impl Front {
             // An upgraded connection may never end by itself, so a drain ends it in its turn.
             tokio::select! {
                 () = joined => {}
+                () = credential_ended(credential) => {}
                 () = drain_signal.wait_turn(turn) => {}
                 () = drain_signal.aborted() => {}
             }

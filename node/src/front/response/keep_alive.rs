@@ -1,6 +1,8 @@
-//! Wakes an idle client stream when the node drains, and to send a comment before proxies or clients time out.
+//! Wakes an idle client stream when the node drains or the credential ends, and to send a comment before proxies or
+//! clients time out.
 
 use crate::drain_signal::{DrainSignal, StreamTurn};
+use crate::stream_credential::StreamCredential;
 use ringway_runtime::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -28,10 +30,12 @@ pub(in crate::front) struct StreamTimer {
     /// When data was last sent to the client.
     last_sent: Instant,
     alarm: BoxFuture<'static, StreamAlarm>,
+    credential_end: Option<BoxFuture<'static, ()>>,
 }
 
 pub(in crate::front) enum StreamAlarm {
-    Draining,
+    /// The client must resume the stream, at another node or with another credential.
+    Reconnect,
     /// Nothing was sent for [`KEEP_ALIVE_INTERVAL`].
     Idle,
 }
@@ -40,7 +44,11 @@ impl StreamTimer {
     pub(in crate::front) fn new(drain_signal: &Arc<DrainSignal>, kind: StreamKind) -> Self {
         let last_sent = Instant::now();
         let alarm = Box::pin(next_alarm(drain_signal.clone(), kind, last_sent));
-        Self { drain_signal: drain_signal.clone(), kind, last_sent, alarm }
+        Self { drain_signal: drain_signal.clone(), kind, last_sent, alarm, credential_end: None }
+    }
+
+    pub(in crate::front) fn ending_with(self, credential: Option<Box<StreamCredential>>) -> Self {
+        Self { credential_end: credential.map(|credential| Box::pin(credential.ended()) as _), ..self }
     }
 
     pub(in crate::front) fn record_send(&mut self) {
@@ -48,9 +56,12 @@ impl StreamTimer {
     }
 
     pub(in crate::front) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<StreamAlarm> {
+        if self.credential_end.take_if(|end| end.as_mut().poll(cx).is_ready()).is_some() {
+            return Poll::Ready(StreamAlarm::Reconnect);
+        }
         loop {
-            if let StreamAlarm::Draining = ready!(self.alarm.as_mut().poll(cx)) {
-                return Poll::Ready(StreamAlarm::Draining);
+            if let StreamAlarm::Reconnect = ready!(self.alarm.as_mut().poll(cx)) {
+                return Poll::Ready(StreamAlarm::Reconnect);
             }
             // The timer is rearmed only when it fires, not on each event.
             let now = Instant::now();
@@ -72,5 +83,5 @@ async fn next_alarm(drain_signal: Arc<DrainSignal>, kind: StreamKind, last_sent:
         StreamKind::Call | StreamKind::HttpSse => timeout_at(idle_at, drain_signal.aborted()).await,
         StreamKind::Standalone { turn } => timeout_at(idle_at, drain_signal.wait_turn(turn)).await,
     };
-    if drained.is_ok() { StreamAlarm::Draining } else { StreamAlarm::Idle }
+    if drained.is_ok() { StreamAlarm::Reconnect } else { StreamAlarm::Idle }
 }

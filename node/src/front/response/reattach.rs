@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
 use crate::router::{RouteError, Router};
+use crate::stream_credential::StreamCredential;
 use bytes::Bytes;
 use hyper::header;
 use hyper::{Method, StatusCode};
@@ -324,7 +325,7 @@ impl<A: Resumer> ReattachingStream<A> {
                 return Poll::Ready(None);
             }
             match self.timer.poll(cx) {
-                Poll::Ready(StreamAlarm::Draining) => {
+                Poll::Ready(StreamAlarm::Reconnect) => {
                     self.source = StreamSource::Ended;
                     return Poll::Ready(self.events.finish_for_handoff());
                 }
@@ -377,8 +378,9 @@ impl Front {
         request: RoutedRequest,
         events: EventTracker,
         kind: StreamKind,
+        credential: Option<Box<StreamCredential>>,
     ) -> ReattachingStream<RouterResumer> {
-        let timer = StreamTimer::new(&self.drain_signal, kind);
+        let timer = StreamTimer::new(&self.drain_signal, kind).ending_with(credential);
         ReattachingStream::new(body, events, RouterResumer::new(self, request), timer, &self.metrics)
     }
 }

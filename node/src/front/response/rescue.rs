@@ -12,6 +12,7 @@ use crate::front::response::events::{BUFFERED_LEN_MAX, error_reason};
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::RouteError;
+use crate::stream_credential::StreamCredential;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
@@ -122,6 +123,7 @@ impl Front {
         response: Response,
         request: RoutedRequest,
         calls: &Calls,
+        credential: Option<Box<StreamCredential>>,
     ) -> Response {
         let (mut head, mut body) = response.into_parts();
         head.headers.remove(name::CONTENT_LENGTH); // an error event may be added
@@ -148,7 +150,7 @@ impl Front {
         }
         let mut events = EventTracker::new(role, calls.clone());
         events.set_call_ids(self.call_ids(&request, &mut head, calls));
-        Response::from_parts(head, self.reattaching(body, request, events, kind).into_body())
+        Response::from_parts(head, self.reattaching(body, request, events, kind, credential).into_body())
     }
 }
 

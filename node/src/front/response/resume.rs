@@ -7,6 +7,7 @@ use super::keep_alive::StreamKind;
 use crate::front::request::rejection::Rejection;
 use crate::front::state::Front;
 use crate::routed_request::{AcceptsPriming, Affinity, RoutedRequest};
+use crate::stream_credential::StreamCredential;
 use hyper::{Method, StatusCode, header};
 use proto::wire::{Reason, RequestKind, WireVersion};
 use ringway_decisions::routing::Hop;
@@ -54,7 +55,12 @@ impl Front {
         CallIds::new(calls, IdMarking { primes, wraps })
     }
 
-    pub(in crate::front) async fn resume(&self, mut request: RoutedRequest, from: Resumption) -> Response {
+    pub(in crate::front) async fn resume(
+        &self,
+        mut request: RoutedRequest,
+        from: Resumption,
+        credential: Option<Box<StreamCredential>>,
+    ) -> Response {
         let Resumption::Pending { calls, source_id } = from else {
             // Clients take a 405 as the end of the stream.
             return errors::rejection(Rejection::Method("POST"));
@@ -78,7 +84,7 @@ impl Front {
                 if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
                     || (response.status().is_success() && mcp::is_compressed(response.headers())) =>
             {
-                return response;
+                return super::stages::end_with_credential(response, credential);
             }
             Ok(response) if response.status().is_success() => {
                 let mut head = Response::new(full(""));
@@ -87,7 +93,7 @@ impl Front {
             }
             failed => (Response::new(full("")), failed),
         };
-        let stream = self.reattaching(pending_body(), request, events, StreamKind::Call);
+        let stream = self.reattaching(pending_body(), request, events, StreamKind::Call, credential);
         event_stream(head.map(|_| stream.resumed_by_client(result).into_body()))
     }
 }

@@ -9,12 +9,13 @@ use crate::front::sessionless::is_sessionless_merged_request;
 use crate::front::state::{Front, OpenStreamGuard};
 use crate::front::tool_lists::ToolView;
 use crate::router::RouteError;
+use crate::stream_credential::StreamCredential;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
 use hyper::{Method, StatusCode, Version};
 use proto::wire::{Reason, Refusal};
 use ringway_config::Endpoint;
 use ringway_decisions::routing::Hop;
-use ringway_http::body::{full, with_guard};
+use ringway_http::body::{full, until, with_guard};
 use ringway_http::headers::HOPS;
 use ringway_http::response::{DelayedByTakeover, Response};
 use ringway_log::request_context;
@@ -26,10 +27,11 @@ use std::time::Duration;
 
 impl Front {
     /// Gets the response to a request, and passes it through the first stages. Also returns the outcome label for the
-    /// metrics.
+    /// metrics. An endless response ends with `credential`.
     pub(in crate::front) async fn respond(
         &self,
         parsed: ParsedRequest,
+        credential: Option<Box<StreamCredential>>,
         record: &mut RequestRecord,
     ) -> (Response, &'static str) {
         let endpoint = parsed.request.endpoint();
@@ -45,14 +47,16 @@ impl Front {
         // Pinned in place, because `select!` would move this large future.
         let mut routed = pin!(async {
             if let Some(from) = resume::resumption(&request).filter(|_| endpoint != Endpoint::Sse) {
-                return Ok(out_of_line(|| self.resume(request, from)).await);
+                return Ok(out_of_line(|| self.resume(request, from, credential)).await);
             }
             let mut response = if is_sessionless_merged_request(&request) && endpoint == Endpoint::Mcp {
                 out_of_line(|| self.serve_merged(&request, without_session)).await?
             } else {
                 let response = self.router.run(&request, Hop::Entry).await?;
                 if endpoint == Endpoint::Sse {
-                    return Ok(self.wrap_sse_stream(response, request));
+                    // The session's owner watches a token, which the client's later messages can replace.
+                    let key = credential.filter(|_| api_key.is_some());
+                    return Ok(self.wrap_sse_stream(response, request, key));
                 }
                 // 1. Keep a subscription alive.
                 self.keep_subscribed(response, &request, api_key)
@@ -72,11 +76,18 @@ impl Front {
                 response.headers_mut().remove(CONTENT_LENGTH); // the owner may have prefixed the event's id
                 return Ok(response);
             }
-            // 2. Buffer a short response, so that a broken one can be replaced.
+            // 2. Buffer a short response, so that a broken one can be replaced, or complete an upgrade.
             Ok(match out_of_line(|| self.rescue(response, &request, &calls, without_session)).await? {
-                UsableResponse::Response(response) => response,
+                UsableResponse::Response(response) => match client {
+                    Some(client) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
+                        self.complete_upgrade(response, client, credential)
+                    }
+                    Some(_) | None => end_with_credential(response, credential),
+                },
                 // 3. Let an event stream outlive its owner.
-                UsableResponse::Events(response) => self.continue_events(response, request, &calls),
+                UsableResponse::Events(response) => {
+                    self.continue_events(response, request, &calls, credential)
+                }
             })
         });
 
@@ -91,9 +102,9 @@ impl Front {
             Some(deadline) => deadline.watch(result),
             None => result,
         };
-        // 4. Complete an upgrade, or turn a failure into an error response.
+        // 4. Turn a failure into an error response.
         let response = match result {
-            Ok(response) => self.complete_upgrade(response, client),
+            Ok(response) => response,
             Err(failure) => return errors::failure(&failure, &calls, &self.metrics),
         };
 
@@ -173,5 +184,13 @@ impl Front {
         }
         request_context::release_message();
         took
+    }
+}
+
+/// Ends an event stream that this node does not parse when its credential ends.
+pub(super) fn end_with_credential(response: Response, credential: Option<Box<StreamCredential>>) -> Response {
+    match credential.filter(|_| ringway_mcp::is_event_stream(response.headers())) {
+        Some(credential) => response.map(|body| until(body, credential.ended(), None)),
+        None => response,
     }
 }

@@ -38,6 +38,7 @@ async fn listen_with_retries(exchange: &Exchange, id: &SessionId, route: &Arc<Ro
     loop {
         match stream.next().await {
             StreamStep::Message(json) => {
+                outbox.authorization.wait_until_valid().await;
                 if relay.relay_event(&json).await.is_err() {
                     return; // the outbox is closed
                 }

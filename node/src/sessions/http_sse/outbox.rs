@@ -1,6 +1,7 @@
 //! The ordered queue of messages for an HTTP+SSE client's stream. Messages wait while the stream is reattached, and are
 //! retained briefly after being read, in case they were lost on the way to the entry node.
 
+use super::authorization::StreamAuthorization;
 use super::listener::UpstreamListener;
 use bytes::Bytes;
 use ringway_http::body::{BodyError, BodyStream, NextChunk, poll_body};
@@ -26,6 +27,7 @@ const RETAINED_LEN_MAX: usize = 64 * 1024;
 #[derive(Debug)]
 pub(in crate::sessions) struct Outbox {
     pub(super) listener: UpstreamListener,
+    pub(super) authorization: StreamAuthorization,
     /// The session's epoch. Each owner restarts the message numbers.
     epoch: u32,
     state: Mutex<OutboxState>,
@@ -71,6 +73,7 @@ impl Outbox {
 
         Self {
             listener: UpstreamListener::default(),
+            authorization: StreamAuthorization::default(),
             epoch,
             state: Mutex::new(state),
             queue_changed: Notify::new(),

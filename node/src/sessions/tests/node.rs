@@ -1,11 +1,13 @@
 //! A single test node with one client.
 
 use super::server::Gateway;
+use crate::authenticator::Authenticator;
 use crate::backends::Backends;
 use crate::backends::opening::Candidates;
 use crate::cluster::Cluster;
 use crate::routed_request::RoutedRequest;
 use crate::sessions::Sessions;
+use crate::stream_credential::LatestAuth;
 use http_body_util::BodyExt;
 use hyper::header;
 use proto::id::{
@@ -59,7 +61,8 @@ impl Node {
         let metrics = Arc::new(Metrics::new());
         let backends = Backends::new(&metrics, Default::default(), ringway_state::test_util::dummy_states());
         let peers = Peers::new(Arc::new(endpoint));
-        let sessions = Sessions::new(&cluster, &peers, &metrics, backends, &SessionLimits::default());
+        let auth = LatestAuth::new(Arc::default(), Authenticator::for_test().into());
+        let sessions = Sessions::new(&cluster, &peers, &metrics, backends, &SessionLimits::default(), auth);
         let mut node =
             Self { sessions, metrics, route: Arc::new(Route { on_loss, ..route(Protocol::Mcp, None) }) };
         node.configure(&[gateway]);

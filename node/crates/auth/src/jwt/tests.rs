@@ -5,27 +5,29 @@ use super::super::keys::tests::fixed;
 use super::super::scopes::tests::words;
 use super::super::signatures;
 use super::*;
+use arc_swap::ArcSwap;
 use data_encoding::BASE64URL_NOPAD;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use proptest::prelude::*;
-use proto::id::Principal;
+use proto::id::{DEVELOPMENT_SECRET, Principal, RouteId, SealKeys};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair};
 use ringway_http::headers::Headers;
 use serde_json::{Value, json};
+use std::sync::LazyLock;
 
 const ISSUER: &str = "https://id.example";
 const AUDIENCE: &str = "https://gw.example/mcp";
 
 /// A generated signing key of the issuer.
-enum TestKey {
+pub(crate) enum TestKey {
     Ed(Ed25519KeyPair),
     Ec(EcdsaKeyPair),
 }
 
 impl TestKey {
-    fn ed() -> Self {
+    pub(crate) fn ed() -> Self {
         let pkcs8 = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).expect("random");
         Self::Ed(Ed25519KeyPair::from_pkcs8(pkcs8.as_ref()).expect("its own"))
     }
@@ -44,7 +46,7 @@ impl TestKey {
         }
     }
 
-    fn jwk(&self, kid: &str) -> Value {
+    pub(crate) fn jwk(&self, kid: &str) -> Value {
         match self {
             Self::Ed(pair) => {
                 let x = BASE64URL_NOPAD.encode(pair.public_key().as_ref());
@@ -65,7 +67,7 @@ impl TestKey {
         }
     }
 
-    fn token(&self, kid: &str, claims: &Value) -> String {
+    pub(crate) fn token(&self, kid: &str, claims: &Value) -> String {
         let message = message(&json!({"alg": self.alg(), "typ": "at+jwt", "kid": kid}), claims);
         let signature = BASE64URL_NOPAD.encode(&self.sign(message.as_bytes()));
         format!("{message}.{signature}")
@@ -105,9 +107,15 @@ pub(crate) fn tokens_for(audiences: &[&str]) -> TokenVerifier {
     )
 }
 
-fn bearer(token: &str) -> Headers {
+pub(crate) fn bearer(token: &str) -> Headers {
     let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("a value");
     Headers::from_iter([(AUTHORIZATION, value)])
+}
+
+pub(crate) fn seal(route: &str) -> LoginSeal<'static> {
+    static KEYS: LazyLock<ArcSwap<SealKeys>> =
+        LazyLock::new(|| ArcSwap::from_pointee(SealKeys::new(&[DEVELOPMENT_SECRET], "ringway")));
+    LoginSeal { keys: &KEYS, route: RouteId::from_path(route) }
 }
 
 fn check(tokens: &TokenVerifier, token: &str) -> Result<Principal, Denied> {
@@ -116,7 +124,7 @@ fn check(tokens: &TokenVerifier, token: &str) -> Result<Principal, Denied> {
 
 fn authenticate(tokens: &TokenVerifier, token: &str) -> Result<Caller, Denied> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(tokens.check(&bearer(token)))
+    runtime.block_on(tokens.check(&bearer(token), seal("/mcp")))
 }
 
 #[test]
@@ -237,7 +245,7 @@ fn requires_single_bearer_token_within_size_limit() {
         for value in values {
             headers.append(AUTHORIZATION, HeaderValue::from_str(value).expect("a value"));
         }
-        runtime.block_on(tokens.check(&headers))
+        runtime.block_on(tokens.check(&headers, seal("/mcp")))
     };
     assert!(check_headers(&[&format!("Bearer {good}")]).is_ok());
     assert!(check_headers(&[&format!("bearer {good}")]).is_ok());

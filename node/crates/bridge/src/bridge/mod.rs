@@ -302,6 +302,7 @@ impl Bridges {
             Ok((_, session)) => session,
             Err(reason) => return reject(reason, &Calls::None),
         };
+        session.present_token(headers).await;
         if let Some(mut call) = session.continue_call(headers).await {
             let refusal = call.auth_challenge().await;
             return refusal.unwrap_or_else(|| session_events(StreamKind::Listener, call.reader, None));

@@ -181,6 +181,13 @@ impl BridgedSession {
         timeout(NOTIFY_TIMEOUT, sending).await.unwrap_or(Err(BridgeSendError::Busy))
     }
 
+    /// Shows a merger the token of a GET, which may have lost access to a member. The notification has no other effect.
+    pub(super) async fn present_token(&self, headers: &Arc<Headers>) {
+        if self.ledger.get().is_some() && headers.contains_key(hyper::header::AUTHORIZATION) {
+            let _ = self.send(&Message::notification(Method::Initialized, "{}"), headers, None, None).await;
+        }
+    }
+
     /// Sends one message to the server, atomically.
     async fn send(
         &self,

@@ -11,11 +11,22 @@ use crate::runtime::{CliError, build_runtime};
 use crate::survey::Gateway;
 use crate::table::print_line;
 use clap::Args;
-use hyper::Uri;
+use hyper::{Request, Uri};
 use ringway_config::{Auth, Config, Flags, Variables, redacted};
+use ringway_http::{body, client};
 use serde_json::json;
+use std::time::Duration;
 
 const DEFAULT_ORIGIN: &str = "http://127.0.0.1:8080";
+/// `--settings` also works for a node that is not running yet.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy)]
+enum Credentials {
+    Login,
+    ApiKey,
+    Any,
+}
 
 #[derive(Debug, Args)]
 pub(super) struct TargetArgs {
@@ -81,19 +92,26 @@ impl TargetArgs {
         let headers = self.client.header_texts()?;
         let has_authorization = headers.contains_key("authorization");
         let mut entries = Vec::new();
-        for (url, needs_key) in self.client_urls(self.route(route)?)? {
-            for has_key in [false, true]
-                .into_iter()
-                .filter(|has_key| if has_authorization { !has_key } else { *has_key || !needs_key })
-            {
+        for (url, credentials) in self.client_urls(self.route(route)?)? {
+            let variants: &[bool] = match credentials {
+                _ if has_authorization => &[false],
+                Credentials::Login => &[false],
+                Credentials::ApiKey => &[true],
+                Credentials::Any => &[false, true],
+            };
+            for &has_key in variants {
                 if self.client.json {
                     entries.extend(client_settings::settings(&url, has_key, &headers).map(|(client, file, text)| {
                         json!({ "url": url, "client": client, "api_key": has_key, "file": file, "text": text })
                     }));
                 } else {
-                    let with = if has_key || has_authorization { "with" } else { "without" };
+                    let how = match credentials {
+                        _ if has_key || has_authorization => "with an API key",
+                        Credentials::Login => "with a login, which the client opens in a browser",
+                        Credentials::ApiKey | Credentials::Any => "without an API key",
+                    };
                     print_line(&format!(
-                        "{url}, {with} an API key:\n{}\n",
+                        "{url}, {how}:\n{}\n",
                         client_settings::format(&url, has_key, &headers)
                     ));
                 }
@@ -102,11 +120,13 @@ impl TargetArgs {
         if self.client.json { print_json(&json!({ "settings": entries })) } else { Ok(()) }
     }
 
-    /// Returns each route's URL in the real deployment, and whether the route is known to need a key.
-    fn client_urls(&self, route: Option<String>) -> Result<Vec<(String, bool)>, CliError> {
+    /// Returns each route's URL in the real deployment, and what its callers are known to need.
+    fn client_urls(&self, route: Option<String>) -> Result<Vec<(String, Credentials)>, CliError> {
         if self.server.is_empty() {
             let (origin, path) = split_url(route.as_deref())?;
-            return Ok(vec![(origin + &path, false)]);
+            let logs_in = !Connector::new(&self.client)?.has_api_key()
+                && build_runtime()?.block_on(has_login(&origin, &path));
+            return Ok(vec![(origin + &path, if logs_in { Credentials::Login } else { Credentials::Any })]);
         }
         let origin = public_origin(
             &self
@@ -114,10 +134,14 @@ impl TargetArgs {
                 .load(Flags { variables: Variables::from_env().without_admin_url(), ..Flags::default() })?,
         );
         let routes = Setup::new(&self.server)?.select_routes(route.as_slice())?;
-        let needs_key = |auth: Option<&Auth>| matches!(auth, Some(Auth::ApiKeys(_, None)));
+        let credentials = |auth: Option<&Auth>| match auth {
+            Some(Auth::Jwt(_)) => Credentials::Login,
+            Some(Auth::ApiKeys(_, None)) => Credentials::ApiKey,
+            Some(Auth::ApiKeys(_, Some(_)) | Auth::Header(_)) | None => Credentials::Any,
+        };
         Ok(routes
             .iter()
-            .map(|route| (format!("{origin}{}", route.path), needs_key(route.auth.as_deref())))
+            .map(|route| (format!("{origin}{}", route.path), credentials(route.auth.as_deref())))
             .collect())
     }
 
@@ -130,6 +154,14 @@ impl TargetArgs {
             _ => Ok(argument.or(self.route.as_ref()).cloned()),
         }
     }
+}
+
+/// Returns whether a route publishes the metadata with which clients log in (RFC 9728).
+async fn has_login(origin: &str, path: &str) -> bool {
+    let url = format!("{origin}/.well-known/oauth-protected-resource{path}");
+    let Ok(request) = Request::get(url).body(body::full("")) else { return false };
+    let Ok((_, json)) = client::fetch(request, None, 64 << 10, METADATA_TIMEOUT).await else { return false };
+    ringway_mcp::value_at(&json, &["authorization_servers"]).is_some()
 }
 
 fn public_origin(config: &Config) -> String {

@@ -28,6 +28,7 @@ fn edition_equals_the_settings_that_warnings_name() {
         ("", &[HTTP, TOKENS, "transport = 'sse'"], &[DROPS_VERIFIED_TOKEN]),
         (PROXY, &[HTTP, "affinity = { header = 'X-Tenant' }"], &[PLAIN_ROUTE_INHERITS_AUTH]),
         (PROXY, &[HTTP, "protocol = 'http'"], &[PLAIN_ROUTE_INHERITS_AUTH]),
+        ("", &[HTTP, TOKENS, "protocol = 'http'", "authorization = 'drop'"], &[RECHECKS_PLAIN_STREAMS]),
         ("", &[STDIO], &[PRIVATE_HOME]),
         ("", &[STDIO, "state = true"], &[WORKS_IN_STATE_FOLDER, PRIVATE_HOME, WITHHOLDS_ROOTS]),
         (

@@ -48,11 +48,21 @@ impl Discovery {
     pub(super) fn start(
         context: &Arc<Context>,
         path: &str,
+        is_excluded: bool,
         session_requirement: Option<&'static str>,
     ) -> Arc<Self> {
-        let (member, _) = Member::new(context, path, SessionState::Idle);
-        *member.expected_capabilities.locked() = session_requirement.map(|_| 0);
-        let session_mode = session_requirement.map(|_| SessionMode::NeedsSession);
+        let session_requirement = session_requirement.filter(|_| !is_excluded);
+        let member = if is_excluded {
+            Member::excluded(context, path)
+        } else {
+            Member::new(context, path, SessionState::Idle).0
+        };
+        if session_requirement.is_some() {
+            *member.expected_capabilities.locked() = Some(0);
+        }
+        let session_mode = session_requirement
+            .map(|_| SessionMode::NeedsSession)
+            .or(is_excluded.then_some(SessionMode::Sessionless));
 
         let discovery = Arc::new(Self {
             member,

@@ -73,7 +73,9 @@ impl Request {
             self.await_members(&mounts.iter().collect::<Vec<_>>(), &[kind], is_any_known).await;
         }
 
-        if let Some(mount) = mounts.first().filter(|_| !mounts.iter().any(is_known)) {
+        if let Some(mount) =
+            mounts.iter().find(|mount| !mount.member.is_excluded).filter(|_| !mounts.iter().any(is_known))
+        {
             return Err(failure_from_state(&mount.member.state.borrow()).to_response(id, &mount.member.path));
         }
         Ok(with_no_cache_hints(joining::respond(mounts, kind, id, &request.headers).await))

@@ -69,7 +69,7 @@ impl SessionlessServer {
             return Some(response::json(error, StatusCode::BAD_REQUEST));
         }
         let message = Outgoing { json: json.clone(), headers };
-        let view = self.0.get(client, &message);
+        let view = self.0.get(client, &message).await;
         if json.method() == Method::Discover {
             let is_offered = view.offers_sessionless().await;
             return is_offered.then(|| response::json(view.describe(id), StatusCode::OK));
@@ -162,7 +162,7 @@ async fn listen(views: &Arc<CallerViews>, mut request: Arc<Request>) -> Result<(
             return Ok(());
         }
         let Request { call, exchange, .. } = &*request;
-        let view = views.get(Client { route, ..client }, &call.request);
+        let view = views.get(Client { route, ..client }, &call.request).await;
         request = Arc::new(Request::new(view, call.request.clone(), exchange.clone()));
         is_renewal = true;
     }

@@ -38,7 +38,7 @@ pub(super) struct CallerView {
 }
 
 impl CallerView {
-    fn new(client: Client, envelope: Envelope, headers: &Headers) -> Self {
+    fn new(client: Client, envelope: Envelope, headers: &Headers, excluded: &[usize]) -> Self {
         let (output, mut messages) = mpsc::channel(CHANGES_LEN);
         let context = Arc::new(Context::new(client, Ledger::new(&[]), &output));
         context.count_cached(0, envelope.0.len() + context.client.route.members.len() * MEMBER_LEN);
@@ -59,9 +59,14 @@ impl CallerView {
 
         let mut mounts = Vec::new();
         let mut discoveries = Vec::new();
-        for settings in &context.client.route.members {
+        for (position, settings) in context.client.route.members.iter().enumerate() {
             let session_requirement = session_mode::session_requirement(&context.client, settings, headers);
-            let discovery = Discovery::start(&context, &settings.route, session_requirement);
+            let discovery = Discovery::start(
+                &context,
+                &settings.route,
+                excluded.contains(&position),
+                session_requirement,
+            );
             mounts.push(Mount { member: discovery.member.clone(), prefix: settings.prefix.clone() });
             discoveries.push(discovery);
         }
@@ -79,7 +84,9 @@ impl CallerView {
     }
 
     pub(super) fn all_members_have_mode(&self, session_mode: SessionMode) -> bool {
-        self.discoveries.iter().all(|discovery| discovery.session_mode() == Some(session_mode))
+        let has_mode = |discovery: &Arc<Discovery>| discovery.session_mode() == Some(session_mode);
+        self.discoveries.iter().any(has_mode)
+            && self.discoveries.iter().all(|discovery| discovery.member.is_excluded || has_mode(discovery))
     }
 
     /// Expires old lists, since a view has no stream that would announce changes.
@@ -116,12 +123,14 @@ impl CallerViews {
     /// Returns the view of a request's caller.
     ///
     /// Requests share a view only if no member can tell their clients apart. A reload replaces all views.
-    pub(super) fn get(self: &Arc<Self>, client: Client, request: &Outgoing) -> Arc<CallerView> {
+    pub(super) async fn get(self: &Arc<Self>, client: Client, request: &Outgoing) -> Arc<CallerView> {
+        let excluded = client.excluded_members(&client.route, &request.headers, |_| false).await;
         let envelope = Envelope::read(&request.json);
         let mut hasher = blake3::Hasher::new();
         let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);
         add(client.route.path.as_bytes());
         add(envelope.0.as_bytes());
+        add(&Vec::from_iter(excluded.iter().flat_map(|position| position.to_le_bytes())));
         for (index, member) in client.route.members.iter().enumerate() {
             // Members without `passed_headers` all get the same headers, so the first member covers them.
             if index == 0 || !member.passed_headers.is_empty() {
@@ -144,7 +153,7 @@ impl CallerViews {
         }
 
         let is_kept = envelope.0.len() <= ENVELOPE_LEN_MAX;
-        let view = Arc::new(CallerView::new(client, envelope, &request.headers));
+        let view = Arc::new(CallerView::new(client, envelope, &request.headers, &excluded));
         if let Some((former, _)) = views.peek(&key) {
             view.context.absent.locked().clone_from(&former.context.absent.locked());
             record_absent(&view.context, &former.mounts, &view.mounts);

@@ -88,3 +88,25 @@ async fn call_without_required_scope_gets_auth_challenge() {
     let refusal = session.refusal.try_recv().unwrap();
     assert_eq!(refusal.headers().get_owned(WWW_AUTHENTICATE), Some(naming("/all")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn member_with_require_follows_the_latest_token() {
+    const AUTH: &str = "auth.jwt = { issuer = 'i', audience = 'a', jwks = 'https://id.test' }";
+    let world = World::new([Server::with_tools("a_", &["t"]), Server::with_tools("", &["u"])]);
+    let settings = format!("upstream = 'http://127.0.0.1:1/mcp'\nrequire.groups = 'a'\n{AUTH}");
+    world.server("/a", |server| server.settings = Some(settings.leak()));
+    world.configure(&["/a", "/b"], AUTH);
+    let mut session = world.connect().await;
+    assert_eq!(session.tools().await, ["u"]);
+    assert!(world.received("/a", "initialize").is_empty());
+
+    for (token, tools) in [("Bearer /a", &["a_t", "u"][..]), ("Bearer none", &["u"])] {
+        Arc::make_mut(&mut session.headers).insert(AUTHORIZATION, HeaderValue::from_static(token));
+        session.call("a_t").await;
+        assert!(
+            session.notifications_after(5).await.iter().any(|method| method.contains("tools/list_changed"))
+        );
+        assert_eq!(session.tools().await, tools);
+        assert_eq!(["/a", "/b"].map(|member| world.received(member, "tools/call").len()), [1, 0]);
+    }
+}

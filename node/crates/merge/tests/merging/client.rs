@@ -1,5 +1,6 @@
 //! The client of a merger.
 
+use futures_util::FutureExt;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::Message;
@@ -42,7 +43,10 @@ impl Session {
         let (sender, refusal) = oneshot::channel();
         self.refusal = refusal;
         let origin = ClientRequestInfo { headers: self.headers.clone(), auth_failure: Some(sender) };
-        self.merger.handle(&Message::parse(message.to_string().into()).unwrap(), Some(origin));
+        self.merger
+            .handle(&Message::parse(message.to_string().into()).unwrap(), Some(origin))
+            .now_or_never()
+            .unwrap();
     }
 
     pub(crate) async fn request(&mut self, method: &str, params: Value) -> Value {

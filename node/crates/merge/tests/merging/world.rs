@@ -243,6 +243,12 @@ impl Gateway for World {
         ))
     }
 
+    /// A token has the claims for the members whose paths it contains.
+    fn admits(&self, request: MemberRequest) -> BoxFuture<Option<bool>> {
+        let token = request.client_headers.get(hyper::header::AUTHORIZATION);
+        Box::pin(std::future::ready(token.map(|token| token.to_str().unwrap().contains(&request.member))))
+    }
+
     fn end_stdio_session(&self, _: &MemberSession) -> Option<BoxFuture<()>> {
         None
     }

@@ -57,7 +57,7 @@ impl Header {
             // A route with a very long path leaves no room for the optional fields.
             let mut short = self.clone();
             if let Some(head) = &mut short.stored.head {
-                head.label.caller_name = None;
+                head.label.clear_names();
                 head.timeline = None;
             }
             json = serde_json::to_vec(&short)?;

@@ -12,6 +12,7 @@ pub(super) fn label(state: usize) -> StateLabel {
     StateLabel {
         route: ROUTE.to_owned(),
         caller,
+        caller_alias: None,
         caller_name: None,
         session: None,
         content: StateContent::Text,

@@ -1,7 +1,8 @@
 //! Builds the parameters that each login step forwards. The issuer attributes them to the operator's client, so only
 //! allowlisted ones are copied (RFC 6749, 3.1).
 
-use super::scopes::{Scopes, is_openid};
+use crate::scopes::{Scopes, is_openid};
+use std::collections::BTreeMap;
 
 /// The grants that need a user's login, and the parameters of each. The first parameter is required.
 pub const GRANTS: [(&str, &[&str]); 2] =
@@ -11,7 +12,7 @@ const LOGIN_OPTIONS: [&str; 8] =
     ["nonce", "prompt", "login_hint", "domain_hint", "max_age", "acr_values", "ui_locales", "access_type"];
 const RESULT: [&str; 4] = ["code", "error", "error_description", "error_uri"];
 
-pub type Pairs = Vec<(&'static str, String)>;
+pub type Pairs<'a> = Vec<(&'a str, String)>;
 
 /// An OAuth error code and its description.
 #[derive(Debug, PartialEq)]
@@ -26,8 +27,16 @@ pub struct Registration<'a> {
     pub callback: String,
     pub audiences: &'a [String],
     pub scopes: &'a Scopes,
-    /// The scopes that the route's tool rules name.
-    pub rule_scopes: Vec<String>,
+    /// The scopes that the tool rules of the route and of its members name.
+    pub rule_scopes: &'a [String],
+    pub login_params: &'a BTreeMap<String, String>,
+}
+
+impl<'a> Registration<'a> {
+    fn own_params(&self) -> impl Iterator<Item = (&'a str, String)> {
+        let set = self.login_params.iter().filter(|(_, value)| !value.is_empty());
+        set.map(|(name, value)| (name.as_str(), value.clone()))
+    }
 }
 
 impl OAuthError {
@@ -55,7 +64,7 @@ impl LoginForm {
     }
 
     /// Builds the query for the issuer's authorization endpoint, except for `state`.
-    pub fn authorization_params(&self, route: &Registration<'_>) -> Result<Pairs, OAuthError> {
+    pub fn authorization_params<'a>(&self, route: &Registration<'a>) -> Result<Pairs<'a>, OAuthError> {
         if self.get("response_type")?.is_some_and(|kind| kind != "code") {
             return Err(OAuthError("unsupported_response_type", "response_type must be code".to_owned()));
         }
@@ -64,6 +73,10 @@ impl LoginForm {
         }
 
         let mut pairs = self.copy(&LOGIN_OPTIONS)?;
+        if route.scopes.select_api() {
+            // Clients add this for `offline_access`. Entra does not need it, and refuses it if only administrators may consent.
+            pairs.retain(|(name, value)| (*name, value.as_str()) != ("prompt", "consent"));
+        }
         pairs.extend([
             ("response_type", "code".to_owned()),
             ("code_challenge", self.require("code_challenge")?.to_owned()),
@@ -89,16 +102,18 @@ impl LoginForm {
         if !scopes.is_empty() {
             pairs.push(("scope", scopes.join(" ")));
         }
+        pairs.retain(|(name, _)| !route.login_params.contains_key(*name));
+        pairs.extend(route.own_params());
         Ok(pairs)
     }
 
     /// Returns the issuer's login result parameters, to forward to the client.
-    pub fn result_params(&self) -> Result<Pairs, OAuthError> {
+    pub fn result_params(&self) -> Result<Pairs<'static>, OAuthError> {
         self.copy(&RESULT)
     }
 
     /// Builds the form for the issuer's token endpoint, except for the client secret.
-    pub fn token_params(&self, route: &Registration<'_>) -> Result<Pairs, OAuthError> {
+    pub fn token_params<'a>(&self, route: &Registration<'a>) -> Result<Pairs<'a>, OAuthError> {
         let requested = self.require("grant_type")?;
         let Some((grant, names)) = GRANTS.into_iter().find(|(grant, _)| *grant == requested) else {
             let description = "grant_type must be authorization_code or refresh_token";
@@ -114,15 +129,19 @@ impl LoginForm {
         let scopes = self.scopes(route)?;
         if !is_openid_only(&scopes) {
             pairs.push(("scope", scopes.join(" ")));
+        } else if grant == "refresh_token" && route.scopes.select_api() {
+            // Entra needs to be told the API, and then grants all of the API's scopes that the user has approved.
+            pairs.push(("scope", route.scopes.advertised.join(" ")));
         }
+        pairs.extend(route.own_params().filter(|(name, _)| *name == "resource")); // RFC 8707, 2.2
         Ok(pairs)
     }
 
     fn scopes(&self, route: &Registration<'_>) -> Result<Vec<String>, OAuthError> {
-        Ok(route.scopes.restrict(self.get("scope")?.unwrap_or_default(), &route.rule_scopes))
+        Ok(route.scopes.restrict(self.get("scope")?.unwrap_or_default(), route.rule_scopes))
     }
 
-    fn copy(&self, names: &[&'static str]) -> Result<Pairs, OAuthError> {
+    fn copy(&self, names: &[&'static str]) -> Result<Pairs<'static>, OAuthError> {
         let mut pairs = Pairs::new();
         for &name in names {
             pairs.extend(self.get(name)?.map(|value| (name, value.to_owned())));
@@ -141,7 +160,7 @@ mod tests {
     use super::*;
     use crate::scopes::tests::words;
 
-    type Step = fn(&LoginForm, &Registration<'_>) -> Result<Pairs, OAuthError>;
+    type Step = for<'a> fn(&LoginForm, &Registration<'a>) -> Result<Pairs<'a>, OAuthError>;
 
     /// Returns the forwarded parameters, or the error code.
     fn run(step: Step, form: &str) -> String {
@@ -156,7 +175,8 @@ mod tests {
             callback: "cb".to_owned(),
             audiences,
             scopes,
-            rule_scopes: words("write"),
+            rule_scopes: &words("write"),
+            login_params: &BTreeMap::new(),
         };
         match step(&LoginForm::parse(form.as_bytes()), &route) {
             Ok(pairs) => {

@@ -11,6 +11,27 @@ const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 /// The URI is encrypted into the OAuth `state` parameter, which has to fit into the issuer's URL.
 const URI_LEN_MAX: usize = 2_048;
 
+/// The redirect URIs of VS Code, Cursor and Claude: the default `redirects` of a route that asks for consent.
+pub(super) const POPULAR: [&str; 6] = [
+    "https://vscode.dev/redirect",
+    "https://insiders.vscode.dev/redirect",
+    "cursor://anysphere.cursor-mcp/oauth/callback",
+    "https://www.cursor.com/agents/mcp/oauth/callback",
+    "https://claude.ai/api/mcp/auth_callback",
+    "https://claude.com/api/mcp/auth_callback",
+];
+
+pub(super) fn is_loopback(uri: &str) -> bool {
+    is_allowed(&[], uri)
+}
+
+/// Whether `uri` equals a URI that a client has registered. Only a loopback port may differ.
+pub(super) fn is_same(registered: &str, uri: &str) -> bool {
+    let without_port = |uri| Components::split(uri).map(|uri| (uri.host, uri.path, uri.query));
+    registered == uri
+        || (is_loopback(registered) && is_loopback(uri) && without_port(registered) == without_port(uri))
+}
+
 /// Whether `uri` is on the user's machine or matches one of the route's `redirects`.
 pub fn is_allowed(patterns: &[String], uri: &str) -> bool {
     if patterns.iter().any(|pattern| pattern == uri && !pattern.contains('*')) {

@@ -1,0 +1,164 @@
+//! An OAuth client that an operator has registered at an issuer, and that Ringway shares among MCP clients that can't
+//! register themselves. Ringway then proxies their logins.
+
+use super::error::{IssuerFailure, LoginError};
+use super::forms::Pairs;
+use crate::client_secret::ClientSecret;
+use crate::fetch::{Authorities, IssuerError, exchange, fetch};
+use hyper::Uri;
+use ringway_config::{Jwt, RegisteredClient};
+use ringway_http::tls::client::CaFileError;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// How long the endpoints are cached. Issuers rarely move them.
+pub(super) const ENDPOINTS_TTL: Duration = Duration::from_secs(10 * 60);
+
+/// A shorter value is no real code or token, and may be part of any word.
+const GRANT_LEN_MIN: usize = 8;
+
+/// An issuer's authorization and token endpoints.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Endpoints {
+    #[serde(rename = "authorization_endpoint")]
+    pub(super) authorization: String,
+    #[serde(rename = "token_endpoint")]
+    token: String,
+}
+
+#[derive(Debug)]
+pub struct SharedOAuthClient {
+    pub(super) settings: RegisteredClient,
+    pub secret: Option<Arc<ClientSecret>>,
+    issuer: String,
+    ca: Option<PathBuf>,
+    /// Locked during a discovery, so that concurrent logins share its result.
+    discovery: Mutex<Option<Discovery>>,
+}
+
+#[derive(Debug)]
+struct Discovery {
+    finished_at: Instant,
+    /// An error only if no discovery has succeeded yet.
+    endpoints: Result<Endpoints, Arc<IssuerError>>,
+}
+
+impl SharedOAuthClient {
+    pub(crate) fn new(jwt: &Jwt, client: &RegisteredClient) -> anyhow::Result<Self> {
+        let secret = client.secret_file.as_deref().map(ClientSecret::read).transpose()?;
+        Ok(Self {
+            settings: client.clone(),
+            secret: secret.map(Arc::new),
+            issuer: jwt.issuer.clone(),
+            ca: jwt.ca.clone(),
+            discovery: Mutex::default(),
+        })
+    }
+
+    /// Returns the issuer's endpoints. Known endpoints stay in use while the metadata is unavailable.
+    pub(super) async fn endpoints(&self) -> Result<Endpoints, Arc<IssuerError>> {
+        let arrived_at = Instant::now();
+        let mut last = self.discovery.lock().await;
+        if let Some(Discovery { finished_at, endpoints }) = &*last
+            && (*finished_at > arrived_at || (endpoints.is_ok() && finished_at.elapsed() < ENDPOINTS_TTL))
+        {
+            return endpoints.clone();
+        }
+
+        let discovered = self.discover().await;
+        let known = last.take().and_then(|last| last.endpoints.ok());
+        let endpoints = discovered.or_else(|error| known.ok_or(Arc::new(error)));
+        last.insert(Discovery { finished_at: Instant::now(), endpoints }).endpoints.clone()
+    }
+
+    /// Fetches the issuer's metadata (OpenID Connect Discovery; RFC 8414).
+    async fn discover(&self) -> Result<Endpoints, IssuerError> {
+        let authorities = self.authorities()?;
+        let [openid_url, oauth_url] = metadata_urls(&self.issuer);
+        match fetch_endpoints(&openid_url, &authorities).await {
+            Ok(endpoints) => Ok(endpoints),
+            Err(error) => fetch_endpoints(&oauth_url, &authorities)
+                .await
+                .map_err(|_| IssuerError::at_url(openid_url, error)),
+        }
+    }
+
+    /// Sends a token request to the issuer, and returns the fields of a successful response.
+    pub(super) async fn request_token(&self, mut form: Pairs<'_>) -> Result<Map<String, Value>, LoginError> {
+        let endpoint = self.endpoints().await?.token;
+        if let Some(secret) = &self.secret {
+            form.push(("client_secret", secret.current().await));
+        }
+        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(&form).finish();
+        let at_endpoint = |error| Arc::new(IssuerError::at_url(endpoint.clone(), error));
+        let exchanging =
+            async { exchange(&endpoint.parse::<Uri>()?, &self.authorities()?, Some(body.into())).await };
+        let (status, body) = exchanging.await.map_err(at_endpoint)?;
+
+        let fields: Map<_, _> = serde_json::from_slice(&body).unwrap_or_default();
+        let text = |name| fields.get(name).and_then(Value::as_str).map(|text| redact(text, &form));
+        match text("error") {
+            Some(code) => {
+                Err(IssuerFailure::from_token_error(status, code, text("error_description")).into())
+            }
+            None if status.is_success() && fields.contains_key("access_token") => Ok(fields),
+            None => Err(at_endpoint(IssuerError::NoToken(status)).into()),
+        }
+    }
+
+    fn authorities(&self) -> Result<Authorities, CaFileError> {
+        self.ca.as_deref().map_or_else(|| Ok(Authorities::system_roots()), Authorities::read)
+    }
+}
+
+/// Removes the secrets of a token request from the issuer's text, which may quote them.
+fn redact(text: &str, form: &Pairs<'_>) -> String {
+    let mut text = text.to_owned();
+    // The client secret comes first, since a client could choose its own values to overlap the secret.
+    for name in ["client_secret", "refresh_token", "code", "code_verifier"] {
+        let Some((_, secret)) = form.iter().find(|(other, _)| *other == name) else { continue };
+        if name == "client_secret" || secret.len() >= GRANT_LEN_MIN {
+            let encoded: String = form_urlencoded::byte_serialize(secret.as_bytes()).collect();
+            text = text.replace(secret, "***").replace(&encoded, "***");
+        }
+    }
+    text
+}
+
+async fn fetch_endpoints(url: &str, authorities: &Authorities) -> Result<Endpoints, IssuerError> {
+    let metadata = fetch(&url.parse()?, authorities).await?;
+    Ok(serde_json::from_slice(&metadata)?)
+}
+
+/// Returns the URLs of the issuer's OpenID metadata and of its OAuth metadata.
+fn metadata_urls(issuer: &str) -> [String; 2] {
+    let issuer = issuer.trim_end_matches('/');
+    let after_scheme = issuer.find("://").map_or(0, |index| index + 3);
+    let (origin, path) = match issuer[after_scheme..].find('/') {
+        Some(index) => issuer.split_at(after_scheme + index),
+        None => (issuer, ""),
+    };
+    [
+        format!("{issuer}/.well-known/openid-configuration"),
+        format!("{origin}/.well-known/oauth-authorization-server{path}"),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_has_two_well_known_urls() {
+        let with_path = metadata_urls("https://login.example/tenant/v2.0");
+        assert_eq!(with_path[0], "https://login.example/tenant/v2.0/.well-known/openid-configuration");
+        assert_eq!(with_path[1], "https://login.example/.well-known/oauth-authorization-server/tenant/v2.0");
+        let expected = "https://id.example/.well-known/oauth-authorization-server";
+        assert_eq!(metadata_urls("https://id.example/")[1], expected);
+    }
+}
