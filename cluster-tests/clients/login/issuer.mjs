@@ -6,7 +6,7 @@ import Provider from 'oidc-provider';
 
 const [port, kind, ...callbacks] = process.argv.slice(2);
 const AUDIENCE = 'api-client-id';
-const SCOPES = ['openid', 'offline_access', 'mcp.read'];
+const SCOPES = ['openid', 'offline_access', 'mcp.read', 'mcp.write'];
 
 // 'open' lets clients register themselves and understands resources, as MCP asks for. The others know a single client:
 // 'entra' refuses a login that names a resource or no scope, 'okta' writes the scopes of a token as a list.
@@ -28,7 +28,7 @@ const registered = {
   response_types: ['code'],
 };
 
-const provider = new Provider(`http://127.0.0.1:${port}`, {
+const provider = new Provider(`http://localhost:${port}`, {
   clients: isOpen ? [] : [registered],
   features: { devInteractions: { enabled: true }, registration: { enabled: isOpen }, resourceIndicators },
   scopes: SCOPES,
@@ -46,5 +46,7 @@ provider.use(async (context, next) => {
     return;
   }
   await next();
+  // The provider's pages import a font from the internet.
+  if (typeof context.body === 'string') context.body = context.body.replace(/@import url\(.*?\);/g, '');
 });
 createServer(provider.callback()).listen(Number(port), '127.0.0.1', () => console.log('ready'));

@@ -43,7 +43,7 @@ class Memory {
   redirectToAuthorization(url) { this.begun = url; }
 }
 
-/** The user's browser: follows redirects and submits the issuer's forms until it comes back to the client. */
+/** The user's browser: follows redirects and submits each page's form until it comes back to the client. */
 async function browse(begun) {
   const cookies = new Map();
   let [url, form] = [begun, undefined];
@@ -58,8 +58,9 @@ async function browse(begun) {
     const page = await answer.text();
     const to = answer.headers.get('location') ?? page.match(/<form[^>]*action="([^"]+)"/)?.[1];
     if (!to) throw new Error(`the login ends at ${url} with ${answer.status}: ${page.slice(0, 500)}`);
-    const prompt = page.match(/name="prompt" value="([^"]+)"/)?.[1];
-    form = prompt ? new URLSearchParams({ prompt, login: 'alice', password: 'any' }) : undefined;
+    // Reversed, so that the fields of the first form win.
+    const fields = [...page.matchAll(/name="([^"]+)" value="([^"]+)"/g)].map((found) => found.slice(1)).reverse();
+    form = fields.length ? new URLSearchParams({ ...Object.fromEntries(fields), login: 'alice', password: 'any' }) : undefined;
     url = new URL(to, url);
   }
   throw new Error('the login leads in circles');

@@ -56,8 +56,9 @@ async def browse(url: str) -> tuple[str, str | None]:
             to = answer.headers.get("location") or (action and action[1])
             if not to:
                 raise RuntimeError(f"the login ends at {url} with {answer.status_code}: {answer.text[:500]}")
-            prompt = re.search(r'name="prompt" value="([^"]+)"', answer.text)
-            form = {"prompt": prompt[1], "login": "alice", "password": "any"} if prompt else None
+            # Reversed, so that the fields of the first form win.
+            fields = dict(reversed(re.findall(r'name="([^"]+)" value="([^"]+)"', answer.text)))
+            form = fields | {"login": "alice", "password": "any"} if fields else None
             url = urljoin(url, to)
     raise RuntimeError("the login leads in circles")
 

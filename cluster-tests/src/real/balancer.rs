@@ -54,6 +54,8 @@ pub struct Balancer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Affinity {
     None,
+    /// No affinity, but the targets' own cookies pass.
+    PassCookies,
     Cookie,
 }
 
@@ -61,6 +63,11 @@ impl Balancer {
     /// Listens on a free port of the first target's host, and forwards requests to `targets` round robin.
     pub async fn start(targets: Vec<SocketAddr>) -> anyhow::Result<Balancer> {
         Balancer::with_affinity(targets, Affinity::None)
+    }
+
+    /// Like [`Balancer::start`], but passes cookies in both directions.
+    pub fn for_browsers(targets: Vec<SocketAddr>) -> anyhow::Result<Balancer> {
+        Balancer::with_affinity(targets, Affinity::PassCookies)
     }
 
     /// Like [`Balancer::start`], but pins each client to a target with a `Secure` cookie.
@@ -184,7 +191,7 @@ async fn route(
         return text_response(StatusCode::NOT_FOUND, "404 page not found\n");
     };
 
-    let mut response = match forward(request, target).await {
+    let mut response = match forward(request, target, affinity).await {
         Ok(response) => response,
         Err(error) => text_response(StatusCode::BAD_GATEWAY, &format!("{target}: {error:#}")),
     };
@@ -198,6 +205,7 @@ async fn route(
 async fn forward(
     mut request: Request<Incoming>,
     target: SocketAddr,
+    affinity: Affinity,
 ) -> anyhow::Result<Response<ResponseBody>> {
     // No pooling: a stale pooled connection would fail even though the node is healthy.
     let connection = tokio::time::timeout(CONNECT_DEADLINE, TcpStream::connect(target))
@@ -211,14 +219,18 @@ async fn forward(
     }));
 
     strip_hop_by_hop(request.headers_mut());
-    request.headers_mut().remove(COOKIE);
+    if affinity != Affinity::PassCookies {
+        request.headers_mut().remove(COOKIE);
+    }
     // Like Apache, move the original `Host` to `X-Forwarded-Host`.
     if let Some(called) = request.headers_mut().insert(HOST, HeaderValue::from_str(&target.to_string())?) {
         request.headers_mut().insert("x-forwarded-host", called);
     }
     let mut response = sender.send_request(request).await.context("no answer")?;
     strip_hop_by_hop(response.headers_mut());
-    response.headers_mut().remove(SET_COOKIE);
+    if affinity != Affinity::PassCookies {
+        response.headers_mut().remove(SET_COOKIE);
+    }
     // The body owns the upstream connection, so a client disconnect closes it.
     let hold_upstream = move |error: hyper::Error| {
         let _upstream = &upstream;

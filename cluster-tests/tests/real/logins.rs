@@ -1,12 +1,16 @@
 //! Tests OAuth login with both SDKs at issuers without dynamic client registration, through any node and across a
-//! node's death.
+//! node's death or upgrade.
+
+mod browser;
 
 use std::process::Stdio;
 use std::time::Duration;
 
 use cluster_tests::real::ports::free_port;
 use cluster_tests::real::process::{Process, Ready, die_with_parent};
-use cluster_tests::real::{Balancer, Cost, Plan, Route, Upstream, http, places, prepared};
+use cluster_tests::real::{
+    Balancer, Cluster, Cost, Plan, Route, Upstream, binaries, http, places, prepared, wait_until,
+};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
@@ -56,49 +60,101 @@ async fn assert_other_flows_rejected(url: &str) {
     }
 }
 
+/// Three nodes behind a balancer, and a real OpenID provider. `/two` merges `/mcp`, whose `greet` needs a further scope.
+struct Company {
+    cluster: Cluster,
+    balancer: Balancer,
+    urls: [String; 2],
+    config: String,
+    _processes: (Upstream, Process),
+}
+
+const EDITION: &str = "edition = '2027'\n";
+
+impl Company {
+    async fn start(plan: Plan, edition: &str, kind: &str) -> Company {
+        let server = Upstream::fixture().await.unwrap();
+        let port = free_port().unwrap();
+        // For a browser, this is another site than the gateway.
+        let issuer = format!("http://localhost:{port}");
+        let own = Route::upstream(&server.url)
+            .toml("tools", "[{ name = 'greet', scope = 'mcp.write' }, { name = 'count' }]");
+        let config = format!(
+            "auth = {{ jwt = {{ issuer = {issuer:?}, audience = \"api-client-id\", jwks = \"{issuer}/jwks\", \
+             scopes = [\"openid\", \"offline_access\", \"mcp.read\"], required_scopes = [\"mcp.read\"], \
+             client_id = \"registered-by-hand\" }} }}\n{own}{}",
+            Route::merge(&[("/mcp", "")]).at("/two")
+        );
+        let cluster = plan.config(format!("{edition}{config}")).start().await.unwrap();
+        let balancer = Balancer::for_browsers(cluster.listen_addrs()).unwrap();
+        let urls = ["/mcp", "/two"].map(|path| balancer.url(path));
+        let mut command = Command::new("node");
+        command.arg(prepared::npm("login").unwrap().dir.join("issuer.mjs")).arg(port.to_string()).arg(kind);
+        command.args(urls.each_ref().map(|url| format!("{url}/callback")));
+        let dir = places::scratch("issuer").unwrap();
+        let issuer =
+            Process::spawn("issuer", command, &dir, Ready::Stdout("ready"), START_TIMEOUT).await.unwrap();
+        Company { cluster, balancer, urls, config, _processes: (server, issuer.0) }
+    }
+
+    /// Logs in with both SDKs, and checks their first round.
+    async fn log_in(&self) -> [User; 2] {
+        let mut typescript = Command::new("node");
+        typescript.arg(prepared::npm("login").unwrap().dir.join("login.mjs"));
+        let mut python = Command::new(prepared::python("python").unwrap());
+        python.arg(places::client_sources().join("python").join("login.py"));
+        let mut users = [typescript, python].map(|command| User::start(command, &self.urls));
+        for user in &mut users {
+            assert_eq!(user.read_round().await, [[1, 2]; 2]);
+        }
+        users
+    }
+
+    async fn check_round(&self, users: &mut [User], round: u64) {
+        self.balancer.set_targets(self.cluster.listen_addrs());
+        for user in users {
+            user.start_round().await;
+            assert_eq!(user.read_round().await, [[2 * round - 1, 2 * round]; 2]);
+        }
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs Node.js and Python"]
 async fn login_works_without_dynamic_client_registration() {
     let _cpu = Cost::Core.reserve().await;
-    let login = prepared::npm("login").unwrap();
-    let python = prepared::python("python").unwrap();
-    for kind in ["entra", "okta"] {
-        let server = Upstream::fixture().await.unwrap();
-        let port = free_port().unwrap();
-        let issuer = format!("http://127.0.0.1:{port}");
-        let auth = format!(
-            "auth = {{ jwt = {{ issuer = {issuer:?}, audience = \"api-client-id\", jwks = \"{issuer}/jwks\", \
-             scopes = [\"openid\", \"offline_access\", \"mcp.read\"], required_scopes = [\"mcp.read\"], \
-             client_id = \"registered-by-hand\" }} }}\n"
-        );
-        let routes = ["/mcp", "/two"].map(|path| Route::upstream(&server.url).at(path).to_string());
-        let mut cluster = Plan::nodes(3).config(auth + &routes.concat()).start().await.unwrap();
-        let balancer = Balancer::start(cluster.listen_addrs()).await.unwrap();
-        let urls = ["/mcp", "/two"].map(|path| balancer.url(path));
-        let mut command = Command::new("node");
-        command.arg(login.dir.join("issuer.mjs")).arg(port.to_string()).arg(kind);
-        command.args(urls.each_ref().map(|url| format!("{url}/callback")));
-        let dir = places::scratch("issuer").unwrap();
-        let _issuer =
-            Process::spawn("issuer", command, &dir, Ready::Stdout("ready"), START_TIMEOUT).await.unwrap();
-
-        assert_other_flows_rejected(&urls[0]).await;
-
-        let mut typescript = Command::new("node");
-        typescript.arg(login.dir.join("login.mjs"));
-        let mut by_python = Command::new(&python);
-        by_python.arg(places::client_sources().join("python").join("login.py"));
-        let mut users = [typescript, by_python].map(|command| User::start(command, &urls));
-        for user in &mut users {
-            assert_eq!(user.read_round().await, [[1, 2], [1, 2]], "{kind}");
-        }
-        let listed = cluster.admin_json("a", "/v1/sessions?scope=cluster").await.unwrap();
-        let owner = listed["sessions"][0]["owner"].as_str().unwrap().to_owned();
-        cluster.kill(&owner).await.unwrap();
-        balancer.set_targets(cluster.listen_addrs());
-        for user in &mut users {
-            user.start_round().await;
-            assert_eq!(user.read_round().await, [[3, 4], [3, 4]], "{kind}, after {owner} was killed");
-        }
+    for (kind, edition) in [("entra", ""), ("okta", EDITION)] {
+        let mut company = Company::start(Plan::nodes(3), edition, kind).await;
+        assert_other_flows_rejected(&company.urls[0]).await;
+        let mut users = company.log_in().await;
+        let listed = company.cluster.admin_json("a", "/v1/sessions?scope=cluster").await.unwrap();
+        company.cluster.kill(listed["sessions"][0]["owner"].as_str().unwrap()).await.unwrap();
+        company.check_round(&mut users, 2).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs other versions of Ringway, Node.js and Python"]
+async fn logins_survive_upgrade_from_0_4_0() {
+    let _cpu = Cost::Core.reserve().await;
+    let mut company =
+        Company::start(Plan::nodes(3).program(prepared::ringway("0.4.0").unwrap()), "", "okta").await;
+    let mut users = company.log_in().await;
+    company.cluster.set_program(binaries::ringway().await.unwrap());
+    for (round, name) in (2..).zip(company.cluster.names()) {
+        company.cluster.terminate(&name, ROUND_TIMEOUT).await.unwrap();
+        company.cluster.join(&name).await.unwrap();
+        company.check_round(&mut users, round).await;
+        company.log_in().await; // its steps alternate between the versions
+    }
+
+    company.cluster.write_config(&format!("{EDITION}{}", company.config)).unwrap();
+    for url in company.cluster.urls() {
+        let url = format!(
+            "{url}/authorize?client_id=registered-by-hand&code_challenge=c&redirect_uri=http://localhost"
+        );
+        let asks = async || http::get(&url).await.unwrap().text().contains("Allow access?");
+        wait_until("a client of 0.4.0 gets the consent page", START_TIMEOUT, asks).await;
+    }
+    company.check_round(&mut users, 5).await;
 }

@@ -21,6 +21,7 @@ mod chaos;
 mod cli;
 mod conformance;
 mod container;
+mod credentials;
 mod dashboard;
 mod dns;
 mod drain;
