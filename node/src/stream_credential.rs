@@ -1,10 +1,10 @@
 //! Tells an open stream when a new request with the stream's credential would be refused.
 
 use crate::authenticator::Authenticator;
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use proto::id::RouteId;
 use ringway_auth::api_keys::ApiKeys;
-use ringway_config::{Route, ServedRoutes};
+use ringway_config::{Auth, Route, ServedRoutes};
 use ringway_http::headers::Headers;
 use std::future::pending;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ type Settings = (Arc<ServedRoutes>, Arc<Authenticator>);
 #[derive(Clone, Debug)]
 pub(crate) struct LatestAuth(watch::Sender<Settings>);
 
-/// The token or API key with which a stream was opened.
+/// The credential with which a stream was opened.
 pub(crate) struct StreamCredential {
     latest: watch::Receiver<Settings>,
     route: RouteId,
-    headers: Headers,
+    header: Option<(HeaderName, HeaderValue)>,
 }
 
 /// What a credential is good for at the moment.
@@ -41,9 +41,23 @@ impl LatestAuth {
         self.0.send_replace((routes, auth));
     }
 
-    pub(crate) fn watch(&self, route: &Route, authorization: HeaderValue) -> StreamCredential {
-        let headers = Headers::from_iter([(AUTHORIZATION, authorization)]);
-        StreamCredential { latest: self.0.subscribe(), route: route.id, headers }
+    /// Watches the credential in a request's `headers`. The request may have none, since a reload can add `auth`.
+    pub(crate) fn watch(&self, route: &Route, headers: &Headers) -> Box<StreamCredential> {
+        let name =
+            if let Some(Auth::Header(name)) = route.auth.as_deref() { name.clone() } else { AUTHORIZATION };
+        self.watch_header(route, headers.get_owned(&name).map(|value| (name, value)))
+    }
+
+    pub(crate) fn watch_authorization(&self, route: &Route, value: HeaderValue) -> Box<StreamCredential> {
+        self.watch_header(route, Some((AUTHORIZATION, value)))
+    }
+
+    fn watch_header(
+        &self,
+        route: &Route,
+        header: Option<(HeaderName, HeaderValue)>,
+    ) -> Box<StreamCredential> {
+        Box::new(StreamCredential { latest: self.0.subscribe(), route: route.id, header })
     }
 }
 
@@ -75,7 +89,8 @@ impl StreamCredential {
         // Subscribe before the check, so that no change is missed.
         let key_changes = auth.api_keys(route).map(ApiKeys::subscribe);
         let mut grant = Grant { closed_members: Vec::new(), expires_in: None, key_changes };
-        let Some(identity) = auth.check(route, &self.headers).await.ok()?.identity else {
+        let Some(identity) = auth.check(route, &Headers::from_iter(self.header.clone())).await.ok()?.identity
+        else {
             return Some(grant);
         };
 

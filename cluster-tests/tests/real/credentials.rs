@@ -19,7 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns a client whose token is accepted for six more seconds, including the allowed clock skew.
 fn expiring(issuer: &Issuer) -> Client {
     Client::with_token(
-        &issuer.sign(&json!({"sub": "ann", "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() - 54})),
+        &issuer.sign(
+            &json!({"sub": "ann", "groups": "hr", "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() - 54}),
+        ),
     )
 }
 
@@ -68,7 +70,8 @@ async fn open_http_sse(client: &Client, base: &str) -> (Stream, String) {
 #[tokio::test]
 async fn stream_ends_with_its_token_and_resumes_without_loss() {
     let (issuer, server) = (Issuer::new().unwrap(), Upstream::fixture().await.unwrap());
-    let (plain, merged) = (Route::upstream(&server.url).at("/own"), Route::merge(&[("/own", "")]));
+    let (plain, merged) =
+        (Route::upstream(&server.url).at("/own").text("require.sub", "ann"), Route::merge(&[("/own", "")]));
     let config = format!("{}{plain}{merged}", issuer::auth_config_for_file(&issuer.file));
     let cluster = Plan::nodes(2).config(config).start().await.unwrap();
     let check = async |path| {
@@ -199,6 +202,8 @@ async fn caller_claim_names_a_caller_whose_state_stays_with_the_subject() {
         binaries::run_ringway(&arguments).await.unwrap().assert_code(0);
     }
     assert_eq!([count("id-1", "new@corp.test").await, count("id-2", "ann@corp.test").await], ['2', '1']);
+    let listed = cluster.admin_json("b", "/v1/state").await.unwrap().to_string();
+    assert!(listed.contains(r#""caller_name":"new@corp.test","caller_subject":"id-1""#), "{listed}");
     let line = r#""caller":"new@corp.test","subject":"id-1""#;
     wait_until(line, TIMEOUT, async || std::fs::read_to_string(&audit).unwrap().contains(line)).await;
 
@@ -226,4 +231,37 @@ async fn restarted_node_verifies_tokens_while_the_issuer_is_down() {
     cluster.kill("a").await.unwrap();
     let cluster = start().await.unwrap();
     Session::open_as(Client::with_token(&issuer.token("ann")), &cluster.url("a")).await.unwrap();
+}
+
+#[tokio::test]
+async fn merged_session_collects_no_events_of_a_member_after_its_token_has_expired() {
+    let (issuer, server) = (Issuer::new().unwrap(), Upstream::fixture().await.unwrap());
+    let (open, merged) =
+        (Route::upstream(&server.url).at("/open"), Route::merge(&[("/hr", "hr_"), ("/open", "")]));
+    let restricted = open.clone().at("/hr").text("require.groups", "hr");
+    let config = format!("{}{open}{restricted}{merged}", issuer::auth_config_for_file(&issuer.file));
+    let cluster = Plan::nodes(1).config(config).start().await.unwrap();
+    let url = &cluster.url("a");
+    let outsider = Session::open_as(Client::with_token(&issuer.token("ann")), url).await.unwrap();
+    let insider = Session { client: expiring(&issuer), ..outsider.clone() };
+    insider.call(url, 1, "hr_announce", json!({"n": 66, "after_ms": 9_000})).await.unwrap();
+    insider.call(url, 2, "hr_slow", json!({"ms": 10_000})).await.unwrap();
+
+    let mut stream = outsider.listen(url).await.unwrap();
+    announce(url, &outsider, 77).await;
+    assert!(!read(&mut stream, Some(r#""announced":77"#)).await.0.contains(r#""announced":66"#));
+}
+
+#[tokio::test]
+async fn reload_that_adds_auth_ends_anonymous_streams() {
+    let server = Upstream::fixture().await.unwrap();
+    let route = Route::upstream(&server.url);
+    let cluster = Plan::nodes(1).config(route.to_string()).start().await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let (legacy, _) = open_http_sse(&session.client, &cluster.node("a").url("")).await;
+    let stream = session.listen(&cluster.url("a")).await.unwrap();
+    cluster.write_config(&route.text("auth.header", "X-User").to_string()).unwrap();
+    for mut stream in [stream, legacy] {
+        read(&mut stream, None).await;
+    }
 }

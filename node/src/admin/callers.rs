@@ -11,15 +11,14 @@ use serde_json::{Value, json};
 pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
     let Some(rows) = rows.as_array_mut() else { return };
     let has_aliases = admin.queries.has_aliases();
-    let may_lack_name =
-        |row: &Value| row["caller_name"].is_null() || (has_aliases && row["caller_subject"].is_null());
-    let callers: Vec<_> = rows.iter().filter(|row| may_lack_name(row)).filter_map(caller_of).collect();
+    let needs_lookup = |row: &Value| row["caller_name"].is_null() || has_aliases;
+    let callers: Vec<_> = rows.iter().filter(|row| needs_lookup(row)).filter_map(caller_of).collect();
     admin.front.load().auth().remember_key_names();
     let names = admin.queries.query_names(&callers).await;
-    for row in rows.iter_mut().filter(|row| may_lack_name(row)) {
+    for row in rows.iter_mut().filter(|row| needs_lookup(row)) {
         match caller_of(row).and_then(|caller| names.get(&caller)) {
             Some(CallerName { name, alias: Some(alias) }) => {
-                row["caller_name"] = json!(alias);
+                row["caller_name"] = json!(alias.text);
                 row["caller_subject"] = json!(name);
             }
             known if row["caller_name"].is_null() => {

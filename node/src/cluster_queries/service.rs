@@ -81,9 +81,9 @@ impl ClusterQueries {
     /// Returns the names of those callers that some node knows. Only the entry nodes of a caller's requests see its token.
     pub(crate) async fn query_names(&self, callers: &[Principal]) -> HashMap<Principal, CallerName> {
         let mut names: HashMap<_, _> = self.names.find(callers).into_iter().collect();
+        // Any node may have seen a newer alias.
         let has_aliases = self.has_aliases();
-        let is_missing =
-            |caller: &Principal| names.get(caller).is_none_or(|known| has_aliases && known.alias.is_none());
+        let is_missing = |caller: &Principal| has_aliases || !names.contains_key(caller);
         let missing: HashSet<_> = callers.iter().copied().filter(is_missing).collect();
         let deadline = tokio::time::Instant::now() + NAMES_TIMEOUT;
         for chunk in Vec::from_iter(missing).chunks(GetCallerNames::CALLERS_MAX) {
@@ -97,7 +97,7 @@ impl ClusterQueries {
             };
             let (nodes, _) = self.query_peers(fetch).await;
             for (caller, known) in nodes.into_iter().flat_map(|(_, listed)| listed.into_callers()) {
-                self.names.remember(caller, &known.name, known.alias.as_deref());
+                self.names.remember(caller, &known.name, known.alias.as_ref());
             }
             names.extend(self.names.find(chunk));
         }

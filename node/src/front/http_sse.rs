@@ -55,7 +55,7 @@ impl Front {
         &self,
         mut response: Response,
         mut request: RoutedRequest,
-        api_key: Option<Box<StreamCredential>>,
+        credential: Option<Box<StreamCredential>>,
     ) -> Response {
         let sealed = response.headers_mut().take(SESSION_ID);
         let Some(sealed) = sealed.filter(|_| mcp::is_event_stream(response.headers())) else {
@@ -80,9 +80,9 @@ impl Front {
 
         let delete =
             || session_request(&request, Method::DELETE, Affinity::Session(id.clone()), Bytes::new());
-        let revocation = api_key.map(|key| {
+        let revocation = credential.map(|credential| {
             AbortOnDropHandle::new(ringway_runtime::spawn(end_when_revoked(
-                key,
+                credential,
                 self.router.clone(),
                 delete(),
             )))
@@ -163,10 +163,10 @@ fn message_to_client(request: &RoutedRequest, affinity: Affinity, message: Bytes
     RoutedRequest { directive: Some(Directive::SendToClient), ..post }
 }
 
-/// Tells the session's owner that the stream's API key is revoked, until the stream has ended. The owner lets running
+/// Tells the session's owner that the stream's credential has ended, until the stream has ended. The owner lets running
 /// calls finish, and may change meanwhile.
-async fn end_when_revoked(key: Box<StreamCredential>, router: Arc<Router>, mut delete: RoutedRequest) {
-    key.ended().await;
+async fn end_when_revoked(credential: Box<StreamCredential>, router: Arc<Router>, mut delete: RoutedRequest) {
+    credential.ended().await;
     delete.target += REVOKED_QUERY;
     while !matches!(
         Box::pin(router.run(&delete, Hop::Entry)).await,

@@ -2,6 +2,7 @@
 //! node as their entry node.
 
 use super::record::RequestRecord;
+use super::request::member::needs_claims;
 use super::response::errors;
 use super::state::Front;
 use crate::cluster_queries::ClusterQueries;
@@ -136,8 +137,12 @@ impl Front {
             trace: None,
             calls: None,
         };
+        // The merged session buffers the member's events for any token of its caller, with or without the claims.
+        let is_restricted = index.is_some_and(|index| needs_claims(&self.routes[index], &request));
+        let credential = (is_restricted && request.method == Method::GET && request.merged.rechecks_streams)
+            .then(|| self.latest_auth.watch(&request.merged, &request.client_headers));
         let (response, outcome) = match self.read_member_request(request, &mut record).await {
-            Ok(parsed) => self.respond(parsed, None, &mut record).await,
+            Ok(parsed) => self.respond(parsed, credential, &mut record).await,
             Err(refused) => {
                 let outcome = self.record_rejection(&refused);
                 let mut response = errors::rejection(refused);

@@ -63,8 +63,8 @@ pub use replicas::{ListReplicas, ListedReplica, ReplicasListed};
 pub use routes::{FindUnusedRoutes, UnusedRoutes};
 pub use saved::{CopyVersion, FetchFolder, FolderCopy, FolderFetched, SAVED_TEXT_LEN_MAX, SavedText};
 pub use service::{
-    CallerName, CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed,
-    StderrLine, StderrListed,
+    CallerAlias, CallerName, CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls,
+    RouteCallsListed, StderrLine, StderrListed,
 };
 pub use state::{
     ChunkHash, PastVersion, StateContent, StateHead, StateId, StateLabel, StateRef, StateStream,

@@ -105,8 +105,15 @@ impl GetCallerNames {
 pub struct CallerName {
     /// The name from which the caller's principal derives, such as a token's subject.
     pub name: String,
-    /// The value of the route's `caller_claim`.
-    pub alias: Option<String>,
+    pub alias: Option<CallerAlias>,
+}
+
+/// The value of a route's `caller_claim`. Users can be renamed, so the greater of two values is the current one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CallerAlias {
+    /// The Unix time at which the token with this alias was issued.
+    pub as_of_s: u64,
+    pub text: String,
 }
 
 /// Omits the callers that the node does not know.
@@ -115,7 +122,7 @@ pub struct CallerNamesListed {
     pub names: Vec<(Principal, String)>,
     /// The aliases, by the position in `names`.
     #[serde(skip)]
-    pub aliases: BTreeMap<usize, String>,
+    pub aliases: BTreeMap<usize, CallerAlias>,
 }
 
 impl CallerNamesListed {
@@ -203,7 +210,10 @@ mod tests {
         assert!(encode_frame(&StderrListed { lines }, WireVersion::NEWEST).is_ok());
 
         let name = text(CallerNamesListed::NAME_CHARS_MAX);
-        let name = (Principal([255; 16]), CallerName { alias: Some(name.clone()), name });
+        let name = (
+            Principal([255; 16]),
+            CallerName { alias: Some(CallerAlias { as_of_s: u64::MAX, text: name.clone() }), name },
+        );
         let names = vec![name; GetCallerNames::CALLERS_MAX];
         assert!(encode_frame(&CallerNamesListed::new(names), WireVersion::NEWEST).is_ok());
 

@@ -52,7 +52,7 @@ pub struct StateLabel {
     pub caller_name: Option<String>,
     /// The value of the route's `caller_claim`. Nodes before 0.5.0 drop this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub caller_alias: Option<String>,
+    pub caller_alias: Option<super::CallerAlias>,
     /// The session's nonce and home. `None` for a caller's state.
     pub session: Option<(Nonce, NodeRef)>,
     pub content: StateContent,
@@ -69,7 +69,7 @@ impl StateLabel {
     /// Records the names that a node has reported for the caller.
     pub fn update_names(&mut self, known: super::CallerName) {
         self.set_caller_name(&known.name);
-        self.caller_alias = known.alias.or(self.caller_alias.take());
+        self.caller_alias = known.alias.max(self.caller_alias.take());
     }
 
     pub fn clear_names(&mut self) {
@@ -78,7 +78,7 @@ impl StateLabel {
 
     /// Returns the caller's name for lists.
     pub fn readable_caller_name(&self) -> Option<&str> {
-        self.caller_alias.as_deref().or(self.caller_name.as_deref())
+        self.caller_alias.as_ref().map(|alias| alias.text.as_str()).or(self.caller_name.as_deref())
     }
 
     /// Returns the caller's name, unless it may be truncated.

@@ -2,6 +2,7 @@
 
 use crate::claims::{EMAIL, claim_matches};
 use proto::id::Principal;
+use proto::wire::CallerAlias;
 use ring::digest;
 use ringway_config::{CallerAttributes, Route};
 use serde_json::Value;
@@ -38,13 +39,13 @@ pub struct CallerIdentity {
 pub(crate) enum Alias {
     #[default]
     NotConfigured,
-    Known(Box<str>),
+    Known(CallerAlias),
     /// The token lacks the claim, so the caller may have any alias.
     Unknown,
 }
 
 impl CallerIdentity {
-    pub fn alias(&self) -> Option<&str> {
+    pub fn alias(&self) -> Option<&CallerAlias> {
         if let Alias::Known(alias) = &self.alias { Some(alias) } else { None }
     }
 
@@ -52,16 +53,21 @@ impl CallerIdentity {
     pub fn find_unmet<'a>(&self, route: &'a Route) -> Option<UnmetClaim<'a>> {
         let of_tokens = route.jwt().filter(|_| self.issuer.is_some()).map(|jwt| &jwt.required_claims);
         of_tokens.into_iter().flatten().chain(&route.required_claims).find_map(|(claim, accepted)| {
-let why = match self.claims.get(claim.as_str()) {
-_ if self.issuer.is_none() => "The route requires claims, which only a token has",
-_ if claim == EMAIL && self.has_unverified_email => "The issuer has not verified the user's email address",
-Some(value) if accepted.iter().any(|accepted| claim_matches(value, accepted)) => return None,
-Some(Value::Null) => "The token lacks a claim that the route requires",
-Some(_) => "The route is not open to this user",
-None => "The issuer has left a required claim out of the token, as it does for users with many groups",
-};
-Some(UnmetClaim { claim, why })
-})
+            let why = match self.claims.get(claim.as_str()) {
+                _ if self.issuer.is_none() => "The route requires claims, which only a token has",
+                _ if claim == EMAIL && self.has_unverified_email => "The token has no verified email address",
+                Some(value) if accepted.iter().any(|accepted| claim_matches(value, accepted)) => return None,
+                Some(Value::String(own))
+                    if claim == EMAIL && accepted.iter().any(|other| other.eq_ignore_ascii_case(own)) =>
+                {
+                    return None;
+                }
+                Some(Value::Null) => "The token lacks a claim that the route requires",
+                Some(_) => "The route is not open to this user",
+                None => "The token omits a required claim, as for users with too many groups",
+            };
+            Some(UnmetClaim { claim, why })
+        })
     }
 
     pub(super) fn named(name: &str) -> Arc<Self> {

@@ -2,7 +2,7 @@
 
 use lru::LruCache;
 use proto::id::Principal;
-use proto::wire::{CallerName, CallerNamesListed};
+use proto::wire::{CallerAlias, CallerName, CallerNamesListed};
 use std::sync::{PoisonError, RwLock};
 
 /// Limit on remembered callers: about 2 MiB of typical names. An evicted caller is added again by its next request.
@@ -19,15 +19,23 @@ impl Default for CallerNames {
 }
 
 impl CallerNames {
-    /// Records a caller's names. A known alias outlasts the caller's requests to routes without one.
-    pub fn remember(&self, caller: Principal, name: &str, alias: Option<&str>) {
-        let alias = alias.map(truncate);
-        let is_current = |known: &CallerName| alias.is_none() || known.alias.as_deref() == alias;
+    /// Records a caller's names. Only a newer alias replaces a known one.
+    pub fn remember(&self, caller: Principal, name: &str, alias: Option<&CallerAlias>) {
+        let alias = alias.map(|alias| (alias.as_of_s, truncate(&alias.text)));
+        let is_current = |known: &CallerName| {
+            known.alias.as_ref().map(|known| (known.as_of_s, known.text.as_str())) >= alias
+        };
         if self.0.read().unwrap_or_else(PoisonError::into_inner).peek(&caller).is_some_and(is_current) {
             return;
         }
         let mut names = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        names.put(caller, CallerName { name: truncate(name).to_owned(), alias: alias.map(str::to_owned) });
+        names.put(
+            caller,
+            CallerName {
+                name: truncate(name).to_owned(),
+                alias: alias.map(|(as_of_s, text)| CallerAlias { as_of_s, text: text.to_owned() }),
+            },
+        );
         if names.len() > CALLERS_MAX {
             names.pop_lru();
         }

@@ -46,6 +46,10 @@ impl Claims {
         self.others.get("aud").or_else(cognito).into_iter().flat_map(string_values)
     }
 
+    pub(super) fn issued_at_s(&self) -> Option<u64> {
+        self.others.get("iat")?.as_u64()
+    }
+
     /// Whether the issuer has verified the `email` claim; `None` if the token does not say.
     pub(super) fn is_email_verified(&self) -> Option<bool> {
         self.others.get("email_verified").map(|claim| claim_matches(claim, "true"))

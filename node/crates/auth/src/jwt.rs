@@ -12,6 +12,7 @@ use super::signatures::ALGORITHMS;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Validation, decode, decode_header};
 use lru::LruCache;
+use proto::wire::CallerAlias;
 use ring::digest::{SHA256, digest};
 use ringway_config::Jwt;
 use ringway_http::headers::Headers;
@@ -242,7 +243,10 @@ impl TokenVerifier {
         let alias = self.caller_claim.as_deref().map_or(Alias::NotConfigured, |claim| {
             match selected.get(claim).and_then(Value::as_str) {
                 Some(alias) if !(alias.is_empty() || claim == EMAIL && has_unverified_email) => {
-                    Alias::Known(alias.into())
+                    Alias::Known(CallerAlias {
+                        as_of_s: claims.issued_at_s().unwrap_or_else(now_s),
+                        text: alias.to_owned(),
+                    })
                 }
                 Some(_) | None => {
                     tracing::info!(

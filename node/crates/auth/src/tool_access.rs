@@ -2,6 +2,7 @@
 
 use super::caller::{Alias, CallerIdentity};
 use super::claims::claim_matches;
+use proto::wire::CallerAlias;
 use ringway_config::ToolRule;
 use wildmatch::WildMatch;
 
@@ -42,7 +43,7 @@ fn applies_to(rule: &ToolRule, caller: Option<&CallerIdentity>) -> bool {
                 || match &caller.alias {
                     Alias::NotConfigured => false,
                     // Issuers keep the capitals with which an address was entered.
-                    Alias::Known(alias) => {
+                    Alias::Known(CallerAlias { text: alias, .. }) => {
                         is_listed(alias) || (alias.contains('@') && is_listed(&alias.to_ascii_lowercase()))
                     }
                     // Otherwise a caller could escape a deny rule by asking for a token without the claim.
@@ -85,10 +86,11 @@ mod tests {
     fn deny_rule_matches_subject_alias_and_unknown_alias() {
         let callers = Some(["bob@corp.test", "id-7"].map(WildMatch::new).into());
         let rules = [ToolRule { denies: true, callers, ..rule("*") }, rule("*")];
+        let known = |text: &str| Alias::Known(CallerAlias { as_of_s: 0, text: text.to_owned() });
         for (name, alias, is_denied) in [
-            ("id-1", Alias::Known("ann@corp.test".into()), false),
-            ("id-7", Alias::Known("ann@corp.test".into()), true),
-            ("id-2", Alias::Known("Bob@corp.test".into()), true),
+            ("id-1", known("ann@corp.test"), false),
+            ("id-7", known("ann@corp.test"), true),
+            ("id-2", known("Bob@corp.test"), true),
             ("id-2", Alias::Unknown, true),
             ("id-2", Alias::NotConfigured, false),
         ] {

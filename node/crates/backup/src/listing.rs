@@ -251,7 +251,7 @@ fn rows(catalog: &Catalog, claims: &Claims) -> impl Iterator<Item = ListedGenera
             id: catalog.id.to_string(),
             route: label.route,
             caller: label.caller.filter(|_| label.session.is_none()).map(|caller| caller.to_string()),
-            caller_name: label.caller_alias.or(label.caller_name),
+            caller_name: label.caller_alias.map(|alias| alias.text).or(label.caller_name),
             generation: index + 1,
             main: Some(index) == catalog.default_generation(claims),
             deleted: generation.label.is_kept,

@@ -37,11 +37,13 @@ impl AccessSettings {
             route.required_claims = value;
         }
 
-        route.rechecks_streams = route.has_credentials()
-            && match self.rechecks_streams {
-                Some(setting) => setting.value,
-                None => route.speaks_mcp() || defaults.provide(edition::RECHECKS_PLAIN_STREAMS, path),
-            };
+        route.rechecks_streams = match self.rechecks_streams {
+            Some(setting) => setting.value,
+            None => {
+                route.speaks_mcp()
+                    || (route.has_credentials() && defaults.provide(edition::RECHECKS_PLAIN_STREAMS, path))
+            }
+        };
 
         let Some((jwt, client)) = jwt.and_then(|jwt| Some((jwt, jwt.client.as_ref()?))) else { return };
         route.asks_consent = client

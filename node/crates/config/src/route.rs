@@ -41,7 +41,7 @@ pub struct Route {
     pub required_claims: RequiredClaims,
     /// Whether the login proxy asks users to approve each client.
     pub asks_consent: bool,
-    /// Whether a stream ends with the token or API key that has opened it.
+    /// Whether a stream ends once its request would be refused.
     pub rechecks_streams: bool,
     /// The request values that the route's settings refer to. On a merged route, includes those of the members.
     pub caller_values: CallerValues,

@@ -77,7 +77,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
         route.auth.as_deref().map(auth_json),
         first_with_same_auth,
     ]);
-    let usually_rechecks = route.speaks_mcp() && route.has_credentials();
+
     with_settings(
         released,
         [
@@ -86,7 +86,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
             ("consent", route.asks_consent.then_some(json!(true))),
             (
                 "recheck_streams",
-                (route.rechecks_streams != usually_rechecks).then(|| json!(route.rechecks_streams)),
+                (route.rechecks_streams != route.speaks_mcp()).then(|| json!(route.rechecks_streams)),
             ),
             ("require", (!route.required_claims.is_empty()).then(|| json!(route.required_claims))),
         ],

@@ -45,7 +45,7 @@ pub(crate) struct Context {
     pub(crate) member_by_uri: MemberByKey<blake3::Hash>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
     output: mpsc::WeakSender<Message>,
-    latest_headers: Mutex<Arc<Headers>>,
+    latest_headers: watch::Sender<Arc<Headers>>,
     /// The id of the merger's next request. Starts at a random value, since an earlier merger's requests may still be
     /// running at a member.
     next_id: AtomicU64,
@@ -67,7 +67,7 @@ impl Context {
             member_by_token: MemberByKey::new(),
             member_by_uri: MemberByKey::new(),
             output: output.downgrade(),
-            latest_headers: Mutex::new(Arc::new(Headers::new())),
+            latest_headers: watch::Sender::new(Arc::new(Headers::new())),
             next_id: AtomicU64::new(random().map_or(0, u64::from_le_bytes)),
         }
     }
@@ -99,14 +99,19 @@ impl Context {
 
     /// Returns the client's latest headers, for requests that the merger sends on its own.
     pub(crate) fn latest_headers(&self) -> Arc<Headers> {
-        self.latest_headers.locked().clone()
+        self.latest_headers.borrow().clone()
+    }
+
+    /// Waits until the client has sent a request after the one with `headers`.
+    pub(crate) async fn wait_for_request_after(&self, headers: &Arc<Headers>) {
+        drop(self.latest_headers.subscribe().wait_for(|latest| !Arc::ptr_eq(latest, headers)).await);
     }
 
     pub(crate) fn set_latest_headers(&self, headers: &Headers) {
         let mut headers = headers.clone();
         headers.retain(|name| !matches!(name.as_str(), "traceparent" | "tracestate"));
         headers.shrink_to_fit();
-        *self.latest_headers.locked() = Arc::new(headers);
+        self.latest_headers.send_replace(Arc::new(headers));
     }
 
     /// Builds a request that the merger itself originates.

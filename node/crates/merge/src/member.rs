@@ -96,6 +96,7 @@ pub(crate) struct Member {
 }
 
 /// A member, mounted under its current prefix. A reload can change the prefix, and keeps the member.
+#[derive(Clone)]
 pub(crate) struct Mount {
     pub(crate) member: Arc<Member>,
     pub(crate) prefix: String,

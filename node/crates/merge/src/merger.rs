@@ -38,6 +38,8 @@ pub struct Merger {
     route: Option<Arc<Route>>,
     /// The positions of the members that exclude the caller.
     excluded: Vec<usize>,
+    /// Members that the caller has lost access to. Their sessions stay, since a later token may restore the access.
+    suspended: Vec<Mount>,
     mounts: Arc<[Mount]>,
     /// Whether a member may refuse the client's token.
     may_challenge: bool,
@@ -57,6 +59,7 @@ impl Merger {
             is_resumed: !resumed.is_empty(),
             route: None,
             excluded: Vec::new(),
+            suspended: Vec::new(),
             may_challenge: false,
             mounts: Arc::default(),
             cancellations: HashMap::new(),
@@ -139,7 +142,7 @@ impl Merger {
         }
     }
 
-    /// Starts the members that a reload or a new token has added, and stops those that it has removed.
+    /// Starts the members that a reload or a new token has added, and stops those that a reload has removed.
     fn apply_configuration(&mut self, route: Arc<Route>, excluded: Vec<usize>) {
         let context = &self.context;
         if self.route.as_ref().is_some_and(|known| Arc::ptr_eq(known, &route)) && self.excluded == excluded {
@@ -147,15 +150,24 @@ impl Merger {
         }
 
         let is_reload = self.route.is_some();
-        let mut former: Vec<&Mount> = self.mounts.iter().filter(|mount| !mount.member.is_excluded).collect();
+        let were_suspended = std::mem::take(&mut self.suspended);
+        let mut former: Vec<&Mount> =
+            self.mounts.iter().filter(|mount| !mount.member.is_excluded).chain(&were_suspended).collect();
         let mut mounts = Vec::with_capacity(route.members.len());
         for (position, MergedMember { route: path, prefix, .. }) in route.members.iter().enumerate() {
-            if excluded.contains(&position) {
+            let known =
+                former.iter().position(|mount| mount.member.path == *path).map(|index| former.remove(index));
+            let is_excluded = excluded.contains(&position);
+            let was_suspended = were_suspended.iter().any(|mount| mount.member.path == *path);
+            if let Some(Mount { member, .. }) = known.filter(|_| is_excluded != was_suspended) {
+                announce_lists(member);
+            }
+            if is_excluded {
+                self.suspended.extend(known.cloned());
                 mounts.push(Mount { member: Member::excluded(context, path), prefix: prefix.clone() });
                 continue;
             }
-            let known =
-                former.iter().position(|mount| mount.member.path == *path).map(|index| former.remove(index));
+
             let member = match known {
                 Some(mount) => mount.member.clone(),
                 None => {
@@ -170,9 +182,8 @@ impl Merger {
             let has_new_settings = is_reload
                 && member.session().is_none()
                 && member.current_entry(&context.latest_headers()).is_none();
-            if let Some(capabilities) = member.capabilities().filter(|_| has_new_names || has_new_settings) {
-                let member = member.clone();
-                context.spawn(async move { member.announce_lists(capabilities).await });
+            if has_new_names || has_new_settings {
+                announce_lists(&member);
             }
             mounts.push(Mount { member, prefix: prefix.clone() });
         }
@@ -250,6 +261,13 @@ impl Merger {
 impl Drop for Merger {
     fn drop(&mut self) {
         self.context.stop.cancel();
+    }
+}
+
+fn announce_lists(member: &Arc<Member>) {
+    if let Some(capabilities) = member.capabilities() {
+        let announcing = member.clone();
+        member.context.spawn(async move { announcing.announce_lists(capabilities).await });
     }
 }
 

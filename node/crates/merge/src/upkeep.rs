@@ -1,8 +1,9 @@
 //! The background work for one member: opens its session, reads its notifications, keeps the session alive, and
 //! replaces it when it is lost.
 
+use crate::challenge::is_denial;
 use crate::context::{Context, Outgoing};
-use crate::gateway::MemberEvent;
+use crate::gateway::{CallerRejected, MemberEvent};
 use crate::list_cache::ListKind;
 use crate::member::{LOG_LEVEL_WAIT, Member, SessionState, is_lost};
 use crate::reply::{Failure, Messages, error_message};
@@ -346,6 +347,10 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
             }
             member.send_log_level(LOG_LEVEL_WAIT).await;
             stream.attach(Messages::new(response));
+        } else if is_denial(status) && response.extensions().get::<CallerRejected>().is_some() {
+            // The client's token has expired, or lacks a claim that the member requires.
+            context.wait_for_request_after(&headers).await;
+            stream.reset_backoff();
         } else if status.is_client_error() && stream.last_event_id.is_some() {
             stream.restart(); // the server can't resume from that event
         } else if status.is_success() || status == StatusCode::METHOD_NOT_ALLOWED {

@@ -29,20 +29,18 @@ pub trait NameSource: Debug + Send + Sync {
 #[derive(Debug, Default)]
 pub(crate) struct NameLookup {
     last_attempt: Option<Instant>,
-    is_done: bool,
 }
 
 impl NameLookup {
     pub(crate) async fn complete(&mut self, states: &States, label: &mut StateLabel) {
         if let Some(caller) = label.caller.filter(|caller| *caller != SHARED_CALLER)
             && let Some(source) = states.names.get()
-            && (label.caller_name.is_none() || (!self.is_done && source.has_aliases()))
+            && (label.caller_name.is_none() || source.has_aliases())
             && self.last_attempt.is_none_or(|time| time.elapsed() > RETRY_INTERVAL)
         {
             self.last_attempt = Some(Instant::now());
             if let Ok(Some(name)) = timeout(LOOKUP_TIMEOUT, source.name_of(caller)).await {
                 label.update_names(name);
-                self.is_done = true;
             }
         }
     }

@@ -156,6 +156,12 @@ impl Destination {
                 Err(invalid("a shared state has no caller: move it to ROUTE:CALLER"))
             }
             Some(name) if is_principal_of(auth, name, caller) => Ok(same_caller),
+            Some(_) if self.is_by_name && auth.jwt().is_some_and(|jwt| jwt.caller_claim.is_some()) => {
+                Err(invalid(
+                    "--by-name compares subjects, not aliases: move each state to ROUTE:token:SUBJECT, or, if the subjects \
+                 are unchanged, remove caller_claim during the move",
+                ))
+            }
             Some(name) if self.is_by_name => {
                 // An API key's principal depends only on its name, and would have matched above.
                 let prefix = if needs_prefix(auth) { "token:" } else { "" };

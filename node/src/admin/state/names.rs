@@ -149,13 +149,11 @@ pub(super) async fn list_labels(admin: &Admin) -> Result<Vec<(StateId, StateLabe
     Ok(labels)
 }
 
-/// Adds the names that running nodes know to labels that were saved without one.
+/// Adds the names that running nodes know to labels that were saved without one, and updates aliases.
 pub(super) async fn complete(admin: &Admin, mut labels: Vec<&mut StateLabel>) {
     let has_aliases = admin.queries.has_aliases();
-    labels.retain(|label| {
-        (label.caller_name.is_none() || (has_aliases && label.caller_alias.is_none()))
-            && label.caller != Some(SHARED_CALLER)
-    });
+    labels
+        .retain(|label| (label.caller_name.is_none() || has_aliases) && label.caller != Some(SHARED_CALLER));
     let callers: Vec<_> = labels.iter().filter_map(|label| label.caller).collect();
     if callers.is_empty() {
         return;

@@ -126,7 +126,7 @@ impl RequestAudit {
             if let Some(issuer) = &identity.issuer {
                 line.text("issuer", issuer);
             }
-            line.text("caller", truncate_name(identity.alias().unwrap_or(&identity.name)));
+            line.text("caller", truncate_name(identity.alias().map_or(&*identity.name, |alias| &alias.text)));
             if identity.alias().is_some() {
                 line.text("subject", truncate_name(&identity.name));
             }

@@ -44,7 +44,8 @@ impl Front {
             },
             Err(Denied::KeysUnavailable) => Err(AuthFailure::KeysUnavailable),
             Err(Denied::InsufficientScope) => {
-                tracing::info!("caller rejected: the token lacks a scope that the route requires");
+                let required = route.jwt().map(|jwt| jwt.required_scopes.join(" "));
+                tracing::info!(required, "caller rejected: the token lacks a scope that the route requires");
                 let challenge = self.auth.scope_challenge(route, request_origin(request, guard), None, &[]);
                 Err(AuthFailure::Rejected(Rejection::InsufficientScope(Box::new(challenge)), None))
             }
@@ -76,8 +77,10 @@ impl Front {
         {
             return None;
         }
-        let authorization = api_key.clone().or_else(|| request.headers.get_owned(header::AUTHORIZATION))?;
-        Some(Box::new(self.latest_auth.watch(&request.route, authorization)))
+        Some(match api_key {
+            Some(key) => self.latest_auth.watch_authorization(&request.route, key.clone()),
+            None => self.latest_auth.watch(&request.route, &request.headers),
+        })
     }
 
     /// Serves the route's protected resource metadata (RFC 9728) if that is requested. It needs no authentication.

@@ -6,6 +6,7 @@ use super::guards::{EXPIRED, Incoming};
 use super::read::ParsedRequest;
 use super::rejection::Rejection;
 use crate::front::record::RequestRecord;
+use crate::front::response::call_ids::Resumption;
 use crate::front::state::Front;
 use crate::routed_request::Directive;
 use crate::routed_request::{Affinity, client_principal};
@@ -13,7 +14,7 @@ use hyper::Method;
 use proto::id::Principal;
 use proto::wire::Caller;
 use ringway_config::{Endpoint, Route};
-use ringway_http::headers::Headers;
+use ringway_http::headers::{Headers, LAST_EVENT_ID};
 use ringway_mcp::modern;
 use ringway_merge::MemberRequest;
 
@@ -26,6 +27,7 @@ impl Front {
         let index = record.route_index.filter(|index| is_valid_member_route(&self.routes[*index], &request));
         let index = index.ok_or_else(|| Rejection::denied("The route is not open to this session"))?;
         let route = &self.routes[index];
+        let needs_claims = needs_claims(route, &request);
         let MemberRequest { merged, principal, address, client_headers, mut headers, body, .. } = request;
         route.caller_values.retain_own_values(&mut headers);
         if body.len() > route.body_len_max {
@@ -35,8 +37,6 @@ impl Front {
         // caller.
         let may_be_renewal = merged.auth.is_some()
             && headers.get(modern::METHOD).is_some_and(|method| method == ringway_mcp::Method::Listen.name());
-        // A session must end even if its caller has lost access.
-        let needs_claims = !route.required_claims.is_empty() && record.method != Method::DELETE;
         let identity = if needs_claims || route.tools.is_some() || self.audit.is_some() || may_be_renewal {
             self.auth.identify(&merged, &client_headers, principal).await
         } else {
@@ -73,6 +73,14 @@ impl Front {
         }
         Ok(parsed)
     }
+}
+
+/// Returns whether a request needs the claims that its member requires. A running call may finish, and a session must
+/// end, even if the caller has lost access.
+pub(in crate::front) fn needs_claims(route: &Route, request: &MemberRequest) -> bool {
+    let resumes_call =
+        || request.headers.get(LAST_EVENT_ID).is_some_and(|id| Resumption::parse(id.as_bytes()).is_some());
+    !route.required_claims.is_empty() && request.method != Method::DELETE && !resumes_call()
 }
 
 /// Repeats the checks of the configuration, which don't cover a merged route that a reload has removed.

@@ -5,7 +5,7 @@ mod authorize;
 pub(super) mod body;
 mod guards;
 pub(crate) mod host;
-mod member;
+pub(super) mod member;
 pub(crate) mod origin;
 pub(crate) mod read;
 pub(super) mod rejection;

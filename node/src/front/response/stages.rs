@@ -55,8 +55,9 @@ impl Front {
                 let response = self.router.run(&request, Hop::Entry).await?;
                 if endpoint == Endpoint::Sse {
                     // The session's owner watches a token, which the client's later messages can replace.
-                    let key = credential.filter(|_| api_key.is_some());
-                    return Ok(self.wrap_sse_stream(response, request, key));
+                    let credential =
+                        credential.filter(|_| api_key.is_some() || request.route.jwt().is_none());
+                    return Ok(self.wrap_sse_stream(response, request, credential));
                 }
                 // 1. Keep a subscription alive.
                 self.keep_subscribed(response, &request, api_key)

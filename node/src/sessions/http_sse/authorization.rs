@@ -14,7 +14,7 @@ pub(super) struct StreamAuthorization(watch::Sender<Credential>);
 
 #[derive(Debug, Default)]
 enum Credential {
-    /// The client has no token. Only its entry node sees an API key.
+    /// The client has no token. Its entry node watches other credentials.
     #[default]
     Unwatched,
     Token(HeaderValue),
@@ -54,11 +54,13 @@ impl StreamAuthorization {
         let mut credential = self.0.subscribe();
         loop {
             let (token, is_expired) = match &*credential.borrow_and_update() {
-                Credential::Token(token) if route.rechecks_streams => (Some(token.clone()), false),
+                Credential::Token(token) if route.rechecks_streams && route.jwt().is_some() => {
+                    (Some(token.clone()), false)
+                }
                 Credential::Token(_) | Credential::Unwatched | Credential::Revoked => (None, false),
                 Credential::Expired => (None, true),
             };
-            let watched = token.clone().map(|token| Box::new(auth.watch(route, token)));
+            let watched = token.clone().map(|token| auth.watch_authorization(route, token));
             tokio::select! {
                 _ = credential.changed() => {}
                 () = tokio::time::sleep(route.idle_timeout), if is_expired => return,

@@ -1,6 +1,6 @@
 //! The steps of a login that the user's browser takes.
 
-use super::cookie::LoginCookie;
+use super::browser::LoginCookie;
 use super::error::{IssuerFailure, LoginError};
 use super::forms::{LoginForm, OAuthError, Pairs};
 use super::pages::ConsentPage;

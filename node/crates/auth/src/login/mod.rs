@@ -15,7 +15,7 @@
 //! On a route without consent, `authorize` redirects to the issuer at once, and ids and codes are the issuer's own.
 
 mod authorization;
-mod cookie;
+mod browser;
 mod error;
 pub mod forms;
 mod issuer;

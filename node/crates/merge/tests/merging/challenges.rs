@@ -100,13 +100,15 @@ async fn member_with_require_follows_the_latest_token() {
     assert_eq!(session.tools().await, ["u"]);
     assert!(world.received("/a", "initialize").is_empty());
 
-    for (token, tools) in [("Bearer /a", &["a_t", "u"][..]), ("Bearer none", &["u"])] {
+    for (token, tools, calls) in [("/a", &["a_t", "u"][..], 1), ("none", &["u"], 1), ("/a", &["a_t", "u"], 2)]
+    {
         Arc::make_mut(&mut session.headers).insert(AUTHORIZATION, HeaderValue::from_static(token));
         session.call("a_t").await;
         assert!(
             session.notifications_after(5).await.iter().any(|method| method.contains("tools/list_changed"))
         );
         assert_eq!(session.tools().await, tools);
-        assert_eq!(["/a", "/b"].map(|member| world.received(member, "tools/call").len()), [1, 0]);
+        assert_eq!(["/a", "/b"].map(|member| world.received(member, "tools/call").len()), [calls, 0]);
     }
+    assert_eq!(world.received("/a", "initialize").len(), 1, "the member's session is kept");
 }
