@@ -256,12 +256,14 @@ async fn merged_session_collects_no_events_of_a_member_after_its_token_has_expir
 async fn reload_that_adds_auth_ends_anonymous_streams() {
     let server = Upstream::fixture().await.unwrap();
     let route = Route::upstream(&server.url);
-    let cluster = Plan::nodes(1).config(route.to_string()).start().await.unwrap();
+    let cluster = Plan::nodes(3).config(route.to_string()).start().await.unwrap();
     let session = Session::open(&cluster.url("a")).await.unwrap();
-    let (legacy, _) = open_http_sse(&session.client, &cluster.node("a").url("")).await;
-    let stream = session.listen(&cluster.url("a")).await.unwrap();
+    let mut streams = vec![session.listen(&cluster.url("a")).await.unwrap()];
+    for _ in 0..6 {
+        streams.push(open_http_sse(&session.client, &cluster.node("a").url("")).await.0); // at several owners
+    }
     cluster.write_config(&route.text("auth.header", "X-User").to_string()).unwrap();
-    for mut stream in [stream, legacy] {
+    for mut stream in streams {
         read(&mut stream, None).await;
     }
 }

@@ -26,10 +26,10 @@ use http_body_util::BodyExt;
 use hyper::header;
 use hyper::{Method, StatusCode};
 use proto::id::NodeRef;
-use proto::wire::{NodeInfo, Reason, Refusal, RequestKind};
+use proto::wire::{GoneReason, NodeInfo, Reason, Refusal, RequestKind};
 use replies::ExpectedReplies;
 use ringway_decisions::routing::Hop;
-use ringway_http::body::{BodyError, BodyStream, with_guard, with_prefix};
+use ringway_http::body::{BodyError, BodyStream, until, with_guard, with_prefix};
 use ringway_http::headers::FieldValue;
 use ringway_http::headers::{HOPS, Headers, JSON, NODE, SESSION_ID};
 use ringway_http::response::Response;
@@ -42,6 +42,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long a POST waits for its message's outcome before it gets 202. Some clients send one message at a time and time
@@ -80,18 +81,17 @@ impl Front {
 
         let delete =
             || session_request(&request, Method::DELETE, Affinity::Session(id.clone()), Bytes::new());
+        let cut = CancellationToken::new();
         let revocation = credential.map(|credential| {
-            AbortOnDropHandle::new(ringway_runtime::spawn(end_when_revoked(
-                credential,
-                self.router.clone(),
-                delete(),
-            )))
+            let ending = end_when_revoked(credential, self.router.clone(), delete(), cut.clone());
+            AbortOnDropHandle::new(ringway_runtime::spawn(ending))
         });
         let end = EndSessionOnDrop { router: self.router.clone(), request: Some(delete()) };
 
         let events = EventTracker::new(StreamRole::Standalone, Calls::None);
         response.map(|body| {
             let body = self.reattaching(body, request, events, StreamKind::HttpSse, None).into_body();
+            let body = until(body, cut.cancelled_owned(), None);
             with_guard(with_prefix(endpoint.into(), self.replies.observe(session, body)), (end, revocation))
         })
     }
@@ -163,15 +163,23 @@ fn message_to_client(request: &RoutedRequest, affinity: Affinity, message: Bytes
     RoutedRequest { directive: Some(Directive::SendToClient), ..post }
 }
 
-/// Tells the session's owner that the stream's credential has ended, until the stream has ended. The owner lets running
+/// Tells the session's owner that the stream's credential has ended, until the session is gone. The owner lets running
 /// calls finish, and may change meanwhile.
-async fn end_when_revoked(credential: Box<StreamCredential>, router: Arc<Router>, mut delete: RoutedRequest) {
+async fn end_when_revoked(
+    credential: Box<StreamCredential>,
+    router: Arc<Router>,
+    mut delete: RoutedRequest,
+    cut: CancellationToken,
+) {
     credential.ended().await;
     delete.target += REVOKED_QUERY;
-    while !matches!(
-        Box::pin(router.run(&delete, Hop::Entry)).await,
-        Err(RouteError::Refused(Refusal::Gone(_)))
-    ) {
+    loop {
+        match Box::pin(router.run(&delete, Hop::Entry)).await {
+            // After a reload has added `auth`, the owner takes no requests for an anonymous session.
+            Err(RouteError::Refused(Refusal::Gone(GoneReason::Foreign))) => return cut.cancel(),
+            Err(RouteError::Refused(Refusal::Gone(_))) => return,
+            Ok(_) | Err(_) => {}
+        }
         tokio::time::sleep(REVOCATION_INTERVAL).await;
     }
 }
