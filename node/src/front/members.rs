@@ -12,7 +12,7 @@ use hyper::{Method, Version};
 use proto::id::RouteId;
 use proto::wire::MemberSession;
 use ringway_auth::tool_access::{Access, decide_access};
-use ringway_config::Route;
+use ringway_config::{Route, ServedRoutes};
 use ringway_http::response::Response;
 use ringway_log::RequestContext;
 use ringway_merge::{
@@ -22,6 +22,7 @@ use ringway_metrics::MemberLabels;
 use ringway_text::escape_unprintable;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::watch;
 
 pub(crate) struct MemberGateway {
     front: Arc<ArcSwap<Front>>,
@@ -50,6 +51,10 @@ impl std::fmt::Debug for MemberGateway {
 impl Gateway for MemberGateway {
     fn route(&self, id: RouteId) -> Option<Arc<Route>> {
         self.front.load().routes.by_id(id).cloned()
+    }
+
+    fn watch_routes(&self) -> watch::Receiver<Arc<ServedRoutes>> {
+        self.front.load().latest_routes.subscribe()
     }
 
     fn send(&self, request: MemberRequest) -> BoxFuture<Response> {

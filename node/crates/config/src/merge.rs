@@ -181,6 +181,7 @@ mod tests {
             ("merge = [{ route = '/a', prefix = 'g' }, { route = '/b', prefix = 'g' }]", "two members"),
             ("merge = [{ route = '/a' }]\ncommand = ['x']", "has no command"),
             ("merge = [{ route = '/a' }]\nidle_timeout = '1h'", "shorter idle_timeout"),
+            ("merge = [{ route = '/a' }]\nlist_timeout = '2m'", "list_timeout must be"),
         ] {
             let errors = config(SERVER, merged).expect_err(merged).to_string();
             assert!(errors.contains(error), "{merged}: {errors}");

@@ -26,6 +26,8 @@ pub struct Route {
     pub idle_timeout: Duration,
     /// Time after which a call fails, and is cancelled at its server.
     pub call_timeout: Option<Duration>,
+    /// How long a merged route waits for a member's start and first list, unless the default applies.
+    pub list_timeout: Option<Duration>,
     /// Whether a merged route offers 2026-07-28. By default its members decide.
     pub sessionless: Option<bool>,
     /// Session limit on this node.

@@ -240,6 +240,14 @@ fn read_options(table: &mut ConfigTable<'_>, route: &mut Route, errors: &mut Con
         }
         route.call_timeout = Some(setting.value);
     }
+    if let Some(setting) = read_duration("list_timeout", table.take_string("list_timeout", errors), errors) {
+        if !route.is_merged() {
+            errors.add(setting.location, "list_timeout is for merged routes");
+        } else if !(100..=60_000).contains(&setting.value.as_millis()) {
+            errors.add(setting.location, "list_timeout must be between \"100ms\" and \"60s\"");
+        }
+        route.list_timeout = Some(setting.value);
+    }
     if let Some(setting) = table.take_boolean("sessionless", errors) {
         if route.has_shared_state() {
             for command in route.upstreams.iter_mut().filter_map(Upstream::program_mut) {
@@ -322,6 +330,7 @@ fn mcp_route(path: String, upstreams: Vec<Upstream>) -> Route {
         on_loss: OnLoss::Reinitialize,
         idle_timeout: IDLE_TIMEOUT_DEFAULT,
         call_timeout: None,
+        list_timeout: None,
         sessionless: None,
         sessions_max,
         sessions_per_client_max: sessions_max,

@@ -83,6 +83,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
         [
             ("call_timeout", route.call_timeout.map(|time| json!(time))),
             ("sessionless", route.sessionless.map(Value::from)),
+            ("list_timeout", route.list_timeout.map(|time| json!(time))),
             ("consent", route.asks_consent.then_some(json!(true))),
             (
                 "recheck_streams",
@@ -192,7 +193,7 @@ fn literal_parts(HeaderTemplate(template): &HeaderTemplate) -> Value {
 fn command_json(command: &ChildCommand) -> Value {
     let state = &command.state;
     let tools = command.state_tools.iter().flat_map(|tools| [&tools.save, &tools.load]);
-    // Released versions compare this value, so the scopes that they know must stay encoded as a boolean.
+    // Versions since 0.4.0 compare this value, so the scopes that they know must stay encoded as a boolean.
     let scope = if state.is_shared() { json!("shared") } else { json!(state.is_per_caller()) };
     let mut limits = vec![json!(state.len_max), json!(state.lag), json!(state.retention)];
     limits.extend(state.history.map(|history| json!(history)));

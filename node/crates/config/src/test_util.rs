@@ -25,6 +25,7 @@ pub fn route(protocol: Protocol, key: Option<AffinityKey>) -> Route {
         body_len_max: BODY_LEN_MAX_DEFAULT,
         trust_annotations: true,
         call_timeout: None,
+        list_timeout: None,
         sessionless: None,
         auth: None,
         required_claims: Default::default(),

@@ -4,6 +4,7 @@ use crate::catalog::ListCacheKey;
 use crate::context::Context;
 use crate::gateway::Client;
 use crate::probes::Probe;
+use crate::timers::{FACT_AGE_MAX, HTTP_AGE_MAX, STDIO_AGE_MAX};
 use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use proto::id::RouteId;
@@ -11,14 +12,6 @@ use ringway_config::{Route, SharedSettings, ToolRule};
 use ringway_http::headers::Headers;
 use ringway_mcp::value_at;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long cached lists are used before a session opens the member to revalidate them. For a stdio member, each
-/// revalidation starts a process.
-const STDIO_AGE_MAX: Duration = Duration::from_secs(3_600);
-const HTTP_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long caller-independent information about a member is cached.  
-const FACT_AGE_MAX: Duration = Duration::from_secs(600);
 
 impl ListCacheKey {
     /// Returns the key under which this session finds a member's cached lists, or `None` if the member's

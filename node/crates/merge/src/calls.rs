@@ -2,11 +2,12 @@
 
 use crate::context::{Context, Outgoing};
 use crate::list_cache::ListKind;
-use crate::member::{LOG_LEVEL_WAIT, Member, Mount, SessionState};
+use crate::member::{Member, Mount, SessionState};
 use crate::member_by_key::ScopedKey;
 use crate::reply::{ErrorResponse, Failure};
 use crate::resolve::{self, Unresolved};
 use crate::sessionless::exchange::Exchange;
+use crate::timers::{LOG_LEVEL_WAIT, SET_LEVEL_TIMEOUT, SET_LEVEL_WAIT};
 use crate::{marks, member_ids, task_ids, tickets};
 use proto::id::RouteId;
 use proto::wire::{MemberSession, Reason};
@@ -16,13 +17,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-/// How long `logging/setLevel` waits for the members. Slower members still receive the request.
-const SET_LEVEL_WAIT: Duration = Duration::from_secs(1);
-const SET_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client's request in flight.
 pub(crate) struct Call {
@@ -68,6 +64,9 @@ impl Call {
             // A tool call may change the resource list: many servers list their data as resources, and announce no
             // changes.
             mount.member.mark_shared_list_stale(ListKind::Resources, None);
+            for kind in ListKind::ALL {
+                mount.member.list(kind).send_modify(|cache| cache.fetched = None);
+            }
         }
         let response = response.ok_or_else(|| {
             self.error(INVALID_PARAMS, &format!("Member {} has no {}", mount.member.path, kind.field()))

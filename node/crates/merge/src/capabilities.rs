@@ -9,6 +9,10 @@ pub(crate) const ANY: u32 = u32::MAX;
 pub(crate) const TASKS: u32 = 1 << 6;
 pub(crate) const TASK_LIST: u32 = 1 << 7;
 const TASK_CANCEL: u32 = 1 << 8;
+pub(crate) const APPS: u32 = 1 << 9;
+
+/// The MCP Apps extension, which needs only tools and resources.
+pub(crate) const APPS_EXTENSION: &str = "io.modelcontextprotocol/ui";
 
 const PATHS: [(&[&str], u32); 9] = [
     (&["tools"], MemberSession::TOOLS),
@@ -26,7 +30,8 @@ pub(crate) fn read(response: &[u8]) -> u32 {
     let announced = value_at(response, &["result", "capabilities"]).unwrap_or_default().as_bytes();
     let is_set =
         |path: &[&str]| value_at(announced, path).is_some_and(|json| !matches!(json, "null" | "false"));
-    PATHS.into_iter().filter(|(path, _)| is_set(path)).map(|(_, bit)| bit).sum()
+    let apps = (&["extensions", APPS_EXTENSION][..], APPS);
+    PATHS.into_iter().chain([apps]).filter(|(path, _)| is_set(path)).map(|(_, bit)| bit).sum()
 }
 
 /// Returns the capabilities of a merged session whose members have `bits`.

@@ -3,6 +3,7 @@
 use crate::absent::AbsentMembers;
 use crate::gateway::{Client, MemberEvent};
 use crate::ledger::Ledger;
+use crate::list_cache::ListKind;
 use crate::member_by_key::MemberByKey;
 use crate::sessionless::envelope::Envelope;
 use ringway_http::headers::Headers;
@@ -43,6 +44,8 @@ pub(crate) struct Context {
     /// The member that owns each URI that the client has received or subscribed to without a member's mark. Keys are
     /// hashes of the URIs.
     pub(crate) member_by_uri: MemberByKey<blake3::Hash>,
+    /// For each kind of list, how many `list_changed` the client has not followed with a list request.
+    announcements: Mutex<[u8; 4]>,
     /// A weak sender, so that a member that is still being opened does not keep the client's channel open.
     output: mpsc::WeakSender<Message>,
     latest_headers: watch::Sender<Arc<Headers>>,
@@ -66,6 +69,7 @@ impl Context {
             absent: Mutex::default(),
             member_by_token: MemberByKey::new(),
             member_by_uri: MemberByKey::new(),
+            announcements: Mutex::default(),
             output: output.downgrade(),
             latest_headers: watch::Sender::new(Arc::new(Headers::new())),
             next_id: AtomicU64::new(random().map_or(0, u64::from_le_bytes)),
@@ -127,9 +131,19 @@ impl Context {
 
     /// Sends a message to the client.
     pub(crate) async fn send(&self, json: Message) {
+        for kind in ListKind::ALL.into_iter().filter(|kind| kind.change_notification() == json.method()) {
+            let count = &mut self.announcements.locked()[kind as usize];
+            *count = count.saturating_add(1);
+        }
         if let Some(output) = self.output.upgrade() {
             let _ = output.send(json).await;
         }
+    }
+
+    /// Returns whether a list request follows a `list_changed`. Each notification accounts for one request.
+    pub(crate) fn take_announcement(&self, kind: ListKind) -> bool {
+        let count = &mut self.announcements.locked()[kind as usize];
+        std::mem::replace(count, count.saturating_sub(1)) > 0
     }
 
     /// Reports an event to operators.

@@ -2,12 +2,13 @@
 
 use crate::catalog::Catalog;
 use crate::stalls::Stalls;
+use crate::timers::{DELETE_TIMEOUT, LIST_TIMEOUT_DEFAULT};
 use bytes::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::id::{Principal, RouteId};
 use proto::wire::MemberSession;
-use ringway_config::Route;
+use ringway_config::{Route, ServedRoutes};
 use ringway_http::forwarded::PROXY_HEADERS;
 use ringway_http::headers::{
     EVENT_STREAM, FieldName, Headers, JSON, JSON_OR_EVENTS, PROTOCOL_VERSION, SESSION_ID,
@@ -17,9 +18,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A member session that can't be deleted within this time is left to its idle timeout.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+use tokio::sync::watch;
 
 /// The client's headers that every member gets, besides those of proxies. Any other header may hold a credential.
 const COMMON_HEADERS: [&str; 5] = ["accept-language", "traceparent", "tracestate", "user-agent", "via"];
@@ -30,6 +29,9 @@ pub type BoxFuture<T> = ringway_runtime::BoxFuture<'static, T>;
 pub trait Gateway: Debug + Send + Sync {
     /// Returns a route as it is configured now.
     fn route(&self, id: RouteId) -> Option<Arc<Route>>;
+
+    /// Returns a receiver that is notified after each reload.
+    fn watch_routes(&self) -> watch::Receiver<Arc<ServedRoutes>>;
 
     /// Serves a request at a member route, under that route's rules. Failures are HTTP responses, as for any client.
     fn send(&self, request: MemberRequest) -> BoxFuture<Response>;
@@ -124,6 +126,11 @@ impl Client {
     /// Returns the merged route as it is configured now.
     pub(crate) fn current_route(&self) -> Arc<Route> {
         self.gateway.route(self.route.id).unwrap_or_else(|| self.route.clone())
+    }
+
+    /// Returns how long a request that concerns all members waits for one of them.
+    pub(crate) fn list_timeout(&self) -> Duration {
+        self.current_route().list_timeout.unwrap_or(LIST_TIMEOUT_DEFAULT)
     }
 
     pub(crate) fn has_scope_rules(&self, member: &str) -> bool {

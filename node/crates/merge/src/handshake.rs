@@ -1,52 +1,30 @@
 //! Answers `initialize` from the members' responses.
 
-use crate::capabilities;
+use crate::capabilities::{self, APPS_EXTENSION};
 use crate::context::Context;
 use crate::member::{Member, Mount, SessionState};
 use crate::reply::ErrorResponse;
-use crate::stalls::MEMBERS_WAIT;
 use bytes::Bytes;
+use futures_util::future::{join_all, select_ok};
 use proto::wire::Reason;
 use ringway_mcp::{self as mcp, Message, Method, edit};
 use ringway_runtime::MutexExt;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::time::{sleep, timeout_at};
-
-const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long `initialize` waits for a member whose start is known to be too slow, before it uses the member's prepared
-/// lists.
-const PREPARED_WAIT: Duration = Duration::from_secs(1);
-/// How long `initialize` waits for a stdio member. A silent process is more likely starting than stuck, so it gets most
-/// of the 10 s that some clients allow.
-const STDIO_WAIT: Duration = Duration::from_secs(8);
-/// If `initialize` has timed out on a stdio member, list requests still wait for that member until this long after the
-/// session's start.
-const STDIO_LIST_WAIT: Duration = Duration::from_secs(10);
-/// Claude Code begins its turn after 2 s, even without a server's tools. It adds late tools on `list_changed`.
-const CLAUDE_CODE_WAIT: Duration = Duration::from_millis(1_500);
-/// The MCP Apps extension, which needs only tools and resources.
-const APPS: &str = "io.modelcontextprotocol/ui";
+use tokio::time::timeout_at;
 
 /// Waits for the members, and returns the merged response to `initialize`. `is_resumed` means that the session has been
 /// taken over, so its client is already waiting for another response.
 pub(crate) async fn respond(context: &Context, mounts: &[Mount], id: &RawValue, is_resumed: bool) -> Message {
     if !is_resumed {
-        // Compute all timeouts first, since waiting for a member marks that member as stalled.
-        let waits: Vec<_> = mounts.iter().map(|mount| longest_wait(context, &mount.member.path)).collect();
-        for (mount, wait) in mounts.iter().zip(waits) {
-            if mount.member.capabilities().is_none() {
-                await_member(&mount.member, wait).await;
-            }
-        }
-
+        join_all(mounts.iter().map(|mount| await_member(&mount.member))).await;
         let admitted = || mounts.iter().filter(|mount| !mount.member.is_excluded);
         while admitted().next().is_some() && admitted().all(|mount| mount.member.capabilities().is_none()) {
             if let Some(error) = error_if_all_members_failed(mounts, id) {
                 return error;
             }
-            sleep(POLL_EVERY).await;
+            let _ = select_ok(admitted().map(|mount| Box::pin(mount.member.wait_until_open()))).await;
         }
     }
 
@@ -75,10 +53,11 @@ pub(crate) fn join_handshake_responses<'a>(
     let mut instructions = Vec::new();
     for (Mount { member, prefix }, response) in responses {
         let Some(response) = response else { continue };
-        if let Some(apps) = mcp::value_at(&response, &["result", "capabilities", "extensions", APPS])
+        if let Some(apps) =
+            mcp::value_at(&response, &["result", "capabilities", "extensions", APPS_EXTENSION])
             && let Ok(apps @ Value::Object(_)) = serde_json::from_str(apps)
         {
-            result["capabilities"]["extensions"][APPS] = apps;
+            result["capabilities"]["extensions"][APPS_EXTENSION] = apps;
         }
         if let Some(text) = edit::string_at(&response, &["result", "instructions"]) {
             let note = format!(" (the names of its tools and prompts begin with {prefix})");
@@ -92,34 +71,17 @@ pub(crate) fn join_handshake_responses<'a>(
     }
 }
 
-/// Waits for a member until `wait` after the session's start, and otherwise uses the member's prepared lists.
-async fn await_member(member: &Member, wait: Duration) {
-    let began = member.context.began;
-    let opening = |wait| timeout_at(began + wait, member.wait_until_open());
-    if opening(wait.min(PREPARED_WAIT)).await.is_ok() || member.use_prepared_lists(STDIO_WAIT) {
+/// Waits for an unknown member until the deadline, and otherwise uses the member's prepared lists. The member's own
+/// lists are better, since lists may depend on the client's capabilities.
+async fn await_member(member: &Member) {
+    let context = &member.context;
+    if member.capabilities().is_some() || member.use_prepared_lists(context.client.list_timeout()) {
         return;
     }
-
-    // Prefer the member's own lists to the prepared ones, since lists may depend on the client's capabilities.
-    if opening(wait).await.is_ok() || member.use_prepared_lists(Duration::ZERO) {
-        return;
+    let deadline = context.began + member.patience(Method::Initialize);
+    if timeout_at(deadline, member.wait_until_open()).await.is_err() {
+        member.use_prepared_lists(Duration::ZERO);
     }
-    if wait == STDIO_WAIT {
-        member.startup.send_modify(|startup| startup.list_deadline = Some(began + STDIO_LIST_WAIT));
-    }
-}
-
-fn longest_wait(context: &Context, member: &str) -> Duration {
-    let client_name =
-        context.initialize.get().and_then(|json| edit::string_at(json, &["params", "clientInfo", "name"]));
-    let usual = if client_name.as_deref() == Some("claude-code") {
-        CLAUDE_CODE_WAIT
-    } else if context.client.is_stdio(member) {
-        STDIO_WAIT
-    } else {
-        MEMBERS_WAIT
-    };
-    context.client.gateway.stalls().wait(member, Method::Initialize, usual)
 }
 
 /// Returns the error for `initialize` if all members have failed to open.

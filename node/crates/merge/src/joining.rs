@@ -24,10 +24,11 @@ const APP_URIS: [&[&str]; 3] =
 pub(crate) async fn respond(
     mounts: &[Mount],
     kind: ListKind,
+    freshness: Freshness,
     id: &RawValue,
     headers: &Arc<Headers>,
 ) -> Message {
-    let mut lists = gather(mounts.iter().collect(), kind, Freshness::Fetched, headers).await;
+    let mut lists = gather(mounts.iter().collect(), kind, freshness, headers).await;
     for (mount, items) in &mut lists {
         if items.is_none() {
             *items = mount.member.shared_list(kind, headers);

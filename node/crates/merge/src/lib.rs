@@ -19,6 +19,7 @@
 //! | [`upkeep`] | opens a member's session and reads its notifications |
 //! | [`member`], [`requests`] | exchange messages with one member |
 //! | [`sessionless`] | serves clients without sessions, with the same lists, names and calls |
+//! | [`timers`] | lists every duration, with its reason |
 
 mod absent;
 mod cache_key;
@@ -30,6 +31,7 @@ mod challenge;
 mod context;
 mod gateway;
 mod handshake;
+mod inbound;
 mod joining;
 mod ledger;
 mod links;
@@ -46,7 +48,6 @@ mod patterns;
 mod preparation;
 mod probes;
 mod refusals;
-mod relay;
 mod reply;
 mod requests;
 mod resolve;
@@ -60,6 +61,7 @@ mod startup;
 mod task_ids;
 mod tasks;
 mod tickets;
+mod timers;
 mod upkeep;
 mod uris;
 

@@ -4,17 +4,14 @@ use crate::calls::Call;
 use crate::list_cache::ListKind;
 use crate::lists::{Freshness, gather};
 use crate::member::Mount;
+use crate::timers::LISTS_WAIT;
 use crate::{marks, uris};
 use bytes::Bytes;
 use ringway_http::budget::BUDGET;
 use ringway_mcp::edit::Document;
 use ringway_mcp::{Message, edit, value_at};
 use serde_json::Value;
-use std::time::Duration;
 use tokio::time::timeout;
-
-/// How long a result waits for the members' resource lists, which may show that its links need no mark.
-const LISTS_WAIT: Duration = Duration::from_millis(250);
 
 impl Call {
     /// Adds the member's path to the links and embedded resources in a tool's or prompt's result, unless they already

@@ -5,6 +5,8 @@ use crate::list_cache::{ListCache, ListItems, ListKind, list_len};
 use crate::member::{Member, Mount};
 use crate::pages;
 use crate::reply::Failure;
+use crate::timers::{FETCH_TIMEOUT, HTTP_AGE_MAX};
+use hyper::header::AUTHORIZATION;
 use proto::wire::Reason;
 use ringway_http::headers::Headers;
 use ringway_mcp::Message;
@@ -14,16 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long requests wait for a member's first list. In a new session, this includes the time spent in `initialize`.
-const FIRST_WAIT: Duration = Duration::from_secs(8);
-/// How long requests wait for a refreshed list before they use the previous one.
-const LATER_WAIT: Duration = Duration::from_secs(2);
-/// How long a request waits for starting members, if one of them may own its name or URI. Most clients give up after a
-/// minute.
-pub(crate) const START_WAIT: Duration = Duration::from_secs(30);
-const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// Limit on consecutive fetches of a list that keeps changing while it is fetched.
-const ROUNDS_MAX: usize = 3;
 /// Limit on retries of a failed fetch, which follow after 2 s, 4 s and so on. Each fetch may wake or restart a server.
 const RETRIES_MAX: u32 = 9;
 
@@ -31,6 +23,8 @@ const RETRIES_MAX: u32 = 9;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
     Cached,
+    /// The client reacts to a `list_changed`, which says nothing about the other members.
+    Announced,
     Fetched,
 }
 
@@ -47,11 +41,7 @@ pub(crate) async fn gather<'a>(
     let deadlines: Vec<_> =
         mounts.iter().map(|mount| start_fetch(&mount.member, kind, freshness, headers)).collect();
     let mut lists = Vec::with_capacity(mounts.len());
-    for (mount, mut deadline) in mounts.into_iter().zip(deadlines) {
-        if deadline.is_none() && freshness == Freshness::Fetched && opens_in_time(&mount.member).await {
-            deadline = start_fetch(&mount.member, kind, Freshness::Cached, headers);
-        }
-
+    for (mount, deadline) in mounts.into_iter().zip(deadlines) {
         let mut cache = mount.member.list(kind).subscribe();
         if let Some(deadline) = deadline {
             let _ = timeout_at(deadline, cache.wait_for(|cache| cache.deadline != Some(deadline))).await;
@@ -59,12 +49,6 @@ pub(crate) async fn gather<'a>(
         lists.push((mount, mount.member.items(kind)));
     }
     lists
-}
-
-/// Waits for a member that was still starting when `initialize` was answered. Returns `false` for other members.
-async fn opens_in_time(member: &Member) -> bool {
-    let Some(deadline) = member.startup.borrow().list_deadline else { return false };
-    matches!(timeout_at(deadline, member.wait_until_open()).await, Ok(Ok(_)))
 }
 
 /// Waits for a member to start and send an unknown list. After a takeover, only the name filter shows that a request is
@@ -76,7 +60,7 @@ pub(crate) async fn await_start(member: &Arc<Member>, kind: ListKind, headers: &
         // After a takeover, the session of a stdio member counts as open while its next process is starting.
         let has_listed = member.names.locked().may_contain(kind, "").is_some();
         let may_be_starting = has_listed && member.context.client.is_stdio(&member.path);
-        let wait = if may_be_starting { FETCH_TIMEOUT } else { FIRST_WAIT };
+        let wait = if may_be_starting { FETCH_TIMEOUT } else { member.context.client.list_timeout() };
         let _ = timeout(wait, member.list(kind).subscribe().wait_for(|cache| cache.deadline.is_none())).await;
     }
 }
@@ -96,22 +80,38 @@ pub(crate) fn start_fetch(
     if !member.offers(kind.capability()) {
         return None;
     }
-    let is_settled =
-        |cache: &ListCache| freshness == Freshness::Cached && cache.items.is_some() && !cache.is_stale;
+    let is_settled = |cache: &ListCache| {
+        cache.items.is_some()
+            && !cache.is_stale
+            && match freshness {
+                Freshness::Cached => true,
+                // Some servers announce no changes, and rules may give a new token other tools.
+                Freshness::Announced => cache.fetched.as_ref().is_some_and(|(time, token)| {
+                    time.elapsed() < HTTP_AGE_MAX && *token == token_digest(headers)
+                }),
+                Freshness::Fetched => false,
+            }
+    };
     if is_settled(&member.list(kind).borrow()) || member.load_list_from_catalog(kind, headers) {
         return None;
     }
 
-    let has_fallback = freshness == Freshness::Fetched
-        && member.session().is_some()
-        && member.has_shared_list(kind, headers);
+    let has_fallback =
+        freshness != Freshness::Cached && member.session().is_some() && member.has_shared_list(kind, headers);
     let mut deadline = None;
     member.list(kind).send_modify(|cache| {
+        let refresh_timeout = member.refresh_timeout();
         let wait = match cache.items {
             _ if cache.was_slow => Duration::ZERO,
-            Some(_) => LATER_WAIT,
-            None if has_fallback => first_list_timeout(member, kind).min(LATER_WAIT),
-            None => first_list_timeout(member, kind),
+            Some(_) => refresh_timeout,
+            None if has_fallback => refresh_timeout.min(member.patience(kind.method())),
+            None => {
+                // A session's first list shares its deadline with `initialize`, but gets at least the time of a refresh.
+                let whole = member.context.client.list_timeout();
+                let rest = (whole + refresh_timeout).checked_sub(member.context.began.elapsed());
+                rest.map_or(whole, |rest| rest.saturating_sub(refresh_timeout).max(refresh_timeout))
+                    .min(member.patience(kind.method()))
+            }
         };
         deadline = Some(*cache.deadline.get_or_insert_with(|| {
             member.context.spawn(fetch(member.clone(), kind, wait, headers.clone()));
@@ -124,12 +124,8 @@ pub(crate) fn start_fetch(
     deadline
 }
 
-/// Returns how long requests wait for a list that the member has never sent.
-fn first_list_timeout(member: &Member, kind: ListKind) -> Duration {
-    let context = &member.context;
-    let usual =
-        FIRST_WAIT.checked_sub(context.began.elapsed()).map_or(FIRST_WAIT, |rest| rest.max(LATER_WAIT));
-    context.client.gateway.stalls().wait(&member.path, kind.method(), usual)
+fn token_digest(headers: &Headers) -> Option<blake3::Hash> {
+    headers.get(AUTHORIZATION).map(|token| blake3::hash(token.as_bytes()))
 }
 
 /// Updates a member's cached list. Announces a change afterwards if the fetch took longer than `wait`, followed a
@@ -171,7 +167,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     cache.send_modify(|cache| {
         cache.deadline = None;
         cache.failures = failures;
-        cache.was_slow = was_open && began.elapsed() >= LATER_WAIT;
+        cache.was_slow = was_open && began.elapsed() >= member.refresh_timeout();
         if let Ok((items, changes)) = fetched {
             has_changed = cache.items.as_deref().unwrap_or_default() != &*items;
             has_changed |= std::mem::take(&mut cache.hides_names);
@@ -179,6 +175,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
                 context.count_cached(cache.items.as_ref().map_or(0, list_len), list_len(&items));
             }
             cache.items = Some(items);
+            cache.fetched = Some((began, token_digest(&headers)));
             was_from_cache = std::mem::take(&mut cache.is_from_cache);
             cache.is_stale = cache.changes != changes;
         }
@@ -196,21 +193,20 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     }
 }
 
-/// Fetches a list again if it changes meanwhile. Also returns the [count of changes](ListCache::changes) that the list
-/// includes.
+/// Returns a list, and the [count of changes](ListCache::changes) that it includes. Servers add items right after the
+/// handshake, and some clients list only once, so a first list that changes meanwhile is fetched once more.
 async fn fetch_stable(
     member: &Member,
     kind: ListKind,
     headers: &Arc<Headers>,
 ) -> Result<(ListItems, u64), Failure> {
     let cache = member.list(kind);
-    let mut round = 1;
+    let mut is_first = cache.borrow().items.is_none() || cache.borrow().is_from_cache;
     loop {
         let changes = cache.borrow().changes;
         let items = pages::fetch_items(member, kind, headers).await?;
-        if cache.borrow().changes == changes || round == ROUNDS_MAX {
+        if cache.borrow().changes == changes || !std::mem::take(&mut is_first) {
             return Ok((items, changes));
         }
-        round += 1;
     }
 }

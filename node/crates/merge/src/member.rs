@@ -21,15 +21,11 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt::Display;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::{RwLock, mpsc, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Limit on queued notifications and responses. Equals the limit on requests that may await the client's response.
 const OUTBOX_LEN: usize = 1_024;
-/// How long a member's calls and notifications may be delayed while the client's log level is sent to that member.
-pub(crate) const LOG_LEVEL_WAIT: Duration = Duration::from_secs(5);
 /// Limit on a member's omitted items that one session reports.
 const OMISSIONS_MAX: usize = 20;
 
@@ -56,8 +52,6 @@ pub(crate) struct Startup {
     pub(crate) wants_roots: bool,
     /// Whether the member has got the response to `roots/list`.
     pub(crate) has_roots: bool,
-    /// The deadline until which list requests wait for a member on which `initialize` has timed out.
-    pub(crate) list_deadline: Option<Instant>,
 }
 
 /// One server of a merged route, as one session or caller knows it.

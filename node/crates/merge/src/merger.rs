@@ -5,7 +5,9 @@ use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
+use crate::lists::Freshness;
 use crate::member::{Member, Mount, record_absent};
+use crate::timers::CANCEL_GRACE;
 use crate::{handshake, joining, member_ids, task_ids, upkeep};
 use hyper::header::AUTHORIZATION;
 use proto::wire::MemberSession;
@@ -18,14 +20,11 @@ use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// Messages queued for the client before members have to wait.
 const OUTPUT_LEN: usize = 64;
-/// How long a member may still respond to a cancelled request.
-const CANCEL_GRACE: Duration = Duration::from_secs(5);
 
 /// The server of one merged session. Dropping it leaves the recorded member sessions open.
 pub struct Merger {
@@ -281,7 +280,13 @@ async fn serve_until_cancelled(
     let mut serving = pin!(async {
         match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => {
-                let response = joining::respond(&call.mounts, kind, id, &call.request.headers).await;
+                let freshness = if call.context.take_announcement(kind) {
+                    Freshness::Announced
+                } else {
+                    Freshness::Fetched
+                };
+                let response =
+                    joining::respond(&call.mounts, kind, freshness, id, &call.request.headers).await;
                 call.context.ledger.save().await; // saves the name filters of lists taken from the catalog
                 response
             }

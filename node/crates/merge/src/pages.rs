@@ -60,10 +60,9 @@ pub(crate) async fn fetch_items(
     headers: &Arc<Headers>,
 ) -> Result<ListItems, Failure> {
     let fetching = Box::pin(fetch(member, kind.method(), kind.field(), headers));
-    let stalls = member.context.client.gateway.stalls();
     let mut keys = HashSet::new();
     let mut items = Vec::new();
-    for item in stalls.observe(&member.path, kind.method(), fetching).await? {
+    for item in member.observe(kind.method(), fetching).await? {
         let key: Box<str> = edit::string_at(item.as_bytes(), &[kind.key()]).unwrap_or_default().into();
         let json = shapes::normalize_item(kind, &item, member.context.envelope.get().is_none())
             .inspect_err(|invalid| member.report_omitted(kind, &key, invalid));

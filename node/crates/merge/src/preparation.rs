@@ -9,21 +9,18 @@ use crate::ledger::Ledger;
 use crate::member::{Member, SessionState};
 use crate::probes::Probe;
 use crate::reply::Failure;
-use crate::startup::PREFETCH_TIMEOUT;
+use crate::timers::{PREFETCH_TIMEOUT, RENEW_AFTER, RETRY_AFTER};
 use crate::upkeep;
 use proto::id::Principal;
 use ringway_config::Route;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 const PRINCIPAL: Principal = Principal(*b"ringway prepares");
-const RETRY_AFTER: Duration = Duration::from_secs(3_600);
-const RENEW_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 /// Tracks the list prefetches that this node has started.
 #[derive(Default)]

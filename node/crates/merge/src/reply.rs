@@ -1,6 +1,7 @@
 //! Reads a member's HTTP response: its messages, or why it has none.
 
 use crate::context::Context;
+use crate::timers::LINGER_TIME;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::StatusCode;
@@ -15,13 +16,10 @@ use ringway_mcp::{
 };
 use serde_json::value::RawValue;
 use std::collections::VecDeque;
-use std::time::Duration;
 use tokio::time::timeout;
 
 /// A member's error message is cut after this many characters.
 const DETAIL_LEN_MAX: usize = 200;
-/// How long a stream is read after its response. A stream that is read to its end leaves a reusable connection.
-const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A JSON-RPC error response for the client.
 pub(crate) type ErrorResponse = Message;

@@ -5,6 +5,7 @@ use crate::context::Outgoing;
 use crate::member::{Member, is_lost};
 use crate::reply::{Failure, Messages};
 use crate::tickets;
+use crate::timers::{RESUME_PAUSE_MAX, RESUME_PAUSE_MIN, SILENT_AFTER};
 use hyper::header::HeaderValue;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
@@ -19,13 +20,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Backoff between attempts to resume the stream of a call.
-const RESUME_PAUSE_MIN: Duration = Duration::from_millis(100);
-const RESUME_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A call is given up after this many resumed streams in a row without a new event.
 const EMPTY_RESUMES_MAX: usize = 60;
-/// How long a call may stay silent before it gets a ticket for resuming it. Faster calls need no ticket.
-const SILENT_AFTER: Duration = Duration::from_millis(50);
 
 impl Member {
     /// Sends a request, and returns its response. If the member has lost its session, the request is resent in the
@@ -57,7 +53,7 @@ impl Member {
         }
     }
 
-    /// Returns the response to `request`, and relays the messages before it. Resumes a stream that ends early.
+    /// Returns the response to `request`, and passes on the messages before it. Resumes a stream that ends early.
     pub(crate) async fn read_response(
         &self,
         session: Option<&MemberSession>,

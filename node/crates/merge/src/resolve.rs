@@ -1,8 +1,10 @@
 //! Finds the member that has a tool or a prompt.
 
+use crate::capabilities;
 use crate::list_cache::{ListItem, ListKind, has_item};
-use crate::lists::{Freshness, MountList, START_WAIT, await_start, gather, start_fetch};
+use crate::lists::{Freshness, MountList, await_start, gather, start_fetch};
 use crate::member::Mount;
+use crate::timers::START_WAIT;
 use hyper::Method;
 use ringway_http::headers::Headers;
 use ringway_mcp::edit;
@@ -35,9 +37,7 @@ pub(crate) async fn by_name<'a, 'n>(
         Some(mount) => (mount, &name[mount.prefix.len()..]),
         None => match by_own_name(mounts, kind, name, allows_app_names, headers).await {
             Ok(mount) => (mount, name),
-            Err(unresolved @ (Unresolved::Unknown | Unresolved::ListUnknown(..)))
-                if kind == ListKind::Tools =>
-            {
+            Err(unresolved @ Unresolved::ListUnknown(..)) if kind == ListKind::Tools => {
                 return Ok((hidden_by_scopes(mounts, name, headers).await.ok_or(unresolved)?, name));
             }
             Err(unresolved) => return Err(unresolved),
@@ -129,12 +129,35 @@ async fn by_own_name<'a>(
     }
     match bare[..] {
         [only] => Ok(only), // servers may have tools that they don't list
+        _ if unknown.is_empty() && kind == ListKind::Tools => {
+            match hidden_by_scopes(mounts, name, headers).await {
+                Some(mount) => Ok(mount),
+                None => owner_of_app_tool([bare, prefixed].concat(), name),
+            }
+        }
         _ if unknown.is_empty() => Err(Unresolved::Unknown),
         _ => {
             unknown.sort_by_key(|mount| has_listed(mount) != Some(true));
             Err(Unresolved::ListUnknown(unknown.remove(0), unknown))
         }
     }
+}
+
+/// Returns the owner of a tool that only an MCP App knows: the sole member with apps, or else the sole such member that
+/// the client has used. No member is asked, since an error can't prove that a call has not run.
+fn owner_of_app_tool<'a>(mut mounts: Vec<&'a Mount>, name: &str) -> Result<&'a Mount, Unresolved<'a>> {
+    let tools = |mount: &Mount| mount.member.items(ListKind::Tools).unwrap_or_default();
+    if mounts.iter().any(|mount| has_item(&tools(mount), name)) {
+        return Err(Unresolved::Unknown); // a listed tool without its prefix
+    }
+    mounts.retain(|mount| mount.member.offers(capabilities::APPS) || tools(mount).iter().any(has_mcp_app));
+    // Without a session, each node would know of other uses.
+    if mounts.len() > 1 {
+        mounts.retain(|Mount { member, .. }| {
+            member.context.envelope.get().is_none() && member.startup.borrow().is_used
+        });
+    }
+    if let [owner] = mounts[..] { Ok(owner) } else { Err(Unresolved::Unknown) }
 }
 
 /// Returns the member whose prefix reserves a tool's name. Prefixes reserve names only if the merged route has tool

@@ -3,18 +3,16 @@
 use crate::calls::Call;
 use crate::member::Mount;
 use crate::reply::ErrorResponse;
+use crate::timers::SEARCH_TIMEOUT;
 use crate::uris::{self, Candidate, UriMatch};
 use crate::{links, marks};
 use proto::wire::{MemberSession, ON_RECORD_LEN_MAX, Reason};
 use ringway_mcp::{self as mcp, INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, edit};
 use ringway_runtime::MutexExt;
 use serde_json::json;
-use std::time::Duration;
 use tokio::time::timeout;
 
 const RESOURCE_NOT_FOUND: i64 = -32002;
-/// How long a search waits for a member whose lists don't match the URI. Most clients give up after 60 s.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A member and its result, or else the first error that a member returned, if any.
 type Found<'a> = Result<(&'a Mount, Message), Option<ErrorResponse>>;

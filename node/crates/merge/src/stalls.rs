@@ -1,5 +1,7 @@
 //! Remembers which members have been slow to respond, so that the node's other sessions don't wait for them too.
 
+use crate::member::Member;
+use crate::timers::{REMEMBERED_FOR, STALLED_WAIT};
 use ringway_mcp::Method;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -7,40 +9,41 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How long `initialize` waits for HTTP members. Some clients list tools only once, and Codex gives up after 10 s.
-pub(crate) const MEMBERS_WAIT: Duration = Duration::from_secs(6);
-/// How long a stalled member is waited for, in case it has recovered.
-const STALLED_WAIT: Duration = Duration::from_millis(50);
-/// A failure counts as a stall if it takes at least this long.
-const SLOW_FAILURE: Duration = Duration::from_secs(2);
-const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-
 /// When each member was last seen to stall, by its path and the method.
 #[derive(Debug, Default)]
 pub struct Stalls(Mutex<HashMap<(String, Method), Instant>>);
 
-impl Stalls {
-    /// Returns how long to wait for a member's response to `method`.
-    pub(crate) fn wait(&self, member: &str, method: Method, usual: Duration) -> Duration {
-        let seen = self.0.locked().get(&(member.to_owned(), method)).copied();
-        if seen.is_some_and(|seen| seen.elapsed() < REMEMBERED_FOR) { STALLED_WAIT } else { usual }
+impl Member {
+    fn stalls(&self) -> &Stalls {
+        self.context.client.gateway.stalls()
     }
 
-    /// Runs a request, and records whether it stalls.
+    /// Returns how long to wait for the response to `method` before going on without this member.
+    pub(crate) fn patience(&self, method: Method) -> Duration {
+        let seen = self.stalls().0.locked().get(&(self.path.clone(), method)).copied();
+        let is_stalled = seen.is_some_and(|seen| seen.elapsed() < REMEMBERED_FOR);
+        if is_stalled { STALLED_WAIT } else { self.context.client.list_timeout() }
+    }
+
+    /// Returns how long to wait for a list that an earlier one can replace.
+    pub(crate) fn refresh_timeout(&self) -> Duration {
+        self.context.client.list_timeout() / 4
+    }
+
+    /// Runs a request, and records whether it stalls: it outlasts `list_timeout`, or is slow to fail.
     pub(crate) async fn observe<T, E>(
         &self,
-        member: &str,
         method: Method,
         mut request: impl Future<Output = Result<T, E>> + Unpin,
     ) -> Result<T, E> {
-        let key = (member.to_owned(), method);
+        let key = (self.path.clone(), method);
         let began = Instant::now();
         loop {
-            let outcome = timeout(MEMBERS_WAIT, &mut request).await;
+            let outcome = timeout(self.context.client.list_timeout(), &mut request).await;
             if matches!(outcome, Ok(Ok(_))) {
-                self.0.locked().remove(&key);
-            } else if began.elapsed() >= SLOW_FAILURE {
-                self.0.locked().insert(key.clone(), Instant::now());
+                self.stalls().0.locked().remove(&key);
+            } else if began.elapsed() >= self.refresh_timeout() {
+                self.stalls().0.locked().insert(key.clone(), Instant::now());
             }
             if let Ok(outcome) = outcome {
                 return outcome;

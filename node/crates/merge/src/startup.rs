@@ -7,6 +7,9 @@
 use crate::catalog::{Entry, ListCacheKey};
 use crate::list_cache::ListKind;
 use crate::member::Member;
+use crate::timers::{
+    PREFETCH_TIMEOUT, PREFETCH_WAIT, ROOTS_ANSWER_WAIT, ROOTS_APPLY_WAIT, ROOTS_REQUEST_WAIT,
+};
 use crate::{capabilities, pages};
 use ringway_http::headers::Headers;
 use ringway_mcp::Message;
@@ -14,15 +17,6 @@ use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-
-pub(crate) const PREFETCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a prefetch may delay the member's first use.
-const PREFETCH_WAIT: Duration = Duration::from_secs(1);
-/// How long the first call waits for the member to ask for roots, for the client to answer, and for the member to apply
-/// the answer. MCP has no message that says when a server is ready.
-const ROOTS_REQUEST_WAIT: Duration = Duration::from_millis(500);
-const ROOTS_ANSWER_WAIT: Duration = Duration::from_secs(3);
-const ROOTS_APPLY_WAIT: Duration = Duration::from_millis(200);
 
 impl Member {
     /// Starts to fetch the lists for the catalog. Must precede the first use of the session, which has been opened

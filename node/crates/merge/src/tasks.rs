@@ -10,11 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method};
 use serde_json::{Value, json};
-use std::time::Duration;
 use tokio::time::timeout;
-
-/// How long `tasks/list` waits for a member before it omits that member's tasks.
-const LIST_WAIT: Duration = Duration::from_secs(8);
 
 impl Call {
     /// Serves a session's request about one task.
@@ -45,7 +41,7 @@ impl Call {
         let fetches = listing.map(|Mount { member, .. }| async move {
             member.retry();
             let fetching = pages::fetch(member, Method::ListTasks, "tasks", &self.request.headers);
-            (&member.path, timeout(LIST_WAIT, fetching).await)
+            (&member.path, timeout(self.context.client.list_timeout(), fetching).await)
         });
 
         let mut tasks = Vec::new();

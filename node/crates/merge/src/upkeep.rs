@@ -5,9 +5,12 @@ use crate::challenge::is_denial;
 use crate::context::{Context, Outgoing};
 use crate::gateway::{CallerRejected, MemberEvent};
 use crate::list_cache::ListKind;
-use crate::member::{LOG_LEVEL_WAIT, Member, SessionState, is_lost};
+use crate::member::{Member, SessionState, is_lost};
 use crate::reply::{Failure, Messages, error_message};
-use crate::startup::PREFETCH_TIMEOUT;
+use crate::timers::{
+    LISTEN_PAUSE_MAX, LISTEN_PAUSE_MIN, LOG_LEVEL_WAIT, MESSAGE_TIMEOUT, OPEN_PAUSE_MAX, OPEN_PAUSE_MIN,
+    PING_PAUSE_MAX, PREFETCH_TIMEOUT, REMOVAL_WAIT, STABLE_AFTER,
+};
 use crate::{capabilities, marks};
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -20,24 +23,8 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-
-/// Backoff between attempts to open a member. A request that needs the member starts the next attempt at once.
-const OPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
-const OPEN_PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Backoff between attempts to open a member's stream.
-const LISTEN_PAUSE_MIN: Duration = Duration::from_millis(250);
-const LISTEN_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A session or stream that lasted this long resets its backoff.
-const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// Timeout for a message that needs no work from the member's server.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest pause between the pings that keep a member without a stream alive.
-const PING_PAUSE_MAX: Duration = Duration::from_secs(300);
-/// How long the running calls of a removed member may take.
-const REMOVAL_WAIT: Duration = Duration::from_secs(600);
 
 /// Creates a member and starts its background task. The member continues the session `resumed`, or else opens a new
 /// session, either at once or when a request needs it.
@@ -155,7 +142,7 @@ async fn open_with_retries(member: &Arc<Member>) -> Option<Arc<MemberSession>> {
     while !context.stop.is_cancelled() && !member.removed.is_cancelled() {
         let headers = context.latest_headers();
         let opening = Box::pin(open(member, &headers));
-        match context.client.gateway.stalls().observe(&member.path, Method::Initialize, opening).await {
+        match member.observe(Method::Initialize, opening).await {
             Ok((session, initialize_response)) => {
                 return Some(adopt(member, session, initialize_response, &headers).await);
             }
@@ -311,7 +298,7 @@ async fn deliver(member: &Member, session: &Arc<MemberSession>, outbox: &mut mps
     }
 }
 
-/// Relays the member's standalone stream. The open stream also keeps the session from expiring, without waking a
+/// Reads the member's standalone stream. The open stream also keeps the session from expiring, without waking a
 /// sleeping server.
 async fn listen(member: &Member, session: &Arc<MemberSession>) {
     let context = &member.context;

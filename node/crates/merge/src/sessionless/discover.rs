@@ -1,9 +1,10 @@
 //! Answers `server/discover`. The response decides whether a client that supports both styles of MCP opens a session.
 
-use super::member_discovery::{EVENTS_EXTENSION, RECHECK_WAIT, TASKS_EXTENSION, extension};
+use super::member_discovery::{EVENTS_EXTENSION, TASKS_EXTENSION, extension};
 use super::request::with_no_cache_hints;
 use super::session_mode::SessionMode;
 use super::view::CallerView;
+use crate::timers::RECHECK_WAIT;
 use crate::{capabilities, handshake};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};

@@ -13,11 +13,9 @@ use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, edit};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::HashSet;
-use std::time::Duration;
 use tokio::time::timeout;
 
 const NAME: &[&str] = &["params", "name"];
-const LIST_WAIT: Duration = Duration::from_secs(8);
 
 impl Request {
     pub(super) async fn list_events(&self) -> Result<Message, ErrorResponse> {
@@ -107,12 +105,10 @@ impl Request {
         }
 
         member.retry();
-        let stalls = member.context.client.gateway.stalls();
         let fetching =
             Box::pin(pages::fetch(member, Method::ListEvents, "events", &self.call.request.headers));
-        let wait = stalls.wait(&member.path, Method::ListEvents, LIST_WAIT);
-        let Ok(Ok(events)) = timeout(wait, stalls.observe(&member.path, Method::ListEvents, fetching)).await
-        else {
+        let wait = member.patience(Method::ListEvents);
+        let Ok(Ok(events)) = timeout(wait, member.observe(Method::ListEvents, fetching)).await else {
             member.report_once(MemberEvent::ListFailed, || "its events can't be listed".to_owned());
             return None;
         };

@@ -6,10 +6,11 @@ use super::request::Request;
 use crate::challenge::{checks_client_token, is_denial};
 use crate::context::Outgoing;
 use crate::gateway::{CallerRejected, MemberEvent};
+use crate::inbound::updates_for_client;
 use crate::list_cache::ListKind;
 use crate::member::Mount;
-use crate::relay::updates_for_client;
 use crate::reply::{ErrorResponse, Messages};
+use crate::timers::{ACKNOWLEDGE_WAIT, LISTEN_PAUSE_MAX, LISTEN_PAUSE_MIN};
 use crate::{marks, member_ids};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
@@ -18,7 +19,6 @@ use ringway_mcp::modern::SubscriptionMessage;
 use ringway_mcp::{self as mcp, INVALID_PARAMS, Kind, Message, Method, NOT_SERVED, edit};
 use ringway_runtime::Backoff;
 use serde_json::{Value, json};
-use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 const FILTER: &[&str] = &["params", "notifications"];
@@ -31,11 +31,6 @@ const LISTS: [(&str, ListKind); 3] = [
 ];
 /// Limit on the URIs and tasks of one subscription. Finding a URI's member may take a request.
 const FILTER_ITEMS_MAX: usize = 1_000;
-/// How long the client's acknowledgement waits for the members' acknowledgements. Slower members join the subscription
-/// later.
-const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The part of a subscription that concerns one member. URIs and task ids are as the client names them.
 struct MemberFilter<'a> {
@@ -112,7 +107,7 @@ impl Request {
 
     /// Waits until the member of one of `uris` can be determined again after an outage.
     async fn wait_for_uri_owner(&self, uris: &[String]) {
-        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        let mut backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
         for uri in uris.iter().cycle() {
             sleep(backoff.next_delay()).await;
             self.prepare_uri(uri).await;
@@ -211,14 +206,14 @@ impl Request {
         Attempt::Failed
     }
 
-    /// Relays a member's notifications, and subscribes again when the member's stream ends.
+    /// Passes on a member's notifications, and subscribes again when the member's stream ends.
     async fn follow(
         &self,
         part: &MemberFilter<'_>,
         all_uris: &[String],
         mut attempt: Attempt,
     ) -> Result<(), ListenOutcome> {
-        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        let mut backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
         let mut was_accepted = false;
         loop {
             match attempt {
@@ -227,10 +222,10 @@ impl Request {
                     was_accepted = true;
                     let since = Instant::now();
                     while let Some(json) = messages.next().await {
-                        self.relay(part, all_uris, json).await;
+                        self.pass_to_client(part, all_uris, json).await;
                     }
-                    if since.elapsed() >= RETRY_PAUSE_MAX {
-                        backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+                    if since.elapsed() >= LISTEN_PAUSE_MAX {
+                        backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
                     }
                 }
                 Attempt::Unsupported => return Ok(()),
@@ -253,7 +248,7 @@ impl Request {
         }
     }
 
-    async fn relay(&self, part: &MemberFilter<'_>, all_uris: &[String], json: Bytes) {
+    async fn pass_to_client(&self, part: &MemberFilter<'_>, all_uris: &[String], json: Bytes) {
         let Ok(json) = Message::parse(json) else { return };
         let Kind::Notification(_) = json.kind() else { return };
         let method = json.method();

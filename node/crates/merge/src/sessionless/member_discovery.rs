@@ -6,7 +6,7 @@ use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::member::{Member, SessionState};
 use crate::reply::{Failure, error_message};
-use crate::stalls::MEMBERS_WAIT;
+use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, LATE_REFUSAL, RECHECK_WAIT};
 use bytes::Bytes;
 use hyper::StatusCode;
 use proto::wire::{MemberSession, Reason};
@@ -14,19 +14,12 @@ use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Method, NOT_SERVED, edit};
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub(super) const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
 pub(super) const EVENTS_EXTENSION: &str = "io.modelcontextprotocol/events";
 /// The capability bit of the Events extension. Sessions lack the extension, so the bit is never stored.
 pub(super) const EVENTS: u32 = 1 << 31;
-/// How long a member's capabilities and lists are used without asking again.
-pub(super) const AGE_MAX: Duration = Duration::from_secs(60);
-/// How long a request waits for a repeated `server/discover` of a known member.
-pub(super) const RECHECK_WAIT: Duration = Duration::from_millis(500);
-/// Timeout for one `server/discover`. The member's `start_timeout` usually ends an attempt sooner.
-const DISCOVER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Limit on retries while a server starts. A stdio route refuses a request after 8 s, so these cover the default
 /// `start_timeout` of 60 s.
 const LATE_REFUSALS_MAX: usize = 8;
@@ -101,7 +94,7 @@ impl Discovery {
         }
         *self.last_attempt.locked() = last_attempt;
         member.retry();
-        let wait = member.context.client.gateway.stalls().wait(&member.path, Method::Discover, MEMBERS_WAIT);
+        let wait = member.patience(Method::Discover);
         let _ = timeout_at(last_attempt + wait, member.wait_until_open()).await;
     }
 
@@ -125,11 +118,10 @@ impl Discovery {
     /// Opens the member whenever a request needs it.
     async fn run(self: Arc<Self>) {
         let member = &self.member;
-        let stalls = member.context.client.gateway.stalls();
         let mut state = member.state.subscribe();
         while state.wait_for(|state| matches!(state, SessionState::Opening)).await.is_ok() {
             *self.last_attempt.locked() = Instant::now();
-            let opening = stalls.observe(&member.path, Method::Discover, Box::pin(self.open()));
+            let opening = member.observe(Method::Discover, Box::pin(self.open()));
             let timed_out = |_| Err(Failure::not_run(Reason::UpstreamUnreachable, "it does not answer"));
             let opened = timeout(DISCOVER_TIMEOUT, opening).await.unwrap_or_else(timed_out).map(Arc::new);
             member.state.send_replace(opened.map_or_else(SessionState::Failed, SessionState::Open));
@@ -174,7 +166,7 @@ impl Discovery {
             let began = Instant::now();
             let response = member.post(None, request).await;
             let is_late_refusal =
-                response.status() == StatusCode::NOT_FOUND && began.elapsed() >= MEMBERS_WAIT;
+                response.status() == StatusCode::NOT_FOUND && began.elapsed() >= LATE_REFUSAL;
             if !is_late_refusal || !member.context.client.is_stdio(&member.path) {
                 return Ok(response);
             }

@@ -11,9 +11,10 @@ use crate::calls::Call;
 use crate::context::Outgoing;
 use crate::gateway::MemberEvent;
 use crate::list_cache::{ListKind, has_item};
-use crate::lists::{Freshness, START_WAIT, await_start, gather, start_fetch};
+use crate::lists::{Freshness, await_start, gather, start_fetch};
 use crate::member::{Mount, SessionState};
 use crate::reply::{ErrorResponse, Failure};
+use crate::timers::START_WAIT;
 use crate::uris::{self, UriMatch};
 use crate::{capabilities, joining, marks, member_ids, task_ids};
 use futures_util::future::join_all;
@@ -78,7 +79,9 @@ impl Request {
         {
             return Err(failure_from_state(&mount.member.state.borrow()).to_response(id, &mount.member.path));
         }
-        Ok(with_no_cache_hints(joining::respond(mounts, kind, id, &request.headers).await))
+        Ok(with_no_cache_hints(
+            joining::respond(mounts, kind, Freshness::Fetched, id, &request.headers).await,
+        ))
     }
 
     pub(super) async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {

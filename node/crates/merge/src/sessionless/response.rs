@@ -1,6 +1,7 @@
 //! Builds the HTTP response: JSON, or an event stream if notifications precede the result or the result is slow.
 
 use crate::gateway::BoxFuture;
+use crate::timers::JSON_WAIT;
 use bytes::Bytes;
 use hyper::StatusCode;
 use ringway_http::body::{poll_body, with_prefix};
@@ -9,13 +10,8 @@ use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, METHOD_NOT_FOUND, Message};
 use std::future::poll_fn;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-
-/// How long to wait for a JSON result. After this time the response becomes an event stream, whose comments keep
-/// proxies from closing the connection.
-const JSON_WAIT: Duration = Duration::from_secs(15);
 
 /// The messages of a request in progress. Dropping them cancels the request.
 pub(super) struct Output {

@@ -22,15 +22,11 @@ use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::sleep;
 
 const CACHE_LEN_MAX: usize = 64 << 20;
 /// Notifications queued for the client before members have to wait.
 const OUTPUT_LEN: usize = 16;
-/// How often a subscription checks whether the configuration has been reloaded.
-const RELOAD_POLL: Duration = Duration::from_secs(5);
 
 /// The server of a node's merged routes for clients without sessions.
 pub struct SessionlessServer(Arc<CallerViews>);
@@ -142,14 +138,16 @@ async fn listen(views: &Arc<CallerViews>, mut request: Arc<Request>) -> Result<(
     loop {
         let client = request.view.context.client.clone();
         let reloaded = async {
-            loop {
-                sleep(RELOAD_POLL).await;
+            let mut reloads = client.gateway.watch_routes();
+            reloads.mark_changed();
+            while reloads.changed().await.is_ok() {
                 let route = client.current_route();
                 let members = route.members.iter().map(|member| (&member.route, &member.prefix));
                 if !members.eq(request.view.mounts.iter().map(|mount| (&mount.member.path, &mount.prefix))) {
                     return route;
                 }
             }
+            std::future::pending().await
         };
         let route = tokio::select! {
             outcome = request.listen(is_renewal) => match outcome? {

@@ -1,7 +1,7 @@
 //! A node's cache of what the members offer to one caller.
 
 use super::envelope::Envelope;
-use super::member_discovery::{AGE_MAX, Discovery};
+use super::member_discovery::Discovery;
 use super::session_mode::{self, SessionMode};
 use crate::cache_key;
 use crate::context::{Context, Outgoing};
@@ -9,17 +9,16 @@ use crate::gateway::Client;
 use crate::ledger::Ledger;
 use crate::list_cache::ListKind;
 use crate::member::{Mount, record_absent};
+use crate::timers::{AGE_MAX, IDLE_MAX};
 use lru::LruCache;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 
 const VIEWS_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("it is not zero");
-const IDLE_MAX: Duration = Duration::from_secs(600);
 /// Size limit of the client's `_meta`. With a larger one, the view is not cached.
 const ENVELOPE_LEN_MAX: usize = 64 << 10;
 /// The memory overhead counted for each member of a view, for its task and channels.

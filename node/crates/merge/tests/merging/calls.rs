@@ -315,3 +315,22 @@ async fn call_timeout_includes_the_members_start() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn unlisted_tool_goes_to_the_only_member_whose_app_can_be_open() {
+    for [a, b] in [["", ""], ["a_", "b_"]] {
+        let world = World::new([(a, "one"), (b, "two")].map(|(prefix, name)| {
+            let mut server = Server::with_tools(prefix, &[name]);
+            server.initialize_result["capabilities"]["extensions"] =
+                json!({ "io.modelcontextprotocol/ui": {} });
+            server
+        }));
+        let mut session = world.connect().await;
+        assert_eq!(session.call("hidden").await["error"]["code"], -32602);
+        session.call(&format!("{b}two")).await;
+        assert_eq!(session.call("hidden").await["result"]["member"], "/b");
+        session.call(&format!("{a}one")).await;
+        assert_eq!(session.call("hidden").await["error"]["code"], -32602);
+        assert_eq!(["/a", "/b"].map(|path| world.received(path, "tools/call").len()), [1, 2]);
+    }
+}

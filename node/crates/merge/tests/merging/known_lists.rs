@@ -249,23 +249,22 @@ async fn first_session_waits_for_a_starting_process() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_list_waits_ten_seconds_for_a_process() {
-    let world = World::new([stdio("slow").delay("initialize", 9), stdio("quick")]);
-    let began = Instant::now();
-    let mut session = world.connect().await;
-    assert_eq!(began.elapsed().as_secs(), 8);
-    assert_eq!(session.tools().await, ["slow", "quick"]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn slow_member_does_not_delay_claude_codes_first_list() {
-    let world = World::new([stdio("slow").delay("initialize", 5), stdio("quick")]);
-    world.caller.locked().initialize["clientInfo"] = json!({ "name": "claude-code" });
-    let began = Instant::now();
-    let mut session = world.connect().await;
-    assert_eq!(session.tools().await, ["quick"]);
-    assert!(began.elapsed() < 2 * SECOND);
-    assert_eq!(session.notifications_after(5).await, ["tools/list_changed"]);
+async fn one_deadline_holds_for_every_kind_of_member() {
+    for (setting, seconds, tools) in [
+        ("list_timeout = '1s'", 1, &["quick"][..]),
+        ("", 8, &["quick"]),
+        ("list_timeout = '20s'", 12, &["slow", "quick"]),
+    ] {
+        for slow in [stdio("slow"), Server::with_tools("", &["slow"])] {
+            let world = World::new([slow.delay("initialize", 12), stdio("quick")]);
+            world.configure(&["/a", "/b"], setting);
+            let began = Instant::now();
+            let mut session = world.connect().await;
+            assert_eq!(session.tools().await, tools);
+            assert_eq!(began.elapsed().as_secs(), seconds);
+            assert_eq!(session.notifications_after(12).await.len(), 2 - tools.len());
+        }
+    }
 }
 
 /// Returns a server that lists a tool if the latest `initialize` had a value at `pointer`. A string names the tool.

@@ -1,8 +1,10 @@
 //! Names, pages, and slow members in lists.
 
 use crate::world::{SECOND, Server, World, result, status, tool};
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use ringway_merge::MemberEvent;
 use serde_json::json;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -273,4 +275,31 @@ async fn invalid_resource_timestamp_and_size_are_removed() {
         let reduced = json!({ "name": "r", "uri": "r:1", "annotations": {} });
         assert_eq!(listed["result"]["resources"][0], if is_kept { own } else { reduced });
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn announced_change_causes_no_work_at_other_members() {
+    let world = World::new([Server::with_tools("", &["loud"]), Server::with_tools("", &["quiet"])]);
+    let mut session = world.connect().await;
+    session.tools().await;
+    let counts = || ["/a", "/b"].map(|path| world.received(path, "tools/list").len());
+    for (event, quiet_lists) in [("nothing", 0), ("call", 1), ("token", 1), ("minute", 1), ("nothing", 0)] {
+        match event {
+            "call" => drop(session.call("quiet").await),
+            "token" => {
+                Arc::make_mut(&mut session.headers).insert(AUTHORIZATION, HeaderValue::from_static("new"))
+            }
+            "minute" => tokio::time::sleep(60 * SECOND).await,
+            _ => {}
+        }
+        let [loud, quiet] = counts();
+        world.emit("/a", json!({ "method": "notifications/tools/list_changed" }));
+        assert_eq!(session.notifications_after(1).await, ["tools/list_changed"]);
+        assert_eq!(session.tools().await, ["loud", "quiet"]);
+        assert_eq!(counts(), [loud + 1, quiet + quiet_lists], "{event}");
+    }
+
+    let before = counts();
+    session.tools().await;
+    assert_eq!(counts(), before.map(|count| count + 1), "the client's own request reaches all members");
 }

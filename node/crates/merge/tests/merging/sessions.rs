@@ -25,7 +25,7 @@ async fn initialize_and_lists_tolerate_slow_and_dead_members() {
         assert_eq!(session.tools().await, ["fast"]);
         assert_eq!(session.call("fast").await["result"]["member"], "/c");
     }
-    assert!(began.elapsed() < 7 * SECOND);
+    assert!(began.elapsed() < 9 * SECOND);
     assert_eq!(session.call("dead_t").await["error"]["data"]["member"], "/b");
     session.messages_after(3_600).await;
     assert!(world.received("/b", "initialize").len() < 30);
@@ -222,7 +222,7 @@ async fn on_loss_expire_ends_merged_session_when_member_is_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_member_delays_only_the_first_session() {
-    for (method, first_wait) in [("initialize", 6), ("tools/list", 8)] {
+    for (method, first_wait) in [("initialize", 8), ("tools/list", 8)] {
         let world =
             World::new([Server::with_tools("", &["late"]).delay(method, 30), Server::with_tools("", &["t"])]);
         for seconds in [first_wait, 0, 0] {

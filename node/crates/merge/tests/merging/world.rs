@@ -184,6 +184,7 @@ pub(crate) fn events(text: String) -> Response {
 pub(crate) struct World {
     /// The merged route is first.
     routes: Mutex<Vec<Arc<Route>>>,
+    reloads: tokio::sync::watch::Sender<Arc<ringway_config::ServedRoutes>>,
     /// Counts the mergers. Only the latest may change the record.
     mergers: AtomicUsize,
     pub(crate) catalog: Catalog,
@@ -232,6 +233,10 @@ impl Gateway for World {
             }
             servers.locked().get_mut(&member).unwrap().respond(&member, &request)
         })
+    }
+
+    fn watch_routes(&self) -> tokio::sync::watch::Receiver<Arc<ringway_config::ServedRoutes>> {
+        self.reloads.subscribe()
     }
 
     /// No token has any scope.
@@ -298,6 +303,7 @@ impl World {
         }
         let config = load(Some(("node.toml".as_ref(), &text)), Flags::default()).unwrap();
         *self.routes.locked() = config.routes.to_vec();
+        self.reloads.send_replace(Arc::default());
     }
 
     pub(crate) fn server<T>(&self, path: &str, with: impl FnOnce(&mut Server) -> T) -> T {

@@ -3,15 +3,12 @@
 use crate::context::Outgoing;
 use crate::list_cache::ListKind;
 use crate::member::Member;
+use crate::timers::PONG_TIMEOUT;
 use crate::{marks, member_ids, task_ids};
 use proto::wire::MemberSession;
 use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit};
 use ringway_runtime::MutexExt;
-use std::time::Duration;
 use tokio::time::timeout;
-
-/// How long the response to a ping may delay the member's further messages.
-const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Member {
     /// Handles a message that the member has sent in `session`.
@@ -20,7 +17,7 @@ impl Member {
     /// bypasses the outbox, which is not served during the handshake and marks the member as used.
     pub(crate) async fn receive(&self, session: Option<&MemberSession>, json: Message) {
         if json.method() != Method::Ping || !matches!(json.kind(), Kind::Request { .. }) {
-            return self.relay(json).await;
+            return self.pass_to_client(json).await;
         }
         let pong =
             Outgoing { json: Message::result(json.id(), "{}"), headers: self.context.latest_headers() };
@@ -28,7 +25,7 @@ impl Member {
     }
 
     /// Sends a member's message to the client, with ids that are unique across members.
-    async fn relay(&self, json: Message) {
+    async fn pass_to_client(&self, json: Message) {
         let mut json = self.client_tasks.for_client(json, &self.path);
         let method = json.method();
         let wrapped: &[&[&str]] = match json.kind() {
@@ -52,7 +49,7 @@ impl Member {
             }
             Kind::Notification(_) if method == Method::TaskStatus => &[task_ids::IN_PARAMS],
             Kind::Notification(_) if method == Method::ResourceUpdated => {
-                return self.relay_update(json).await;
+                return self.pass_update(json).await;
             }
             Kind::Notification(_) => {
                 for kind in ListKind::ALL {
@@ -72,7 +69,7 @@ impl Member {
         self.context.send(json).await;
     }
 
-    async fn relay_update(&self, json: Message) {
+    async fn pass_update(&self, json: Message) {
         let uri = edit::string_at(&json, edit::URI).unwrap_or_default();
         let is_foreign = self.context.pinned_member(&uri).is_some_and(|owner| owner != self.path);
         let updates = updates_for_client(&json, self.subscriptions.locked().iter(), &self.path, is_foreign);
@@ -95,7 +92,7 @@ impl Member {
     pub(crate) async fn announce_lists(&self, capabilities: u32) {
         for kind in [ListKind::Tools, ListKind::Prompts, ListKind::Resources] {
             if capabilities & kind.capability() != 0 {
-                self.relay(Message::notification(kind.change_notification(), "{}")).await;
+                self.pass_to_client(Message::notification(kind.change_notification(), "{}")).await;
             }
         }
     }
