@@ -329,7 +329,7 @@ impl MergedListing {
             self.until = Some(self.until.map_or(last.nonce, |until| until.min(last.nonce)));
         }
         for entry in listed.sessions {
-            // The highest epoch wins; then the owner, then a node that handed the session over, then a backup.
+            // The highest epoch wins; then the owner, then a node that handed the session over, then a standby.
             let rank = |entry: &SessionReport| (entry.epoch, Reverse(entry.role));
             let known = self.sessions.get(&entry.nonce);
             if known.is_none_or(|(_, known)| rank(known) < rank(&entry)) {
@@ -339,7 +339,7 @@ impl MergedListing {
     }
 
     /// Returns the first `limit` sessions, whether there are more, and whether each was listed by its owner or a
-    /// backup.
+    /// standby.
     fn into_page(self, limit: usize) -> (Vec<(NodeRef, SessionReport)>, bool, bool) {
         let Self { sessions, until } = self;
         let known = |nonce: Nonce| until.is_none_or(|until| nonce <= until);

@@ -87,7 +87,7 @@ impl World {
             self.report_violation("I3", text);
         }
         if has_ended {
-            let text = format!("{} has ended, as all its backups know, and is served", short_nonce(nonce));
+            let text = format!("{} has ended, as all its standbys know, and is served", short_nonce(nonce));
             self.report_violation("I15", text);
         }
 
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// Checks I15: the version of a backup's copy never decreases.
+    /// Checks I15: the version of a standby's copy never decreases.
     pub(super) fn check_copy(&mut self, pid: Pid, nonce: Nonce) {
         let now = self.now;
         let Some(process) = self.process(pid) else { return };

@@ -36,7 +36,7 @@ pub(super) enum Event {
         pid: Pid,
         nonce: Nonce,
     },
-    /// The timeout for notifying backups of a session's end expires.
+    /// The timeout for notifying standbys of a session's end expires.
     EndDue {
         pid: Pid,
         nonce: Nonce,

@@ -67,7 +67,7 @@ mod tests {
         (LeaseRule::OutageGrace, 358),
         (LeaseRule::TakeoverDelay, 67),
         (LeaseRule::WitnessesSpanZones, 66),
-        (LeaseRule::BackupsSpanZones, 65),
+        (LeaseRule::StandbysSpanZones, 65),
         (LeaseRule::ExpectedVerdicts, 110),
         (LeaseRule::SubstituteWitnesses, 110),
     ];

@@ -16,7 +16,7 @@ use ringway_decisions::ring::Position;
 use ringway_decisions::routing::{Hop, RoutingDecision};
 use std::sync::Arc;
 
-/// How long opening a session waits for a backup's acknowledgement.
+/// How long opening a session waits for a standby's acknowledgement.
 const COPY_TIMEOUT: Ms = 200;
 const END_TIMEOUT: Ms = 1_000;
 const RECALL_TIMEOUT: Ms = 1_000;
@@ -379,19 +379,19 @@ impl World {
         }
     }
 
-    pub(super) fn on_backup_ack(&mut self, pid: Pid, by: NodeRef, items: &[RecordUpdate]) {
+    pub(super) fn on_standby_ack(&mut self, pid: Pid, by: NodeRef, items: &[RecordUpdate]) {
         let now = self.now;
         let Some(process) = self.process(pid) else { return };
         let local = process.clock.read(now);
-        process.records.on_backup_ack(by, items, local);
+        process.records.on_standby_ack(by, items, local);
         for item in items {
             match item {
                 RecordUpdate::Live(record) => {
                     let copied = self.process(pid).is_some_and(|process| {
                         let is_near = |node: &NodeRef| process.records.is_in_zone(*node);
                         let is_safe =
-                            !is_near(&by) || process.records.backups(record.nonce).iter().all(is_near);
-                        is_safe && process.records.backup_count(record.nonce) > 0
+                            !is_near(&by) || process.records.standbys(record.nonce).iter().all(is_near);
+                        is_safe && process.records.standby_count(record.nonce) > 0
                     });
                     if copied {
                         self.finish_open(pid, record.nonce, true);

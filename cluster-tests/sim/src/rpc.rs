@@ -103,7 +103,7 @@ impl World {
             return;
         }
         match (rpc.request, reply) {
-            (RpcRequest::Keep { items, .. }, RpcResponse::Kept) => self.on_backup_ack(from, rpc.to, &items),
+            (RpcRequest::Keep { items, .. }, RpcResponse::Kept) => self.on_standby_ack(from, rpc.to, &items),
             (RpcRequest::Give { record, .. }, RpcResponse::Taken) => {
                 if let Some(process) = self.process(from) {
                     process.records.on_handover_ack(rpc.to, record.nonce);

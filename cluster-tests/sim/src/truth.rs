@@ -18,7 +18,7 @@ pub struct Violation {
 pub(super) struct SessionTruth {
     pub(super) kind: SessionKind,
     pub(super) home: NodeRef,
-    /// Set once the client has the session's id; `true` if a backup had a copy by then.
+    /// Set once the client has the session's id; `true` if a standby had a copy by then.
     pub(super) opened: Option<bool>,
     pub(super) ended: bool,
     pub(super) is_end_acked: bool,
@@ -126,8 +126,8 @@ impl Checker {
         }
     }
 
-    /// Records that all backups know of a session's end, unless a live process may hold a copy from an incarnation with
-    /// a verdict, which is never notified.
+    /// Records that all standbys know of a session's end, unless a live process may hold a copy from an incarnation
+    /// with a verdict, which is never notified.
     pub(super) fn record_end_acked(
         &mut self,
         nonce: Nonce,
@@ -141,7 +141,7 @@ impl Checker {
         }
     }
 
-    /// Records that a backup was dismissed.
+    /// Records that a standby was dismissed.
     pub(super) fn record_dismissal(&mut self, pid: Pid, nonce: Nonce) {
         self.copies.remove(&(pid, nonce));
         self.settings.remove(&(pid, nonce));
@@ -234,11 +234,11 @@ mod tests {
     #[test]
     fn session_end_is_not_final_while_an_old_copy_exists() {
         let (nonce, home) = (Nonce([1; 12]), NodeRef { tag: Tag(1), inc: Incarnation(1) });
-        let backup = NodeRef { tag: Tag(2), inc: Incarnation(2) };
+        let standby = NodeRef { tag: Tag(2), inc: Incarnation(2) };
         for (has_past, known) in [(true, false), (false, true)] {
             let mut checker = Checker::default();
             checker.record_open(nonce, SessionKind::Reinitialized, home);
-            checker.record_end_acked(nonce, [(home, false), (backup, has_past)].into_iter());
+            checker.record_end_acked(nonce, [(home, false), (standby, has_past)].into_iter());
             assert_eq!(checker.sessions[&nonce].has_ended_for_all(0), known);
         }
     }

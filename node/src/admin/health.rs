@@ -70,7 +70,7 @@ pub(super) fn render_metrics(admin: &Admin, headers: &Headers) -> Response {
         let gauge = metrics.sessions.get_or_create(&StateLabels { state }).clone();
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
-    metrics.session_backups.set(i64::try_from(admin.sessions.directory.backup_count()).unwrap_or(i64::MAX));
+    metrics.record_copies.set(i64::try_from(admin.sessions.directory.copy_count()).unwrap_or(i64::MAX));
     metrics.children.set(i64::try_from(admin.backends.host().children.count()).unwrap_or(i64::MAX));
     ringway_state::maintenance::update_gauges(admin.backends.states());
     if let Some(offsite) = &admin.offsite {

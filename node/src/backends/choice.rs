@@ -33,7 +33,7 @@ impl Backend {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns all replicas in service, starting at index `first`. Backups come last.
+    /// Returns all replicas in service, starting at index `first`. Fallbacks come last.
     pub(super) fn rotated_from(&self, first: usize) -> Vec<Arc<Replica>> {
         let replicas = self.replicas.current();
         if replicas.iter().any(|replica| replica.priority() > 0) {
@@ -43,7 +43,7 @@ impl Backend {
         from.iter().chain(before).filter(|replica| !replica.is_retired()).cloned().collect()
     }
 
-    /// Returns all replicas in service, in the order in which an affinity key tries them. Backups come last.
+    /// Returns all replicas in service, in the order in which an affinity key tries them. Fallbacks come last.
     ///
     /// This is rendezvous hashing: a replica's rank depends only on the key and on the replica's own URL and address.
     /// Adding or removing a replica therefore moves only the keys that rank it first.
@@ -281,15 +281,15 @@ mod tests {
     }
 
     #[test]
-    fn backup_is_used_only_while_preferred_replicas_fail() {
+    fn fallback_is_used_only_while_preferred_replicas_fail() {
         let backend = backend(2);
-        let [backup, preferred] = &*backend.replicas.current() else { panic!("two replicas") };
-        backup.set_priority(10);
+        let [fallback, preferred] = &*backend.replicas.current() else { panic!("two replicas") };
+        fallback.set_priority(10);
         preferred.add_session();
         assert!((0..2).all(|turn| Arc::ptr_eq(&backend.rotated_from(turn)[0], preferred)));
         let next = || backend.next_to_open(0, &[], false, NOW).expect("one is healthy").0;
         assert!(Arc::ptr_eq(&next(), preferred));
         preferred.record_unreachable(NOW);
-        assert!(Arc::ptr_eq(&next(), backup));
+        assert!(Arc::ptr_eq(&next(), fallback));
     }
 }

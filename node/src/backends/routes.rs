@@ -13,7 +13,7 @@ use ringway_config::{Route, ServedRoutes};
 use ringway_host::Host;
 use ringway_host::stdio::probe::Probes;
 use ringway_http::cookies::Cookies;
-use ringway_mcp::work_ledger::OpenWork;
+use ringway_mcp::open_work::OpenWork;
 use ringway_metrics::Metrics;
 use ringway_state::States;
 use ringway_traces::Traces;

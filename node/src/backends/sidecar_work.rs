@@ -8,7 +8,7 @@ use proto::wire::Refusal;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
-use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numeric_id};
+use ringway_mcp::open_work::{OpenWork, WorkTracker, numeric_id};
 use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,7 @@ pub(crate) fn is_sidecar(replica: &Replica, cluster: &Cluster) -> bool {
 
 /// The open work of one session, or of all requests without a session.
 #[derive(Debug, Default)]
-pub(crate) struct SidecarWork(Mutex<WorkLedger>);
+pub(crate) struct SidecarWork(Mutex<WorkTracker>);
 
 impl SidecarWork {
     pub(crate) fn open(&self) -> OpenWork {

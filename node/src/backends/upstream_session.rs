@@ -63,8 +63,8 @@ impl UpstreamSession {
         self.bridge_guard.as_ref()?.state.as_ref()
     }
 
-    pub(crate) fn is_relayed(&self) -> bool {
-        self.bridge_guard.as_ref().is_some_and(|guard| guard.is_relayed)
+    pub(crate) fn has_stub(&self) -> bool {
+        self.bridge_guard.as_ref().is_some_and(|guard| guard.has_stub)
     }
 
     /// Returns whether a bridged server has a task or a pending question.

@@ -17,8 +17,8 @@ use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::modern::{ExpectedIds, IdSpan, RequestIds};
+use ringway_mcp::open_work::ForeignWork;
 use ringway_mcp::work::may_have_task_id_or_request_state;
-use ringway_mcp::work_ledger::ForeignWork;
 use ringway_mcp::{self as mcp, modern, sole_message};
 use ringway_upstream::Replica;
 use std::collections::HashMap;
@@ -115,7 +115,7 @@ impl Proxy {
             return Ok(response);
         }
 
-        // Wrapped ids are unique, so all sidecars share one ledger.
+        // Wrapped ids are unique, so all sidecars share one tracker.
         let is_replacement =
             matches!(&request.affinity, Affinity::Pinned(pin) if pin.home != self.cluster.me());
         Box::pin(self.backends.sidecar_work.track(request, response, is_replacement)).await

@@ -22,7 +22,7 @@ use proto::wire::{
 use ringway_http::file_body::file_body;
 use ringway_log::session_history;
 use ringway_merge::Catalog;
-use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, Handler, relay_frames};
+use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, Handler, copy_frames};
 use ringway_runtime::out_of_line;
 use ringway_state::FrameLink;
 use ringway_traces::Traces;
@@ -153,7 +153,7 @@ impl PeerRequests {
                 ringway_runtime::spawn(backends.host().hubs.clone().serve(route, ours))
             }
         };
-        ringway_runtime::spawn(relay_frames(reader, writer, theirs.to, theirs.from));
+        ringway_runtime::spawn(copy_frames(reader, writer, theirs.to, theirs.from));
     }
 
     fn log_undecodable(&self, error: &FrameError, message: &str) {

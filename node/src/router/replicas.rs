@@ -68,7 +68,7 @@ impl ReplicaPoller {
         while !lists.remove_unused(self.route) {
             let topology = topology_rx.borrow_and_update().clone();
             let me = self.cluster.me();
-            // Skip draining nodes, which would soon end the streams that they relay.
+            // Skip draining nodes, which would soon end the streams that they proxy.
             let is_other = |info: &&NodeInfo| info.node.tag != me.tag && info.phase == Phase::Active;
             let others: Vec<_> = topology.view.nodes().iter().filter(is_other).collect();
             by_node.retain(|node, _| topology.view.get(*node).is_some());

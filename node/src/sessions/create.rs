@@ -1,4 +1,4 @@
-//! Creates a session over either transport: seals its id, inserts it into the table, and briefly waits for a backup to
+//! Creates a session over either transport: seals its id, inserts it into the table, and briefly waits for a standby to
 //! confirm the record before the client gets the id.
 
 use super::admission::{Admission, ClientPermit, SessionPermits};
@@ -30,7 +30,7 @@ use ringway_metrics::RouteLabels;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Bounds on a record's lifetime at its backups. The owner renews it four times per lifetime.
+/// Bounds on a record's lifetime at its standbys. The owner renews it four times per lifetime.
 const RECORD_TTL_S_MIN: u32 = 60;
 
 const RECORD_TTL_S_MAX: u32 = 24 * 3_600;
@@ -240,7 +240,7 @@ impl SessionCreator {
         fields
     }
 
-    /// Seals an id for a new session, which `insert` adds to the table. If the route keeps records, a backup gets
+    /// Seals an id for a new session, which `insert` adds to the table. If the route keeps records, a standby gets
     /// 200 ms to confirm this one.
     pub(super) async fn create_session(
         &self,
@@ -301,7 +301,7 @@ fn invalid_session_id(route: &Route, error: &dyn std::fmt::Display) -> Refusal {
     Refusal::maybe_run(Reason::UpstreamInvalid)
 }
 
-/// Returns how long backups retain a record that its owner does not renew; 0 if the route ends sessions with their
+/// Returns how long standbys retain a record that its owner does not renew; 0 if the route ends sessions with their
 /// owner.
 fn record_ttl_s(route: &Route) -> u32 {
     match route.on_loss {

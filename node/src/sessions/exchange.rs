@@ -276,7 +276,7 @@ impl Exchange {
         })
     }
 
-    /// Ends a session at its client's request, and waits briefly until its backups know.
+    /// Ends a session at its client's request, and waits briefly until its standbys know.
     ///
     /// # Errors
     /// If the deletion of the session's saved state is not confirmed.

@@ -29,7 +29,7 @@ impl SessionDirectory {
     }
 
     /// Returns the number of other nodes' sessions that this node backs up.
-    pub(crate) fn backup_count(&self) -> usize {
+    pub(crate) fn copy_count(&self) -> usize {
         self.deps.table.records(|records, _| records.copies().len())
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 /// Limit on concurrent DELETE requests for member sessions.
 const CONCURRENT_DELETES_MAX: usize = 64;
 
-/// Makes a merger's ledger save its changes to the session's record, and wait for a backup.
+/// Makes a merger's ledger save its changes to the session's record, and wait for a standby.
 pub(super) async fn bind_ledger(deps: &SessionDeps, nonce: Nonce, upstream_session: &UpstreamSession) {
     let Some(ledger) = upstream_session.ledger() else { return };
     let SessionDeps { table, replicator, .. } = deps.clone();

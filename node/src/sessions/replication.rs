@@ -1,4 +1,4 @@
-//! Sends records to other nodes: copies to backups, and sessions to their next owners.
+//! Sends records to other nodes: copies to standbys, and sessions to their next owners.
 
 use super::table::SessionTable;
 use crate::cluster::Cluster;
@@ -22,7 +22,7 @@ const BATCH_WINDOW: Duration = Duration::from_millis(2);
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Limit on messages in flight. More than one, so that an unresponsive node does not delay the others.
 const IN_FLIGHT_MAX: usize = 32;
-/// Longest wait for a backup before the client gets its new session. A session without a backup is better than none.
+/// Longest wait for a standby before the client gets its new session. A session without a standby is better than none.
 const COPY_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long a new owner waits for the other nodes' copies.
 const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
@@ -68,7 +68,7 @@ impl Replicator {
                 let Some(addr) = self.address(to) else { return };
                 let request = StoreRecords { from: me, to, items };
                 if self.peers.store_records(to, addr, &request).await {
-                    self.table.records(|records, now| records.on_backup_ack(to, &request.items, now));
+                    self.table.records(|records, now| records.on_standby_ack(to, &request.items, now));
                 }
             }
             RecordMessage::Give { to, record, expected } => {
@@ -83,39 +83,39 @@ impl Replicator {
         }
     }
 
-    /// Waits until a backup outside this node's zone, or else every backup, has confirmed the session's record, or
+    /// Waits until a standby outside this node's zone, or else every standby, has confirmed the session's record, or
     /// until the timeout passes.
     pub(super) async fn replicate(&self, nonce: Nonce) {
         let Some(record) = self.table.record(nonce).filter(|record| record.ttl_s > 0) else { return };
-        let mut requests = self.send_to_backups(nonce, &RecordUpdate::Live(record));
+        let mut requests = self.send_to_standbys(nonce, &RecordUpdate::Live(record));
         let first =
             async { while !requests.join_next().await.is_none_or(|is_stored| is_stored.unwrap_or(false)) {} };
         if tokio::time::timeout(COPY_TIME_MAX, first).await.is_err() {
             tracing::debug!("no backup has confirmed the new session's record yet");
         }
-        requests.detach_all(); // the other backup's copy is still being sent
+        requests.detach_all(); // the other standby's copy is still being sent
     }
 
-    /// Waits until the backups have confirmed a session's end, or the timeout passes.
+    /// Waits until the standbys have confirmed a session's end, or the timeout passes.
     pub(super) async fn replicate_end(&self, nonce: Nonce, why: GoneReason) {
-        let mut requests = self.send_to_backups(nonce, &RecordUpdate::Ended { nonce, why });
+        let mut requests = self.send_to_standbys(nonce, &RecordUpdate::Ended { nonce, why });
         let all = async { while requests.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(COPY_TIME_MAX, all).await;
         requests.detach_all();
     }
 
     /// Each task returns whether the item is now stored outside this node's zone.
-    fn send_to_backups(&self, nonce: Nonce, item: &RecordUpdate) -> JoinSet<bool> {
-        let backups = self.table.records(|records, _| records.backups(nonce));
+    fn send_to_standbys(&self, nonce: Nonce, item: &RecordUpdate) -> JoinSet<bool> {
+        let standbys = self.table.records(|records, _| records.standbys(nonce));
         let mut requests = JoinSet::new();
-        for to in backups {
+        for to in standbys {
             let Some(addr) = self.address(to) else { continue };
             let request = StoreRecords { from: self.cluster.me(), to, items: vec![item.clone()] };
             let (peers, table) = (self.peers.clone(), self.table.clone());
             requests.spawn(async move {
                 peers.store_records(to, addr, &request).await
                     && table.records(|records, now| {
-                        records.on_backup_ack(to, &request.items, now);
+                        records.on_standby_ack(to, &request.items, now);
                         !records.is_in_zone(to)
                     })
             });

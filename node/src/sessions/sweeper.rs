@@ -119,7 +119,7 @@ impl Sweeper {
 
 /// Returns whether a session's server ends with the session's link to it, and frees room at this node.
 fn holds_process(live: &LiveSession) -> bool {
-    live.upstream.as_ref().is_some_and(|upstream| !upstream.is_relayed())
+    live.upstream.as_ref().is_some_and(|upstream| !upstream.has_stub())
 }
 
 impl IdleServers for Sweeper {

@@ -1,4 +1,4 @@
-//! The sessions that this node owns, and the records that it holds as a backup: the record store plus each
+//! The sessions that this node owns, and the records that it holds as a standby: the record store plus each
 //! session's runtime state.
 
 mod drain;
@@ -135,7 +135,7 @@ impl SessionTable {
         let recovery = upstream.is_bridged().then(Box::default);
         let live = self.new_live_session(&record, SessionOrigin::Born, route, Some(upstream), recovery);
         live.confirm();
-        // The caller sends the first copies to the backups. Unconfirmed copies are resent after this delay.
+        // The caller sends the first copies to the standbys. Unconfirmed copies are resent after this delay.
         entries.records.insert_owned(record, clock::now() + RESEND_AFTER_MS);
         entries.live.insert(live.clone());
         SessionGuard::new(live, false)
@@ -277,7 +277,7 @@ impl SessionTable {
         renewed.protocol = live.protocol.clone();
         renewed.outbox = live.outbox.clone();
         renewed.client_permit = live.client_permit.clone();
-        renewed.may_be_relayed = live.may_be_relayed.load(Ordering::Relaxed).into();
+        renewed.may_be_proxied = live.may_be_proxied.load(Ordering::Relaxed).into();
         renewed.record_credentials(&live.client_headers());
         Arc::new(renewed)
     }
@@ -353,7 +353,7 @@ impl SessionTable {
         for _ in 0..BATCH_LEN {
             let Some((cursor, live)) = entries.live.next_due(after, now_ms) else { return (expired, None) };
             after = Some(cursor);
-            if self.drain.may_relay_calls_of(&live) {
+            if self.drain.may_proxy_calls_of(&live) {
                 live.last_used_ms.store(now_ms, Ordering::Relaxed);
             } else if self.is_idle(&live, live.route.load().idle_timeout) {
                 if only_forget {
@@ -364,7 +364,7 @@ impl SessionTable {
                 }
                 continue;
             } else if self.is_idle(&live, IDLE_AFTER) {
-                live.may_be_relayed.store(false, Ordering::Relaxed); // later drains don't concern this session
+                live.may_be_proxied.store(false, Ordering::Relaxed); // later drains don't concern this session
             }
             self.reschedule(&mut entries, &live, now_ms);
         }
@@ -378,7 +378,7 @@ impl SessionTable {
         entries.live.reschedule(live, self.is_idle(live, IDLE_AFTER), last_used_ms);
     }
 
-    /// Drops one batch of expired backup copies. Returns whether there may be more.
+    /// Drops one batch of expired standby copies. Returns whether there may be more.
     pub(super) fn expire_copies(&self) -> bool {
         self.entries.locked().records.expire_copies(clock::now(), BATCH_LEN)
     }

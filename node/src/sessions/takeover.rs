@@ -161,7 +161,7 @@ impl Takeover {
         }
     }
 
-    /// Sets this node's backups, which also get its sessions when it drains.
+    /// Sets this node's standbys, which also get its sessions when it drains.
     pub(crate) fn set_heirs(&self, heirs: Vec<NodeRef>) {
         let in_zone = self.deps.cluster.heirs_in_zone();
         self.deps.table.records(|records, _| {

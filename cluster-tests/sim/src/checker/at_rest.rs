@@ -132,18 +132,18 @@ impl World {
             return self.report_violation("I15", text);
         }
 
-        for backup in owner.records.backups(nonce) {
-            let backup_process =
-                self.running(self.by_tag[&backup.tag]).filter(|process| process.me() == backup);
+        for standby in owner.records.standbys(nonce) {
+            let standby_process =
+                self.running(self.by_tag[&standby.tag]).filter(|process| process.me() == standby);
             let copy =
-                backup_process.and_then(|process| process.records.copies().find(|copy| copy.nonce == nonce));
+                standby_process.and_then(|process| process.records.copies().find(|copy| copy.nonce == nonce));
             if is_open && copy.map(|copy| copy.version()) != Some(record.version()) {
                 let text = format!(
-                    "{name} is in version {:?} at {}, and {:?} at its backup {}",
+                    "{name} is in version {:?} at {}, and {:?} at its standby {}",
                     record.version(),
                     self.node_label(owner.me()),
                     copy.map(|copy| copy.version()),
-                    self.node_label(backup)
+                    self.node_label(standby)
                 );
                 return self.report_violation("I10", text);
             }

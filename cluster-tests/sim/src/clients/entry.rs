@@ -275,10 +275,10 @@ impl World {
         self.end_work(&request.client_op, response == ClientResponse::Answered);
         let Some(client) = request.client else { return self.on_probe_result(&request, &response) };
         // A client has also moved on if a healthy node fails a session that its cut-off owner could not back up.
-        let has_no_backup = matches!(&request.client_op, ClientOp::Session { nonce, birth, .. }
+        let has_no_standby = matches!(&request.client_op, ClientOp::Session { nonce, birth, .. }
             if self.by_tag[&birth.home.tag] != request.pid.host
                 && self.checker.sessions.get(nonce).is_some_and(|truth| truth.opened == Some(false)));
-        if has_no_backup || !matches!(response, ClientResponse::Failed { .. }) {
+        if has_no_standby || !matches!(response, ClientResponse::Failed { .. }) {
             self.clients[client].served_at = self.now;
         }
 

@@ -20,13 +20,13 @@ pub struct Pipe {
     /// Whether the transport needs each message's [`ServerBoundMessage::origin`].
     pub needs_client_info: bool,
     pub state: PipeState,
-    /// Whether the pipe leads to a relay, so that another holder stops and moves the process.
-    pub is_relayed: bool,
+    /// Whether the pipe leads to a stub, so that another holder stops and moves the process.
+    pub has_stub: bool,
 }
 
 impl Pipe {
     pub fn new(to: mpsc::Sender<ServerBoundMessage>, from: mpsc::Receiver<Message>) -> Self {
-        Self { to, from, needs_client_info: false, state: PipeState::None, is_relayed: false }
+        Self { to, from, needs_client_info: false, state: PipeState::None, has_stub: false }
     }
 }
 

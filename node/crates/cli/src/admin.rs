@@ -23,6 +23,11 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 const DEFAULT_URL: &str = "http://127.0.0.1:9400";
 const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
 
+/// A node's response with status 400.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct BadRequest(String);
+
 /// A client of a node's admin endpoint.
 #[derive(Debug)]
 pub(super) struct AdminClient {
@@ -145,7 +150,8 @@ impl AdminClient {
             );
         }
         if !status.is_success() {
-            bail!("{} answered {status}: {}", self.redacted_url(), format_cell(&value["error"]));
+            let text = format!("{} answered {status}: {}", self.redacted_url(), format_cell(&value["error"]));
+            if status == StatusCode::BAD_REQUEST { bail!(BadRequest(text)) } else { bail!(text) }
         }
         Ok(())
     }

@@ -44,8 +44,7 @@ pub(super) fn run(file: &Path) -> Result<(), CliError> {
             {
                 return Err(CliError::Usage(format!("{shown}: {problem}")));
             }
-            let noun = if config.routes.len() == 1 { "route" } else { "routes" };
-            table::print_line(&format!("{shown}: valid, {} {noun}", config.routes.len()));
+            table::print_line(&format!("{shown}: valid, {}", table::count(config.routes.len(), "route")));
             // The same fingerprints as in a node's log and metrics, so that files can be compared with nodes.
             let secrets: Vec<_> = config.secrets.iter().map(ClusterSecret::fingerprint).collect();
             if let (Some(file), Some((used, others))) = (&config.secret_file, secrets.split_first()) {

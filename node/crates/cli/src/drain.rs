@@ -166,10 +166,7 @@ fn print_progress(style: ProgressStyle, progress: &Value, elapsed: f64) {
         return;
     }
     let name = str_or_dash(&progress["name"]);
-    let count = |key: &str, noun: &str| match progress[key].as_u64().unwrap_or_default() {
-        1 => format!("1 {noun}"),
-        count => format!("{count} {noun}s"),
-    };
+    let count = |key: &str, noun: &str| table::count(progress[key].as_u64().unwrap_or_default(), noun);
     let is_last = node_phase(progress) == "left";
     let mut text = if is_last {
         format!("{name} left after {elapsed:.1} s")

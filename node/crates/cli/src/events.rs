@@ -37,7 +37,7 @@ pub(super) fn print_history(args: &AdminArgs, id: &str) -> Result<(), CliError> 
             return Ok(()); // stdout was closed
         }
     }
-    let silent: Vec<_> = response["unreachable"].as_array().into_iter().flatten().map(format_cell).collect();
+    let silent = table::cells(&response["unreachable"]);
     if !silent.is_empty() {
         ringway_log::print_stderr(&format!("no answer from {}", silent.join(", ")));
     }

@@ -43,7 +43,7 @@ pub(super) fn print_nodes(args: &AdminArgs) -> Result<(), CliError> {
         }
     }
 
-    let waits_for: Vec<_> = response["waits_for"].as_array().into_iter().flatten().map(format_cell).collect();
+    let waits_for = table::cells(&response["waits_for"]);
     if !waits_for.is_empty() {
         let names = waits_for.join(", ");
         table::print_line(&format!("this node serves no session until enough of these answer: {names}"));
@@ -76,11 +76,7 @@ fn display_phase(node: &Value) -> String {
 /// Returns the lines that say whether the loss of a zone is survivable; none in a cluster without zones.
 fn zone_notes(response: &Value) -> Vec<String> {
     let lines = ["why", "remedy"].map(|key| &response["zone_loss"][key]);
-    lines
-        .into_iter()
-        .filter(|line| !line.is_null())
-        .map(|line| format!("zones: {}", format_cell(line)))
-        .collect()
+    lines.iter().filter(|line| !line.is_null()).map(|line| format!("zones: {}", format_cell(line))).collect()
 }
 
 /// Returns a line for each part of the configuration in which nodes differ, and one for nodes that can't be compared.
@@ -111,12 +107,8 @@ pub(super) fn print_ring(args: &AdminArgs) -> Result<(), CliError> {
     let mut rows = vec![["NAME", "PHASE", "SHARE", "SESSIONS"].map(str::to_owned).to_vec()];
     for node in response["nodes"].as_array().into_iter().flatten() {
         let share = format!("{:5.2} %", node["share"].as_f64().unwrap_or_default() * 100.0);
-        rows.push(vec![
-            format_cell(&node["name"]),
-            format_cell(&node["phase"]),
-            share,
-            format_cell(&node["sessions"]),
-        ]);
+        let [name, phase, sessions] = ["name", "phase", "sessions"].map(|key| format_cell(&node[key]));
+        rows.push(vec![name, phase, share, sessions]);
     }
 
     table::print(&rows);
@@ -134,8 +126,7 @@ pub(super) fn locate(args: &AdminArgs, id: &str, is_key: bool) -> Result<(), Cli
     }
 
     table::print_line(&format_cell(&response["why"]));
-    let successors: Vec<_> =
-        response["successors"].as_array().into_iter().flatten().map(format_cell).collect();
+    let successors = table::cells(&response["successors"]);
     let mut rows: Vec<Vec<String>> = ["owner", "home", "state", "epoch", "route"]
         .iter()
         .map(|key| vec![(*key).to_owned(), format_cell(&response[key])])
@@ -144,11 +135,9 @@ pub(super) fn locate(args: &AdminArgs, id: &str, is_key: bool) -> Result<(), Cli
     table::print(&rows);
     if let Some(members) = response["members"].as_array() {
         let mut rows = vec![["MEMBER", "STATE", "OWNER", "SESSION"].map(str::to_owned).to_vec()];
-        rows.extend(
-            members.iter().map(|member| {
-                ["route", "state", "owner", "id"].map(|key| format_cell(&member[key])).to_vec()
-            }),
-        );
+        for member in members {
+            rows.push(["route", "state", "owner", "id"].map(|key| format_cell(&member[key])).to_vec());
+        }
         table::print_line("");
         table::print(&rows);
     }
@@ -170,7 +159,7 @@ pub(super) fn end_session(args: &AdminArgs, id: &str) -> Result<(), CliError> {
 
 /// Fails if some nodes did not contribute to a list.
 pub(super) fn check_complete(response: &Value) -> Result<(), CliError> {
-    let silent: Vec<_> = response["unreachable"].as_array().into_iter().flatten().map(format_cell).collect();
+    let silent = table::cells(&response["unreachable"]);
     if !silent.is_empty() {
         let silent = silent.join(", ");
         return Err(anyhow::anyhow!("the list is incomplete: these nodes did not answer: {silent}").into());

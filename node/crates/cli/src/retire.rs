@@ -63,7 +63,7 @@ impl RetireImpact {
         if args.undo {
             return format!("Put {name} back into service at all nodes?");
         }
-        let sessions = format_sessions(self.sessions);
+        let sessions = table::count(self.sessions, "session");
         let mut text = format!("{name} has {sessions}, which move to other servers.\n");
         for route in &self.unserved_routes {
             text +=
@@ -79,7 +79,7 @@ async fn retire(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
     if args.admin.json {
         table::print_line(&response.to_string());
     } else {
-        let sessions = format_sessions(response["sessions"].as_u64().unwrap_or_default());
+        let sessions = table::count(response["sessions"].as_u64().unwrap_or_default(), "session");
         table::print_line(&format!("{} is out of service; it has {sessions}", target_name(args)));
     }
     if args.wait { wait_until_unused(args, admin).await } else { Ok(()) }
@@ -97,12 +97,11 @@ async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Re
         }
         if last != Some(sessions) {
             let line = json!({ "upstream": args.url, "address": args.address, "sessions": sessions });
-            let text = format!("{} has {}", target_name(args), format_sessions(sessions));
+            let text = format!("{} has {}", target_name(args), table::count(sessions, "session"));
             table::print_line(&if args.admin.json { line.to_string() } else { text });
             last = Some(sessions);
         }
-        let silent: Vec<_> =
-            response["unreachable"].as_array().into_iter().flatten().map(format_cell).collect();
+        let silent = table::cells(&response["unreachable"]);
         if silent.is_empty() {
             answered = Instant::now();
         }
@@ -140,10 +139,6 @@ async fn restore(args: &RetireArgs, admin: &AdminClient) -> anyhow::Result<()> {
 
 fn target_name(args: &RetireArgs) -> String {
     args.address.map_or_else(|| args.url.clone(), |address| format!("{} at {address}", args.url))
-}
-
-fn format_sessions(sessions: u64) -> String {
-    if sessions == 1 { "1 session".to_owned() } else { format!("{sessions} sessions") }
 }
 
 #[cfg(test)]

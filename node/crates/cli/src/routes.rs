@@ -43,7 +43,7 @@ fn latency_cell(milliseconds: &Value) -> String {
 
 fn print_details(route: &Value) {
     let path = format_cell(&route["path"]);
-    let members: Vec<_> = route["members"].as_array().into_iter().flatten().map(format_cell).collect();
+    let members = table::cells(&route["members"]);
     if !members.is_empty() {
         table::print_line(&format!("\n{path} merges {}", members.join(", ")));
     }

@@ -1,8 +1,8 @@
 //! `ringway sessions`: lists the sessions of a node or of the whole cluster.
 
-use super::admin::AdminClient;
+use super::admin::{AdminClient, BadRequest};
 use super::args::{Scope, SessionsArgs};
-use super::query::print_json;
+use super::query::{check_complete, print_json};
 use super::runtime::CliError;
 use super::table::{self, duration_cell, format_cell};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
     loop {
         let page = fetch_page(&admin, args, next.as_deref())?;
         sessions.extend(page["sessions"].as_array().into_iter().flatten().cloned());
-        unreachable.extend(page["unreachable"].as_array().into_iter().flatten().map(format_cell));
+        unreachable.extend(table::cells(&page["unreachable"]));
         next = page["next"].as_str().map(str::to_owned);
         if !args.all || next.is_none() {
             break;
@@ -31,26 +31,12 @@ pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
     }
 
     print_table(&sessions);
-    let count =
-        if sessions.len() == 1 { "1 session".to_owned() } else { format!("{} sessions", sessions.len()) };
-    match next {
-        Some(next) => {
-            table::print_line(&format!("{count}, and there are more: use --all, or --after {next}"))
-        }
-        None => table::print_line(&count),
-    };
+    let more = next.map(|next| format!(", and there are more: use --all, or --after {next}"));
+    table::print_line(&(table::count(sessions.len(), "session") + &more.unwrap_or_default()));
     if matches!(args.scope, Scope::Node) && std::io::stderr().is_terminal() {
         eprintln!("Only this node's sessions are listed; --scope cluster lists those of all nodes.");
     }
-    if !unreachable.is_empty() {
-        let silent: Vec<_> = unreachable.into_iter().collect();
-        return Err(anyhow::anyhow!(
-            "the list is incomplete: these nodes did not answer: {}",
-            silent.join(", ")
-        )
-        .into());
-    }
-    Ok(())
+    check_complete(&json!({ "unreachable": unreachable }))
 }
 
 fn fetch_page(admin: &AdminClient, args: &SessionsArgs, after: Option<&str>) -> Result<Value, CliError> {
@@ -60,7 +46,7 @@ fn fetch_page(admin: &AdminClient, args: &SessionsArgs, after: Option<&str>) -> 
     }
     match admin.get(&format!("{path}&group=1")) {
         // Nodes before 0.4.0 can't group.
-        Err(CliError::Running(error)) if error.to_string().contains("unknown key") => admin.get(&path),
+        Err(CliError::Running(error)) if error.is::<BadRequest>() => admin.get(&path),
         page => page,
     }
 }

@@ -151,7 +151,7 @@ fn check_complete(args: &AdminArgs, response: &Value) -> Result<(), CliError> {
 }
 
 fn join_names(list: &Value) -> String {
-    list.as_array().into_iter().flatten().map(format_cell).collect::<Vec<_>>().join(",")
+    table::cells(list).join(",")
 }
 
 fn print_table(response: &Value) {

@@ -92,9 +92,8 @@ impl fmt::Display for Listing {
         let outcome = match &self.error {
             Some(error) => format!("FAILED: {error}"),
             None => format!(
-                "{} {}, started in {:.1} s (MCP {})",
-                self.tools.len(),
-                if self.tools.len() == 1 { "tool" } else { "tools" },
+                "{}, started in {:.1} s (MCP {})",
+                crate::table::count(self.tools.len(), "tool"),
                 self.start_time.as_secs_f64(),
                 self.revision.as_deref().unwrap_or_default()
             ),

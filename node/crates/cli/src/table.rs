@@ -2,6 +2,7 @@
 
 use ringway_text::escape_unprintable;
 use serde_json::Value;
+use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 /// Formats a JSON value as a cell; `-` for null.
@@ -11,6 +12,15 @@ pub(super) fn format_cell(value: &Value) -> String {
         Value::String(text) => escape_unprintable(text).into_owned(),
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
+}
+
+/// Formats the items of a JSON array; none for any other value.
+pub(super) fn cells(list: &Value) -> Vec<String> {
+    list.as_array().into_iter().flatten().map(format_cell).collect()
+}
+
+pub(super) fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == N::from(1) { "" } else { "s" })
 }
 
 /// Formats the caller of a session or state: the name, or else the start of the caller's hash.

@@ -201,9 +201,9 @@ impl Succession {
         }
     }
 
-    /// Returns the possible backups of the owners before `me`, `count` for each. `None` while one of those owners has
+    /// Returns the possible standbys of the owners before `me`, `count` for each. `None` while one of those owners has
     /// no verdict.
-    pub fn earlier_backups(
+    pub fn earlier_standbys(
         &self,
         home: NodeRef,
         position: Position,
@@ -211,14 +211,14 @@ impl Succession {
         count: usize,
     ) -> Option<Vec<NodeRef>> {
         let mut sequence = OwnerSequence::new(home);
-        let mut backups = Vec::new();
+        let mut standbys = Vec::new();
         loop {
             let node = sequence.next();
             if node == me {
-                return Some(backups);
+                return Some(standbys);
             }
             let heirs = self.verdicts.get(&node)?.ring();
-            backups.extend(heirs.successors(position).take(count));
+            standbys.extend(heirs.successors(position).take(count));
             sequence.push_heirs(heirs.successors(position));
         }
     }
@@ -314,7 +314,7 @@ mod tests {
         assert!(succession.insert(&Verdict { over: reborn(1), heirs: vec![node(2)] }));
         assert_eq!(succession.owner(node(1), position), SessionOwner { node: reborn(2), epoch: 4 });
         assert_eq!(
-            succession.earlier_backups(node(1), position, reborn(2), 1),
+            succession.earlier_standbys(node(1), position, reborn(2), 1),
             Some(vec![node(2), node(1), node(2)])
         );
     }

@@ -5,7 +5,7 @@ use crate::stdio::probe::{Probes, SessionSupport};
 use crate::stdio::{Children, CommandHealth};
 use crate::{
     Hubs, LaunchSpec, Launcher, Permits, Priority, QUEUE_TIME_MAX, Server, ServerState, StartError,
-    Translate, relay,
+    Translate, stub,
 };
 use crate::{Placement, remote};
 use proto::id::Principal;
@@ -98,11 +98,11 @@ impl Host {
         let started = match source {
             Source::Hub(caller, record) => {
                 let id = record.unwrap_or_else(random_state_id);
-                let channel = relay(self.hubs.clone(), launch, caller, self.translate);
+                let channel = stub(self.hubs.clone(), launch, caller, self.translate);
                 return Ok(Server {
                     channel,
                     state: ServerState::Durable(id, StateContent::RecordOnly),
-                    is_relayed: true,
+                    has_stub: true,
                 });
             }
             Source::Session(state) => Box::pin(remote::resume(&self.hubs, &launch, Some(&state))).await,

@@ -39,7 +39,7 @@ struct SlotState {
     refusal: Option<(Instant, Priority, JoinError)>,
 }
 
-/// The processes on this node that relays are attached to: hubs by state, and [adopted](Self::adopt) ones.
+/// The processes on this node that stubs are attached to: hubs by state, and [adopted](Self::adopt) ones.
 #[derive(Debug)]
 pub struct Hubs {
     pub(crate) launcher: Arc<Launcher>,
@@ -264,9 +264,9 @@ impl Hubs {
     }
 
     /// Takes charge of a session's own process, which the session's owner does not manage itself. A drain waits for its
-    /// calls. If the session has a relay, the process also makes room and moves as a hub does.
-    pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>, has_relay: bool) {
-        actor.update(|machine| machine.policy.has_relay = has_relay);
+    /// calls. If the session has a stub, the process also makes room and moves as a hub does.
+    pub(crate) fn adopt(self: &Arc<Self>, launch: &LaunchSpec, actor: Arc<Actor>, has_stub: bool) {
+        actor.update(|machine| machine.policy.has_stub = has_stub);
         let id = random_state_id(); // no other session joins
         let state = SlotState { latest: Some((actor.clone(), Instant::now())), refusal: None };
         let slot = self.slot(RouteId::from_path(&launch.route), id, state);
@@ -353,7 +353,7 @@ impl Hubs {
             let is_serving = |machine: &Machine| {
                 let has_calls = machine.has_sessions() && machine.calls.awaited().next().is_some();
                 (has_calls && machine.policy.scope == Scope::Session)
-                    || (has_heir && machine.has_relays() && !machine.life.is_ending())
+                    || (has_heir && machine.has_stubs() && !machine.life.is_ending())
             };
             slot.latest.as_ref().is_some_and(|(actor, _)| actor.read(is_serving))
         };

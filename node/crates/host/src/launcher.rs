@@ -26,8 +26,8 @@ type Result<T> = std::result::Result<T, StartError>;
 pub struct Server {
     pub channel: Channel,
     pub state: ServerState,
-    /// Whether the channel leads to a relay. The host then stops and moves the process by itself.
-    pub is_relayed: bool,
+    /// Whether the channel leads to a stub. The host then stops and moves the process by itself.
+    pub has_stub: bool,
 }
 
 /// Whether and how a server's state is saved.
@@ -65,7 +65,7 @@ pub(super) struct Started {
 
 impl From<Started> for Server {
     fn from(started: Started) -> Self {
-        Self { channel: started.attachment.channel, state: started.state, is_relayed: false }
+        Self { channel: started.attachment.channel, state: started.state, has_stub: false }
     }
 }
 

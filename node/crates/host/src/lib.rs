@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! one session            bridge ──────────────────────── actor ── child
-//! one caller, or all     bridge ── relay ═══ link ══════ actor ── child
-//!                        bridge ── relay ────────────────┘
+//! one caller, or all     bridge ── stub ════ link ══════ actor ── child
+//!                        bridge ── stub ─────────────────┘
 //! ```
 //!
 //! The [`launcher`] starts each child with one of the [`permits`]. An [`actor`] drives the child's [`machine`] and
 //! [`saver`]. A process with several sessions runs at the owner of its state, where [`hubs`] finds it; each session
-//! reaches it through a [`relay`](mod@relay). [`placement`] chooses the node of each process, so a session's own
+//! reaches it through a [`stub`](mod@stub). [`placement`] chooses the node of each process, so a session's own
 //! process may run at a [`remote`] node too.
 
 mod actor;
@@ -22,13 +22,13 @@ mod placement;
 mod process;
 mod profile;
 mod records;
-mod relay;
 mod remote;
 mod saver;
 #[cfg(test)]
 mod sim;
 mod spares;
 pub mod stdio;
+mod stub;
 
 pub use host::{Host, ServerPlan};
 pub use hubs::Hubs;
@@ -39,4 +39,4 @@ pub use permits::{
 pub use placement::{Neighbors, Placement};
 pub use process::{ChildControl, LaunchSpec, Overrun, Spawner, StartError};
 pub use records::{delete_session, store_record};
-pub use relay::{Translate, relay};
+pub use stub::{Translate, stub};

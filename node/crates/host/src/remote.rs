@@ -1,7 +1,7 @@
 //! Runs the process of one session at another node than the session's owner, and serves peers' other requests.
 //!
 //! The other node opens the state, and runs the process until the link between the two nodes closes or the session's
-//! owner ends. A [relay](mod@crate::relay) at the owner lets that node stop the process between calls, like a hub.
+//! owner ends. A [stub](mod@crate::stub) at the owner lets that node stop the process between calls, like a hub.
 
 use crate::actor::Attachment;
 use crate::hubs::Hubs;
@@ -11,7 +11,7 @@ use crate::machine::Ending;
 use crate::placement::ATTEMPTS_MAX;
 use crate::process::{LaunchSpec, StartError};
 use crate::records::{self, StoreRecord};
-use crate::relay::relay_session;
+use crate::stub::session_stub;
 use crate::{Priority, QUEUE_TIME_MAX};
 use proto::id::{NodeRef, Principal, RouteId};
 use proto::wire::{Limit, StateContent, StateId, StateRef, StateStream};
@@ -49,8 +49,8 @@ pub(super) struct ResumeRequest {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_for_listener: bool,
     /// False for nodes before 0.5.0, which know no other ending than a closed link.
-    #[serde(default)]
-    has_relay: bool,
+    #[serde(default, rename = "has_relay")]
+    has_stub: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,9 +95,9 @@ pub(crate) async fn resume(
     Ok(match place(hubs, launch, state).await? {
         Placed::Here(started) => started.into(),
         Placed::AtPeer(attachment, content) => Server {
-            channel: relay_session(hubs.clone(), launch.clone(), state.cloned(), attachment),
+            channel: session_stub(hubs.clone(), launch.clone(), state.cloned(), attachment),
             state: state.map_or(ServerState::Unsaved, |state| ServerState::Durable(state.id, content)),
-            is_relayed: true,
+            has_stub: true,
         },
     })
 }
@@ -171,7 +171,7 @@ async fn start_at(
         env: launch.env.clone(),
         caller: launch.caller,
         is_for_listener: launch.priority == Priority::Listener,
-        has_relay: true,
+        has_stub: true,
     };
     link.send_json(&RemoteRequest::Resume(request)).await.ok()?;
     let time_max = launch.command.start_timeout.saturating_add(QUEUE_TIME_MAX);
@@ -232,8 +232,8 @@ async fn run_server(hubs: &Arc<Hubs>, route: String, request: ResumeRequest, lin
         ServerState::Durable(_, content) => content,
         ServerState::IfOffered(_) | ServerState::Unsaved => StateContent::Text,
     };
-    hubs.adopt(&launch, actor, request.has_relay);
-    if !request.has_relay {
+    hubs.adopt(&launch, actor, request.has_stub);
+    if !request.has_stub {
         attachment.ending = boxed(async { Ending::Broken });
     }
 

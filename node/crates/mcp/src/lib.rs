@@ -17,6 +17,7 @@ mod method;
 pub mod modern;
 mod nesting;
 mod object;
+pub mod open_work;
 mod params;
 mod peek;
 mod raw_object;
@@ -30,7 +31,6 @@ mod summary;
 mod tool_list;
 mod tools;
 pub mod work;
-pub mod work_ledger;
 
 pub use buffer::{MessageBuffer, budget_exceeded_error, collect_response};
 pub use called::{CallKind, ParsedCall, ParsedCalls, RequestIntent, called_tool, is_login_body, read_calls};

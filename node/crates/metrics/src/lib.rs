@@ -1,8 +1,7 @@
 //! Keeps a node's Prometheus metrics.
 //!
-//! [`catalog`] lists all of them.
+//! [`schema`] lists all of them.
 
-mod catalog;
 mod deaths;
 mod histograms;
 mod labels;
@@ -12,6 +11,7 @@ mod process;
 mod recent_calls;
 mod requests;
 mod route_family;
+mod schema;
 mod servers;
 mod text;
 mod tool_calls;

@@ -1,12 +1,12 @@
 //! All metrics of a node, and the text of `/metrics`. Per-request counters are used through cached handles
 //! ([`super::requests`], [`super::peers`]); rarer ones are looked up by their labels.
 
-use super::catalog::{self, MetricType};
 use super::deaths::RecentDeaths;
 use super::histograms::{Histograms, coarse_histogram, fine_histogram};
 use super::peers::PeerMetrics;
 use super::process::ProcessCollector;
 use super::route_family::RouteFamily;
+use super::schema::{self, MetricType};
 use super::servers::ServerMetrics;
 use super::text::MetricsFormat;
 use super::tool_calls::ToolCalls;
@@ -48,7 +48,7 @@ pub struct Metrics {
     pub verdicts: Counter,
     pub reborn: Counter,
     pub sessions: Family<StateLabels, Gauge>,
-    pub session_backups: Gauge,
+    pub record_copies: Gauge,
     pub opened: RouteFamily<RouteLabels>,
     pub open_seconds: Histogram,
     pub(crate) ended: Family<EndedLabels, Counter>,
@@ -126,7 +126,7 @@ impl Metrics {
             verdicts: Counter::default(),
             reborn: Counter::default(),
             sessions: Family::default(),
-            session_backups: Gauge::default(),
+            record_copies: Gauge::default(),
             opened: RouteFamily::default(),
             open_seconds: fine_histogram(),
             ended: Family::default(),
@@ -189,7 +189,7 @@ impl Metrics {
         self.add("ringway_deaths_total", self.verdicts.clone());
         self.add("ringway_rebirths_total", self.reborn.clone());
         self.add("ringway_sessions", self.sessions.clone());
-        self.add("ringway_session_backups", self.session_backups.clone());
+        self.add("ringway_session_backups", self.record_copies.clone());
         self.add("ringway_sessions_opened_total", self.opened.family.clone());
         self.add("ringway_session_open_seconds", self.open_seconds.clone());
         self.add("ringway_sessions_ended_total", self.ended.clone());
@@ -295,7 +295,7 @@ impl Metrics {
     }
 
     fn add(&mut self, name: &'static str, metric: impl Metric) {
-        let info = catalog::metric_named(name);
+        let info = schema::metric_named(name);
         // The library adds `_total` to counters itself.
         let name =
             if info.kind == MetricType::Counter { name.strip_suffix("_total").unwrap_or(name) } else { name };
@@ -306,7 +306,7 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::CATALOG;
+    use crate::schema::SCHEMA;
     use crate::{RequestCounters, RouteUsage, ServerTotals};
     use proto::wire::MemoryUsage;
     use std::collections::BTreeSet;
@@ -368,22 +368,22 @@ mod tests {
         metrics
     }
 
-    /// Returns the catalog's metrics that this platform provides.
-    fn available() -> impl Iterator<Item = &'static catalog::MetricInfo> {
+    /// Returns the schema's metrics that this platform provides.
+    fn available() -> impl Iterator<Item = &'static schema::MetricInfo> {
         let is_linux = ringway_os::sys::current().name() == "linux";
-        CATALOG.iter().filter(move |info| is_linux || !info.name.starts_with("process_"))
+        SCHEMA.iter().filter(move |info| is_linux || !info.name.starts_with("process_"))
     }
 
     #[test]
-    fn rendered_metrics_match_catalog() {
+    fn rendered_metrics_match_schema() {
         let text = populated().render(MetricsFormat::Plain);
         let type_name = |type_name| match type_name {
             MetricType::Counter => "counter",
             MetricType::Gauge => "gauge",
             MetricType::Histogram => "histogram",
         };
-        let described = |info: &catalog::MetricInfo| {
-            let catalog::MetricInfo { name, kind, help, .. } = info;
+        let described = |info: &schema::MetricInfo| {
+            let schema::MetricInfo { name, kind, help, .. } = info;
             format!("# HELP {name} {help}.\n# TYPE {name} {}\n", type_name(*kind))
         };
         for info in available() {
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn rendered_labels_match_catalog() {
+    fn rendered_labels_match_schema() {
         let text = populated().render(MetricsFormat::Plain);
         for info in available() {
             let samples = text.lines().filter(|line| {
@@ -448,14 +448,14 @@ mod tests {
     }
 
     #[test]
-    fn metrics_md_matches_catalog() {
+    fn metrics_md_matches_schema() {
         let mut text = String::from(
             "# Metrics\n\nWhat `GET /metrics` on the admin address shows, in Prometheus' text format or in \
              OpenMetrics, as is asked for.\nThis is written by the test that compares it with the program; \
              labels never hold anything that a client chooses.\n\n| name | type | labels | what it is |\n\
              |---|---|---|---|\n",
         );
-        for catalog::MetricInfo { name, kind, labels, help } in &CATALOG {
+        for schema::MetricInfo { name, kind, labels, help } in &SCHEMA {
             let kind = format!("{kind:?}").to_lowercase();
             writeln!(text, "| `{name}` | {kind} | {labels} | {help} |")
                 .expect("writing to memory can't fail");
@@ -465,8 +465,7 @@ mod tests {
             std::fs::write(path, &text).expect("the folder is there");
         }
 
-        let how =
-            "RINGWAY_WRITE_METRICS=1 cargo test -p ringway-metrics metrics_md_matches_catalog writes it";
+        let how = "RINGWAY_WRITE_METRICS=1 cargo test -p ringway-metrics metrics_md_matches_schema writes it";
         assert!(read_deploy_file("METRICS.md") == text, "deploy/METRICS.md is not the list: {how}");
     }
 
@@ -481,10 +480,10 @@ mod tests {
             assert!(used.len() >= 5, "{file}: {used:?}");
             for word in used {
                 let base = ["_bucket", "_sum", "_count"].iter().find_map(|end| word.strip_suffix(end));
-                let matches = |info: &catalog::MetricInfo| {
+                let matches = |info: &schema::MetricInfo| {
                     info.name == word || (info.kind == MetricType::Histogram && base == Some(info.name))
                 };
-                assert!(CATALOG.iter().any(matches), "{file} asks for {word}");
+                assert!(SCHEMA.iter().any(matches), "{file} asks for {word}");
             }
         }
     }

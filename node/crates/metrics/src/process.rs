@@ -1,6 +1,6 @@
 //! The standard `process_*` metrics of Prometheus' client libraries, on systems that report them.
 
-use super::catalog;
+use super::schema;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -13,7 +13,7 @@ pub(super) struct ProcessCollector;
 impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(usage) = ringway_os::sys::current().process_usage() else { return Ok(()) };
-        let help = |name| format!("{}.", catalog::metric_named(name).help); // as the registry does
+        let help = |name| format!("{}.", schema::metric_named(name).help); // as the registry does
         let cpu = ConstCounter::new(usage.cpu_s);
         // The encoder adds `_total`.
         let named = help("process_cpu_seconds_total");

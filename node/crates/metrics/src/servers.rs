@@ -1,7 +1,7 @@
 //! The metrics of a node's memory and of its stdio servers. They come from a snapshot, so that a scrape sees consistent
 //! figures, and the series of a route disappear with the route.
 
-use super::catalog;
+use super::schema;
 use crate::labels::{RouteLabels, StopLabels};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -48,7 +48,7 @@ impl Collector for ServerMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encode = |name: &str, metric: &dyn EncodeMetric| {
             // The registry ends each help text with a period, and the encoder adds `_total`.
-            let help = format!("{}.", catalog::metric_named(name).help);
+            let help = format!("{}.", schema::metric_named(name).help);
             let name = name.trim_end_matches("_total");
             metric.encode(encoder.encode_descriptor(name, &help, None, metric.metric_type())?)
         };

@@ -24,13 +24,13 @@ impl Peers {
         let (send, recv) = permit.connection().open_bi().await.ok()?;
         let mut writer = permit.writer(send);
         writer.write_message(&opening).await.ok()?;
-        relay_frames(FrameReader::new(recv), writer, received, to_send).await;
+        copy_frames(FrameReader::new(recv), writer, received, to_send).await;
         Some(())
     }
 }
 
-/// Relays frames between a stream and two channels until both directions have ended.
-pub async fn relay_frames(
+/// Copies frames between a stream and two channels until both directions have ended.
+pub async fn copy_frames(
     mut reader: FrameReader,
     mut writer: FrameWriter,
     received: mpsc::Sender<Bytes>,

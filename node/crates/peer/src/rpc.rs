@@ -130,7 +130,7 @@ impl Peers {
         self.call(to, addr, end).await.map(|EndSessionResponse { outcome }| outcome)
     }
 
-    /// Sends records to a backup, and returns whether it has stored them.
+    /// Sends records to a standby, and returns whether it has stored them.
     pub async fn store_records(
         self: &Arc<Self>,
         to: NodeRef,

@@ -85,7 +85,7 @@ async fn open_and_run(endpoint: &PeerEndpoint, peer: SocketAddr) {
     }
 }
 
-/// Relays datagrams until the connection closes or is no longer needed.
+/// Copies datagrams until the connection closes or is no longer needed.
 pub(super) async fn run_tunnel(
     endpoint: &PeerEndpoint,
     peer: SocketAddr,

@@ -4,23 +4,11 @@ use super::client::HolderClient;
 use super::history::sharing;
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::StatePeer;
-use super::transfer::{Reply, StoreRequest};
+use super::transfer::{CensusPage, Reply, StoreRequest};
 use proto::wire::StateId;
-use ringway_decisions::records::BACKUPS;
-use serde::{Deserialize, Serialize};
+use ringway_decisions::records::STANDBYS;
 use std::collections::{BTreeSet, HashMap};
 use tokio::task::JoinSet;
-
-/// Some of the states whose data a node has.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct CensusPage {
-    /// The states, each with whether the node's copy is current.
-    copies: Vec<(StateId, bool)>,
-    /// Whether another holder has yet to get the history of any state.
-    is_sharing_history: bool,
-    /// Where the next page begins, if there is one.
-    next_after: Option<StateId>,
-}
 
 pub(super) fn page(holder: &Holder, after: Option<StateId>) -> CensusPage {
     let tenure = holder.serving_tenure();
@@ -41,7 +29,7 @@ pub(super) fn page(holder: &Holder, after: Option<StateId>) -> CensusPage {
 /// Returns the states that may lack copies on active nodes, or `None` if any state may.
 pub(super) async fn find_suspects(client: &HolderClient) -> Option<BTreeSet<StateId>> {
     let nodes = client.live_nodes();
-    let wanted = nodes.iter().filter(|peer| peer.is_active).count().min(BACKUPS + 1);
+    let wanted = nodes.iter().filter(|peer| peer.is_active).count().min(STANDBYS + 1);
     let lists: JoinSet<_> = nodes.into_iter().map(|peer| list_copies(client.clone(), peer)).collect();
 
     let mut counts = HashMap::<_, usize>::new();

@@ -195,7 +195,7 @@ impl Checkout {
         PendingSave { draft, snapshot: self.snapshot.clone(), checkout: self }
     }
 
-    /// Replaces lost backups and resets the retention timer.
+    /// Replaces lost standbys and resets the retention timer.
     pub async fn maintain(&self, has_server_ended: bool) -> Result<()> {
         let mut draft = self.volume.draft().await;
         let retention_s = self.policy().retention.map(|retention| retention.as_secs());
@@ -205,7 +205,7 @@ impl Checkout {
             draft.touch();
         }
         draft.head.retention_s = retention_s;
-        draft.replenish_backups(Duration::ZERO).await
+        draft.replenish_standbys(Duration::ZERO).await
     }
 
     /// Preserves the working folder if this node's copy lacks its latest changes.

@@ -178,8 +178,8 @@ impl HolderClient {
         Ok(survey)
     }
 
-    /// Stores a version of `copy` at `peer`, and sends along the `new_chunks` that the peer probably lacks. A new backup
-    /// gets all chunks of a small state at once.
+    /// Stores a version of `copy` at `peer`, and sends along the `new_chunks` that the peer probably lacks. A new
+    /// standby gets all chunks of a small state at once.
     pub(super) async fn put(
         &self,
         peer: &StatePeer,

@@ -2,10 +2,10 @@
 
 use super::decide::standing::Tenure;
 use super::disk::chunks::CompleteVersion;
+use super::disk::history_files::record_commit;
 use super::disk::pack::{Pack, PackPath};
 use super::disk::store::Store;
 use super::error::{Result, StateError};
-use super::history;
 use super::network::StatePeer;
 use crate::decide::survey::{OwnershipClaim, StoredMetadata};
 use proto::id::{NodeName, NodeRef, Nonce};
@@ -38,7 +38,7 @@ pub(super) struct CopyStatus {
     agreement: VersionAgreement,
     /// The last version for which this node was a holder.
     pub(super) released: StateVersion,
-    /// Whether this node wrote the version and no backup has stored it.
+    /// Whether this node wrote the version and no standby has stored it.
     pub(super) is_unconfirmed: bool,
     /// The incarnations that the owner sent the version to. A later incarnation of a holder may have an empty disk.
     pub(super) holder_nodes: Vec<NodeRef>,
@@ -348,8 +348,7 @@ impl LocalCopy {
                 Some(_) => pack.commit(stored.clone())?,
                 None => pack.clear(stored.clone())?,
             }
-            let pinned =
-                history::archiver::record_commit(&self.store, self.id, pack, &before, &stored, &holder_nodes);
+            let pinned = record_commit(&self.store, self.id, pack, &before, &stored, &holder_nodes);
             // A new timeline means that this node has missed a deletion. The deleted data must not stay in the file.
             let is_recreated =
                 before.timeline_id().is_some_and(|former| Some(former) != stored.timeline_id());

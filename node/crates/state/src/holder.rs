@@ -4,14 +4,14 @@ use super::clock::PeerClocks;
 use super::copy::{CopyStatus, LocalCopy};
 use super::decide::rules::Rule;
 use super::decide::standing::{Observation, Standing, Tenure};
+use super::disk::history_file::HISTORY_SUFFIX;
 use super::disk::store::Store;
 use super::error::Result;
 use super::folder::working;
-use super::history::{archiver, file::HISTORY_SUFFIX, sharing};
 use super::network::{Network, Seeds, StatePeer};
 use super::offsite::BackupInbox;
 use super::transfer::StoreRequest;
-use crate::decide::survey::{BackupEpoch, HolderReport, is_unreported_loss};
+use crate::decide::survey::{BackupEpoch, is_unreported_loss};
 use proto::id::{NodeName, NodeRef, Nonce};
 use proto::wire::{StateHead, StateId, StateStream, StateVersion};
 use ringway_metrics::{Metrics, OutcomeLabels};
@@ -19,6 +19,7 @@ use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -54,7 +55,7 @@ pub struct Holder {
     copies: Mutex<BTreeMap<StateId, Arc<LocalCopy>>>,
     owned: Mutex<BTreeMap<StateId, Weak<Ownership>>>,
     /// The states of this node's sessions.
-    in_use: Mutex<HashSet<StateId>>,
+    pub(super) in_use: Mutex<HashSet<StateId>>,
     /// Incarnations that ended before the cluster restarted, as any store remembers them.
     pub(super) ended_nodes: Mutex<HashSet<NodeRef>>,
     standing: Mutex<Standing>,
@@ -73,24 +74,21 @@ impl Holder {
     /// Reads the headers of all stored copies.
     pub(super) fn load(
         store: Store,
+        files: &[PathBuf],
         allows_one_copy: bool,
         network: Arc<dyn Network>,
         metrics: &Arc<Metrics>,
     ) -> io::Result<Self> {
         let store = Arc::new(store);
         let mut copies = BTreeMap::new();
-        let mut histories = Vec::new();
-        for path in store.files()? {
+        for path in files {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if let Some(Ok(id)) = name.strip_suffix(".state").map(str::parse) {
-                copies.insert(id, Arc::new(LocalCopy::load(id, &store, &path)));
-            } else if let Some(stem) = name.strip_suffix(HISTORY_SUFFIX) {
-                histories.push(stem.to_owned());
-            } else if name.ends_with(".tmp") || name.ends_with(".new") {
-                store.disk.remove(&path).unwrap_or_else(|_| working::remove(&path));
+                copies.insert(id, Arc::new(LocalCopy::load(id, &store, path)));
+            } else if (name.ends_with(".tmp") && !name.ends_with(HISTORY_SUFFIX)) || name.ends_with(".new") {
+                store.disk.remove(path).unwrap_or_else(|_| working::remove(path));
             }
         }
-        archiver::load(&store, histories, &copies);
 
         if !copies.is_empty() {
             tracing::info!(states = copies.len(), dir = %store.dir()?.display(), "found saved state");
@@ -151,7 +149,11 @@ impl Holder {
 
     /// Returns the head of the version stored on this node.
     pub fn head(&self, id: StateId) -> Option<StateHead> {
-        self.copies.locked().get(&id)?.status().stored.head
+        self.status(id)?.stored.head
+    }
+
+    pub(super) fn status(&self, id: StateId) -> Option<CopyStatus> {
+        Some(self.copies.locked().get(&id)?.status())
     }
 
     /// Marks this node as the state's owner. Other nodes' claims are rejected until the result is dropped.
@@ -302,55 +304,6 @@ impl Holder {
         if let Some(ownership) = self.ownership(id) {
             ownership.has_lost_changes.store(true, Relaxed);
         }
-    }
-
-    pub(super) fn reports(&self, ids: Vec<StateId>) -> Vec<(StateId, HolderReport)> {
-        let me = self.network.me();
-        let standing = self.standing();
-        let is_disk_down = self.store.is_down();
-        let tenure = Some(standing.tenure()).filter(|_| standing.is_leased() && !is_disk_down);
-        let (is_blank, is_informed) = (standing.has_never_joined(), standing.knows_all_states());
-        // Includes live peers whose lists this node has not read, because the requester may not know those peers yet.
-        let awaited: Vec<_> = standing.awaited_nodes().into_iter().map(|(name, _)| name).collect();
-        let is_cluster_whole = is_informed && standing.dead_nodes().is_empty();
-        let drained = if is_cluster_whole { standing.drained_nodes() } else { Vec::new() };
-        let may_miss_states = standing.may_miss_states();
-        let is_pristine = !standing.has_lost_peer();
-        drop(standing);
-        let complete_for = self.complete_for();
-
-        let report = |id| {
-            let status = self.copies.locked().get(&id).map(|copy| copy.status()).unwrap_or_default();
-            let ownership = self.ownership(id);
-            let unsaved_since = ownership.as_ref().and_then(|ownership| *ownership.unsaved_since.locked());
-            HolderReport {
-                is_current: tenure.is_some() && status.current_in == tenure,
-                node: me.name.clone(),
-                former_names: self.store.former_names.clone(),
-                stored: status.known_metadata(),
-                is_damaged: status.is_damaged,
-                is_blank,
-                is_open: ownership.is_some(),
-                is_wanted: self.in_use.locked().contains(&id),
-                unsaved_ms: unsaved_since.map_or(0, |since| since.elapsed().as_millis() as u64),
-                awaited: awaited.clone(),
-                is_leaving: self.network.is_draining(),
-                is_informed,
-                complete_for,
-                may_miss_states,
-                is_pristine,
-                later: status.later_head().map(Box::new),
-                is_unstored: status.has_unstored_pointer(),
-                drained: if status.is_behind() { Vec::new() } else { drained.clone() },
-                is_sharing_history: sharing::is_due(self, id, &status.holder_nodes),
-                holder_nodes: status.holder_nodes,
-                now_s: Some(self.store.now_s()),
-                store_id: Some(self.store.id),
-                is_disk_down,
-                peers: Vec::new(),
-            }
-        };
-        ids.into_iter().map(|id| (id, report(id))).collect()
     }
 
     /// Marks `copy` as current, now that all holders have stored `version`.

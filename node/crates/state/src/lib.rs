@@ -1,18 +1,19 @@
-//! Keeps the state of stdio servers durable (docs/state.md). Each part uses only those above it.
+//! Keeps the state of stdio servers durable (docs/state.md). Each part imports only those listed before it, with
+//! two exceptions: `disk::open_packs` closes the files of a [`copy`], and the [`holder`] has the inbox of [`offsite`].
+//! The [`client`] sends [`requests`] to this node as it does to any other.
 //!
 //! | part | job |
 //! |---|---|
-//! | [`decide`] | the decisions, as pure functions |
-//! | [`disk`], [`network`], [`clock`] | the disk format, and the interfaces that the simulator replaces |
-//! | [`folder`] | turns files into chunks, and back |
-//! | [`copy`], [`transfer`], [`holder`], [`batch`], [`requests`] | store versions for any owner, and fence former owners |
-//! | [`client`], [`replication`], [`volume`] | save versions as the owner |
-//! | [`states`] | makes this node the owner |
+//! | [`decide`], [`network`], [`clock`] | the decisions, as pure functions; the interfaces that the simulator replaces |
+//! | [`disk`], [`folder`] | the disk format; turns files into chunks, and back |
+//! | [`copy`], [`transfer`], [`holder`], [`batch`], [`client`] | store versions for any owner, and fence former owners; call other holders |
+//! | [`history`] | keeps earlier versions |
+//! | [`census`], [`comparison`], [`requests`] | count and compare the copies; answer other nodes |
+//! | [`replication`], [`volume`] | save versions as the owner |
+//! | [`states`], [`names`], [`operations`], [`offsite`], [`recovery`] | make this node the owner; name a state's caller; operators' commands; read and restore versions for the backup; ask it for what the cluster lacks |
 //! | [`checkout`] | lends a state to one server |
-//! | [`relocation`], [`repair`], [`maintenance`], [`comparison`], [`roster`], [`scrub`], [`operations`] | background work, and operators' commands |
-//! | [`history`], [`names`], [`orphans`], [`moving`] | keep earlier versions; name the caller of a state; give a state another route or caller |
-//! | [`handover`], [`restoration`], [`census`] | keep the copies through a node's drain, and through its return with an empty disk |
-//! | [`offsite`], [`recovery`] | read and restore versions for the backup in object storage; ask the backup for what the cluster lacks |
+//! | [`listing`], [`versions`], [`orphans`], [`moving`] | list states; read earlier versions; give a state another route or caller |
+//! | [`relocation`], [`repair`], [`roster`], [`scrub`], [`handover`], [`restoration`], [`maintenance`] | keep the copies in the background, through a drain, and after a return with an empty disk |
 //!
 //! The code uses these terms, besides those of ARCHITECTURE.md:
 //!
@@ -42,7 +43,7 @@ mod disk;
 mod error;
 mod folder;
 pub mod handover;
-pub mod history;
+mod history;
 mod holder;
 pub mod listing;
 pub mod maintenance;
@@ -70,6 +71,7 @@ pub mod test_util;
 #[cfg(test)]
 mod tests;
 mod transfer;
+pub mod versions;
 mod volume;
 
 pub use checkout::{Checkout, PendingSave, Processes};

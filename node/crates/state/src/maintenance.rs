@@ -14,7 +14,7 @@ use super::{comparison, history, roster, scrub};
 use proto::id::NodeName;
 use proto::wire::{StateHead, StateId, StateVersion};
 use ringway_config::StatePolicy;
-use ringway_decisions::records::BACKUPS;
+use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 use ringway_runtime::{BoxFuture, MutexExt, boxed, periodic};
 use std::collections::HashMap;
@@ -122,7 +122,7 @@ impl Maintenance {
                     watch_disk(&states)
                 )
             };
-            tokio::join!(copies, history::run(&states));
+            tokio::join!(copies, history::run(&states.client));
         })
     }
 
@@ -261,7 +261,7 @@ impl Maintenance {
             && (active_count > 1 || may_write_alone)
             && (status.current_in != Some(self.tenure)
                 || status.is_unconfirmed
-                || copies < head.holders.len().max(active_count.min(BACKUPS + 1))
+                || copies < head.holders.len().max(active_count.min(STANDBYS + 1))
                 || (copies == staying.len() && self.is_confined_to_zone(status))
                 || is_expired(head, policies.get(&head.label.route).copied(), clocks_s, unused_for))
     }

@@ -4,9 +4,10 @@
 //! version it has received, so a repeated move skips that step, and keeps the changes that were made at the target since.
 
 use crate::decide::survey::StartingPoint;
-use crate::history::{Versions, sharing};
+use crate::history::sharing;
 use crate::operations::{self, Export, NewContent};
 use crate::transfer::StoreRequest;
+use crate::versions::Versions;
 use crate::volume::Draft;
 use crate::{OpenMode, Result, StateError, States, caller_state_id};
 use proto::wire::{
@@ -163,6 +164,6 @@ async fn copy_history(states: &States, source: &mut Draft, target: &mut Draft) -
         }
         copied => copied.map(|()| false)?,
     };
-    sharing::share_with_holders(states, to, &states.client.survey(to).await?).await?;
+    sharing::share_with_holders(&states.client, to, &states.client.survey(to).await?).await?;
     Ok(is_cut)
 }

@@ -56,8 +56,8 @@ impl Move {
     }
 
     fn confirm_step(&self, node: NodeRef) -> Option<BatchItem> {
-        let is_backup = self.to[1..].contains(&node);
-        is_backup.then(|| BatchItem { version: self.after.version, ..self.item(Step::Confirm) })
+        let is_standby = self.to[1..].contains(&node);
+        is_standby.then(|| BatchItem { version: self.after.version, ..self.item(Step::Confirm) })
     }
 
     fn announce_step(&self, node: NodeRef) -> Option<BatchItem> {

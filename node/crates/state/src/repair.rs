@@ -10,13 +10,13 @@ use super::relocation::{BATCH_LEN, Relocation};
 use super::states::{OpenMode, States};
 use super::transfer::StoreRequest;
 use proto::wire::{StateHead, StateId};
-use ringway_decisions::records::BACKUPS;
+use ringway_decisions::records::STANDBYS;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// How long a repair waits for a second new backup.
+/// How long a repair waits for a second new standby.
 const FILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a holder waits for the next write to make its copy current.
 const REFRESH_DELAY: Duration = Duration::from_secs(5);
@@ -103,7 +103,7 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         && !is_opened_here
         && (!needs_owner || survey.owner().is_some())
     {
-        history::sharing::share_with_holders(states, copy.id, &survey).await?;
+        history::sharing::share_with_holders(&states.client, copy.id, &survey).await?;
         states.holder().prepare_for_version(&copy, &newest).await?;
         return copy.run(move |copy| copy.replace_with_pointer(newest, &own)).await;
     }
@@ -132,9 +132,9 @@ async fn try_maintain_copy(states: &States, copy: Arc<LocalCopy>, unused_for: Du
         draft.touch();
     }
 
-    draft.replenish_backups(FILL_TIMEOUT).await?;
+    draft.replenish_standbys(FILL_TIMEOUT).await?;
     draft.head.is_incomplete |= volume.take_lost_changes_flag();
-    draft.replenish_backups(Duration::ZERO).await
+    draft.replenish_standbys(Duration::ZERO).await
 }
 
 /// Asks the owner to save the state again, which makes this holder's copy current. The owner of an idle server can't
@@ -154,5 +154,5 @@ fn is_surplus(states: &States, own: &StoredMetadata, newest: &StateHead, survey:
     let newer =
         survey.reports.iter().filter(|report| report.is_current && version(&report.stored) > version(own));
     newest.root.is_none()
-        || (newer.count() > BACKUPS && !newest.holders.contains(&states.network().me().name))
+        || (newer.count() > STANDBYS && !newest.holders.contains(&states.network().me().name))
 }

@@ -1,8 +1,8 @@
-//! Writes an owner's versions to its own disk and to its backups.
+//! Writes an owner's versions to its own disk and to its standbys.
 //!
-//! A version is saved once all its holders have synced it. A failing backup is dropped only if another one works,
-//! and only after it has been notified or has ended. A new backup is filled in the background before it becomes a holder,
-//! and becomes current once the other holders know of it.
+//! A version is saved once all its holders have synced it. A failing standby is dropped only if another one works,
+//! and only after it has been notified or has ended. A new standby is filled in the background before it becomes a
+//! holder, and becomes current once the other holders know of it.
 
 use super::client::{HolderClient, PutRole, RESPONSE_TIMEOUT};
 use super::copy::LocalCopy;
@@ -16,7 +16,7 @@ use super::transfer::StoreRequest;
 use bytes::Bytes;
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{ChunkHash, StateContent, StateHead};
-use ringway_decisions::records::BACKUPS;
+use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-/// How long a node that has failed to store a version is not chosen as a backup, provided another backup works.
+/// How long a node that has failed to store a version is not chosen as a standby, provided another standby works.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// The content of a version. `complete` is `None` for a deletion.
@@ -44,7 +44,7 @@ pub(super) struct VersionContent {
 pub(super) struct AcceptedClaim {
     pub(super) tenure: Tenure,
     /// The peers that have the content.
-    pub(super) backups: Vec<StatePeer>,
+    pub(super) standbys: Vec<StatePeer>,
     /// The other nodes that may believe that their copy is current.
     pub(super) current: Vec<NodeRef>,
     /// The head from which the owner continues.
@@ -64,19 +64,19 @@ pub(super) struct Replication {
     copy: Arc<LocalCopy>,
     /// The tenure in which the claim was last verified.
     claimed_in: Tenure,
-    backups: Vec<StatePeer>,
+    standbys: Vec<StatePeer>,
     /// The other nodes that may believe that their copy is current.
     current: Vec<NodeRef>,
     /// The holders of the last version that was written.
     last_holders: Vec<NodeName>,
     /// The root of the last version that got enough copies.
     replicated: Option<ChunkHash>,
-    /// The backups that have all stored the last version. Empty after a failed write.
+    /// The standbys that have all stored the last version. Empty after a failed write.
     written_to: Vec<NodeRef>,
-    /// The new backups that are receiving their first copy.
+    /// The new standbys that are receiving their first copy.
     filling: Vec<NodeRef>,
     fills: JoinSet<PutOutcome>,
-    /// When each failing backup last failed.
+    /// When each failing standby last failed.
     failed: HashMap<NodeRef, Instant>,
     last_failure: String,
     /// Whether a node has rejected a version because of a newer claim.
@@ -89,7 +89,7 @@ impl Replication {
             client: client.clone(),
             copy: copy.clone(),
             claimed_in: claimed.tenure,
-            backups: claimed.backups,
+            standbys: claimed.standbys,
             current: claimed.current,
             last_holders: claimed.head.holders,
             replicated: claimed.head.root.filter(|_| !copy.status().is_unconfirmed),
@@ -167,15 +167,15 @@ impl Replication {
         let mut backoff = ringway_runtime::Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         loop {
             self.check_ownership(head.version.term).await?;
-            self.choose_backups(head);
-            if self.healthy_backups().next().is_none() {
-                self.wait_for_new_backups(RESPONSE_TIMEOUT / 10).await;
+            self.choose_standbys(head);
+            if self.healthy_standbys().next().is_none() {
+                self.wait_for_new_standbys(RESPONSE_TIMEOUT / 10).await;
                 self.check_ownership(head.version.term).await?;
             }
 
             let is_alone = !self.client.network().others().iter().any(|peer| peer.is_active);
             let required = if is_alone { self.required_peers(head) } else { Vec::new() };
-            if !required.is_empty() && self.healthy_backups().next().is_none() {
+            if !required.is_empty() && self.healthy_standbys().next().is_none() {
                 if head.root.is_some() && head.root == self.replicated {
                     self.store_locally(head, content).await?;
                     return self.check_ownership(head.version.term).await;
@@ -186,13 +186,13 @@ impl Replication {
                 );
             }
 
-            if (is_alone && required.is_empty() || !self.backups.is_empty())
+            if (is_alone && required.is_empty() || !self.standbys.is_empty())
                 && self.write(head, content).await?
             {
                 return self.check_ownership(head.version.term).await;
             }
 
-            if self.healthy_backups().next().is_none() {
+            if self.healthy_standbys().next().is_none() {
                 if Instant::now() > deadline {
                     return Err(StateError::Unconfirmed(self.last_failure.clone()));
                 }
@@ -201,71 +201,74 @@ impl Replication {
         }
     }
 
-    /// Updates the backups to match the membership, and starts filling new ones. Returns whether the holders changed.
-    pub(super) fn choose_backups(&mut self, head: &mut StateHead) -> bool {
+    /// Updates the standbys to match the membership, and starts filling new ones. Returns whether the holders changed.
+    pub(super) fn choose_standbys(&mut self, head: &mut StateHead) -> bool {
         while let Some(Ok(filled)) = self.fills.try_join_next() {
-            self.handle_new_backup_outcome(filled);
+            self.handle_new_standby_outcome(filled);
         }
 
         let mut others = self.client.network().others();
         self.failed.retain(|node, _| others.iter().any(|peer| peer.node == *node));
-        let before = std::mem::take(&mut self.backups);
-        self.backups.extend(
-            before.iter().filter_map(|backup| others.iter().find(|peer| peer.node == backup.node).cloned()),
+        let before = std::mem::take(&mut self.standbys);
+        self.standbys.extend(
+            before.iter().filter_map(|standby| others.iter().find(|peer| peer.node == standby.node).cloned()),
         );
 
         let own_zone = self.client.network().me().zone;
-        let active = self.healthy_backups().filter(|peer| peer.is_active);
+        let active = self.healthy_standbys().filter(|peer| peer.is_active);
         let active = active.map(|peer| (peer.clone(), peer.zone.as_ref()));
-        let staying = zones::pick_across_zones(own_zone.as_ref(), active, BACKUPS);
-        let filling: Vec<_> = others.iter().filter(|peer| self.is_filling_backup(peer)).cloned().collect();
-        let has_backup = self.healthy_backups().next().is_some();
+        let staying = zones::pick_across_zones(own_zone.as_ref(), active, STANDBYS);
+        let filling: Vec<_> = others.iter().filter(|peer| self.is_filling_standby(peer)).cloned().collect();
+        let has_standby = self.healthy_standbys().next().is_some();
         if !staying.is_empty() {
-            self.backups.clone_from(&staying);
-        } else if has_backup {
-            self.backups = self.healthy_backups().cloned().collect();
+            self.standbys.clone_from(&staying);
+        } else if has_standby {
+            self.standbys = self.healthy_standbys().cloned().collect();
         }
 
         others.retain(|peer| {
-            let is_paused = has_backup
+            let is_paused = has_standby
                 && self.failed.get(&peer.node).is_some_and(|since| since.elapsed() < FAILURE_COOLDOWN);
-            peer.is_active && !is_paused && !self.backups.contains(peer) && !self.filling.contains(&peer.node)
+            peer.is_active
+                && !is_paused
+                && !self.standbys.contains(peer)
+                && !self.filling.contains(&peer.node)
         });
         others.sort_by_cached_key(|peer| {
             (self.failed.get(&peer.node).copied(), placement::rank(self.copy.id, &head.holders, peer))
         });
 
-        // A backup in a new zone replaces an existing backup once it has received its copy. While the state has no
-        // backup, prefer a working node to a failed node in another zone.
+        // A standby in a new zone replaces an existing standby once it has received its copy. While the state has no
+        // standby, prefer a working node to a failed node in another zone.
         let candidates = staying.iter().chain(&filling).chain(&others).map(|peer| {
-            let is_last_resort = !has_backup && self.failed.contains_key(&peer.node);
+            let is_last_resort = !has_standby && self.failed.contains_key(&peer.node);
             (peer, if is_last_resort { own_zone.as_ref() } else { peer.zone.as_ref() })
         });
-        let desired = zones::pick_across_zones(own_zone.as_ref(), candidates, BACKUPS);
+        let desired = zones::pick_across_zones(own_zone.as_ref(), candidates, STANDBYS);
         for peer in desired.into_iter().filter(|peer| others.contains(peer)).cloned() {
             head.version.seq += 1;
             self.filling.push(peer.node);
             self.fills.spawn(self.put(peer, head, PutRole::default(), Vec::new()));
         }
 
-        self.written_to != self.backups.iter().map(|peer| peer.node).collect::<Vec<_>>()
+        self.written_to != self.standbys.iter().map(|peer| peer.node).collect::<Vec<_>>()
             || !self.copy.is_current_in(self.claimed_in)
     }
 
-    /// Waits until one new backup has received its copy, and then up to `grace` for the others.
-    pub(super) async fn wait_for_new_backups(&mut self, grace: Duration) {
+    /// Waits until one new standby has received its copy, and then up to `grace` for the others.
+    pub(super) async fn wait_for_new_standbys(&mut self, grace: Duration) {
         loop {
-            let limit = if self.healthy_backups().next().is_some() { grace } else { Duration::MAX };
+            let limit = if self.healthy_standbys().next().is_some() { grace } else { Duration::MAX };
             let Ok(Some(Ok(filled))) = timeout(limit, self.fills.join_next()).await else { return };
-            self.handle_new_backup_outcome(filled);
+            self.handle_new_standby_outcome(filled);
         }
     }
 
-    fn handle_new_backup_outcome(&mut self, PutOutcome { peer, result }: PutOutcome) {
+    fn handle_new_standby_outcome(&mut self, PutOutcome { peer, result }: PutOutcome) {
         self.filling.retain(|node| *node != peer.node);
         self.record_result(&peer, &result);
         if result.is_ok() {
-            self.backups.push(peer);
+            self.standbys.push(peer);
         }
     }
 
@@ -283,24 +286,24 @@ impl Replication {
         }
     }
 
-    pub(super) fn is_filling_backup(&self, peer: &StatePeer) -> bool {
+    pub(super) fn is_filling_standby(&self, peer: &StatePeer) -> bool {
         self.filling.contains(&peer.node)
     }
 
-    fn healthy_backups(&self) -> impl Iterator<Item = &StatePeer> {
-        self.backups.iter().filter(|peer| !self.failed.contains_key(&peer.node))
+    fn healthy_standbys(&self) -> impl Iterator<Item = &StatePeer> {
+        self.standbys.iter().filter(|peer| !self.failed.contains_key(&peer.node))
     }
 
     fn holders(&self) -> Vec<NodeName> {
-        let backups = self.backups.iter().map(|peer| peer.name.clone());
-        [self.client.network().me().name].into_iter().chain(backups).collect()
+        let standbys = self.standbys.iter().map(|peer| peer.name.clone());
+        [self.client.network().me().name].into_iter().chain(standbys).collect()
     }
 
     /// Sends one version to all holders; returns whether all have stored it.
     async fn write(&mut self, head: &mut StateHead, content: &VersionContent) -> Result<bool> {
         self.client.holder.save_returned_nodes(None).await?;
-        let backup_nodes: Vec<_> = self.backups.iter().map(|peer| peer.node).collect();
-        self.release_all_but(&backup_nodes, head).await?;
+        let standby_nodes: Vec<_> = self.standbys.iter().map(|peer| peer.node).collect();
+        self.release_all_but(&standby_nodes, head).await?;
         if head.root != self.replicated {
             self.record_use(head).await;
         }
@@ -311,8 +314,8 @@ impl Replication {
         head.version.seq += 1;
 
         let began = Instant::now();
-        let mut pending = self.backups.clone();
-        let holder_nodes = [&[self.client.network().me().node][..], &backup_nodes].concat();
+        let mut pending = self.standbys.clone();
+        let holder_nodes = [&[self.client.network().me().node][..], &standby_nodes].concat();
         let mut puts = JoinSet::new();
         let mut new_holders = Vec::new();
         for peer in &pending {
@@ -328,7 +331,7 @@ impl Replication {
         let is_current = self.copy.is_current_in(self.claimed_in) || pending.is_empty();
         self.store(head, content, is_current.then_some(self.claimed_in), holder_nodes).await?;
 
-        // Once one backup has succeeded, the others get a limited time.
+        // Once one standby has succeeded, the others get a limited time.
         let mut limit = Duration::MAX;
         while let Ok(Some(Ok(PutOutcome { peer, result }))) = timeout(limit, puts.join_next()).await {
             match result {
@@ -343,12 +346,12 @@ impl Replication {
             self.record_result(&peer, &Err(StateError::Io(std::io::ErrorKind::TimedOut.into())));
         }
 
-        if self.healthy_backups().count() < self.backups.len() {
+        if self.healthy_standbys().count() < self.standbys.len() {
             return Ok(false);
         }
 
-        self.current.clone_from(&backup_nodes);
-        self.written_to = backup_nodes;
+        self.current.clone_from(&standby_nodes);
+        self.written_to = standby_nodes;
         self.copy.become_current(head.version, self.claimed_in);
         let confirmation = StoreRequest::Confirm { id: self.copy.id, version: head.version };
         self.client.call_all(new_holders, &confirmation).await;
@@ -361,7 +364,7 @@ impl Replication {
         let is_unknown = |peer: &&StatePeer| {
             !self.written_to.contains(&peer.node) && !holder.clocks.has_reading_of(&peer.name)
         };
-        let unknown = self.backups.iter().filter(is_unknown).cloned().collect();
+        let unknown = self.standbys.iter().filter(is_unknown).cloned().collect();
         self.client.call_all(unknown, &StoreRequest::Look(self.copy.id)).await;
         head.used_s = head.used_s.max(holder.latest_time_s());
     }

@@ -2,6 +2,7 @@
 
 use super::copy::LocalCopy;
 use super::decide::standing::Tenure;
+use super::decide::survey::HolderReport;
 use super::error::{Result, StateError};
 use super::holder::{Holder, PAGE_SIZE};
 use super::network::FrameLink;
@@ -134,5 +135,54 @@ impl Holder {
             None => None,
         };
         copy.run(move |copy| copy.commit(head, content.as_ref(), current_in, holder_nodes)).await
+    }
+
+    pub(super) fn reports(&self, ids: Vec<StateId>) -> Vec<(StateId, HolderReport)> {
+        let me = self.network.me();
+        let standing = self.standing();
+        let is_disk_down = self.store.is_down();
+        let tenure = Some(standing.tenure()).filter(|_| standing.is_leased() && !is_disk_down);
+        let (is_blank, is_informed) = (standing.has_never_joined(), standing.knows_all_states());
+        // Includes live peers whose lists this node has not read, because the requester may not know those peers yet.
+        let awaited: Vec<_> = standing.awaited_nodes().into_iter().map(|(name, _)| name).collect();
+        let is_cluster_whole = is_informed && standing.dead_nodes().is_empty();
+        let drained = if is_cluster_whole { standing.drained_nodes() } else { Vec::new() };
+        let may_miss_states = standing.may_miss_states();
+        let is_pristine = !standing.has_lost_peer();
+        drop(standing);
+        let complete_for = self.complete_for();
+
+        let report = |id| {
+            let status = self.status(id).unwrap_or_default();
+            let ownership = self.ownership(id);
+            let unsaved_since = ownership.as_ref().and_then(|ownership| *ownership.unsaved_since.locked());
+            HolderReport {
+                is_current: tenure.is_some() && status.current_in == tenure,
+                node: me.name.clone(),
+                former_names: self.store.former_names.clone(),
+                stored: status.known_metadata(),
+                is_damaged: status.is_damaged,
+                is_blank,
+                is_open: ownership.is_some(),
+                is_wanted: self.in_use.locked().contains(&id),
+                unsaved_ms: unsaved_since.map_or(0, |since| since.elapsed().as_millis() as u64),
+                awaited: awaited.clone(),
+                is_leaving: self.network.is_draining(),
+                is_informed,
+                complete_for,
+                may_miss_states,
+                is_pristine,
+                later: status.later_head().map(Box::new),
+                is_unstored: status.has_unstored_pointer(),
+                drained: if status.is_behind() { Vec::new() } else { drained.clone() },
+                is_sharing_history: history::sharing::is_due(self, id, &status.holder_nodes),
+                holder_nodes: status.holder_nodes,
+                now_s: Some(self.store.now_s()),
+                store_id: Some(self.store.id),
+                is_disk_down,
+                peers: Vec::new(),
+            }
+        };
+        ids.into_iter().map(|id| (id, report(id))).collect()
     }
 }

@@ -3,6 +3,7 @@
 use super::client::HolderClient;
 use super::disk::store::Store;
 use super::error::{Result, StateError};
+use super::history::archiver;
 use super::holder::{Holder, Ownership};
 use super::names::NameSource;
 use super::network::{Network, Seeds};
@@ -131,7 +132,9 @@ impl States {
         metrics: &Arc<Metrics>,
     ) -> io::Result<Arc<Self>> {
         store.histories.set_len_max(if store.is_volatile { 0 } else { limits.history_len_max });
-        let holder = Arc::new(Holder::load(store, limits.allows_one_copy, network, metrics)?);
+        let files = store.files()?;
+        let holder = Arc::new(Holder::load(store, &files, limits.allows_one_copy, network, metrics)?);
+        archiver::load(&holder, &files);
         Ok(Arc::new(Self {
             client: HolderClient { holder },
             len_max: limits.len_max,
@@ -322,11 +325,11 @@ impl States {
                 stored.has_data && stored.head.as_ref().is_some_and(|own| own.root == head.root)
             })
         };
-        let mut backups = self.network().others();
-        backups.retain(|peer| current.contains(&&peer.name) || has_content(&peer.name));
+        let mut standbys = self.network().others();
+        standbys.retain(|peer| current.contains(&&peer.name) || has_content(&peer.name));
 
         let current = self.possibly_current_nodes(&survey, &head);
-        let claim = AcceptedClaim { tenure, backups, current, head: head.clone() };
+        let claim = AcceptedClaim { tenure, standbys, current, head: head.clone() };
         head.holders.retain(|name| *name != me.name);
         head.holders.insert(0, me.name);
         let replication = Replication::new(&self.client, &copy, claim);

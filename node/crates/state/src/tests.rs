@@ -252,7 +252,7 @@ async fn rejected_claim_does_not_fence_the_owner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn save_needs_a_backup_and_drops_a_failing_one() {
+async fn save_needs_a_standby_and_drops_a_failing_one() {
     let mut cluster = Cluster::new("abc");
     let mut checkout = cluster.write('a', "one").await;
     cluster.network_state().silent = "bc".into();
@@ -364,7 +364,7 @@ async fn idle_state_spreads_to_a_new_zone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn own_zone_holds_the_backup_while_other_zones_fail() {
+async fn own_zone_holds_the_standby_while_other_zones_fail() {
     let mut cluster = Cluster::new("");
     for zone in ["ab", "m", "x"] {
         start_zone(&mut cluster, zone);
@@ -400,7 +400,7 @@ async fn state_does_not_expire_while_in_use_or_unconfigured() {
         let mut draft = volume.draft().await;
         draft.head.used_s -= 11;
         draft.head.retention_s = Some(10);
-        draft.replenish_backups(Duration::ZERO).await.expect("saved");
+        draft.replenish_standbys(Duration::ZERO).await.expect("saved");
         drop(draft);
         drop(volume);
         cluster.node('b').holder().set_in_use(wanted.into_iter().collect());

@@ -1,11 +1,9 @@
 //! Messages between stores, and version transfer, in which the receiver requests the chunks that it lacks.
 
-use super::census::CensusPage;
 use super::copy::LocalCopy;
 use super::disk::chunks::{self, CompleteVersion, VersionLookup};
 use super::disk::pack::Pack;
 use super::error::{Result, StateError};
-use super::history::sharing::HistoryRequest;
 use super::network::FrameLink;
 use crate::decide::survey::{HolderReport, OwnershipClaim};
 use bytes::Bytes;
@@ -96,6 +94,27 @@ pub(super) enum Reply {
     Done,
     Fenced,
     Failed(String),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum HistoryRequest {
+    /// The receiver lists its versions, and then tells whether damage may hide others.
+    List,
+    /// Like [`StoreRequest::Fetch`].
+    Fetch,
+    /// Unless it has the same digest, the receiver requests the list with [`Reply::Need`], and then the chunks.
+    Offer { digest: u64 },
+}
+
+/// Some of the states whose data a node has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct CensusPage {
+    /// The states, each with whether the node's copy is current.
+    pub(super) copies: Vec<(StateId, bool)>,
+    /// Whether another holder has yet to get the history of any state.
+    pub(super) is_sharing_history: bool,
+    /// Where the next page begins, if there is one.
+    pub(super) next_after: Option<StateId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
 
-/// Limit on chunks sent along with a version. Backups request the rest.
+/// Limit on chunks sent along with a version. Standbys request the rest.
 const INLINE_CHUNKS_MAX: usize = 32;
 
 #[derive(Debug)]
@@ -247,16 +247,16 @@ impl Draft {
         self.head.used_s = self.head.used_s.max(self.now_s());
     }
 
-    /// Brings the number of copies back to three. Waits up to `wait_max` for new backups.
-    pub(super) async fn replenish_backups(&mut self, wait_max: Duration) -> Result<()> {
+    /// Brings the number of copies back to three. Waits up to `wait_max` for new standbys.
+    pub(super) async fn replenish_standbys(&mut self, wait_max: Duration) -> Result<()> {
         if self.head.root.is_none() {
             return Ok(());
         }
         let manifest = self.manifest().await?;
-        let mut is_due = self.replication.choose_backups(&mut self.head);
+        let mut is_due = self.replication.choose_standbys(&mut self.head);
         if !wait_max.is_zero() {
-            self.replication.wait_for_new_backups(wait_max).await;
-            is_due |= self.replication.choose_backups(&mut self.head);
+            self.replication.wait_for_new_standbys(wait_max).await;
+            is_due |= self.replication.choose_standbys(&mut self.head);
         }
         if let Some(ownership) = self.client.holder.ownership(self.copy.id) {
             is_due |= ownership.needs_refresh.swap(false, Relaxed);
@@ -306,7 +306,7 @@ impl Draft {
         others.retain(|peer| !self.head.holders.contains(&peer.name));
         let request = StoreRequest::Announce { id: self.copy.id, head: self.head.clone() };
         if self.head.is_announced || self.head.root.is_none() || !Rule::AwaitAnnouncement.is_enabled() {
-            others.retain(|peer| !self.replication.is_filling_backup(peer));
+            others.retain(|peer| !self.replication.is_filling_standby(peer));
             if !others.is_empty() {
                 ringway_runtime::spawn(async move { client.call_all(others, &request).await });
             }

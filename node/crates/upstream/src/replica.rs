@@ -234,7 +234,7 @@ impl Replica {
 
     // --- load ---
 
-    /// Returns the SRV priority, where lower is preferred. Only SRV backups have a nonzero one.
+    /// Returns the SRV priority, where lower is preferred. Only SRV fallbacks have a nonzero one.
     pub fn priority(&self) -> u16 {
         self.priority.load(Ordering::Relaxed)
     }

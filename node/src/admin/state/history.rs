@@ -6,8 +6,8 @@ use crate::admin::respond::json_response;
 use hyper::{Method, StatusCode};
 use proto::wire::{PastVersion, StateHead};
 use ringway_http::response::Response;
-use ringway_state::history::{self, Restored, Versions};
 use ringway_state::names::display_name;
+use ringway_state::versions::{self, Restored, Versions};
 use ringway_state::{Result, StateError};
 use serde_json::{Value, json};
 
@@ -29,14 +29,14 @@ pub(in crate::admin) async fn handle(
 
     if method == Method::POST {
         let Restored { saved_ms, has_changed, undo } =
-            history::restore(states, id, at_ms.ok_or_else(bad_time)?, is_exact).await?;
+            versions::restore(states, id, at_ms.ok_or_else(bad_time)?, is_exact).await?;
         tracing::info!(state = %id, saved_ms, has_changed, "an operator has restored a state");
         let result = json!({ "id": id.to_string(), "restored": has_changed, "saved_ms": saved_ms, "kept_ms": undo.kept_ms, "not_kept": undo.not_kept });
         return Ok(json_response(StatusCode::OK, &result));
     }
     if has_flag(query, "export") {
         let export =
-            history::export_at(states, id, at_ms.ok_or_else(bad_time)?, has_flag(query, "force")).await?;
+            versions::export_at(states, id, at_ms.ok_or_else(bad_time)?, has_flag(query, "force")).await?;
         if is_exact && Some(export.saved_ms()) != at_ms {
             return Err(StateError::NoVersion);
         }

@@ -90,7 +90,7 @@ fn key_mapping_is_unchanged_while_old_version_nodes_remain() {
 }
 
 #[test]
-fn affinity_key_tries_backups_last_and_skips_retired_replicas() {
+fn affinity_key_tries_fallbacks_last_and_skips_retired_replicas() {
     let backend = backend(&[1, 2, 3]);
     let all = backend.replicas.current();
     all[0].set_priority(10);

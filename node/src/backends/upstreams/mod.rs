@@ -19,7 +19,7 @@ use ringway_http::cookies::Cookies;
 use ringway_http::headers::SESSION_ID;
 use ringway_http::response::Response;
 use ringway_mcp as mcp;
-use ringway_mcp::work_ledger::OpenWork;
+use ringway_mcp::open_work::OpenWork;
 use ringway_merge::{Gateway, Ledger};
 use ringway_os::clock;
 use ringway_runtime::{BoxFuture, out_of_line, pin_in_place};
@@ -49,7 +49,7 @@ pub(crate) struct BridgedSessionGuard {
     pub(super) bridges: Arc<Bridges>,
     pub(super) session: Box<str>,
     pub(crate) state: Option<StateRef>,
-    pub(super) is_relayed: bool,
+    pub(super) has_stub: bool,
     /// The member sessions, if the session is merged.
     pub(crate) ledger: Option<Arc<Ledger>>,
 }
@@ -83,12 +83,12 @@ impl Upstreams {
             let session = session.to_str().unwrap_or_default();
             let to_ref = |(id, content)| StateRef::new(id, content, self.host.states().network().me().name);
             let state = self.bridges.state(session).map(to_ref);
-            let (ledger, is_relayed) = (self.bridges.ledger(session), self.bridges.is_relayed(session));
+            let (ledger, has_stub) = (self.bridges.ledger(session), self.bridges.has_stub(session));
             BridgedSessionGuard {
                 bridges: self.bridges.clone(),
                 session: session.into(),
                 state,
-                is_relayed,
+                has_stub,
                 ledger,
             }
         });
@@ -280,5 +280,5 @@ fn into_pipe(server: Server) -> Pipe {
         ServerState::IfOffered(offer) => PipeState::IfOffered(Box::new(|| offer.accept())),
         ServerState::Unsaved => PipeState::None,
     };
-    Pipe { state, is_relayed: server.is_relayed, ..server.channel.into() }
+    Pipe { state, has_stub: server.has_stub, ..server.channel.into() }
 }

@@ -1,7 +1,7 @@
 //! Reads the upstream's standalone stream on behalf of an HTTP+SSE client, as a Streamable HTTP client would.
 
 use super::outbox::Outbox;
-use super::replies::{ResponseRelay, report_read_error};
+use super::replies::{Delivery, report_read_error};
 use super::requests::get_request;
 use crate::sessions::exchange::Exchange;
 use hyper::StatusCode;
@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// message restarts the attempts.
 const ATTEMPTS_MAX: u32 = 9;
 
-/// Relays the upstream's standalone stream into the outbox. Never returns.
+/// Delivers the upstream's standalone stream into the outbox. Never returns.
 pub(super) async fn listen(exchange: &Exchange, id: &SessionId, route: &Arc<Route>, outbox: &Arc<Outbox>) {
     loop {
         outbox.listener.start_requested.notified().await;
@@ -32,14 +32,14 @@ pub(super) async fn listen(exchange: &Exchange, id: &SessionId, route: &Arc<Rout
 }
 
 async fn listen_with_retries(exchange: &Exchange, id: &SessionId, route: &Arc<Route>, outbox: &Arc<Outbox>) {
-    let mut relay = ResponseRelay::new(outbox.clone(), Calls::None, false);
+    let mut delivery = Delivery::new(outbox.clone(), Calls::None, false);
     let mut stream = ResumableStream::new(PAUSE_MIN, PAUSE_MAX);
     let mut opened_at = Instant::now();
     loop {
         match stream.next().await {
             StreamStep::Message(json) => {
                 outbox.authorization.wait_until_valid().await;
-                if relay.relay_event(&json).await.is_err() {
+                if delivery.send_event(&json).await.is_err() {
                     return; // the outbox is closed
                 }
                 continue;

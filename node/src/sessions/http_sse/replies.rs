@@ -1,4 +1,4 @@
-//! Relays an upstream's response to an HTTP+SSE client's outbox, message by message.
+//! Delivers an upstream's response to an HTTP+SSE client's outbox, message by message.
 
 use super::outbox::Outbox;
 use super::requests::{get_headers, get_request};
@@ -28,9 +28,9 @@ const RESUME_AFTER: Duration = Duration::from_secs(1);
 /// the client.
 const IN_TRANSIT_GRACE: Duration = Duration::from_millis(250);
 
-/// Relays a response's messages to the outbox, and tracks the calls that are still pending.
+/// Delivers a response's messages to the outbox, and tracks the calls that are still pending.
 #[derive(Debug)]
-pub(super) struct ResponseRelay {
+pub(super) struct Delivery {
     outbox: Arc<Outbox>,
     /// Calls that have no response yet.
     unanswered: Calls,
@@ -40,12 +40,12 @@ pub(super) struct ResponseRelay {
     summaries: Vec<String>,
 }
 
-impl ResponseRelay {
+impl Delivery {
     pub(super) fn new(outbox: Arc<Outbox>, calls: Calls, is_initialize: bool) -> Self {
         Self { outbox, unanswered: calls, is_initialize, summaries: Vec::new() }
     }
 
-    /// Relays the response until no call is pending. Returns the summaries of the replies.
+    /// Delivers the response until no call is pending. Returns the summaries of the replies.
     pub(super) async fn run(
         mut self,
         exchange: Arc<Exchange>,
@@ -56,17 +56,17 @@ impl ResponseRelay {
     ) -> Result<Bytes, BodyError> {
         request.body.release();
         let outbox = self.outbox.clone();
-        let relaying = async {
+        let delivering = async {
             let result = if mcp::is_event_stream(response.headers()) {
-                self.relay_stream(&exchange, &request, &id, response.into_body()).await
+                self.send_stream(&exchange, &request, &id, response.into_body()).await
             } else {
-                self.relay_json(response.into_body()).await
+                self.send_json(response.into_body()).await
             };
             if self.is_complete() { Ok(()) } else { result.and(Err(BodyError::Upstream)) }
         };
         let result = tokio::select! {
             biased;
-            result = relaying => result,
+            result = delivering => result,
             () = outbox.closed() => Err(BodyError::Moved),
         };
         if result.is_ok() {
@@ -83,8 +83,8 @@ impl ResponseRelay {
         matches!(self.unanswered, Calls::None)
     }
 
-    /// Relays an event stream, and resumes it while a call is pending.
-    async fn relay_stream(
+    /// Delivers an event stream, and resumes it while a call is pending.
+    async fn send_stream(
         &mut self,
         exchange: &Exchange,
         request: &RoutedRequest,
@@ -95,7 +95,7 @@ impl ResponseRelay {
         stream.attach(EventReader::new(body));
         while stream.retries() < RESUMES_MAX {
             match stream.next().await {
-                StreamStep::Message(json) => self.relay_event(&json).await?,
+                StreamStep::Message(json) => self.send_event(&json).await?,
                 StreamStep::Ended(error) => {
                     let error = report_read_error(error);
                     if self.is_complete() || stream.last_event_id.is_none() {
@@ -119,17 +119,17 @@ impl ResponseRelay {
         Err(BodyError::Upstream)
     }
 
-    /// Relays a copy of an event's data, so that the outbox does not keep the stream's buffer alive.
-    pub(super) async fn relay_event(&mut self, data: &[u8]) -> Result<(), BodyError> {
-        self.relay_messages(&Bytes::copy_from_slice(data)).await
+    /// Delivers a copy of an event's data, so that the outbox does not keep the stream's buffer alive.
+    pub(super) async fn send_event(&mut self, data: &[u8]) -> Result<(), BodyError> {
+        self.send_messages(&Bytes::copy_from_slice(data)).await
     }
 
-    async fn relay_json(&mut self, body: BodyStream) -> Result<(), BodyError> {
+    async fn send_json(&mut self, body: BodyStream) -> Result<(), BodyError> {
         let body = mcp::collect_response(body).await.map_err(|_| BodyError::Upstream)?;
-        self.relay_messages(&body).await
+        self.send_messages(&body).await
     }
 
-    async fn relay_messages(&mut self, json: &Bytes) -> Result<(), BodyError> {
+    async fn send_messages(&mut self, json: &Bytes) -> Result<(), BodyError> {
         if self.is_initialize
             && let Some(version) = mcp::negotiated_revision(json).and_then(|version| version.try_into().ok())
         {
@@ -166,7 +166,7 @@ pub(super) fn split_messages(json: &Bytes) -> Vec<Bytes> {
     if json.trim_ascii().is_empty() { Vec::new() } else { mcp::split_batch(json).unwrap_or_default() }
 }
 
-/// Returns a body that yields the reply summaries once the message is handled, or fails if relaying did.
+/// Returns a body that yields the reply summaries once the message is handled, or fails if delivering did.
 pub(super) fn completion_body(task: JoinHandle<Result<Bytes, BodyError>>) -> BodyStream {
     let mut running = Some(task);
     poll_body(move |cx| {
@@ -200,12 +200,12 @@ mod tests {
         let outbox = Arc::new(Outbox::new(1));
         while outbox.try_put(&"{}".into()) {} // simulates a slow client
         let message = mcp::peek(br#"{"jsonrpc":"2.0","id":1,"method":"tools/call"}"#, false).expect("a call");
-        let mut relay = ResponseRelay::new(outbox.clone(), message.calls, false);
+        let mut delivery = Delivery::new(outbox.clone(), message.calls, false);
         let reply = full(r#"{"jsonrpc":"2.0","id":1,"result":{}}"#);
-        let mut relaying = Box::pin(relay.relay_json(reply));
-        assert!(std::future::poll_fn(|cx| Poll::Ready(relaying.as_mut().poll(cx).is_pending())).await);
+        let mut delivering = Box::pin(delivery.send_json(reply));
+        assert!(std::future::poll_fn(|cx| Poll::Ready(delivering.as_mut().poll(cx).is_pending())).await);
         outbox.close();
-        assert!(matches!(relaying.await, Err(BodyError::Moved)));
-        assert!(!matches!(relay.unanswered, Calls::None));
+        assert!(matches!(delivering.await, Err(BodyError::Moved)));
+        assert!(!matches!(delivery.unanswered, Calls::None));
     }
 }

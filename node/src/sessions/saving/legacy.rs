@@ -1,6 +1,6 @@
 //! Exchanges state with 0.2.0 nodes during a rolling upgrade or rollback.
 //!
-//! Such a node stores a text in the session's record, along with a reference to a tar archive that its backups fetch.
+//! Such a node stores a text in the session's record, along with a reference to a tar archive that its standbys fetch.
 //! This node imports both when it becomes the owner, and provides both while such a node is in the cluster.
 
 use crate::sessions::deps::SessionDeps;

@@ -85,7 +85,7 @@ impl StateSaver {
     ) -> Result<Option<StateRef>, Refusal> {
         let record = self.legacy.import(live.nonce).await.map_err(|error| state_unavailable(&error))?;
         match record.state() {
-            // The former owner may have died before its backups learnt of the state.
+            // The former owner may have died before its standbys learnt of the state.
             None if live.is_unconfirmed() && (live.route().keeps_state() || record.birth.exports_state()) => {
                 Ok(self.find(live.nonce, true).await?.and_then(|stored| stored.state()))
             }

@@ -1,6 +1,6 @@
 //! Hands over a draining node's sessions.
 //!
-//! A session at a server that its next owner reaches too moves at once. This node keeps relaying its running calls,
+//! A session at a server that its next owner reaches too moves at once. This node keeps proxying its running calls,
 //! whose cancellations and answers reach the server through the new owner. Any other session moves between two calls.
 
 use super::live::LiveSession;
@@ -32,7 +32,7 @@ pub(in crate::sessions) struct DrainState {
     cutoff_in_ms: AtomicU32,
     /// Whether sessions are being handed over.
     is_handing_over: AtomicBool,
-    /// Whether another node is draining, and may still relay calls of the sessions that it has handed over.
+    /// Whether another node is draining, and may still proxy calls of the sessions that it has handed over.
     is_peer_draining: AtomicBool,
 }
 
@@ -70,9 +70,9 @@ impl DrainState {
         self.is_peer_draining.store(is_draining, Ordering::Relaxed);
     }
 
-    /// Returns whether a former owner may be relaying a call of the session.
-    pub(super) fn may_relay_calls_of(&self, live: &LiveSession) -> bool {
-        live.may_be_relayed.load(Ordering::Relaxed) && self.is_peer_draining.load(Ordering::Relaxed)
+    /// Returns whether a former owner may be proxying a call of the session.
+    pub(super) fn may_proxy_calls_of(&self, live: &LiveSession) -> bool {
+        live.may_be_proxied.load(Ordering::Relaxed) && self.is_peer_draining.load(Ordering::Relaxed)
     }
 }
 
@@ -153,7 +153,7 @@ impl SessionTable {
 
     fn certain_idle_ms(&self, live: &LiveSession) -> Option<u64> {
         let is_unused =
-            self.is_idle(live, Duration::ZERO) && !live.has_work() && !self.drain.may_relay_calls_of(live);
+            self.is_idle(live, Duration::ZERO) && !live.has_work() && !self.drain.may_proxy_calls_of(live);
         self.idle_for(live).as_millis().try_into().ok().filter(|_| is_unused)
     }
 

@@ -62,8 +62,8 @@ pub(in crate::sessions) struct LiveSession {
     pub(in crate::sessions) client_permit: OnceLock<Arc<ClientPermit>>,
     /// Time of last use, by [`now_ms`].
     pub(in crate::sessions) last_used_ms: AtomicU64,
-    /// Whether the session was in use at its handover, so that its former owner may still relay a call.
-    pub(super) may_be_relayed: AtomicBool,
+    /// Whether the session was in use at its handover, so that its former owner may still proxy a call.
+    pub(super) may_be_proxied: AtomicBool,
     /// Managed by the table: when to check next whether the session is idle, and the last result.
     pub(in crate::sessions) next_check_s: AtomicU32,
     pub(in crate::sessions) is_idle: AtomicBool,
@@ -100,7 +100,7 @@ impl LiveSession {
             outbox: OnceLock::new(),
             client_permit: OnceLock::new(),
             last_used_ms: AtomicU64::new(now_ms()),
-            may_be_relayed: AtomicBool::new(false),
+            may_be_proxied: AtomicBool::new(false),
             next_check_s: AtomicU32::new(0),
             is_idle: AtomicBool::new(false),
             calls: AtomicU32::new(0),
@@ -292,7 +292,7 @@ impl SessionGuard {
         self.is_resumable = !self.is_stream;
     }
 
-    /// Declares that this node only relays the call from now on, so that the session may move while it runs.
+    /// Declares that this node only proxies the call from now on, so that the session may move while it runs.
     pub(in crate::sessions) fn unpin(&mut self) {
         if std::mem::take(&mut self.is_pinned) {
             self.live.pinned_calls.fetch_sub(1, Ordering::Release);

@@ -99,7 +99,7 @@ impl SessionTable {
         // If this node already serves the session, the sender may not know of its last use.
         match idle_ms.filter(|_| entries.live.get(record.nonce).is_none()) {
             Some(idle_ms) => live.last_used_ms.store(now_ms().saturating_sub(idle_ms), Ordering::Relaxed),
-            None => live.may_be_relayed.store(origin == SessionOrigin::Given, Ordering::Relaxed),
+            None => live.may_be_proxied.store(origin == SessionOrigin::Given, Ordering::Relaxed),
         }
         let former = entries.live.insert(live);
         if let Some(former) = &former {

@@ -163,7 +163,7 @@ async fn interrupted_call_keeps_session_busy() {
     }
 }
 
-/// Returns whether a session at `url` is handed over during a call that its owner only relays, after `prepare`.
+/// Returns whether a session at `url` is handed over during a call that its owner only proxies, after `prepare`.
 fn moves_during_call(url: &str, is_one_host: bool, prepare: impl FnOnce(&LiveSession)) -> bool {
     let upstream = Upstream::Http(ringway_config::UpstreamUrl::parse(url).expect("a URL").into());
     let route = Route { upstreams: vec![upstream], ..ringway_config::test_util::route(Protocol::Mcp, None) };
@@ -397,8 +397,8 @@ async fn session_in_use_moves_without_idle_time() {
     assert_eq!(asleep.put_to_sleep(|_| Some(Duration::ZERO)).await.len(), 1);
     assert_eq!(idle_days_at_handover(&asleep), Some(0));
 
-    let relayed = table_with_handed_over_session(None);
-    assert_eq!(idle_days_at_handover(&relayed), None);
+    let proxied = table_with_handed_over_session(None);
+    assert_eq!(idle_days_at_handover(&proxied), None);
 }
 
 #[test]

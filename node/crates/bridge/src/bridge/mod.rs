@@ -28,7 +28,7 @@ use ringway_http::body::full;
 use ringway_http::headers::{Headers, LAST_EVENT_ID, PROTOCOL_VERSION, SESSION_ID};
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp::work_ledger::OpenWork;
+use ringway_mcp::open_work::OpenWork;
 use ringway_mcp::{self as mcp, Calls};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
@@ -162,9 +162,9 @@ impl Bridges {
         self.sessions.get(session)?.durable_state.get().copied()
     }
 
-    /// Returns whether the session's pipe [is relayed](Pipe::is_relayed).
-    pub fn is_relayed(&self, session: &str) -> bool {
-        self.sessions.get(session).is_some_and(|session| session.is_relayed)
+    /// Returns whether the session's pipe [leads to a stub](Pipe::has_stub).
+    pub fn has_stub(&self, session: &str) -> bool {
+        self.sessions.get(session).is_some_and(|session| session.has_stub)
     }
 
     /// Returns the ledger of member sessions, if the session belongs to a merged route.

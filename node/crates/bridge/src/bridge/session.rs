@@ -13,7 +13,7 @@ use proto::wire::{StateContent, StateId};
 use ringway_http::body::full;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
-use ringway_mcp::work_ledger::{OpenWork, WorkLedger};
+use ringway_mcp::open_work::{OpenWork, WorkTracker};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, Id, Kind, Message, Method, NotificationTarget};
 use ringway_merge::Ledger;
 use ringway_runtime::MutexExt;
@@ -38,7 +38,7 @@ pub(super) struct BridgedSession {
     /// The MCP revision from the server's `initialize` response.
     version: OnceLock<Box<str>>,
     needs_client_info: bool,
-    pub(super) is_relayed: bool,
+    pub(super) has_stub: bool,
     /// The id and kind of the server's durable state.
     pub(super) durable_state: OnceLock<(StateId, StateContent)>,
     pub(super) ledger: OnceLock<Arc<Ledger>>,
@@ -53,7 +53,7 @@ struct BridgedSessionState {
     to_server: Option<mpsc::Sender<ServerBoundMessage>>,
     streams: Streams,
     wakers: BTreeMap<ReaderId, Waker>,
-    work: WorkLedger,
+    work: WorkTracker,
     /// Whether the client's session had another server before this one.
     is_replacement: bool,
 }
@@ -99,9 +99,9 @@ impl BridgedSession {
     pub(super) fn start(tag: u32, pipe: Pipe) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let streams = Streams::new(tag, Instant::now());
         let state = BridgedSessionState { to_server: Some(pipe.to), streams, ..Default::default() };
-        let Pipe { needs_client_info, is_relayed, .. } = pipe;
+        let Pipe { needs_client_info, has_stub, .. } = pipe;
         let session =
-            Arc::new(Self { state: Mutex::new(state), needs_client_info, is_relayed, ..Self::default() });
+            Arc::new(Self { state: Mutex::new(state), needs_client_info, has_stub, ..Self::default() });
         (session.clone(), session.read_loop(pipe.from, pipe.state))
     }
 

@@ -199,7 +199,7 @@ async fn slow_post_does_not_block_later_messages() {
 }
 
 #[tokio::test]
-async fn post_uses_client_credentials_and_relays_401() {
+async fn post_uses_client_credentials_and_passes_on_401() {
     let (mut server, mut pipe) = FakeSseServer::opened(ENDPOINT).await;
     let headers = Headers::from_iter([
         (header::AUTHORIZATION, HeaderValue::from_static("Bearer newer")),

@@ -1,14 +1,14 @@
 //! `ringway backup list` and `verify`, through a node or without one.
 
 use super::progress::ProgressBar;
-use super::{STATES_MAX, count, describe, fetch_listing, owner_cell, report_problems, state_path};
+use super::{STATES_MAX, describe, fetch_listing, owner_cell, report_problems, state_path};
 use crate::admin::AdminClient;
 use crate::args::AdminArgs;
 use crate::moment::Moment;
 use crate::query::print_json;
 use crate::runtime::CliError;
 use crate::sessions::format_size;
-use crate::table;
+use crate::table::{self, count};
 use anyhow::Context;
 use clap::Args;
 use futures_util::{StreamExt, stream};

@@ -128,10 +128,6 @@ fn describe(row: &ListedGeneration) -> String {
     format!("{} ({}, {})", row.id, row.route, owner_cell(row))
 }
 
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 /// Prints the problems, and fails if there are any.
 fn report_problems(problems: &[String]) -> Result<(), CliError> {
     for problem in problems {

@@ -1,7 +1,7 @@
 //! `ringway backup restore`: has a node restore states, each in one step.
 
 use super::progress::ProgressBar;
-use super::{STATES_MAX, count, describe, fetch_listing, report_problems, state_path};
+use super::{STATES_MAX, describe, fetch_listing, report_problems, state_path};
 use crate::admin::AdminClient;
 use crate::args::AdminArgs;
 use crate::confirm::confirm;
@@ -10,7 +10,7 @@ use crate::query::print_json;
 use crate::runtime::CliError;
 use crate::sessions::format_size;
 use crate::state::history::print_undo;
-use crate::table::print_line;
+use crate::table::{count, print_line};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;

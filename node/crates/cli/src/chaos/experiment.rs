@@ -1,12 +1,12 @@
-//! Connects the fault runner to the local cluster, the sessions and the ledger.
+//! Connects the fault runner to the local cluster, the sessions and the tally.
 
 use super::args::ChaosArgs;
 use super::host_locks;
-use super::ledger::{Ledger, Outcome};
 use super::load::Load;
 use super::preflight;
 use super::report::print_progress;
 use super::session::Session;
+use super::tally::{Outcome, Tally};
 use super::testbed::Testbed;
 use super::workload::Workload;
 use crate::survey::Gateway;
@@ -64,8 +64,8 @@ impl ServerExperiment<'_> {
         self.wait_for_round_of_calls().await
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.testbed.traffic.ledger.locked()
+    fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.testbed.traffic.tally.locked()
     }
 
     fn recovery_timeout(&self) -> Duration {
@@ -74,7 +74,7 @@ impl ServerExperiment<'_> {
 
     async fn open_session(&mut self, workload: &Arc<Workload>, node: &str) -> anyhow::Result<()> {
         let origin = self.testbed.cluster.node(node)?.origin();
-        let caller = self.ledger().sessions.len();
+        let caller = self.tally().sessions.len();
         let client = Box::pin(preflight::open(self.gateway, &workload.listing, &origin, caller)).await;
         let client = client.with_context(|| format!("{}: can't open a session", workload.listing.path))?;
         let rng = SeededRng::new(self.rng.next_u64());
@@ -102,11 +102,11 @@ impl ServerExperiment<'_> {
     async fn prepare(&mut self, fault: &mut Fault) -> anyhow::Result<()> {
         if let Some(victim) = fault.nodes.first_mut() {
             for (index, workload) in self.workloads.clone().iter().enumerate() {
-                if !self.ledger().owners(&workload.listing.path).contains(victim) {
+                if !self.tally().owners(&workload.listing.path).contains(victim) {
                     self.open_session(workload, victim).await?;
                 }
                 // With state per caller, the cluster chooses a session's node.
-                let mut owners = self.ledger().owners(&workload.listing.path);
+                let mut owners = self.tally().owners(&workload.listing.path);
                 if index == 0
                     && !owners.contains(victim)
                     && let Some(owner) = owners.pop()
@@ -124,7 +124,7 @@ impl ServerExperiment<'_> {
 
         self.wait_for_round_of_calls().await?;
         let locks = host_locks::find(&self.testbed.cluster, &self.gateway.routes).await?;
-        self.ledger().host_locks.extend(locks);
+        self.tally().host_locks.extend(locks);
         // A round has just ended, so wait for the next one. The fault should hit running calls.
         sleep(self.args.interval + POLL_EVERY).await;
         Ok(())
@@ -135,7 +135,7 @@ impl Experiment for ServerExperiment<'_> {
     async fn begin(&mut self, fault: &mut Fault) {
         let prepared = self.prepare(fault).await;
         self.check(&format!("before {fault}"), prepared);
-        self.ledger().begin(fault);
+        self.tally().begin(fault);
         self.since = Instant::now();
     }
 
@@ -152,37 +152,37 @@ impl Experiment for ServerExperiment<'_> {
 
     fn record_healing(&mut self) {
         self.since = Instant::now();
-        self.ledger().current.healed = Some(self.since);
+        self.tally().current.healed = Some(self.since);
     }
 
     async fn end(&mut self, _fault: &Fault, is_settled: bool) {
-        let mut ledger = self.ledger();
-        let unserved = ledger.count_outcomes(self.since, None)
-            + ledger.count_outcomes(self.since, Some(Outcome::Failed));
-        ledger.current.has_recovered = is_settled && unserved == 0 && ledger.current.lost_sessions.is_empty();
+        let mut tally = self.tally();
+        let unserved =
+            tally.count_outcomes(self.since, None) + tally.count_outcomes(self.since, Some(Outcome::Failed));
+        tally.current.has_recovered = is_settled && unserved == 0 && tally.current.lost_sessions.is_empty();
     }
 
     fn awaiting_takeover(&self) -> usize {
-        let ledger = self.ledger();
+        let tally = self.tally();
         let is_waiting =
-            |session: &&usize| ledger.outcome_since(**session, self.since) != Some(Outcome::Served);
-        ledger.current.hit.iter().filter(is_waiting).count()
+            |session: &&usize| tally.outcome_since(**session, self.since) != Some(Outcome::Served);
+        tally.current.hit.iter().filter(is_waiting).count()
     }
 
     fn awaiting_service(&self) -> usize {
-        self.ledger().count_outcomes(self.since, None)
+        self.tally().count_outcomes(self.since, None)
     }
 
     fn lost_sessions(&self) -> usize {
-        let ledger = self.ledger();
+        let tally = self.tally();
         let is_lost = |session: &usize| {
-            ledger.current.lost_state.contains(session)
+            tally.current.lost_state.contains(session)
                 || matches!(
-                    ledger.outcome_since(*session, self.since),
+                    tally.outcome_since(*session, self.since),
                     Some(Outcome::Failed | Outcome::SessionLost)
                 )
         };
-        (0..ledger.sessions.len()).filter(is_lost).count()
+        (0..tally.sessions.len()).filter(is_lost).count()
     }
 
     async fn wait_until_settled(&self) -> anyhow::Result<()> {
@@ -190,7 +190,7 @@ impl Experiment for ServerExperiment<'_> {
     }
 
     fn record_error(&self, error: String) {
-        self.ledger().errors.push(error);
+        self.tally().errors.push(error);
     }
 
     fn log(&self, line: &str) {

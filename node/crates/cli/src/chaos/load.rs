@@ -1,7 +1,7 @@
 //! The set of busy sessions.
 
-use super::ledger::Outcome;
 use super::session::{Session, SnapshotStep};
+use super::tally::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;

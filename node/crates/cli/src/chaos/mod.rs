@@ -1,17 +1,17 @@
 //! `ringway chaos`: tests the user's servers with the faults of [`ringway_chaos`].
 //!
 //! `preflight` tries the `workload`. `experiment` then applies faults to the `testbed`, while each `session` of the
-//! `load` checks its `expectation` and writes to the `ledger`. `verdict` judges the ledger, and `report` prints it.
+//! `load` checks its `expectation` and writes to the `tally`. `verdict` judges the tally, and `report` prints it.
 
 mod args;
 mod expectation;
 mod experiment;
 mod host_locks;
-mod ledger;
 mod load;
 mod preflight;
 mod report;
 mod session;
+mod tally;
 mod testbed;
 mod verdict;
 mod workload;
@@ -166,14 +166,14 @@ impl<'a> Run<'a> {
         processes.extend(self.control.take_processes());
         stop_all([processes]).await;
 
-        let mut ledger = self.testbed.traffic.ledger.locked();
+        let mut tally = self.testbed.traffic.tally.locked();
         match result {
-            Err(CliError::Running(error)) => ledger.errors.push(format!("{error:#}")),
+            Err(CliError::Running(error)) => tally.errors.push(format!("{error:#}")),
             other => other?,
         }
         Ok(Report::new(
             self.seed,
-            &Evidence { config: &self.setup.config, baseline: &self.baseline, ledger: &ledger },
+            &Evidence { config: &self.setup.config, baseline: &self.baseline, tally: &tally },
         ))
     }
 }

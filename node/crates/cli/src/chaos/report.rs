@@ -37,7 +37,7 @@ struct FaultRow {
 impl Report {
     pub(super) fn new(seed: u64, evidence: &Evidence<'_>) -> Self {
         let is_read = evidence.baseline.checked_path.is_some() && !evidence.baseline.is_host_bound;
-        let faults = evidence.ledger.periods().filter_map(|period| {
+        let faults = evidence.tally.periods().filter_map(|period| {
             let fault = period.fault.as_ref()?;
             Some(FaultRow {
                 fault: fault.kind.name(),

@@ -1,7 +1,7 @@
 //! A client that repeats its workload through random nodes.
 
 use super::expectation::{Expectation, ToolWatch};
-use super::ledger::{Ledger, Outcome};
+use super::tally::{Outcome, Tally};
 use super::workload::{Workload, invoke, is_from_server, new_id};
 use crate::connector::{McpClient, close, with_timeout};
 use crate::tool_call::ToolCall;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// The state that all sessions share.
 #[derive(Default)]
 pub(super) struct Traffic {
-    pub(super) ledger: Mutex<Ledger>,
+    pub(super) tally: Mutex<Tally>,
     /// The origins of the nodes that get new requests, by name, as behind a balancer with health checks.
     pub(super) rotation: Mutex<BTreeMap<String, String>>,
     pub(super) frozen: watch::Sender<Option<String>>,
@@ -57,7 +57,7 @@ impl Session {
         traffic: Arc<Traffic>,
         rng: SeededRng,
     ) -> Self {
-        let index = traffic.ledger.locked().add_session(&workload.listing.path, client.node());
+        let index = traffic.tally.locked().add_session(&workload.listing.path, client.node());
         let expected = workload.read.as_ref().map(|(_, blank)| blank.clone());
         // Don't watch a merged route's tool list, which omits members that are restarting. The members are tested in
         // sessions of their own.
@@ -69,13 +69,13 @@ impl Session {
         let began = Instant::now();
         let outcome = Box::pin(self.send_requests()).await.err().unwrap_or(Outcome::Served);
         if outcome != Outcome::Interrupted {
-            self.traffic.ledger.locked().sessions[self.index].last_round = Some((began, outcome));
+            self.traffic.tally.locked().sessions[self.index].last_round = Some((began, outcome));
         }
         outcome
     }
 
     pub(super) async fn renew_snapshot(&mut self, step: SnapshotStep) {
-        // Failures are already recorded in the ledger.
+        // Failures are already recorded in the tally.
         match step {
             SnapshotStep::Forget => self.expected = Some(Expectation::Unchanged(None)),
             SnapshotStep::Write => _ = self.write().await,
@@ -129,9 +129,9 @@ impl Session {
         let Some(expected) = &mut self.expected else { return Ok(()) };
         let before = expected.clone();
         if !expected.check(&text) {
-            let mut ledger = self.traffic.ledger.locked();
-            ledger.current.lost_state.insert(self.index);
-            ledger.first_loss.get_or_insert_with(|| before.describe_mismatch(&text));
+            let mut tally = self.traffic.tally.locked();
+            tally.current.lost_state.insert(self.index);
+            tally.first_loss.get_or_insert_with(|| before.describe_mismatch(&text));
         }
         Ok(())
     }
@@ -156,11 +156,11 @@ impl Session {
             result = with_timeout(self.traffic.timeout, response) => result,
             _ = frozen.wait_for(|node| node.as_ref() == Some(&entry)) => Err(Error::Transport(anyhow!("frozen"))),
         };
-        let mut ledger = self.traffic.ledger.locked();
+        let mut tally = self.traffic.tally.locked();
         if result.is_ok() {
-            ledger.record_result(self.index, began, self.client.node());
+            tally.record_result(self.index, began, self.client.node());
         }
-        result.map_err(|error| (ledger.record_error(self.index, began, &entry, &error), error))
+        result.map_err(|error| (tally.record_error(self.index, began, &entry, &error), error))
     }
 
     /// Points the client at the nodes in random order, and returns the first node's name.

@@ -85,7 +85,7 @@ impl Nodes for Testbed {
             }
         }
         let status = timeout(self.drain_timeout + LEAVE_GRACE, node.process.wait()).await;
-        let period = &mut self.traffic.ledger.locked().current;
+        let period = &mut self.traffic.tally.locked().current;
         period.longest_drain = period.longest_drain.max(began.elapsed());
         let status = status.with_context(|| format!("{name} has not left"))??;
         ensure!(status.success(), "{name} exited with {status}");

@@ -1,6 +1,6 @@
 //! Turns observations into problems, which fail the run, and notes. Each names the setting that would help.
 
-use super::ledger::{Ledger, Period};
+use super::tally::{Period, Tally};
 use crate::survey::Listing;
 use proto::protocol::OnLoss;
 use ringway_chaos::schedule::FaultKind;
@@ -67,24 +67,24 @@ pub(super) struct Baseline {
 pub(super) struct Evidence<'a> {
     pub(super) config: &'a Config,
     pub(super) baseline: &'a Baseline,
-    pub(super) ledger: &'a Ledger,
+    pub(super) tally: &'a Tally,
 }
 
 impl Evidence<'_> {
     pub(super) fn problems(&self) -> Vec<Finding> {
         let failures: BTreeSet<_> = self.baseline.listings.iter().flat_map(Listing::failures).collect();
-        let errors = failures.iter().chain(&self.ledger.errors);
+        let errors = failures.iter().chain(&self.tally.errors);
         let mut problems: Vec<_> = errors.map(|error| Finding::new(error.clone(), None)).collect();
         problems.extend(self.find_state_loss());
         problems.extend(self.find_overlong_call());
-        for (path, lock) in &self.ledger.host_locks {
+        for (path, lock) in &self.tally.host_locks {
             let message = format!(
                 "{path}: the saved lock {} names this host, and can keep the server from starting on another host",
                 lock.display()
             );
             problems.push(Finding::new(message, Some(EXCLUDE_LOCK)));
         }
-        for period in self.ledger.periods() {
+        for period in self.tally.periods() {
             for (path, error) in &period.errors {
                 problems.push(Finding::new(
                     format!("{path}: calls failed {}: {error}", describe_period(period)),
@@ -141,7 +141,7 @@ impl Evidence<'_> {
             notes.push(Finding::new(message.to_owned(), None));
         }
 
-        notes.extend(self.ledger.first_loss.clone().map(|mismatch| Finding::new(mismatch, None)));
+        notes.extend(self.tally.first_loss.clone().map(|mismatch| Finding::new(mismatch, None)));
         if !unsaved.is_empty() {
             let message = format!(
                 "no `state` on {}: any files of these servers are lost with their host",
@@ -159,12 +159,12 @@ impl Evidence<'_> {
     fn find_state_loss(&self) -> Option<Finding> {
         let path = self.baseline.checked_path.as_ref()?;
         let losses: Vec<_> = self
-            .ledger
+            .tally
             .periods()
             .filter(|period| !period.lost_state.is_empty())
             .map(describe_period)
             .collect();
-        if self.ledger.periods().any(|period| period.fault.is_none() && !period.lost_state.is_empty()) {
+        if self.tally.periods().any(|period| period.fault.is_none() && !period.lost_state.is_empty()) {
             return Some(Finding::new(
                 format!("{path}: the read lacks writes even before any fault"),
                 Some(WHOLE_READ),
@@ -191,9 +191,9 @@ impl Evidence<'_> {
 
     /// Reports a call that is longer than `drain_timeout`, even if no drain happened to cut it off.
     fn find_overlong_call(&self) -> Option<Finding> {
-        let longest = self.ledger.periods().next().filter(|healthy| healthy.failed == 0)?.longest_wait;
+        let longest = self.tally.periods().next().filter(|healthy| healthy.failed == 0)?.longest_wait;
         let limit = self.config.drain_timeout;
-        let has_drained = self.ledger.periods().any(|period| !period.longest_drain.is_zero());
+        let has_drained = self.tally.periods().any(|period| !period.longest_drain.is_zero());
         let message = format!("a call took {longest:.1?}, but a drain cuts off calls after {limit:?}");
         (has_drained && longest > limit).then(|| Finding::new(message, Some(DRAIN_TIMEOUT)))
     }
@@ -236,12 +236,11 @@ mod tests {
     #[test]
     fn call_longer_than_a_drain_fails_even_if_not_cut_off() {
         let config = load(None, Flags::default()).expect("valid");
-        let mut ledger = Ledger::default();
-        ledger.current.longest_wait = config.drain_timeout * 2;
-        ledger.begin(&Fault { kind: FaultKind::Drain, nodes: vec!["a".to_owned()] });
-        (ledger.current.longest_drain, ledger.current.has_recovered) = (Duration::from_secs(1), true);
-        let problems =
-            Evidence { config: &config, baseline: &Baseline::default(), ledger: &ledger }.problems();
+        let mut tally = Tally::default();
+        tally.current.longest_wait = config.drain_timeout * 2;
+        tally.begin(&Fault { kind: FaultKind::Drain, nodes: vec!["a".to_owned()] });
+        (tally.current.longest_drain, tally.current.has_recovered) = (Duration::from_secs(1), true);
+        let problems = Evidence { config: &config, baseline: &Baseline::default(), tally: &tally }.problems();
         assert_eq!(problems[0].setting, Some("drain_timeout"));
     }
 
@@ -258,13 +257,13 @@ mod tests {
             (FaultKind::Kill, 0, Error::Tool(format!("{TOO_MANY_CALLS} add.")), Some("calls_per_minute")),
             (FaultKind::Restart, 1, status(503), None),
         ] {
-            let mut ledger = Ledger::default();
-            let session = ledger.add_session("/mcp", Some("a"));
-            ledger.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
-            ledger.current.longest_drain = Duration::from_secs(drain_s);
-            ledger.record_error(session, Instant::now(), "b", &error);
+            let mut tally = Tally::default();
+            let session = tally.add_session("/mcp", Some("a"));
+            tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
+            tally.current.longest_drain = Duration::from_secs(drain_s);
+            tally.record_error(session, Instant::now(), "b", &error);
             let problems =
-                Evidence { config: &config, baseline: &Baseline::default(), ledger: &ledger }.problems();
+                Evidence { config: &config, baseline: &Baseline::default(), tally: &tally }.problems();
             assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.setting)), [setting]);
         }
     }

@@ -57,9 +57,9 @@ pub(super) fn run(args: &MoveArgs) -> Result<(), CliError> {
     let moves = plan["moves"].as_array().cloned().unwrap_or_default();
     let count = moves.iter().filter(|row| row["problem"].is_null()).count();
     if count > 0 && !args.yes {
-        let noun = if count == 1 { "state" } else { "states" };
+        let states = crate::table::count(count, "state");
         let question = format!(
-            "This moves {count} {noun} from {} to {}, and stops the servers of both.\nThe history and the snapshots in a [backup] move too. Continue?",
+            "This moves {states} from {} to {}, and stops the servers of both.\nThe history and the snapshots in a [backup] move too. Continue?",
             args.from, args.to
         );
         confirm("state move", &question)?;

@@ -24,11 +24,11 @@ pub enum LeaseRule {
     JointChange,
     /// A witness that has stored a newer set rejects proposals based on an older one.
     LatestSet,
-    /// A backup keeps the newest version of a record, regardless of arrival order.
+    /// A standby keeps the newest version of a record, regardless of arrival order.
     RecordsNeverRegress,
     /// A node stops serving a session that it has handed over, even without a confirmation.
     HandoverIsFinal,
-    /// A new session's id is returned to the client only after a backup has its record.
+    /// A new session's id is returned to the client only after a standby has its record.
     CopiedBeforeAnswered,
     /// A late copy of a record does not revive an ended session.
     EndedStaysEnded,
@@ -42,8 +42,8 @@ pub enum LeaseRule {
     TakeoverDelay,
     /// No zone has half of a node's witnesses.
     WitnessesSpanZones,
-    /// One of a record's backups is outside the owner's zone.
-    BackupsSpanZones,
+    /// One of a record's standbys is outside the owner's zone.
+    StandbysSpanZones,
     /// A draining node passes on the sessions that it got from a node which is still draining.
     ExpectedVerdicts,
     /// The living nodes renew the lease of a draining node whose witnesses have left.
@@ -71,7 +71,7 @@ impl LeaseRule {
         Self::OutageGrace,
         Self::TakeoverDelay,
         Self::WitnessesSpanZones,
-        Self::BackupsSpanZones,
+        Self::StandbysSpanZones,
         Self::ExpectedVerdicts,
         Self::SubstituteWitnesses,
     ];

@@ -1,4 +1,4 @@
-//! Backup copies of other nodes' records, indexed by session, and by owner and expiry. A change of one owner therefore
+//! Standby copies of other nodes' records, indexed by session, and by owner and expiry. A change of one owner therefore
 //! costs nothing for the others' copies.
 
 use crate::succession::SessionOwner;

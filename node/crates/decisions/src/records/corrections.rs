@@ -1,4 +1,4 @@
-//! Corrections: a backup sends its newer copy to an owner that continued from an older one, and the owner merges the
+//! Corrections: a standby sends its newer copy to an owner that continued from an older one, and the owner merges the
 //! changes that it missed.
 
 use super::timed_map::{RESEND_INTERVAL, TimedMap};

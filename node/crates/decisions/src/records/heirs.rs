@@ -1,6 +1,6 @@
-//! Chooses a session's backups and its next owner among this node's heirs.
+//! Chooses a session's standbys and its next owner among this node's heirs.
 
-use super::state::{BACKUPS, RecordStore};
+use super::state::{RecordStore, STANDBYS};
 use super::timed_map::MIN_NONCE;
 use crate::lease::LeaseRule;
 use crate::ring::{Position, Ring};
@@ -15,7 +15,7 @@ impl RecordStore {
         &self.heirs
     }
 
-    /// Sets the nodes that hold this node's backups and receive its sessions when it drains.
+    /// Sets the nodes that hold this node's standbys and receive its sessions when it drains.
     pub fn set_heirs(&mut self, heirs: Vec<NodeRef>) {
         if self.heirs.nodes() != heirs {
             self.heirs = Ring::from_nodes(heirs).into();
@@ -25,7 +25,7 @@ impl RecordStore {
 
     /// Sets the heirs that share this node's zone, or `None` if this node has no zone.
     pub fn set_heirs_in_zone(&mut self, heirs: Option<Vec<NodeRef>>) {
-        if self.heirs_in_zone != heirs && self.rules.enforces(LeaseRule::BackupsSpanZones) {
+        if self.heirs_in_zone != heirs && self.rules.enforces(LeaseRule::StandbysSpanZones) {
             self.heirs_in_zone = heirs;
             self.recheck_owned_from = Some(MIN_NONCE);
         }
@@ -36,33 +36,33 @@ impl RecordStore {
         self.heirs_in_zone.as_ref().is_some_and(|heirs| heirs.contains(&heir))
     }
 
-    /// Returns a session's backups: the first heirs without a verdict. If all share this node's zone, an heir in another
-    /// zone replaces the last. A draining node can't choose new heirs, so if too few remain, the session's next owner
-    /// is added.
-    pub fn backups(&self, nonce: Nonce) -> Vec<NodeRef> {
+    /// Returns a session's standbys: the first heirs without a verdict. If all share this node's zone, an heir in
+    /// another zone replaces the last. A draining node can't choose new heirs, so if too few remain, the session's next
+    /// owner is added.
+    pub fn standbys(&self, nonce: Nonce) -> Vec<NodeRef> {
         let heirs = self.heirs.successors(Position::for_session(nonce));
         let mut heirs = heirs.filter(|node| !self.succession.has_verdict(*node));
-        let mut backups: Vec<_> = heirs.by_ref().take(BACKUPS).collect();
-        if backups.iter().all(|node| self.is_in_zone(*node))
+        let mut standbys: Vec<_> = heirs.by_ref().take(STANDBYS).collect();
+        if standbys.iter().all(|node| self.is_in_zone(*node))
             && let Some(outside) = heirs.find(|node| !self.is_in_zone(*node))
         {
-            backups[BACKUPS - 1] = outside;
+            standbys[STANDBYS - 1] = outside;
         }
-        if backups.len() < BACKUPS.min(self.heirs.nodes().len())
+        if standbys.len() < STANDBYS.min(self.heirs.nodes().len())
             && let Some(owned) = self.owned.get(&nonce)
             && let Some(next) = self.next_owner(&owned.record, &self.succession)
-            && !backups.contains(&next.node)
+            && !standbys.contains(&next.node)
         {
-            backups.push(next.node);
+            standbys.push(next.node);
         }
-        backups
+        standbys
     }
 
-    /// Returns the backups of a session's earlier owners, as far as `owner` can tell them from the verdicts.
-    pub(super) fn earlier_backups(&self, record: &Record, owner: NodeRef) -> Option<Vec<NodeRef>> {
-        // With zones, any heir may have been a backup.
-        let count = if self.heirs_in_zone.is_some() { WITNESSES_MAX } else { BACKUPS };
-        self.succession.earlier_backups(record.birth.home, Position::for_session(record.nonce), owner, count)
+    /// Returns the standbys of a session's earlier owners, as far as `owner` can tell them from the verdicts.
+    pub(super) fn earlier_standbys(&self, record: &Record, owner: NodeRef) -> Option<Vec<NodeRef>> {
+        // With zones, any heir may have been a standby.
+        let count = if self.heirs_in_zone.is_some() { WITNESSES_MAX } else { STANDBYS };
+        self.succession.earlier_standbys(record.birth.home, Position::for_session(record.nonce), owner, count)
     }
 
     /// Returns the node that would own the session after this one. `None` if this node has no heirs, or received the

@@ -1,7 +1,7 @@
-//! The record store: the sessions that a node owns, its backup copies for other nodes, and how both move. Pure logic,
+//! The record store: the sessions that a node owns, its standby copies for other nodes, and how both move. Pure logic,
 //! separate from serving the sessions.
 //!
-//! An owner pushes each record to two backups until they acknowledge it: the first of its heirs on their ring, which
+//! An owner pushes each record to two standbys until they acknowledge it: the first of its heirs on their ring, which
 //! takes over, and the next heir that puts a copy outside the owner's zone. Inheritance and handover follow from
 //! [`Succession`] alone.
 //!
@@ -9,8 +9,6 @@
 //! all: bulk changes are queued, and processed in bounded steps ([`RecordStore::catch_up`], [`RecordStore::take_messages`],
 //! [`RecordStore::expire_copies`]) or for one session on demand ([`RecordStore::claim`]).
 
-mod backup_role;
-mod backups;
 mod copies;
 mod corrections;
 mod ends;
@@ -19,6 +17,8 @@ mod heirs;
 mod interner;
 mod outbox;
 mod owner_role;
+mod standby_role;
+mod standbys;
 mod state;
 mod takeover;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use self::handovers::Handovers;
 use self::interner::RecordInterner;
 pub use self::outbox::RecordMessage;
 use self::state::Backlog;
-pub use self::state::{BACKUPS, RecordStore};
+pub use self::state::{RecordStore, STANDBYS};
 pub use self::takeover::InheritedBatch;
 use super::lease::LeaseRules;
 use super::ring::Ring;
@@ -63,7 +63,7 @@ impl RecordStore {
             expected: ExpectedVerdicts::default(),
             rebirths: 0,
             owned: BTreeMap::new(),
-            unknown_backups: BTreeSet::new(),
+            unknown_standbys: BTreeSet::new(),
             interner: RecordInterner::default(),
             copies: CopyStore::default(),
             early_copy_senders: BTreeMap::new(),
@@ -137,8 +137,8 @@ impl RecordStore {
         [&self.past, &self.copies].into_iter().flat_map(|copies| copies.unclaimed(timed_map::MIN_NONCE))
     }
 
-    /// Returns how many backups have the latest version of a session's record.
-    pub fn backup_count(&self, nonce: Nonce) -> usize {
-        self.owned.get(&nonce).map_or(0, |owned| owned.backups.acked_count())
+    /// Returns how many standbys have the latest version of a session's record.
+    pub fn standby_count(&self, nonce: Nonce) -> usize {
+        self.owned.get(&nonce).map_or(0, |owned| owned.standbys.acked_count())
     }
 }

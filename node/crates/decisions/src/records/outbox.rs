@@ -1,6 +1,6 @@
-//! Builds the store's outgoing messages: copies for backups, handovers for next owners, and end notices.
+//! Builds the store's outgoing messages: copies for standbys, handovers for next owners, and end notices.
 
-use super::state::{BACKUPS, OwnedRecord, RecordStore};
+use super::state::{OwnedRecord, RecordStore, STANDBYS};
 use super::timed_map::RESEND_INTERVAL;
 use crate::lease::Ms;
 use proto::id::{NodeRef, Nonce};
@@ -8,10 +8,10 @@ use proto::wire::{RECORDS_LEN_MAX, RECORDS_PER_MESSAGE, Record, RecordUpdate, Ve
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Delay after a backup's acknowledgement before checking for copies that are no longer needed.
+/// Delay after a standby's acknowledgement before checking for copies that are no longer needed.
 const CLEANUP_DELAY: Ms = 200;
-/// Sessions checked per step, at about a microsecond each. After a change of heirs, most keep their backups and need no
-/// message.
+/// Sessions checked per step, at about a microsecond each. After a change of heirs, most keep their standbys and need
+/// no message.
 const CHECKS_PER_STEP: usize = 512;
 /// Limit on the expected verdicts in one handover, at about 100 bytes each.
 const EXPECTED_PER_MESSAGE: usize = 64;
@@ -139,10 +139,10 @@ impl RecordStore {
 
     fn collect_for_owned(&mut self, nonce: Nonce, batch: &mut MessageBatch, now: Ms) -> bool {
         self.update_epoch(nonce);
-        if self.unknown_backups.contains(&nonce) {
-            self.find_earlier_backups(nonce);
+        if self.unknown_standbys.contains(&nonce) {
+            self.find_earlier_standbys(nonce);
         }
-        let backups = self.backups(nonce);
+        let standbys = self.standbys(nonce);
         let Some(owned) = self.owned.get_mut(&nonce) else { return false };
         self.due.remove(&(owned.due, nonce));
         if owned.record.ttl_s == 0 {
@@ -150,18 +150,19 @@ impl RecordStore {
         }
 
         owned.merge_base.take_if(|merge_base| now >= merge_base.until);
-        owned.backups.mark_dropped(|node| self.succession.has_verdict(node));
-        let lacks_changes = |node: &NodeRef| !owned.backups.has_latest(*node);
-        let mut missing: Vec<_> = backups.iter().copied().filter(lacks_changes).collect();
-        // Once all current backups have the record, former backups must drop it, or they could later revive a stale
-        // version. With too few backups, they keep it.
-        let is_replicated = missing.is_empty() && backups.len() == BACKUPS;
-        let former = owned.backups.possible_holders().filter(|node| is_replicated && !backups.contains(node));
+        owned.standbys.mark_dropped(|node| self.succession.has_verdict(node));
+        let lacks_changes = |node: &NodeRef| !owned.standbys.has_latest(*node);
+        let mut missing: Vec<_> = standbys.iter().copied().filter(lacks_changes).collect();
+        // Once all current standbys have the record, former standbys must drop it, or they could later revive a stale
+        // version. With too few standbys, they keep it.
+        let is_replicated = missing.is_empty() && standbys.len() == STANDBYS;
+        let former =
+            owned.standbys.possible_holders().filter(|node| is_replicated && !standbys.contains(node));
         let former: Vec<_> = former.collect();
         let is_due = owned.due <= now;
         if !is_due {
             // This check was triggered only by a change of heirs, so don't retransmit before the due time.
-            missing.retain(|node| !owned.backups.is_awaiting_ack(*node));
+            missing.retain(|node| !owned.standbys.is_awaiting_ack(*node));
         }
 
         let is_quiet = missing.is_empty() && former.is_empty();
@@ -169,14 +170,14 @@ impl RecordStore {
             owned.due = now + RESEND_INTERVAL;
         } else if is_due {
             // Refresh the copies periodically, so that they don't expire.
-            owned.backups.schedule_refresh();
+            owned.standbys.schedule_refresh();
             owned.due = now + Ms::from(owned.record.ttl_s) * 1_000 / 4;
         }
-        if missing.iter().any(|node| owned.backups.is_dismissed(*node)) {
-            // A dismissed backup is needed again. Bump the revision, so that a delayed dismissal can't drop the new
+        if missing.iter().any(|node| owned.standbys.is_dismissed(*node)) {
+            // A dismissed standby is needed again. Bump the revision, so that a delayed dismissal can't drop the new
             // copy.
             Arc::make_mut(&mut owned.record).rev += 1;
-            owned.backups.invalidate();
+            owned.standbys.invalidate();
             owned.due = now;
             self.due.insert((now, nonce));
             return false;
@@ -184,29 +185,30 @@ impl RecordStore {
 
         self.due.insert((owned.due, nonce));
         for node in missing {
-            owned.backups.mark_sent(node);
+            owned.standbys.mark_sent(node);
             batch.updates.entry(node).or_default().push(RecordUpdate::Live(owned.record.clone()));
         }
 
         for node in former {
-            owned.backups.dismiss(node);
+            owned.standbys.dismiss(node);
             let version = owned.record.version();
             batch.updates.entry(node).or_default().push(RecordUpdate::Elsewhere { nonce, version });
         }
         !is_quiet
     }
 
-    /// Handles a backup's acknowledgement of `items`.
-    pub fn on_backup_ack(&mut self, sender: NodeRef, items: &[RecordUpdate], now: Ms) {
+    /// Handles a standby's acknowledgement of `items`.
+    pub fn on_standby_ack(&mut self, sender: NodeRef, items: &[RecordUpdate], now: Ms) {
         for item in items {
             match item {
                 RecordUpdate::Live(record) => {
                     self.corrections.on_ack(record, sender, &self.succession);
                     let Some(owned) = self.owned.get_mut(&record.nonce) else { continue };
-                    owned.backups.mark_possible_holder(sender); // a late retransmission may have followed its dismissal
-                    let is_new_ack = !owned.backups.has_latest(sender) && !owned.backups.is_dismissed(sender);
+                    owned.standbys.mark_possible_holder(sender); // a late retransmission may have followed its dismissal
+                    let is_new_ack =
+                        !owned.standbys.has_latest(sender) && !owned.standbys.is_dismissed(sender);
                     if owned.record.version() == record.version() && is_new_ack {
-                        owned.backups.mark_acked(sender);
+                        owned.standbys.mark_acked(sender);
                         self.due.remove(&(owned.due, record.nonce));
                         owned.due = owned.due.min(now + CLEANUP_DELAY);
                         self.due.insert((owned.due, record.nonce));
@@ -214,7 +216,7 @@ impl RecordStore {
                 }
                 RecordUpdate::Elsewhere { nonce, .. } => {
                     let Some(owned) = self.owned.get_mut(nonce) else { continue };
-                    owned.backups.mark_dropped(|node| node == sender);
+                    owned.standbys.mark_dropped(|node| node == sender);
                 }
                 RecordUpdate::Ended { nonce, .. } => self.ended.on_ack(*nonce, sender),
             }

@@ -1,8 +1,8 @@
 //! The store as an owner: adds, changes and ends the records of this node's sessions.
 
-use super::backups::BackupList;
 use super::corrections::{MergeBase, three_way_merge};
-use super::state::{BACKUPS, CLIENT_REV_STEP, OwnedRecord, RecordStore};
+use super::standbys::StandbyList;
+use super::state::{CLIENT_REV_STEP, OwnedRecord, RecordStore, STANDBYS};
 use crate::lease::Ms;
 use crate::ring::Position;
 use proto::id::Nonce;
@@ -24,13 +24,13 @@ impl RecordStore {
 
         let is_first_owner = record.epoch == 1;
         let record = Arc::new(self.interner.intern(record));
-        let backups = BackupList::default();
+        let standbys = StandbyList::default();
         let rebirths = self.rebirths;
         let merge_base = (!is_first_owner).then(|| MergeBase::new(record.clone(), now));
-        self.owned.insert(nonce, OwnedRecord { record, backups, merge_base, rebirths, due: now });
+        self.owned.insert(nonce, OwnedRecord { record, standbys, merge_base, rebirths, due: now });
         self.due.insert((now, nonce));
         if !is_first_owner {
-            self.find_earlier_backups(nonce);
+            self.find_earlier_standbys(nonce);
         }
         if let Some(copy) = self.corrections.remove(nonce) {
             self.merge_correction(&copy, now);
@@ -60,9 +60,9 @@ impl RecordStore {
         self.update_epoch(nonce);
         let owned = self.remove_owned(nonce)?;
         self.ended.add_tombstone(nonce, why);
-        let mut unacked: Vec<_> = owned.backups.possible_holders().collect();
-        unacked.extend(self.heirs.successors(Position::for_session(nonce)).take(BACKUPS));
-        unacked.extend(self.backups(nonce));
+        let mut unacked: Vec<_> = owned.standbys.possible_holders().collect();
+        unacked.extend(self.heirs.successors(Position::for_session(nonce)).take(STANDBYS));
+        unacked.extend(self.standbys(nonce));
         unacked.sort_unstable();
         unacked.dedup();
         self.ended.start_notices(nonce, why, owned.record.birth.home, unacked, now);
@@ -106,25 +106,25 @@ impl RecordStore {
         self.insert_owned(Arc::unwrap_or_clone(record), due);
     }
 
-    /// Marks the earlier owners' backups as possible holders, so that they get dismissed.
-    pub(super) fn find_earlier_backups(&mut self, nonce: Nonce) {
-        let earlier = self.owned.get(&nonce).and_then(|owned| self.earlier_backups(&owned.record, self.me));
+    /// Marks the earlier owners' standbys as possible holders, so that they get dismissed.
+    pub(super) fn find_earlier_standbys(&mut self, nonce: Nonce) {
+        let earlier = self.owned.get(&nonce).and_then(|owned| self.earlier_standbys(&owned.record, self.me));
         let Some(owned) = self.owned.get_mut(&nonce) else { return };
         match earlier {
-            Some(backups) => {
-                for node in backups.into_iter().filter(|node| *node != self.me) {
-                    owned.backups.mark_possible_holder(node);
+            Some(standbys) => {
+                for node in standbys.into_iter().filter(|node| *node != self.me) {
+                    owned.standbys.mark_possible_holder(node);
                 }
-                self.unknown_backups.remove(&nonce);
+                self.unknown_standbys.remove(&nonce);
             }
-            None => drop(self.unknown_backups.insert(nonce)),
+            None => drop(self.unknown_standbys.insert(nonce)),
         }
     }
 
     pub(super) fn remove_owned(&mut self, nonce: Nonce) -> Option<OwnedRecord> {
         let owned = self.owned.remove(&nonce)?;
         self.due.remove(&(owned.due, nonce));
-        self.unknown_backups.remove(&nonce);
+        self.unknown_standbys.remove(&nonce);
         Some(owned)
     }
 
@@ -140,7 +140,7 @@ impl RecordStore {
     fn replace(&mut self, nonce: Nonce, record: Record, now: Ms) {
         let Some(owned) = self.owned.get_mut(&nonce) else { return };
         owned.record = record.into();
-        owned.backups.invalidate();
+        owned.standbys.invalidate();
         self.due.remove(&(owned.due, nonce));
         owned.due = now;
         self.due.insert((now, nonce));

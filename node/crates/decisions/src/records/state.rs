@@ -1,11 +1,11 @@
 //! State of the record store. Sibling modules implement its transitions.
 
-use super::backups::BackupList;
 use super::copies::{CopyStore, ExpiryQueue};
 use super::corrections::{Corrections, MergeBase};
 use super::ends::EndedSessions;
 use super::handovers::Handovers;
 use super::interner::RecordInterner;
+use super::standbys::StandbyList;
 use crate::lease::{LeaseRules, Ms};
 use crate::ring::Ring;
 use crate::succession::{ExpectedVerdicts, Succession};
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The number of copies of a record besides the owner's.
-pub const BACKUPS: usize = 2;
+pub const STANDBYS: usize = 2;
 
 /// The revision step for a client's change. Internal bumps add only 1, so that they never outrank a copy that has a
 /// client's change.
@@ -33,8 +33,8 @@ pub struct RecordStore {
     pub(super) rebirths: u32,
     pub(super) owned: BTreeMap<Nonce, OwnedRecord>,
     /// Sessions handed over by an owner that has no verdict yet. By the verdicts they are not this node's, so their
-    /// earlier backups are unknown.
-    pub(super) unknown_backups: BTreeSet<Nonce>,
+    /// earlier standbys are unknown.
+    pub(super) unknown_standbys: BTreeSet<Nonce>,
     pub(super) interner: RecordInterner,
     pub(super) copies: CopyStore,
     /// The senders of copies whose epoch is ahead of the known verdicts.
@@ -44,13 +44,13 @@ pub struct RecordStore {
     pub(super) handovers: Handovers,
     pub(super) corrections: Corrections,
     pub(super) ended: EndedSessions,
-    /// When the backups of each owned record are next checked. May also list sessions that are no longer owned.
+    /// When the standbys of each owned record are next checked. May also list sessions that are no longer owned.
     pub(super) due: BTreeSet<(Ms, Nonce)>,
-    /// The ring over this node's heirs, which selects the backups.
+    /// The ring over this node's heirs, which selects the standbys.
     pub(super) heirs: Arc<Ring>,
     /// The heirs in this node's own zone; `None` if this node has no zone.
     pub(super) heirs_in_zone: Option<Vec<NodeRef>>,
-    /// The position of the running scan that rechecks the backups of all owned sessions after a change of heirs or
+    /// The position of the running scan that rechecks the standbys of all owned sessions after a change of heirs or
     /// incarnation.
     pub(super) recheck_owned_from: Option<Nonce>,
     pub(super) backlog: Backlog,
@@ -59,12 +59,12 @@ pub struct RecordStore {
 #[derive(Clone, Debug)]
 pub(super) struct OwnedRecord {
     pub(super) record: Arc<Record>,
-    pub(super) backups: BackupList,
+    pub(super) standbys: StandbyList,
     /// Set for a session that had earlier owners.
     pub(super) merge_base: Option<MergeBase>,
     /// The value of `rebirths` when the record's epoch was last set.
     pub(super) rebirths: u32,
-    /// When the record's backups are next checked.
+    /// When the record's standbys are next checked.
     pub(super) due: Ms,
 }
 

@@ -41,7 +41,7 @@ impl FormerRecords {
         let copy = self.copies.pop().map(|copy| (copy, true));
         let handover = || self.handovers.remove_first().map(|handover| (handover.record, !handover.is_acked));
         let owned =
-            || self.owned.pop_first().map(|(_, owned)| (owned.record, owned.backups.acked_count() == 0));
+            || self.owned.pop_first().map(|(_, owned)| (owned.record, owned.standbys.acked_count() == 0));
         copy.or_else(handover).or_else(owned)
     }
 }
@@ -69,7 +69,7 @@ impl RecordStore {
         self.backlog.claims.extend(claims);
         self.backlog.recheck_handovers_from = (!self.handovers.is_empty()).then_some(MIN_NONCE);
         if self.heirs.nodes().contains(&over) {
-            self.recheck_owned_from = Some(MIN_NONCE); // its sessions need another backup
+            self.recheck_owned_from = Some(MIN_NONCE); // its sessions need another standby
         }
         self.ended.start_recheck();
     }
@@ -164,8 +164,8 @@ impl RecordStore {
             self.copies.remove_detached(key);
             return Some(self.adopt(record, now));
         }
-        // The verdict may not name this node as a backup, if the last owner chose this node shortly before it ended.
-        if !self.earlier_backups(record, owner.node).is_some_and(|known| known.contains(&self.me)) {
+        // The verdict may not name this node as a standby, if the last owner chose this node shortly before it ended.
+        if !self.earlier_standbys(record, owner.node).is_some_and(|known| known.contains(&self.me)) {
             self.offer_copy(record.clone(), owner, now);
         }
         self.copies.assign(key, owner);
@@ -269,7 +269,7 @@ impl RecordStore {
         self.early_copy_senders.clear();
         self.backlog.recheck_handovers_from = None;
         let mut former = FormerRecords { copies, handovers, owned: BTreeMap::new() };
-        let unknown_backups = std::mem::take(&mut self.unknown_backups);
+        let unknown_standbys = std::mem::take(&mut self.unknown_standbys);
         let mut lost = Vec::new();
         if heir {
             // Sessions from a sender that has no verdict yet are lost to this node: the sender will hand them to
@@ -277,7 +277,7 @@ impl RecordStore {
             let is_lost = |nonce: &Nonce| {
                 self.owned.get(nonce).is_some_and(|owned| self.succession.owner_of(&owned.record).node != me)
             };
-            lost.extend(unknown_backups.into_iter().filter(is_lost));
+            lost.extend(unknown_standbys.into_iter().filter(is_lost));
             let owned = lost.iter().filter_map(|nonce| Some((*nonce, self.remove_owned(*nonce)?)));
             former.owned = owned.collect();
             self.recheck_owned_from = Some(MIN_NONCE);

@@ -56,7 +56,7 @@ fn set_log_level(level: &str) -> impl FnOnce(&mut Record) {
     |record| record.log_level = Some(level)
 }
 
-/// Returns the item that the owner would send to a backup now.
+/// Returns the item that the owner would send to a standby now.
 fn copy(records: &RecordStore) -> RecordUpdate {
     RecordUpdate::Live(records.record(NONCE).expect("an owned record").clone())
 }
@@ -157,24 +157,24 @@ fn end_notice_ends_session_at_its_owner() {
 }
 
 #[test]
-fn backup_lists_a_dead_owners_session_under_its_heir() {
-    let mut backup = records(2, &[1, 3]);
-    backup.store_item(node(1), node(2), &RecordUpdate::Live(record(NONCE, node(1)).into()), 0);
+fn standby_lists_a_dead_owners_session_under_its_heir() {
+    let mut standby = records(2, &[1, 3]);
+    standby.store_item(node(1), node(2), &RecordUpdate::Live(record(NONCE, node(1)).into()), 0);
     let listed = |records: &RecordStore| records.list(MIN_NONCE, 9);
-    assert_eq!(listed(&backup), [], "its owner lives, and lists it");
+    assert_eq!(listed(&standby), [], "its owner lives, and lists it");
     let succession = succession_of(&[(1, &[3])]);
-    backup.inherit(node(1), &succession);
-    assert_ne!(backup.digest(), succession.digest(), "the verdict is not applied yet");
-    catch_up(&mut backup, 9, 0);
-    assert_eq!(backup.digest(), succession.digest());
+    standby.inherit(node(1), &succession);
+    assert_ne!(standby.digest(), succession.digest(), "the verdict is not applied yet");
+    catch_up(&mut standby, 9, 0);
+    assert_eq!(standby.digest(), succession.digest());
 
-    let backups = listed(&backup);
-    assert_eq!(backups.len(), 1);
-    assert_eq!((backups[0].0.epoch, backups[0].1), (2, SessionRole::Kept { owner: node(3) }));
+    let standbys = listed(&standby);
+    assert_eq!(standbys.len(), 1);
+    assert_eq!((standbys[0].0.epoch, standbys[0].1), (2, SessionRole::Kept { owner: node(3) }));
     // The next owner refreshes the copy.
     let newer = RecordUpdate::Live(Record { epoch: 2, ..record(NONCE, node(1)) }.into());
-    backup.store_item(node(3), node(2), &newer, 0);
-    assert_eq!(listed(&backup), []);
+    standby.store_item(node(3), node(2), &newer, 0);
+    assert_eq!(listed(&standby), []);
 
     let mut owner = records(1, &[2]);
     owner.insert_owned(record(NONCE, node(1)), 0);
@@ -185,29 +185,29 @@ fn backup_lists_a_dead_owners_session_under_its_heir() {
 
 #[test]
 fn owner_overwrites_copy_whose_verdict_was_lost() {
-    let mut backup = records(3, &[1, 2]);
-    let store_copy = |backup: &mut RecordStore, from, epoch, rev| {
+    let mut standby = records(3, &[1, 2]);
+    let store_copy = |standby: &mut RecordStore, from, epoch, rev| {
         let record = Record { epoch, rev, ..record(NONCE, node(1)) };
-        backup.store_item(node(from), node(3), &RecordUpdate::Live(record.into()), 0);
-        backup.copies().next().map(|copy| copy.version())
+        standby.store_item(node(from), node(3), &RecordUpdate::Live(record.into()), 0);
+        standby.copies().next().map(|copy| copy.version())
     };
-    assert_eq!(store_copy(&mut backup, 1, 1, 0), Some((1, 0)));
+    assert_eq!(store_copy(&mut standby, 1, 1, 0), Some((1, 0)));
 
     // Node 2 claims to have taken over; the verdict is still in flight.
-    assert_eq!(store_copy(&mut backup, 2, 2, 0), Some((2, 0)));
-    assert_eq!(store_copy(&mut backup, 1, 1, 16), Some((2, 0)), "node 1 may not know yet that it is over");
-    inherit(&mut backup, 2, &succession_of(&[(2, &[3])]), 0);
-    assert_eq!(store_copy(&mut backup, 1, 1, 16), Some((1, 16)), "node 1 goes on");
+    assert_eq!(store_copy(&mut standby, 2, 2, 0), Some((2, 0)));
+    assert_eq!(store_copy(&mut standby, 1, 1, 16), Some((2, 0)), "node 1 may not know yet that it is over");
+    inherit(&mut standby, 2, &succession_of(&[(2, &[3])]), 0);
+    assert_eq!(store_copy(&mut standby, 1, 1, 16), Some((1, 16)), "node 1 goes on");
     assert!(
-        matches!(backup.best_known_record(NONCE), Some(RecordUpdate::Live(record)) if record.version() == (2, 16))
+        matches!(standby.best_known_record(NONCE), Some(RecordUpdate::Live(record)) if record.version() == (2, 16))
     );
 
     // An older void copy does not displace a newer one.
     for rev in [17, 0] {
-        store_copy(&mut backup, 2, 2, rev);
+        store_copy(&mut standby, 2, 2, rev);
     }
-    store_copy(&mut backup, 1, 1, 16);
-    assert_eq!(backup.version(NONCE), Some((2, 17)));
+    store_copy(&mut standby, 1, 1, 16);
+    assert_eq!(standby.version(NONCE), Some((2, 17)));
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn unrefreshed_copy_expires() {
 }
 
 #[test]
-fn change_of_heirs_sends_only_to_new_backups() {
+fn change_of_heirs_sends_only_to_new_standbys() {
     let mut owner = records(1, &[2, 3]);
     for number in 0..200 {
         owner.insert_owned(record(nonce(number), node(1)), 0);
@@ -292,7 +292,7 @@ fn change_of_heirs_sends_only_to_new_backups() {
             for message in owner.take_messages(now) {
                 let RecordMessage::Keep { to, items } = message else { continue };
                 sent += items.iter().filter(|item| matches!(item, RecordUpdate::Live(_))).count();
-                owner.on_backup_ack(to, &items, now);
+                owner.on_standby_ack(to, &items, now);
             }
         }
         sent
@@ -308,23 +308,23 @@ fn change_of_heirs_sends_only_to_new_backups() {
 }
 
 #[test]
-fn second_backup_is_in_another_zone() {
+fn second_standby_is_in_another_zone() {
     let mut owner = records(1, &[2, 3, 4, 5]);
     let order: Vec<_> = owner.heirs().successors(Position::for_session(NONCE)).collect();
     for (in_zone, second) in [(0, 1), (1, 1), (2, 2), (3, 3), (4, 1)] {
         owner.set_heirs_in_zone(Some(order[..in_zone].to_vec()));
-        assert_eq!(owner.backups(NONCE), [order[0], order[second]], "{in_zone} heirs in the zone");
+        assert_eq!(owner.standbys(NONCE), [order[0], order[second]], "{in_zone} heirs in the zone");
     }
 }
 
 #[test]
-fn returning_backup_gets_unacked_record_immediately() {
+fn returning_standby_gets_unacked_record_immediately() {
     let mut owner = records(1, &[2, 3]);
     owner.insert_owned(record(NONCE, node(1)), 0);
     owner.take_messages(0);
-    // Node 2 hangs, and is no heir until it responds again. With only one backup left, none is dismissed.
+    // Node 2 hangs, and is no heir until it responds again. With only one standby left, none is dismissed.
     owner.set_heirs(vec![node(3)]);
-    owner.on_backup_ack(node(3), &[copy(&owner)], 0);
+    owner.on_standby_ack(node(3), &[copy(&owner)], 0);
     assert_eq!(owner.take_messages(AFTER_CLEANUP), []);
     owner.set_heirs(vec![node(2), node(3)]);
     let updates = owner.take_messages(AFTER_CLEANUP + 1);
@@ -372,7 +372,7 @@ fn sent(records: &mut RecordStore, to: NodeRef, now: Ms) -> Vec<RecordUpdate> {
 /// A scenario: nodes 2 and 3 back up a session of node 1, and node 2 inherits it with the older copy.
 struct StaleHeir {
     heir: RecordStore,
-    backup: RecordStore,
+    standby: RecordStore,
 }
 
 impl StaleHeir {
@@ -380,20 +380,20 @@ impl StaleHeir {
         let mut owner = records(1, &[2, 3]);
         owner.insert_owned(record(NONCE, node(1)), 0);
         owner.update(NONCE, |record| record.subscriptions = ["a".into(), "b".into()].into(), 0);
-        let (mut heir, mut backup) = (records(2, &[3]), records(3, &[2]));
+        let (mut heir, mut standby) = (records(2, &[3]), records(3, &[2]));
         heir.store_item(node(1), node(2), &copy(&owner), 0);
         owner.update(NONCE, late, 0);
-        backup.store_item(node(1), node(3), &copy(&owner), 0);
+        standby.store_item(node(1), node(3), &copy(&owner), 0);
         assert_eq!(inherit(&mut heir, 1, &succession_of(&[(1, &[2])]), 1).len(), 1);
-        Self { heir, backup }
+        Self { heir, standby }
     }
 
-    /// Replicates the heir's record to the backup, and returns the backup's corrections.
+    /// Replicates the heir's record to the standby, and returns the standby's corrections.
     fn replicate(&mut self, now: Ms) -> Vec<RecordUpdate> {
         let updates = sent(&mut self.heir, node(3), now);
         assert_eq!(updates.len(), 1);
-        self.backup.store_item(node(2), node(3), &updates[0], now);
-        sent(&mut self.backup, node(2), now)
+        self.standby.store_item(node(2), node(3), &updates[0], now);
+        sent(&mut self.standby, node(2), now)
     }
 
     fn record(&self) -> Arc<Record> {
@@ -402,7 +402,7 @@ impl StaleHeir {
 }
 
 #[test]
-fn backup_corrects_heir_with_stale_copy() {
+fn standby_corrects_heir_with_stale_copy() {
     let mut scenario = StaleHeir::new(|record| {
         record.log_level = Some("debug".into());
         record.subscriptions = ["b".into(), "c".into()].into();
@@ -416,9 +416,9 @@ fn backup_corrects_heir_with_stale_copy() {
         assert_eq!(record.log_level.as_deref(), Some("debug"));
         assert_eq!(record.subscriptions, ["b".into(), "c".into()].into());
     }
-    scenario.backup.on_backup_ack(node(2), &corrections, 2);
+    scenario.standby.on_standby_ack(node(2), &corrections, 2);
     assert_eq!(scenario.replicate(RESEND_INTERVAL), [], "both have the same now");
-    assert_eq!(sent(&mut scenario.backup, node(2), 2 * RESEND_INTERVAL), []);
+    assert_eq!(sent(&mut scenario.standby, node(2), 2 * RESEND_INTERVAL), []);
 }
 
 #[test]
@@ -426,8 +426,8 @@ fn correction_is_resent_despite_ack_of_older_copy() {
     let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
     let older = RecordUpdate::Live(Record { log_level: None, ..record(NONCE, node(1)) }.into());
     let lost = scenario.replicate(1);
-    scenario.backup.on_backup_ack(node(2), &[older], 2);
-    assert_eq!(sent(&mut scenario.backup, node(2), 1 + RESEND_INTERVAL), lost);
+    scenario.standby.on_standby_ack(node(2), &[older], 2);
+    assert_eq!(sent(&mut scenario.standby, node(2), 1 + RESEND_INTERVAL), lost);
 }
 
 #[test]
@@ -449,14 +449,14 @@ fn newer_client_settings_override_correction() {
 #[test]
 fn internal_revision_bump_does_not_mask_client_change() {
     let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
-    let late = scenario.backup.best_known_record(NONCE).expect("a copy of the first owner's");
+    let late = scenario.standby.best_known_record(NONCE).expect("a copy of the first owner's");
     scenario.replicate(1);
-    // Node 3 is removed as a backup, and then added again.
+    // Node 3 is removed as a standby, and then added again.
     scenario.heir.set_heirs([4, 5].map(node).into());
     for now in [2, 2 + RESEND_INTERVAL] {
         for message in scenario.heir.take_messages(now) {
             let RecordMessage::Keep { to, items } = message else { continue };
-            scenario.heir.on_backup_ack(to, &items, now);
+            scenario.heir.on_standby_ack(to, &items, now);
         }
     }
 
@@ -476,10 +476,10 @@ fn internal_revision_bump_does_not_mask_client_change() {
 #[test]
 fn late_copy_just_before_takeover_is_merged() {
     let scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
-    let late = scenario.backup.best_known_record(NONCE).expect("a copy of the first owner's");
+    let late = scenario.standby.best_known_record(NONCE).expect("a copy of the first owner's");
     let before = succession_of(&[(1, &[2])]);
     let succession = succession_of(&[(1, &[2]), (2, &[4])]);
-    // The late copy comes from the ended owner or from a backup.
+    // The late copy comes from the ended owner or from a standby.
     for (from, knows_verdict) in [(1, true), (1, false), (3, true), (3, false)] {
         let mut next = records(4, &[5]);
         next.inherit(node(1), &before);
@@ -492,7 +492,7 @@ fn late_copy_just_before_takeover_is_merged() {
             // Node 2 is a new incarnation by now, which acknowledges the copy but ignores it.
             assert_eq!(sent(&mut next, node(2), 1), std::slice::from_ref(&late));
             next.inherit(node(2), &succession);
-            next.on_backup_ack(node(2), std::slice::from_ref(&late), 2);
+            next.on_standby_ack(node(2), std::slice::from_ref(&late), 2);
         }
         // An older copy that arrives later does not override it.
         next.store_item(node(1), node(4), &RecordUpdate::Live(record(NONCE, node(1)).into()), 2);
@@ -503,32 +503,32 @@ fn late_copy_just_before_takeover_is_merged() {
 }
 
 #[test]
-fn just_reborn_backup_still_corrects_heir() {
+fn just_reborn_standby_still_corrects_heir() {
     let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
     let me = NodeRef { inc: Incarnation(2), ..node(3) };
-    scenario.backup.reincarnate(me, false, &succession_of(&[(1, &[2]), (3, &[2])]));
-    assert!(scenario.backup.has_backlog(), "the copies are not moved yet");
-    scenario.backup.store_item(node(2), me, &copy(&scenario.heir), 1);
-    for correction in sent(&mut scenario.backup, node(2), 1) {
+    scenario.standby.reincarnate(me, false, &succession_of(&[(1, &[2]), (3, &[2])]));
+    assert!(scenario.standby.has_backlog(), "the copies are not moved yet");
+    scenario.standby.store_item(node(2), me, &copy(&scenario.heir), 1);
+    for correction in sent(&mut scenario.standby, node(2), 1) {
         scenario.heir.store_item(me, node(2), &correction, 2);
     }
     assert_eq!(scenario.record().log_level.as_deref(), Some("debug"));
 }
 
 #[test]
-fn backup_reborn_before_owners_end_corrects_heir() {
+fn standby_reborn_before_owners_end_corrects_heir() {
     for is_in_order in [true, false] {
         let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
         let me = NodeRef { inc: Incarnation(2), ..node(3) };
-        let backup = &mut scenario.backup;
-        backup.reincarnate(me, false, &succession_of(&[(3, &[2])]));
+        let standby = &mut scenario.standby;
+        standby.reincarnate(me, false, &succession_of(&[(3, &[2])]));
         if is_in_order {
-            catch_up(backup, 9, 1);
+            catch_up(standby, 9, 1);
         }
-        assert_eq!(sent(backup, node(1), 1), [], "its owner has it");
-        inherit(backup, 1, &succession_of(&[(3, &[2]), (1, &[2])]), 1);
+        assert_eq!(sent(standby, node(1), 1), [], "its owner has it");
+        inherit(standby, 1, &succession_of(&[(3, &[2]), (1, &[2])]), 1);
         // The heir sends nothing to ended nodes, and does not know node 3's new incarnation.
-        for correction in sent(backup, node(2), 1) {
+        for correction in sent(standby, node(2), 1) {
             scenario.heir.store_item(me, node(2), &correction, 2);
         }
         assert_eq!(scenario.record().log_level.as_deref(), Some("debug"), "{is_in_order}");
@@ -536,11 +536,11 @@ fn backup_reborn_before_owners_end_corrects_heir() {
 }
 
 #[test]
-fn backup_offers_its_copy_only_if_the_verdict_does_not_name_it() {
+fn standby_offers_its_copy_only_if_the_verdict_does_not_name_it() {
     for (heirs, is_offered) in [(&[2][..], true), (&[2, 3], false)] {
         let mut scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
-        inherit(&mut scenario.backup, 1, &succession_of(&[(1, heirs)]), 1);
-        for correction in sent(&mut scenario.backup, node(2), 1) {
+        inherit(&mut scenario.standby, 1, &succession_of(&[(1, heirs)]), 1);
+        for correction in sent(&mut scenario.standby, node(2), 1) {
             scenario.heir.store_item(node(3), node(2), &correction, 2);
         }
         assert_eq!(scenario.record().log_level.is_some(), is_offered, "{heirs:?}");
@@ -550,7 +550,7 @@ fn backup_offers_its_copy_only_if_the_verdict_does_not_name_it() {
 #[test]
 fn merging_older_correction_does_not_mask_newer_one() {
     let scenario = StaleHeir::new(|record| record.log_level = Some("debug".into()));
-    let latest = scenario.backup.best_known_record(NONCE).expect("a copy of the first owner's");
+    let latest = scenario.standby.best_known_record(NONCE).expect("a copy of the first owner's");
     let mut heir = records(2, &[4]);
     heir.insert_owned(record(NONCE, node(1)).for_next_owner(2), 1);
     let older = Record { epoch: 1, ..(*scenario.record()).clone() };
@@ -565,26 +565,26 @@ fn merging_older_correction_does_not_mask_newer_one() {
 
 #[test]
 fn heir_of_ended_session_gets_end_notice() {
-    let (mut backup, mut heir) = (records(3, &[2]), records(2, &[3]));
-    for (records, me) in [(&mut backup, node(3)), (&mut heir, node(2))] {
+    let (mut standby, mut heir) = (records(3, &[2]), records(2, &[3]));
+    for (records, me) in [(&mut standby, node(3)), (&mut heir, node(2))] {
         records.store_item(node(1), me, &RecordUpdate::Live(record(NONCE, node(1)).into()), 0);
     }
     let end = RecordUpdate::Ended { nonce: NONCE, why: GoneReason::Deleted };
-    backup.store_item(node(1), node(3), &end, 0);
-    assert_eq!(sent(&mut backup, node(2), 0), []);
+    standby.store_item(node(1), node(3), &end, 0);
+    assert_eq!(sent(&mut standby, node(2), 0), []);
 
     // The verdict alone triggers the notice.
     let succession = succession_of(&[(1, &[2])]);
-    backup.inherit(node(1), &succession);
-    assert_eq!(sent(&mut backup, node(2), 1), std::slice::from_ref(&end));
-    backup.on_backup_ack(node(2), std::slice::from_ref(&end), 2);
-    assert_eq!(sent(&mut backup, node(2), 2 * RESEND_INTERVAL), [], "it knows");
+    standby.inherit(node(1), &succession);
+    assert_eq!(sent(&mut standby, node(2), 1), std::slice::from_ref(&end));
+    standby.on_standby_ack(node(2), std::slice::from_ref(&end), 2);
+    assert_eq!(sent(&mut standby, node(2), 2 * RESEND_INTERVAL), [], "it knows");
 
     // So does any later copy of the session as live.
     assert_eq!(inherit(&mut heir, 1, &succession, 3).len(), 1);
     let updates = sent(&mut heir, node(3), 60_000);
-    backup.store_item(node(2), node(3), &updates[0], 60_000);
-    assert_eq!(sent(&mut backup, node(2), 60_000), std::slice::from_ref(&end));
+    standby.store_item(node(2), node(3), &updates[0], 60_000);
+    assert_eq!(sent(&mut standby, node(2), 60_000), std::slice::from_ref(&end));
     heir.store_item(node(3), node(2), &end, 60_000);
     assert_eq!(heir.holding(NONCE), SessionHolding::Ended(GoneReason::Deleted));
 }
@@ -597,7 +597,7 @@ fn end_notices_stop_after_ttl() {
     assert!(owner.is_end_unacked(NONCE));
     let updates = sent(&mut owner, node(2), 0);
     for tag in [2, 3] {
-        owner.on_backup_ack(node(tag), &updates, 1);
+        owner.on_standby_ack(node(tag), &updates, 1);
     }
     assert!(!owner.is_end_unacked(NONCE));
     owner.take_messages(10_000);
@@ -614,11 +614,11 @@ fn unacked_end_notice_is_resent_for_minutes() {
 
 #[test]
 fn late_copy_from_ended_owner_reaches_next_owner() {
-    let mut backup = records(3, &[2]);
-    backup.inherit(node(1), &succession_of(&[(1, &[2])]));
+    let mut standby = records(3, &[2]);
+    standby.inherit(node(1), &succession_of(&[(1, &[2])]));
     let late = RecordUpdate::Live(record(NONCE, node(1)).into());
-    backup.store_item(node(1), node(3), &late, 5_000);
-    assert_eq!(sent(&mut backup, node(2), 5_000), [late]);
+    standby.store_item(node(1), node(3), &late, 5_000);
+    assert_eq!(sent(&mut standby, node(2), 5_000), [late]);
 }
 
 #[test]
@@ -635,14 +635,14 @@ fn tasks_due_at_same_time_do_not_displace_each_other() {
 
 #[test]
 fn common_record_data_is_interned() {
-    let (mut owner, mut backup) = (records(1, &[2]), records(2, &[]));
+    let (mut owner, mut standby) = (records(1, &[2]), records(2, &[]));
     for number in 0..100 {
         let client: Arc<[u8]> = vec![b'a' + number % 2].into();
         owner.insert_owned(Record { initialize: client, ..record(nonce(number), node(1)) }, 0);
     }
     for record in owner.owned() {
         let apart = Record { initialize: record.initialize.to_vec().into(), ..(**record).clone() };
-        backup.store_item(node(1), node(2), &RecordUpdate::Live(apart.into()), 0);
+        standby.store_item(node(1), node(2), &RecordUpdate::Live(apart.into()), 0);
     }
     let allocations = |records: Vec<&Arc<Record>>| {
         assert_eq!(records.len(), 100);
@@ -650,5 +650,5 @@ fn common_record_data_is_interned() {
             records.into_iter().map(|record| (record.initialize.as_ptr(), record.initialize[0]));
         allocations.collect::<BTreeSet<_>>().len()
     };
-    assert_eq!((allocations(owner.owned().collect()), allocations(backup.copies().collect())), (2, 2));
+    assert_eq!((allocations(owner.owned().collect()), allocations(standby.copies().collect())), (2, 2));
 }

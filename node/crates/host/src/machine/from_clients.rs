@@ -4,7 +4,7 @@ use super::calls::{Call, Class, Origin, Purpose, Stage};
 use super::owners::Owner;
 use super::{CLIENT_CAPABILITIES, Machine, Scope, SessionNumber, eras, log_level_at};
 use proto::wire::Reason;
-use ringway_mcp::work_ledger::numeric_id;
+use ringway_mcp::open_work::numeric_id;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 
 /// Limit on one session's requests that wait for their turn at a shared server.
@@ -17,7 +17,7 @@ impl Machine {
             Kind::Request { .. } => return self.enqueue(session, message),
             Kind::Notification(NotificationTarget::Cancelled(id)) => {
                 self.cancel(|call| call.is_from(session) && Id::from_raw(&call.client_id) == *id);
-                if self.policy.has_relay {
+                if self.policy.has_stub {
                     self.work.on_cancel(id, self.timers.now);
                 }
                 is_own_process
@@ -92,7 +92,7 @@ impl Machine {
             // A client may reuse the id of a cancelled call.
             let has_same_id = |old: &Call| old.client_id.get() == call.client_id.get();
             self.calls.retain(|old| !(old.is_cancelled() && old.is_running() && has_same_id(old)));
-            if self.policy.has_relay {
+            if self.policy.has_stub {
                 self.work.on_request(|| Id::from_raw(&call.client_id), &request, self.timers.now);
             }
         } else if call.method == Method::Initialize {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 impl Machine {
     pub(crate) fn handle_server_message(&mut self, message: Message) {
-        if self.policy.has_relay {
+        if self.policy.has_stub {
             self.work.on_server_message(&message, self.timers.now);
         }
         match message.kind() {

@@ -3,7 +3,7 @@
 use super::calls::{Call, Class, Origin, Purpose, Stage, is_failure};
 use super::{Machine, Scope};
 use proto::wire::{Reason, StateFailure};
-use ringway_mcp::work_ledger::numeric_id;
+use ringway_mcp::open_work::numeric_id;
 use ringway_mcp::{Message, Method, RawObject};
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -127,7 +127,7 @@ impl Machine {
         let is_over =
             |call: &Call| call.class == Class::Stream || call.is_cancelled() || call.owner().is_none();
         let is_idle = self.calls.iter().all(is_over) && !self.has_open_work(now);
-        (is_idle && !is_needed && self.has_relays() && self.gate.is_saved() && !self.life.is_ending())
+        (is_idle && !is_needed && self.has_stubs() && self.gate.is_saved() && !self.life.is_ending())
             .then(|| now - self.last_used)
     }
 

@@ -31,7 +31,7 @@ use crate::profile::Profile;
 use calls::{Call, CallTable, Origin, Purpose};
 use proto::id::Principal;
 use ringway_config::ChildCommand;
-use ringway_mcp::work_ledger::WorkLedger;
+use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{Id, LOG_LEVELS, Message};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
@@ -67,8 +67,8 @@ pub(crate) struct Policy {
     /// The era that a client needs of a caller's process. Otherwise the first message decides.
     pub(crate) required_era: Option<eras::RequiredEra>,
     pub(crate) support: Arc<EraSupport>,
-    /// Whether a session reaches its own process through a relay.
-    pub(crate) has_relay: bool,
+    /// Whether a session reaches its own process through a stub.
+    pub(crate) has_stub: bool,
     pub(crate) has_helpers: Arc<AtomicBool>,
     pub(crate) overrun: Arc<OnceLock<Overrun>>,
 }
@@ -109,7 +109,7 @@ pub(crate) struct Machine {
     log_level_setter: Option<SessionNumber>,
     era: eras::Era,
     questions: Vec<questions::Question>,
-    work: WorkLedger,
+    work: WorkTracker,
     owners: owners::Owners,
     history: attribution::ProcessHistory,
     lists: lists::KnownLists,
@@ -130,7 +130,7 @@ impl Machine {
             log_level_setter: None,
             era: Default::default(),
             questions: Vec::new(),
-            work: WorkLedger::default(),
+            work: WorkTracker::default(),
             owners: Default::default(),
             history: Default::default(),
             lists: Default::default(),
@@ -156,15 +156,15 @@ impl Machine {
             self.settle_questions();
             self.poll_tasks();
         }
-        if !self.life.is_ending() && self.has_relays() {
+        if !self.life.is_ending() && self.has_stubs() {
             self.advance_lifecycle();
         }
         result
     }
 
     /// Returns whether the sessions outlast the process, so that the machine decides when the process stops.
-    pub(crate) fn has_relays(&self) -> bool {
-        self.policy.scope != Scope::Session || self.policy.has_relay
+    pub(crate) fn has_stubs(&self) -> bool {
+        self.policy.scope != Scope::Session || self.policy.has_stub
     }
 
     fn is_shared(&self) -> bool {

@@ -7,7 +7,7 @@
 use super::calls::{Call, Class, Interest, Stage};
 use super::timers::{CANCEL_DELAY, CANCELLED_LINGER, CANCELLED_WRITES};
 use super::{Leave, Machine, Scope};
-use ringway_mcp::work_ledger::numeric_id;
+use ringway_mcp::open_work::numeric_id;
 use ringway_mcp::{Message, Method};
 
 impl Machine {

@@ -1,11 +1,11 @@
 //! One permit for every server, held from before its start until its last process has exited.
 //!
 //! A permit needs room within the node's memory and the route's and the node's `max_sessions`, and then a CPU slot: a
-//! start takes seconds of CPU with `npx`, so hundreds at once would all time out. The [`ledger`] decides, and this
+//! start takes seconds of CPU with `npx`, so hundreds at once would all time out. The [`arbiter`] decides, and this
 //! module waits and evicts.
 
+mod arbiter;
 mod eviction;
-mod ledger;
 mod limits;
 #[cfg(test)]
 mod tests;
@@ -13,7 +13,7 @@ mod tests;
 pub use eviction::{Durability, IdleServers, Need};
 pub use limits::Memory;
 
-use ledger::{Ledger, Phase, Ticket};
+use arbiter::{Arbiter, Phase, Ticket};
 use limits::Headroom;
 use proto::id::RouteId;
 use proto::wire::Limit;
@@ -89,10 +89,10 @@ pub struct Cpu {
 #[derive(Debug)]
 pub struct Permits {
     cpu: Cpu,
-    ledger: Mutex<Ledger>,
+    arbiter: Mutex<Arbiter>,
     waiters: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), Limit>>>>,
     holders: Mutex<Vec<Weak<dyn IdleServers>>>,
-    /// Held by the one waiter that runs the ledger for all.
+    /// Held by the one waiter that runs the arbiter for all.
     driver: tokio::sync::Mutex<()>,
     changed: Notify,
     is_disk_full: AtomicBool,
@@ -113,7 +113,7 @@ impl Permits {
     pub fn new(cpu: Cpu) -> Arc<Self> {
         Arc::new(Self {
             cpu,
-            ledger: Mutex::new(Ledger::new(cpu.cores * SLOTS_PER_CORE)),
+            arbiter: Mutex::new(Arbiter::new(cpu.cores * SLOTS_PER_CORE)),
             waiters: Mutex::default(),
             holders: Mutex::default(),
             driver: tokio::sync::Mutex::default(),
@@ -124,29 +124,29 @@ impl Permits {
     }
 
     pub fn set_node_limit(&self, max: Option<usize>) {
-        self.update(|ledger, _| ledger.limits.node = max);
+        self.update(|arbiter, _| arbiter.limits.node = max);
     }
 
     pub fn set_route_limit(&self, route: RouteId, max: usize) {
-        self.update(|ledger, _| ledger.limits.routes.insert(route, max));
+        self.update(|arbiter, _| arbiter.limits.routes.insert(route, max));
     }
 
     /// Forgets the limits and sizes of all other routes.
     pub(crate) fn retain_routes(&self, routes: &[RouteId]) {
-        self.ledger.locked().retain_routes(routes);
+        self.arbiter.locked().retain_routes(routes);
     }
 
     pub fn set_memory(&self, memory: Memory) {
-        self.update(|ledger, _| ledger.limits.memory = Some(memory));
+        self.update(|arbiter, _| arbiter.limits.memory = Some(memory));
     }
 
     pub(crate) fn memory(&self) -> Option<Memory> {
-        self.ledger.locked().limits.memory
+        self.arbiter.locked().limits.memory
     }
 
     /// Returns the memory that is free once the stopping servers have exited.
     pub(crate) fn free_memory(&self) -> Option<u64> {
-        self.ledger.locked().free_memory(Instant::now())
+        self.arbiter.locked().free_memory(Instant::now())
     }
 
     /// While the disk is full, servers start at this node only if no other node has room.
@@ -174,8 +174,8 @@ impl Permits {
     /// Waits for room and a CPU slot. Fails with the limit that leaves no room.
     pub async fn acquire(self: &Arc<Self>, route: RouteId, priority: Priority) -> Result<Permit, Limit> {
         let (waiter, answer) = oneshot::channel();
-        let permit = self.update(|ledger, now| {
-            let ticket = ledger.request(route, priority, now);
+        let permit = self.update(|arbiter, now| {
+            let ticket = arbiter.request(route, priority, now);
             self.waiters.locked().insert(ticket, waiter);
             Permit { permits: self.clone(), route, ticket, has_helpers: Arc::default() }
         });
@@ -188,11 +188,11 @@ impl Permits {
 
     /// Returns whether the route has room that no call is waiting for.
     pub fn has_spare_room(&self, route: RouteId) -> bool {
-        self.ledger.locked().has_spare_room(route)
+        self.arbiter.locked().has_spare_room(route)
     }
 
     pub(crate) fn has_spare_memory(&self, route: RouteId) -> bool {
-        self.ledger.locked().limit_for_another()(route, Headroom::Background) != Some(Limit::Memory)
+        self.arbiter.locked().limit_for_another()(route, Headroom::Background) != Some(Limit::Memory)
     }
 
     /// Returns whether a call would get room for a server now.
@@ -203,12 +203,12 @@ impl Permits {
     /// Returns the number of servers and the room of each route.
     pub(crate) fn occupancy(&self, routes: impl IntoIterator<Item = RouteId>) -> Vec<(RouteId, u32, Room)> {
         let (servers, has_queue, limits) = {
-            let ledger = self.ledger.locked();
-            let limit = ledger.limit_for_another();
+            let arbiter = self.arbiter.locked();
+            let limit = arbiter.limit_for_another();
             let limits = |route| (route, limit(route, Headroom::Background), limit(route, Headroom::Call));
             (
-                ledger.servers(Instant::now()),
-                ledger.has_queue(),
+                arbiter.servers(Instant::now()),
+                arbiter.has_queue(),
                 Vec::from_iter(routes.into_iter().map(limits)),
             )
         };
@@ -230,9 +230,9 @@ impl Permits {
 
     /// Stops idle servers while memory is short. Returns whether any server is about to exit. Needs a runtime context.
     pub fn relieve(&self) -> bool {
-        let is_short = || !self.ledger.locked().has_headroom(Headroom::Idle, Instant::now());
+        let is_short = || !self.arbiter.locked().has_headroom(Headroom::Idle, Instant::now());
         while is_short() && self.evict(self.idlest(None, Need::Memory)) {}
-        self.ledger.locked().awaits_exit(Instant::now())
+        self.arbiter.locked().awaits_exit(Instant::now())
     }
 
     pub(crate) fn can_move(&self, route: RouteId) -> bool {
@@ -246,11 +246,11 @@ impl Permits {
 
     /// Announces that one of the route's servers is about to be stopped, so that no second one is stopped for its room.
     pub fn expect_exit(&self, route: RouteId) {
-        self.update(|ledger, now| ledger.expect_exit(route, now));
+        self.update(|arbiter, now| arbiter.expect_exit(route, now));
     }
 
-    fn update<T>(&self, change: impl FnOnce(&mut Ledger, Instant) -> T) -> T {
-        let result = change(&mut self.ledger.locked(), Instant::now());
+    fn update<T>(&self, change: impl FnOnce(&mut Arbiter, Instant) -> T) -> T {
+        let result = change(&mut self.arbiter.locked(), Instant::now());
         self.changed.notify_one();
         result
     }
@@ -274,7 +274,7 @@ impl Permits {
     }
 
     fn apply_decisions(&self, is_cpu_idle: bool) {
-        let decisions = self.ledger.locked().decide(Instant::now(), is_cpu_idle);
+        let decisions = self.arbiter.locked().decide(Instant::now(), is_cpu_idle);
         for (ticket, answer) in decisions.answers {
             if let Some(waiter) = self.waiters.locked().remove(&ticket) {
                 let _ = waiter.send(answer);
@@ -297,7 +297,7 @@ impl Permits {
 
     /// Finds the idlest server of one route or of all.
     fn idlest(&self, route: Option<RouteId>, need: Need) -> Option<Victim> {
-        let routes = route.map_or_else(|| self.ledger.locked().routes(), |route| vec![route]);
+        let routes = route.map_or_else(|| self.arbiter.locked().routes(), |route| vec![route]);
         let holders: Vec<_> = self.holders.locked().iter().filter_map(Weak::upgrade).collect();
         let candidates = holders.iter().flat_map(|holder| {
             routes.iter().filter_map(move |route| Some((holder.idlest(*route, need)?, holder, *route)))
@@ -342,12 +342,12 @@ impl Meter {
     }
 
     pub fn set(&self, bytes: u64) {
-        self.permits.ledger.locked().measure(self.ticket, bytes);
+        self.permits.arbiter.locked().measure(self.ticket, bytes);
     }
 
     /// Returns the typical memory of the route's servers, or 0 before one has started.
     pub fn typical(&self) -> u64 {
-        self.permits.ledger.locked().typical_sizes().of(self.route)
+        self.permits.arbiter.locked().typical_sizes().of(self.route)
     }
 }
 
@@ -376,7 +376,7 @@ impl Permit {
 
     /// Records the server's first response, which frees its CPU slot.
     pub fn mark_started(&self) {
-        self.permits.update(|ledger, now| ledger.advance(self.ticket, Phase::Running, now));
+        self.permits.update(|arbiter, now| arbiter.advance(self.ticket, Phase::Running, now));
     }
 
     /// Records that the server is stopping, so that other starts wait for its room.
@@ -387,13 +387,13 @@ impl Permit {
     /// Returns a function that acts like [`Self::mark_stopping`], without holding the permit.
     pub(crate) fn stop_marker(&self) -> impl FnOnce() + Send + use<> {
         let (permits, ticket) = (self.permits.clone(), self.ticket);
-        move || permits.update(|ledger, now| ledger.advance(ticket, Phase::Stopping, now))
+        move || permits.update(|arbiter, now| arbiter.advance(ticket, Phase::Stopping, now))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         self.permits.waiters.locked().remove(&self.ticket);
-        self.permits.update(|ledger, now| ledger.release(self.ticket, now));
+        self.permits.update(|arbiter, now| arbiter.release(self.ticket, now));
     }
 }

@@ -1,5 +1,5 @@
 use super::Priority::{Call, Listener, Probe, Spare};
-use super::ledger::{ROOM_WAIT, SLOT_TIME_MAX};
+use super::arbiter::{ROOM_WAIT, SLOT_TIME_MAX};
 use super::*;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;

@@ -118,7 +118,7 @@ async fn start_with_saved_file(policy: StatePolicy) -> (Cluster, GateHarness) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn result_waits_for_backup_only_if_state_changed() {
+async fn result_waits_for_standby_only_if_state_changed() {
     let (cluster, mut harness) = start_with_saved_file(StatePolicy::default()).await;
     cluster.network_state().silent.push('b');
     assert_eq!(harness.run(1, None).await, "ok");

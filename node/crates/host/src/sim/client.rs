@@ -3,7 +3,7 @@
 use super::checker::Invariant;
 use super::world::{Era, Phase, REVISION, World, resource_of};
 use super::{decode, encode};
-use crate::{Hubs, LaunchSpec, Server, ServerState, StartError, relay, remote};
+use crate::{Hubs, LaunchSpec, Server, ServerState, StartError, remote, stub};
 use bytes::Bytes;
 use proto::id::{Nonce, Principal};
 use proto::wire::StateRef;
@@ -33,7 +33,7 @@ pub(super) async fn run(world: Arc<World>, rng: Rng, scope: StateScope, caller: 
             (server.channel, saved.as_ref().expect("a state").id)
         } else {
             let owner = if scope == StateScope::Shared { SHARED_CALLER } else { principal };
-            let channel = relay(node.hubs.clone(), launch.clone(), principal, translate);
+            let channel = stub(node.hubs.clone(), launch.clone(), principal, translate);
             (channel, caller_state_id(&launch.route, owner))
         };
 

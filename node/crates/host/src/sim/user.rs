@@ -5,7 +5,7 @@ use super::client::{start_session, translate};
 use super::node::Node;
 use super::world::{Phase, World, server_size};
 use super::{decode, encode};
-use crate::{Durability, IdleServers, LaunchSpec, Need, Priority, StartError, relay};
+use crate::{Durability, IdleServers, LaunchSpec, Need, Priority, StartError, stub};
 use proto::id::{Principal, RouteId};
 use proto::wire::StateRef;
 use ringway_config::StateScope;
@@ -38,7 +38,7 @@ struct User {
     caller: u8,
     launch: LaunchSpec,
     saved: Option<StateRef>,
-    /// The session's channel, and whether it leads to a relay.
+    /// The session's channel, and whether it leads to a stub.
     connection: Option<(Channel, bool)>,
     /// The process that has answered the latest call at this owner, and its node.
     latest: Option<(Value, Arc<Node>)>,
@@ -133,11 +133,11 @@ impl User {
 
     async fn connect(&mut self, owner: &Node, priority: Priority) -> Result<(), Failure> {
         let launch = LaunchSpec { priority, ..self.launch.clone() };
-        let (mut channel, is_relayed) = if launch.command.state.outlives_sessions() {
-            (relay(owner.hubs.clone(), launch, Principal([self.caller; 16]), translate), true)
+        let (mut channel, has_stub) = if launch.command.state.outlives_sessions() {
+            (stub(owner.hubs.clone(), launch, Principal([self.caller; 16]), translate), true)
         } else {
             match Box::pin(start_session(&owner.hubs, &launch, &mut self.saved)).await {
-                Ok(server) => (server.channel, server.is_relayed),
+                Ok(server) => (server.channel, server.has_stub),
                 Err(StartError::NoRoom(_)) => return Err(Failure::NoRoom),
                 Err(StartError::State(error)) => return Err(Failure::Other(error.to_string())),
             }
@@ -147,7 +147,7 @@ impl User {
         let params = json!({ "protocolVersion": "2025-11-25", "capabilities": capabilities, "call": 0 });
         request(&mut channel, "initialize", params).await?;
         let _ = channel.to.send(encode(json!({ "method": "notifications/initialized" })).into()).await;
-        self.connection = Some((channel, is_relayed));
+        self.connection = Some((channel, has_stub));
         Ok(())
     }
 

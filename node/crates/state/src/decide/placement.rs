@@ -3,7 +3,7 @@
 use crate::network::StatePeer;
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{StateHead, StateId};
-use ringway_decisions::records::BACKUPS;
+use ringway_decisions::records::STANDBYS;
 use ringway_decisions::zones;
 
 /// Returns the sort key of a candidate for holding a copy. Former holders come first, since they lack the fewest
@@ -30,6 +30,6 @@ pub(crate) fn next_holders<'a>(
     }
     let zone = holders[holders.len() - 1].zone.as_ref();
     let candidates = candidates.map(|peer| (peer, peer.zone.as_ref()));
-    holders.extend(zones::pick_across_zones(zone, candidates, BACKUPS));
+    holders.extend(zones::pick_across_zones(zone, candidates, STANDBYS));
     holders
 }

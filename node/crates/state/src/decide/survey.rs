@@ -12,7 +12,7 @@ use super::rules::Rule;
 use super::unverified;
 use proto::id::{NodeName, NodeRef};
 use proto::wire::{StateHead, StateVersion, TimelineId};
-use ringway_decisions::records::BACKUPS;
+use ringway_decisions::records::STANDBYS;
 use serde::{Deserialize, Serialize};
 
 /// Identifies a backup, and the cluster that writes it. Another writer may add states.
@@ -145,7 +145,7 @@ impl HolderReport {
     /// Two nodes that drain at the same time can't confirm each other's copies, because a node is marked as draining
     /// before it requests a confirmation.
     pub fn confirms_handover_of(&self, head: &StateHead) -> bool {
-        // Compare the content too: the first transfer to a new backup gets a version number that no other node stores.
+        // Compare the content too: the first transfer to a new standby gets a version number that no other node stores.
         let content = |head: &StateHead| (head.version.history, head.root, head.is_incomplete);
         let is_enough = |own: &StateHead| {
             (own.version >= head.version || (head.root.is_some() && content(own) == content(head)))
@@ -323,7 +323,7 @@ impl StateSurvey {
         };
         // A draining owner is one of the holders for as long as its server has work.
         let is_owner_leaving = self.owner().is_some_and(|owner| !active.contains(&owner.node));
-        let wanted = if is_owner_leaving { BACKUPS } else { BACKUPS + 1 };
+        let wanted = if is_owner_leaving { STANDBYS } else { STANDBYS + 1 };
         let lacks_history = self.reports.iter().any(|report| report.is_sharing_history);
         can_copy && (lacks_history || self.reports.iter().filter(is_copy).count() < active.len().min(wanted))
     }

@@ -24,7 +24,7 @@ pub(crate) fn parse_hashes(list: &[u8]) -> &[ChunkHash] {
     list.as_chunks().0
 }
 
-/// A manifest that is assembled on first use. Backups need only its chunks.
+/// A manifest that is assembled on first use. Standbys need only its chunks.
 type LazyManifest = LazyLock<Manifest, Box<dyn FnOnce() -> Manifest + Send>>;
 
 /// A version whose chunks are all in a pack.

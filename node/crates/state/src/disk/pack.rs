@@ -10,11 +10,11 @@
 
 use super::chunks::{self, VersionLookup};
 use super::device::{Access, Disk, DiskFile};
+use super::history_file::Summary;
 use super::pages::Page;
 use super::presence::{ChunkList, PresenceCache};
 use crate::decide::survey::StoredMetadata;
 use crate::error::{Result, StateError};
-use crate::history::file::Summary;
 use foldhash::{HashMap, HashSet};
 use proto::wire::ChunkHash;
 use serde::{Deserialize, Serialize};
@@ -211,7 +211,7 @@ impl Pack {
         Ok(Self { path: Some(path.clone()), header, open: None, is_staged: false })
     }
 
-    /// Opens a file that belongs to no store, such as a backup.
+    /// Opens a file that belongs to no store, such as an operator's copy.
     pub(crate) fn read_only(path: &PackPath) -> Result<Self> {
         let Self { header, .. } = Self::load(path)?;
         let mut open = OpenPack::new(path.open(Access::Read)?);

@@ -2,13 +2,13 @@
 
 use super::device::{Access, Disk, DiskFile, FileSystem, sync_parent};
 use super::health::DiskHealth;
+use super::history_files::HistoryFiles;
 use super::open_packs::OpenPacks;
 use super::pack::PackPath;
+use super::reclaim::Reclaiming;
 use crate::clock::{Clock, SystemClock};
 use crate::decide::standing::Roster;
 use crate::error::Result;
-use crate::history::files::HistoryFiles;
-use crate::history::reclaim::Reclaiming;
 use nix::fcntl::{Flock, FlockArg};
 use proto::id::{ClusterSecret, NodeName, Tag};
 use proto::wire::{ClusterIdentity, StateId};

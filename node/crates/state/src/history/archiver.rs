@@ -1,18 +1,18 @@
 //! Copies ended versions into history files, and drops versions for their age or for lack of space.
 
-use super::file::{HistoryFile, UNREADABLE_SUFFIX, VersionList, history_path};
 use crate::copy::{CopyStatus, LocalCopy};
 use crate::decide::aging::{self, Aging, AgingTime, version_key};
-use crate::decide::survey::StoredMetadata;
 use crate::disk::chunks::{self, VersionLookup};
+use crate::disk::history_file::{HISTORY_SUFFIX, HistoryFile, UNREADABLE_SUFFIX, VersionList, history_path};
+use crate::disk::history_files::{enqueue, previous_version};
 use crate::disk::pack::{Pack, PackPath};
 use crate::holder::Holder;
 use crate::transfer::ROUNDS_MAX;
-use crate::{Result, StateError, Store};
-use proto::id::NodeRef;
+use crate::{Result, StateError};
 use proto::wire::{ChunkHash, PastVersion, StateId};
 use ringway_runtime::periodic;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,47 +22,37 @@ const TICK: Duration = Duration::from_secs(1);
 /// How often the summaries of idle files are checked. That needs neither the disk nor the network.
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Limit on the versions that a state's own file keeps for the archiver.
-const PENDING_MAX: usize = 32;
 /// Limit on the files that stay open from one tick to the next.
 const OPEN_FILES_MAX: usize = 32;
 
-fn previous_version(stored: &StoredMetadata) -> Option<PastVersion> {
-    stored.head.as_ref().filter(|_| stored.has_data)?.timeline.as_ref()?.previous
-}
-
-/// Reads the headers of the history files, and finishes what the previous process has left undone. `stems` are the
-/// files' names without [their suffix](super::file::HISTORY_SUFFIX).
-pub(crate) fn load(store: &Arc<Store>, stems: Vec<String>, copies: &BTreeMap<StateId, Arc<LocalCopy>>) {
-    for stem in stems {
-        let Ok(path) = history_path(store, &stem) else { continue };
-        if load_file(store, &stem, &path, copies).is_none() {
+/// Reads the headers of the history files, and finishes what the previous process has left undone.
+pub(crate) fn load(holder: &Holder, files: &[PathBuf]) {
+    let store = &holder.store;
+    for stem in files.iter().filter_map(|path| path.file_name()?.to_str()?.strip_suffix(HISTORY_SUFFIX)) {
+        let Ok(path) = history_path(store, stem) else { continue };
+        if load_file(holder, stem, &path).is_none() {
             let _ = store.disk.remove(&path.path);
         }
     }
 
     let aging =
         Aging { time: AgingTime { now_ms: store.now_s() * 1_000, age_max_ms: u64::MAX }, window: None };
-    for (id, copy) in copies {
+    for copy in holder.copies() {
         let Some(previous) = copy.read_status(|status| previous_version(&status.stored)) else { continue };
-        let summary = store.histories.get(*id).and_then(|file| file.status().summary.clone());
+        let summary = store.histories.get(copy.id).and_then(|file| file.status().summary.clone());
         if !aging.is_expired(&previous)
             && summary.is_none_or(|summary| summary.last_saved_ms < previous.saved_ms)
         {
-            enqueue(store, *id, &copy.status().stored, previous);
+            enqueue(store, copy.id, &copy.status().stored, previous);
         }
     }
 }
 
 /// Returns `None` if the file belongs to no present state.
-fn load_file(
-    store: &Arc<Store>,
-    stem: &str,
-    path: &PackPath,
-    copies: &BTreeMap<StateId, Arc<LocalCopy>>,
-) -> Option<()> {
+fn load_file(holder: &Holder, stem: &str, path: &PackPath) -> Option<()> {
+    let store = &holder.store;
     let id = stem.trim_end_matches(UNREADABLE_SUFFIX).parse().ok()?;
-    let CopyStatus { stored, is_damaged, .. } = copies.get(&id)?.status();
+    let CopyStatus { stored, is_damaged, .. } = holder.status(id)?;
     if is_damaged {
         store.histories.keep_unloaded(id, path.clone(), None);
         return Some(());
@@ -90,43 +80,6 @@ fn load_file(
         }
     }
     Some(())
-}
-
-/// Records a commit to a state's `pack`. Returns the roots that a compaction must keep for the archiver.
-pub(crate) fn record_commit(
-    store: &Arc<Store>,
-    id: StateId,
-    pack: &mut Pack,
-    before: &StoredMetadata,
-    after: &StoredMetadata,
-    holder_nodes: &[NodeRef],
-) -> Vec<ChunkHash> {
-    let histories = &store.histories;
-    histories.remove_unloaded(id, after.timeline_id());
-    if histories.get(id).is_some_and(|file| Some(file.timeline) != after.timeline_id()) {
-        histories.erase(id);
-    }
-    if let Some(previous) = previous_version(after)
-        && previous_version(before) != Some(previous)
-        && pack.contains(&previous.root).unwrap_or(false)
-    {
-        enqueue(store, id, after, previous);
-    }
-
-    let Some(file) = histories.get(id) else { return Vec::new() };
-    histories.mark_unshared(id);
-    let mut status = file.status();
-    status.shares.retain(|node, _| holder_nodes.contains(node));
-    status.pending.iter().map(|version| version.root).collect()
-}
-
-fn enqueue(store: &Arc<Store>, id: StateId, stored: &StoredMetadata, version: PastVersion) {
-    if let Some(file) = stored.head.as_ref().and_then(|head| store.histories.get_or_create(store, id, head)) {
-        let pending = &mut file.status().pending;
-        pending.push(version);
-        aging::thin(pending, PENDING_MAX, |_| 0);
-        store.histories.mark_active(id);
-    }
 }
 
 fn aging_time(holder: &Holder) -> AgingTime {

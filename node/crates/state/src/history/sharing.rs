@@ -3,17 +3,17 @@
 //! Each holder offers its versions once to every other holder's incarnation, and again before it gives up its copy.
 
 use super::archiver::{self, REVIEW_INTERVAL};
-use super::file::{Failures, HistoryFile, Share, VersionList};
 use crate::client::HolderClient;
 use crate::decide::aging::version_key;
 use crate::decide::survey::StateSurvey;
+use crate::disk::history_file::{Failures, HistoryFile, Share, VersionList};
+use crate::disk::pack::Pack;
 use crate::holder::Holder;
-use crate::transfer::{self, Reply, StoreRequest};
-use crate::{FrameLink, Result, StateError, StatePeer, States};
+use crate::transfer::{self, ChunkFile, HistoryRequest, Reply, StoreRequest};
+use crate::{FrameLink, Result, StateError, StatePeer};
 use proto::id::NodeRef;
 use proto::wire::{PastVersion, StateId, TimelineId};
 use ringway_runtime::periodic;
-use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +27,13 @@ const ATTEMPTS_AWAITED: u32 = 3;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const CONCURRENT_MAX: usize = 16;
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum HistoryRequest {
-    /// The receiver lists its versions, and then tells whether damage may hide others.
-    List,
-    /// Like [`StoreRequest::Fetch`].
-    Fetch,
-    /// Unless it has the same digest, the receiver requests the list with [`Reply::Need`], and then the chunks.
-    Offer { digest: u64 },
+impl ChunkFile for HistoryFile {
+    async fn run_on_pack<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Pack) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.run(|file| file.with_pack(work)).await
+    }
 }
 
 pub(crate) async fn serve(
@@ -204,13 +203,17 @@ pub(crate) fn is_handed_over(holder: &Holder) -> bool {
 }
 
 /// Offers a state's history to the current holders in `survey`. Fails if the offer should be repeated.
-pub(crate) async fn share_with_holders(states: &States, id: StateId, survey: &StateSurvey) -> Result<()> {
-    let Some(file) = states.store().histories.get(id) else { return Ok(()) };
-    for peer in states.network().others() {
+pub(crate) async fn share_with_holders(
+    client: &HolderClient,
+    id: StateId,
+    survey: &StateSurvey,
+) -> Result<()> {
+    let Some(file) = client.holder.store.histories.get(id) else { return Ok(()) };
+    for peer in client.network().others() {
         let mut reports =
             survey.reports.iter().filter(|report| report.node == peer.name && !report.is_leaving);
         if reports.any(|report| report.is_current && report.stored.timeline_id() == Some(file.timeline)) {
-            share(&states.client, &file, &peer).await?;
+            share(client, &file, &peer).await?;
         }
     }
     Ok(())

@@ -13,9 +13,9 @@ use super::disk::Mount;
 use super::ledger::stored;
 use super::network::Host;
 use super::world::World;
+use crate::disk::history_file::HISTORY_SUFFIX;
 use crate::disk::pack::{Pack, PackPath};
-use crate::history::file::HISTORY_SUFFIX;
-use crate::{States, history};
+use crate::{States, versions};
 use proto::wire::StateHead;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ pub(super) async fn operate(host: &Host, states: &States) {
     let time_ms = near_ms + world.rng.pick(&[0, 1, 1, 500]).expect("an offset") - 1;
 
     let exported =
-        history::export_at(states, state_id(state), time_ms, false).await.map(|export| export.metadata);
+        versions::export_at(states, state_id(state), time_ms, false).await.map(|export| export.metadata);
     world.trace(format_args!("n{} exports s{state} at {time_ms}: {exported:?}", host.machine));
     let Some(metadata) = exported.ok().flatten().filter(|_| host.mount.is_alive()) else { return };
     let (numbers, saved_ms) = (parse(metadata.text.as_deref()), metadata.saved_ms);
@@ -103,7 +103,7 @@ async fn restore(host: &Host, states: &States, state: usize, saved_ms: u64, numb
     let (world, id) = (&host.world, state_id(state));
     world.ledger.locked().begin_restore(state, &numbers);
     world.versions.locked().begin(state, numbers.clone());
-    let result = history::restore(states, id, saved_ms, true).await;
+    let result = versions::restore(states, id, saved_ms, true).await;
     world.trace(format_args!("n{} restores s{state} to {numbers:?}: {result:?}", host.machine));
 
     let has_changed = result.is_ok_and(|restored| restored.has_changed) && host.mount.is_alive();

@@ -7,6 +7,8 @@ use hyper::http::uri::Scheme;
 use ringway_config::{HttpServer, HttpVersion, ServerAddress, Upstream};
 use ringway_http::proxy::{self, Proxy};
 use ringway_http::tls::client::{TlsStream, is_http_2};
+use rustls::CertificateError::{NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
+use rustls::Error::{InvalidCertificate, InvalidMessage};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
@@ -192,17 +194,24 @@ async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Appends a remedy to TLS errors.
 fn add_tls_remedy(error: io::Error) -> io::Error {
-    let text = error.to_string();
-    let advice = if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
-        "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }"
-    } else if text.contains("not valid for name") || text.contains("NotValidForName") {
-        "the certificate is for another name: use that in the URL, or set upstream_tls = { name = \"...\" }"
-    } else if text.contains("InvalidContentType") {
-        "the port does not speak TLS: write http:// in the URL, or use the server's TLS port"
-    } else {
-        return error;
+    const UNTRUSTED: &str =
+        "its authority is not trusted on this machine: set upstream_tls = { ca = \"...\" }";
+    let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(InvalidCertificate(UnknownIssuer)) => UNTRUSTED,
+        Some(InvalidCertificate(Other(cause)))
+            if matches!(cause.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
+        {
+            UNTRUSTED
+        }
+        Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
+            "the certificate is for another name: use that in the URL, or set upstream_tls = { name = \"...\" }"
+        }
+        Some(InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            "the port does not speak TLS: write http:// in the URL, or use the server's TLS port"
+        }
+        _ => return error,
     };
-    io::Error::new(error.kind(), format!("{text}; {advice}"))
+    io::Error::new(error.kind(), format!("{error}; {advice}"))
 }
 
 #[derive(Debug)]

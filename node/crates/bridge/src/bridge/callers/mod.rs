@@ -16,7 +16,7 @@ use ringway_config::{EVICTABLE_AFTER, Route};
 use ringway_http::body::BodyError;
 use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
-use ringway_mcp::work_ledger::{ForeignWork, OpenWork};
+use ringway_mcp::open_work::{ForeignWork, OpenWork};
 use ringway_mcp::{self as mcp, Calls, modern};
 use ringway_runtime::MutexExt;
 use ringway_upstream::request::UpstreamRequest;
@@ -35,8 +35,8 @@ const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const NEEDS_SESSION_TTL: Duration = Duration::from_secs(600);
 /// Limit on the entries of that cache, at 48 bytes each.
 const NEEDS_SESSION_MAX: usize = 10_000;
-/// From this many callers on, idle relays are closed. They hold no process, so no permit limits them.
-const RELAYS_MAX: usize = 1_000;
+/// From this many callers on, idle stubs are closed. They hold no process, so no permit limits them.
+const STUBS_MAX: usize = 1_000;
 
 /// The lazily started server of each route and caller.
 type ServersByCaller = HashMap<(RouteId, Principal), Arc<OnceCell<Arc<CallerServer>>>>;
@@ -171,7 +171,7 @@ impl CallerServers {
                 return Ok(running.clone());
             }
 
-            if servers.len() >= RELAYS_MAX {
+            if servers.len() >= STUBS_MAX {
                 for server in servers.values().filter_map(|server| server.get()) {
                     if server.is_hub && server.idle_for() >= Some(EVICTABLE_AFTER) {
                         server.end();

@@ -6,7 +6,7 @@ use proto::wire::{Reason, Refusal, RequestKind, StateContent};
 use ringway_config::Route;
 use ringway_http::headers::Headers;
 use ringway_mcp::modern::{self, MirroredParams, OriginalIds};
-use ringway_mcp::work_ledger::{OpenWork, WorkLedger, numeric_id};
+use ringway_mcp::open_work::{OpenWork, WorkTracker, numeric_id};
 use ringway_mcp::{Json, Message, Method};
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,7 +31,7 @@ pub(super) struct CallerServer {
     ended: CancellationToken,
     /// Whether the pipe leads to a hub, which holds the process.
     pub(super) is_hub: bool,
-    is_relayed: bool,
+    has_stub: bool,
     /// Whether the route has `sleep_after`, and so allows discarding the server's memory.
     may_sleep: bool,
 }
@@ -44,7 +44,7 @@ struct CallerServerState {
     last_used: Instant,
     /// Whether a call may have changed the server's memory.
     is_changed: bool,
-    work: WorkLedger,
+    work: WorkTracker,
 }
 
 /// A request that awaits its response.
@@ -77,7 +77,7 @@ impl Drop for CallMessage {
 pub(super) struct CallHandle {
     server: Arc<CallerServer>,
     number: u64,
-    /// See [`ringway_mcp::work_ledger::ForeignWork`].
+    /// See [`ringway_mcp::open_work::ForeignWork`].
     pub(super) names_foreign_work: bool,
     /// Closed after the response, or when the request fails.
     pub(super) from: mpsc::Receiver<CallMessage>,
@@ -92,12 +92,12 @@ impl CallerServer {
             mirrored: MirroredParams::default(),
             last_used: Instant::now(),
             is_changed: false,
-            work: WorkLedger::default(),
+            work: WorkTracker::default(),
         };
         let server = Arc::new(Self {
             state: Mutex::new(state),
             ended: CancellationToken::new(),
-            is_relayed: pipe.is_relayed,
+            has_stub: pipe.has_stub,
             is_hub: matches!(pipe.state, PipeState::Durable(_, StateContent::RecordOnly)),
             may_sleep: route.sleep_after().is_some(),
         });
@@ -111,7 +111,7 @@ impl CallerServer {
 
     /// Returns whether ending the server frees a process, and loses no state.
     pub(super) fn is_evictable(&self) -> bool {
-        !self.is_relayed && !self.has_ended() && (self.may_sleep || !self.is_changed())
+        !self.has_stub && !self.has_ended() && (self.may_sleep || !self.is_changed())
     }
 
     pub(super) fn is_changed(&self) -> bool {
@@ -135,7 +135,7 @@ impl CallerServer {
     pub(super) fn end(&self) {
         let mut state = self.state.locked();
         state.connection = Connection::new(None);
-        state.work = WorkLedger::default();
+        state.work = WorkTracker::default();
         self.ended.cancel();
     }
 

@@ -2,10 +2,10 @@
 
 use super::*;
 
-/// Starts a process that a session reaches through a relay. Returns the links of the server and of the session.
-async fn start_relayed(scope: Scope) -> (FrameLink, FrameLink, Arc<Actor>) {
+/// Starts a process that a session reaches through a stub. Returns the links of the server and of the session.
+async fn start_with_stub(scope: Scope) -> (FrameLink, FrameLink, Arc<Actor>) {
     let (mut server, actor) =
-        spawn_hub(Policy { has_relay: scope == Scope::Session, ..policy(scope, |_| {}) });
+        spawn_hub(Policy { has_stub: scope == Scope::Session, ..policy(scope, |_| {}) });
     let mut session = join(&actor, 1);
     send(&session, initialize()).await;
     respond_to_next(&mut server).await;
@@ -40,7 +40,7 @@ async fn overrun_answers_the_running_call_once_with_its_cause() {
         (Scope::Session, Overrun::RouteMemory { max: 64 << 20 }, "out_of_memory"),
         (Scope::Caller, Overrun::NodeDisk { used: 64 << 20 }, "out_of_disk"),
     ] {
-        let (mut server, mut session, actor) = start_relayed(scope).await;
+        let (mut server, mut session, actor) = start_with_stub(scope).await;
         call(&session, &mut server).await;
         kill(server, &actor, overrun);
 
@@ -78,7 +78,7 @@ async fn overrun_during_the_start_answers_initialize() {
 #[tokio::test(start_paused = true)]
 async fn question_and_task_prevent_a_move() {
     for scope in [Scope::Session, Scope::Caller] {
-        let (mut server, mut session, actor) = start_relayed(scope).await;
+        let (mut server, mut session, actor) = start_with_stub(scope).await;
         allow_lag(&actor);
         send(&server, question(7)).await;
         next(&mut session).await;
@@ -100,9 +100,9 @@ async fn question_and_task_prevent_a_move() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn drain_finishes_a_relayed_call_and_reports_lost_state() {
+async fn drain_finishes_a_stubs_call_and_reports_lost_state() {
     for is_saved in [true, false] {
-        let (mut server, mut session, actor) = start_relayed(Scope::Session).await;
+        let (mut server, mut session, actor) = start_with_stub(Scope::Session).await;
         if is_saved {
             allow_lag(&actor);
         }

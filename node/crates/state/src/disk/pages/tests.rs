@@ -96,7 +96,7 @@ proptest! {
         edits in prop::collection::vec((0..900_u32, 1..300_u32, prop::option::of(0..2_u8), prop::option::of(8..99_usize)), 1..8),
     ) {
         let mut files: BTreeMap<_, _> = (0..800).map(|number| (number, link(number, 0))).collect();
-        let (owner, backup) = (&mut new_pack(), &mut new_pack());
+        let (owner, standby) = (&mut new_pack(), &mut new_pack());
         for (first, len, target, recut) in edits {
             for number in first..first + len {
                 files.remove(&number);
@@ -105,7 +105,7 @@ proptest! {
             let manifest = Manifest { files: files.values().cloned().collect(), ..Manifest::default() };
             let written = parts(owner, &manifest);
             prop_assert_eq!(written.concat(), parts(&mut new_pack(), &manifest).concat());
-            prop_assert_eq!(load(backup, &written), Some(manifest.clone()));
+            prop_assert_eq!(load(standby, &written), Some(manifest.clone()));
             if let Some(len) = recut {
                 prop_assert_eq!(load(owner, written.concat().chunks(len)), Some(manifest));
             }

@@ -1,11 +1,11 @@
 //! Scripted worlds in which a history is damaged, has no room, or can't be sent.
 
 use super::tests::{ANN, Script, noise, pause};
-use crate::history::file::{HISTORY_SUFFIX, UNREADABLE_SUFFIX};
-use crate::history::{self, Versions};
+use crate::disk::history_file::{HISTORY_SUFFIX, UNREADABLE_SUFFIX};
 use crate::operations::{self, UnpackedArchive};
 use crate::sim::callers::{label, state_id};
 use crate::sim::world::DAY;
+use crate::versions::{self, Versions};
 use crate::{Result, StateError};
 use ringway_runtime::MutexExt;
 
@@ -31,7 +31,7 @@ impl Script {
     }
 
     async fn export_at(&self, time_ms: u64) -> Result<()> {
-        history::export_at(&self.node(), state_id(ANN), time_ms, false).await.map(drop)
+        versions::export_at(&self.node(), state_id(ANN), time_ms, false).await.map(drop)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Scripted worlds, which show that the history is there when it should be.
 
 use super::*;
-use crate::history::Versions;
 use crate::moving::{MoveExtent, move_state};
 use crate::operations::{self, UnpackedArchive};
 use crate::restoration::Restoration;
@@ -9,6 +8,7 @@ use crate::rng::Rng;
 use crate::sim::callers::label;
 use crate::sim::disk::{Drive, Snapshot};
 use crate::sim::world::DAY;
+use crate::versions::Versions;
 use crate::{Checkout, OpenMode, Result, StateError, handover};
 use proto::wire::Phase;
 use std::sync::Mutex;
@@ -85,7 +85,7 @@ impl Script {
         for time_ms in
             [versions.current.saved_ms()].into_iter().chain(versions.past.iter().map(|past| past.saved_ms))
         {
-            let export = history::export_at(&node, id, time_ms, false).await.expect("readable");
+            let export = versions::export_at(&node, id, time_ms, false).await.expect("readable");
             texts.push(export.metadata.expect("present").text.unwrap_or_default().to_string());
         }
         texts
@@ -245,8 +245,8 @@ async fn replaced_version_stays_for_a_week_without_state_history() {
 
     advance(DAY * 6).await;
     pause(3).await;
-    assert!(matches!(history::restore(&node, id, kept_ms - 1, false).await, Err(StateError::NoVersion)));
-    assert_eq!(history::restore(&node, id, kept_ms, false).await.expect("no fault").saved_ms, kept_ms);
+    assert!(matches!(versions::restore(&node, id, kept_ms - 1, false).await, Err(StateError::NoVersion)));
+    assert_eq!(versions::restore(&node, id, kept_ms, false).await.expect("no fault").saved_ms, kept_ms);
     assert_eq!(script.texts(ANN).await, ["two", "wrong", "two"]);
     advance(DAY * 2).await;
     pause(3).await;

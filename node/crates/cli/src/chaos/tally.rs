@@ -55,7 +55,7 @@ pub(super) enum Outcome {
 }
 
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct Tally {
     pub(super) host_locks: BTreeSet<HostLock>,
     earlier: Vec<Period>,
     pub(super) current: Period,
@@ -66,7 +66,7 @@ pub(super) struct Ledger {
     pub(super) errors: Vec<String>,
 }
 
-impl Ledger {
+impl Tally {
     pub(super) fn periods(&self) -> impl Iterator<Item = &Period> {
         self.earlier.iter().chain([&self.current])
     }
@@ -181,12 +181,12 @@ mod tests {
                 Outcome::SessionLost,
             ),
         ] {
-            let mut ledger = Ledger::default();
-            let session = ledger.add_session("/mcp", Some("a"));
-            ledger.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
-            ledger.current.healed = is_healed.then(Instant::now);
+            let mut tally = Tally::default();
+            let session = tally.add_session("/mcp", Some("a"));
+            tally.begin(&Fault { kind, nodes: vec!["a".to_owned()] });
+            tally.current.healed = is_healed.then(Instant::now);
             assert_eq!(
-                ledger.record_error(session, Instant::now(), entry, &error),
+                tally.record_error(session, Instant::now(), entry, &error),
                 expected,
                 "{kind:?}: {error:?}"
             );

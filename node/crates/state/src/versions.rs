@@ -1,11 +1,11 @@
 //! Lists, exports and restores the earlier versions that a state's holders keep.
 
-use super::file::VersionList;
-use super::sharing::{self, HistoryRequest};
 use crate::copy::LocalCopy;
 use crate::decide::aging::version_key;
+use crate::disk::history_file::VersionList;
+use crate::history::sharing;
 use crate::operations::{self, EXPORT_ATTEMPTS, Export, NewContent, Undo};
-use crate::transfer::{self, StoreRequest};
+use crate::transfer::{self, HistoryRequest, StoreRequest};
 use crate::{FrameLink, OpenMode, Result, StateError, StatePeer, States};
 use proto::id::NodeName;
 use proto::wire::{PastVersion, StateHead, StateId, TimelineId};

@@ -1,4 +1,4 @@
-//! The catalog of all metrics: names, labels and help texts. Only these can be registered; tests compare
+//! The schema of all metrics: names, labels and help texts. Only these can be registered; tests compare
 //! `deploy/METRICS.md`, the dashboards and the alerts with it.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ const fn histogram(name: &'static str, labels: &'static str, help: &'static str)
     MetricInfo { name, kind: MetricType::Histogram, labels, help }
 }
 
-pub(super) const CATALOG: [MetricInfo; 78] = [
+pub(super) const SCHEMA: [MetricInfo; 78] = [
     counter("ringway_requests_total", "route, outcome, hops", "Requests by route, outcome and peer hops"),
     histogram(
         "ringway_request_seconds",
@@ -303,6 +303,6 @@ pub(super) const CATALOG: [MetricInfo; 78] = [
 
 /// Returns the metric called `name`. Panics if there is none.
 pub(super) fn metric_named(name: &str) -> &'static MetricInfo {
-    let found = CATALOG.iter().find(|metric| metric.name == name);
+    let found = SCHEMA.iter().find(|metric| metric.name == name);
     found.unwrap_or_else(|| panic!("the metric {name} is not listed"))
 }

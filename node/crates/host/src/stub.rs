@@ -1,5 +1,5 @@
 //! A session's channel to its hub, or to its own process at another node. When the process sleeps, moves or restarts,
-//! the relay attaches to the next one, and replays the handshake, the subscriptions, and the requests that have not run.
+//! the stub attaches to the next one, and replays the handshake, the subscriptions, and the requests that have not run.
 
 use crate::actor::{Attachment, INPUT_CAPACITY, OUTPUT_CAPACITY};
 use crate::hubs::Hubs;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use proto::id::Principal;
 use proto::wire::{Reason, StartFailure, StateFailure, StateRef};
 use ringway_mcp::channel::{Channel, ServerBoundMessage};
-use ringway_mcp::work_ledger::WorkLedger;
+use ringway_mcp::open_work::WorkTracker;
 use ringway_mcp::{self as mcp, Id, Kind, Message, Method, NotificationTarget};
 use ringway_runtime::{BoxFuture, boxed};
 use ringway_state::StateError;
@@ -37,12 +37,12 @@ const SETTING_LEN_MAX: usize = 8 * 1024;
 pub type Translate = fn(Bytes, Channel) -> BoxFuture<'static, Option<Channel>>;
 
 /// Returns a channel to the caller's server. The first request opens the connection.
-pub fn relay(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
+pub fn stub(hubs: Arc<Hubs>, launch: LaunchSpec, caller: Principal, translate: Translate) -> Channel {
     spawn(hubs, launch, caller, Target::Hub(translate), None)
 }
 
 /// Returns a channel to a session's own server, whose `first` process runs at another node.
-pub(crate) fn relay_session(
+pub(crate) fn session_stub(
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
     state: Option<StateRef>,
@@ -73,7 +73,7 @@ fn spawn(
         can_translate: true,
         search: None,
     };
-    let relay = Relay {
+    let stub = Stub {
         hubs,
         launch: LaunchSpec { priority: Priority::Call, ..launch },
         target,
@@ -87,7 +87,7 @@ fn spawn(
     };
 
     ringway_runtime::spawn(async move {
-        tokio::select! { _ = Box::pin(relay.run(first)) => {} () = output.closed() => {} }
+        tokio::select! { _ = Box::pin(stub.run(first)) => {} () = output.closed() => {} }
     });
     Channel { to, from }
 }
@@ -120,7 +120,7 @@ impl From<JoinError> for ConnectError {
     }
 }
 
-struct Relay {
+struct Stub {
     hubs: Arc<Hubs>,
     launch: LaunchSpec,
     target: Target,
@@ -131,10 +131,10 @@ struct Relay {
     settings: BTreeMap<ReplayedSetting, Message>,
     pending: Vec<(Id, Message)>,
     /// The work begun since the latest reconnect, if there was one. Other work may have been lost with its server.
-    successor_work: Option<WorkLedger>,
+    successor_work: Option<WorkTracker>,
 }
 
-impl Relay {
+impl Stub {
     /// Runs until the session ends, or until it is unknown whether a request has run.
     async fn run(mut self, mut first: Option<Attachment>) -> Option<()> {
         let mut previous = None;
@@ -158,7 +158,7 @@ impl Relay {
                     return None;
                 }
                 Ok(Ending::Released | Ending::Moved | Ending::Broken) => {
-                    let work = self.successor_work.insert(WorkLedger::default());
+                    let work = self.successor_work.insert(WorkTracker::default());
                     for (id, request) in &self.pending {
                         work.on_request(|| id.clone(), request, Instant::now());
                     }
@@ -259,7 +259,7 @@ impl Relay {
 
     async fn open_translator(&self, initialize: &Bytes) -> Option<Channel> {
         let Target::Hub(translate) = self.target else { return None };
-        let server = relay(self.hubs.clone(), self.launch.clone(), self.join.caller, translate);
+        let server = stub(self.hubs.clone(), self.launch.clone(), self.join.caller, translate);
         timeout(self.launch.command.start_timeout, translate(initialize.clone(), server)).await.ok()?
     }
 
@@ -395,7 +395,7 @@ impl Relay {
         };
     }
 
-    /// Fails the pending requests after an attempt to connect, which started at `began`. Returns `None` if the relay
+    /// Fails the pending requests after an attempt to connect, which started at `began`. Returns `None` if the stub
     /// must end.
     async fn fail_all(&mut self, mut error: ConnectError, began: Instant) -> Option<()> {
         let (launch, spawner) = (self.hubs.launcher.current(&self.launch), &self.hubs.launcher.spawner);

@@ -98,18 +98,18 @@ struct PendingRequest {
 
 /// The open work of one server, as its messages show it.
 #[derive(Debug, Default)]
-pub struct WorkLedger {
+pub struct WorkTracker {
     items: HashMap<WorkKey, WorkItem>,
     pending: HashMap<Id, PendingRequest>,
 }
 
-impl WorkLedger {
+impl WorkTracker {
     /// Records a client's request. Returns whether a rejection would mean that the work it names belonged to another
     /// process.
     pub fn on_request(&mut self, id: impl FnOnce() -> Id, message: &[u8], now: Instant) -> bool {
         let Some(WorkRequest { method, ids }) = WorkRequest::read(message) else { return false };
         let keys: Vec<_> = ids.iter().map(|(kind, id)| WorkKey::new(*kind, id)).collect();
-        // A process does not reject a read of its own pending task, but a relay may have reconnected to a new one.
+        // A process does not reject a read of its own pending task, but a stub may have reconnected to a new one.
         let is_read = matches!(method, Method::GetTask | Method::GetTaskResult);
         let is_foreign =
             keys.iter().any(|key| self.items.get(key).is_none_or(|item| is_read && item.is_pending(now)));

@@ -46,7 +46,7 @@ pub(super) struct Decisions {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct Arbiter {
     pub(super) limits: Limits,
     /// Concurrent starts for each route while the CPU is busy. Hanging servers therefore don't block other routes.
     slots: usize,
@@ -79,7 +79,7 @@ impl Sizes {
     }
 }
 
-impl Ledger {
+impl Arbiter {
     pub(super) fn new(slots: usize) -> Self {
         Self { slots, ..Self::default() }
     }

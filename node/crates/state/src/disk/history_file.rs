@@ -3,10 +3,9 @@
 #[cfg(test)]
 mod tests;
 
+use super::chunks::CompleteVersion;
+use super::pack::{CHUNKS_START, PREFIX_LEN, Pack, PackPath};
 use crate::decide::aging::{Aging, VERSIONS_MAX};
-use crate::disk::chunks::CompleteVersion;
-use crate::disk::pack::{CHUNKS_START, PREFIX_LEN, Pack, PackPath};
-use crate::transfer::ChunkFile;
 use crate::{Result, StateError, Store};
 use foldhash::HashSet;
 use proto::id::NodeRef;
@@ -37,10 +36,10 @@ pub(crate) struct Summary {
     last_segment: Option<ChunkHash>,
     count: usize,
     /// A digest of the versions, by which holders compare their files.
-    pub(super) digest: u64,
+    pub(crate) digest: u64,
     /// The oldest ordinary version, and the oldest version that an operator has replaced.
     oldest: [Option<PastVersion>; 2],
-    pub(super) last_saved_ms: u64,
+    pub(crate) last_saved_ms: u64,
     /// The file's size after it was last thinned.
     thinned_len: u64,
 }
@@ -82,43 +81,43 @@ impl Summary {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct VersionList {
-    pub(super) versions: Vec<PastVersion>,
+pub(crate) struct VersionList {
+    pub(crate) versions: Vec<PastVersion>,
     /// Whether damage may hide further versions.
-    pub(super) is_damaged: bool,
+    pub(crate) is_damaged: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct FileStatus {
+pub(crate) struct FileStatus {
     /// The versions that are only in the state's own file so far.
-    pub(super) pending: Vec<PastVersion>,
+    pub(crate) pending: Vec<PastVersion>,
     /// `None` while the file has no versions.
-    pub(super) summary: Option<Arc<Summary>>,
-    pub(super) len: u64,
+    pub(crate) summary: Option<Arc<Summary>>,
+    pub(crate) len: u64,
     /// The holders that this node has sent the history to.
-    pub(super) shares: BTreeMap<NodeRef, Share>,
+    pub(crate) shares: BTreeMap<NodeRef, Share>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Share {
+pub(crate) struct Share {
     /// The digest of the history that the holder has last accepted.
-    pub(super) digest: Option<u64>,
+    pub(crate) digest: Option<u64>,
     /// The failed attempts since then.
-    pub(super) failures: Option<Failures>,
+    pub(crate) failures: Option<Failures>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Failures {
-    pub(super) since: Instant,
-    pub(super) count: u32,
+pub(crate) struct Failures {
+    pub(crate) since: Instant,
+    pub(crate) count: u32,
     /// Whether the failures occurred during a drain. A drain ignores earlier failures.
-    pub(super) is_draining: bool,
+    pub(crate) is_draining: bool,
     /// Whether drains and readiness have stopped waiting for the holder.
-    pub(super) is_lasting: bool,
+    pub(crate) is_lasting: bool,
 }
 
 impl FileStatus {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.summary.is_none()
     }
 }
@@ -126,29 +125,20 @@ impl FileStatus {
 /// Methods that return a `Result` and are not `async` block on the disk.
 #[derive(Debug)]
 pub(crate) struct HistoryFile {
-    pub(super) id: StateId,
-    pub(super) timeline: TimelineId,
-    pub(super) route: String,
+    pub(crate) id: StateId,
+    pub(crate) timeline: TimelineId,
+    pub(crate) route: String,
     store: Weak<Store>,
     /// A commit locks this while it holds the state's pack, so the opposite order would deadlock.
     pack: Mutex<Option<Pack>>,
     status: Mutex<FileStatus>,
     is_erased: AtomicBool,
     /// Held from adding a version's chunks until the version is listed, and while unlisted chunks are dropped.
-    pub(super) writer: tokio::sync::Mutex<()>,
+    pub(crate) writer: tokio::sync::Mutex<()>,
 }
 
-pub(super) fn history_path(store: &Store, stem: impl Display) -> io::Result<PackPath> {
+pub(crate) fn history_path(store: &Store, stem: impl Display) -> io::Result<PackPath> {
     Ok(PackPath { disk: store.disk.clone(), path: store.dir()?.join(format!("{stem}{HISTORY_SUFFIX}")) })
-}
-
-impl ChunkFile for HistoryFile {
-    async fn run_on_pack<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&mut Pack) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        self.run(|file| file.with_pack(work)).await
-    }
 }
 
 impl HistoryFile {
@@ -166,19 +156,19 @@ impl HistoryFile {
     }
 
     /// Takes over the history file that an earlier process has left on the disk.
-    pub(super) fn adopt(&self, store: &Store, pack: Pack) {
+    pub(crate) fn adopt(&self, store: &Store, pack: Pack) {
         self.update_status(store, Some(self.pack.locked().insert(pack)));
     }
 
-    pub(super) fn status(&self) -> MutexGuard<'_, FileStatus> {
+    pub(crate) fn status(&self) -> MutexGuard<'_, FileStatus> {
         self.status.locked()
     }
 
-    pub(super) fn digest(&self) -> Option<u64> {
+    pub(crate) fn digest(&self) -> Option<u64> {
         self.status().summary.as_ref().map(|summary| summary.digest)
     }
 
-    pub(super) fn is_erased(&self) -> bool {
+    pub(crate) fn is_erased(&self) -> bool {
         self.is_erased.load(Relaxed)
     }
 
@@ -186,7 +176,7 @@ impl HistoryFile {
         self.store.upgrade().ok_or(StateError::NoLease)
     }
 
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
@@ -194,7 +184,7 @@ impl HistoryFile {
         self.store()?.run(move || work(&file)).await
     }
 
-    pub(super) fn with_pack<T>(&self, work: impl FnOnce(&mut Pack) -> Result<T>) -> Result<T> {
+    pub(crate) fn with_pack<T>(&self, work: impl FnOnce(&mut Pack) -> Result<T>) -> Result<T> {
         let store = self.store()?;
         let mut slot = self.pack.locked();
         let pack = match &mut *slot {
@@ -216,13 +206,13 @@ impl HistoryFile {
     }
 
     /// Returns the versions that `aging` keeps.
-    pub(super) async fn versions(self: &Arc<Self>, aging: Aging) -> Result<VersionList> {
-        let list = self.run_on_pack(read_list).await?;
+    pub(crate) async fn versions(self: &Arc<Self>, aging: Aging) -> Result<VersionList> {
+        let list = self.run(|file| file.with_pack(read_list)).await?;
         Ok(VersionList { versions: aging.retain(list.versions), ..list })
     }
 
     /// Makes versions durable whose chunks have been added.
-    pub(super) fn append(&self, versions: Vec<PastVersion>) -> Result<()> {
+    pub(crate) fn append(&self, versions: Vec<PastVersion>) -> Result<()> {
         if versions.is_empty() {
             return Ok(());
         }
@@ -234,7 +224,7 @@ impl HistoryFile {
         })
     }
 
-    pub(super) fn needs_pruning(&self, aging: &Aging) -> bool {
+    pub(crate) fn needs_pruning(&self, aging: &Aging) -> bool {
         let status = self.status();
         status.summary.as_ref().is_some_and(|summary| {
             status.len > THINNED_LEN_MIN.max(2 * summary.thinned_len)
@@ -244,7 +234,7 @@ impl HistoryFile {
     }
 
     /// Rewrites the file with the intact versions that `aging` keeps, as far as they fit in about `len_max` bytes.
-    pub(super) fn prune(&self, aging: &Aging, len_max: u64) -> Result<()> {
+    pub(crate) fn prune(&self, aging: &Aging, len_max: u64) -> Result<()> {
         let has_versions = self.with_pack(|pack| {
             let mut selection = Selection { len: CHUNKS_START, ..Selection::default() };
             let VersionList { versions, mut is_damaged } = read_list(pack)?;
@@ -273,7 +263,7 @@ impl HistoryFile {
     }
 
     /// Frees the descriptor and the index, or removes a file without versions.
-    pub(super) fn close(&self) -> Result<()> {
+    pub(crate) fn close(&self) -> Result<()> {
         if self.digest().is_none() {
             return self.remove();
         }

@@ -1,4 +1,4 @@
-//! The store as a backup: keeps copies of other nodes' records, and corrects owners that lack changes.
+//! The store as a standby: keeps copies of other nodes' records, and corrects owners that lack changes.
 
 use super::copies::to_seconds;
 use super::state::RecordStore;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 impl RecordStore {
     /// Stores an item sent by an owner. Only end notices are accepted if `to` is an earlier incarnation of this node,
-    /// which the owner may no longer track as a backup.
+    /// which the owner may no longer track as a standby.
     pub fn store_item(&mut self, from: NodeRef, to: NodeRef, item: &RecordUpdate, now: Ms) {
         match item {
             RecordUpdate::Live(_) | RecordUpdate::Elsewhere { .. } if to != self.me => {}
@@ -141,7 +141,7 @@ impl RecordStore {
         }
     }
 
-    /// Sends a correction if the owner, which is dismissing this backup, has an older revision.
+    /// Sends a correction if the owner, which is dismissing this standby, has an older revision.
     fn correct_before_dropping(&mut self, owner: NodeRef, nonce: Nonce, epoch: u32, rev: u32, now: Ms) {
         if let Some(copy) = self.latest_before_epoch(nonce, epoch).filter(|copy| copy.rev > rev) {
             self.corrections.queue(owner, copy, now);

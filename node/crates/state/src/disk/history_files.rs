@@ -1,10 +1,12 @@
 //! The history files of one store, and their total size.
 
-use super::file::HistoryFile;
+use super::history_file::HistoryFile;
+use super::pack::{Pack, PackPath};
 use crate::Store;
-use crate::decide::aging::{Aging, AgingTime, space_budget};
-use crate::disk::pack::PackPath;
-use proto::wire::{StateHead, StateId, TimelineId};
+use crate::decide::aging::{self, Aging, AgingTime, space_budget};
+use crate::decide::survey::StoredMetadata;
+use proto::id::NodeRef;
+use proto::wire::{ChunkHash, PastVersion, StateHead, StateId, TimelineId};
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -12,6 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
+
+/// Limit on the versions that a state's own file keeps for the archiver.
+const PENDING_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct HistoryFiles {
@@ -47,11 +52,11 @@ impl HistoryFiles {
         self.state_len_max.store(state_len_max, Relaxed);
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.len_max.load(Relaxed) > 0
     }
 
-    pub(super) fn aging(&self, route: &str, time: AgingTime) -> Aging {
+    pub(crate) fn aging(&self, route: &str, time: AgingTime) -> Aging {
         Aging { time, window: self.windows.locked().get(route).copied().flatten() }
     }
 
@@ -65,7 +70,7 @@ impl HistoryFiles {
     }
 
     /// Returns the present limit on the total size. Blocks on the disk.
-    pub(super) fn budget(&self, store: &Store) -> u64 {
+    pub(crate) fn budget(&self, store: &Store) -> u64 {
         let space = store.dir().ok().and_then(|dir| store.disk.space(dir));
         let share = space.map_or(u64::MAX, |space| {
             space_budget(space.total, space.free.saturating_add(self.len()), self.state_len_max.load(Relaxed))
@@ -73,16 +78,16 @@ impl HistoryFiles {
         share.min(self.len_max.load(Relaxed))
     }
 
-    pub(super) fn get(&self, id: StateId) -> Option<Arc<HistoryFile>> {
+    pub(crate) fn get(&self, id: StateId) -> Option<Arc<HistoryFile>> {
         self.files.locked().get(&id).cloned()
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<HistoryFile>> {
+    pub(crate) fn all(&self) -> Vec<Arc<HistoryFile>> {
         self.files.locked().values().cloned().collect()
     }
 
     /// Returns the file for the stored `head`. The caller locks the state's pack, which excludes a deletion.
-    pub(super) fn get_or_create(
+    pub(crate) fn get_or_create(
         &self,
         store: &Arc<Store>,
         id: StateId,
@@ -95,7 +100,7 @@ impl HistoryFiles {
         Some(file).filter(|file| file.timeline == timeline && !file.is_erased())
     }
 
-    pub(super) async fn wait_for_any(&self) {
+    pub(crate) async fn wait_for_any(&self) {
         let created = self.created.notified();
         if self.files.locked().is_empty() {
             created.await;
@@ -104,11 +109,11 @@ impl HistoryFiles {
 
     /// Keeps a file for as long as its state stays in `timeline`. Without one, keeps the file until its unreadable state
     /// is replaced, because the next start may be able to read the state.
-    pub(super) fn keep_unloaded(&self, id: StateId, path: PackPath, timeline: Option<TimelineId>) {
+    pub(crate) fn keep_unloaded(&self, id: StateId, path: PackPath, timeline: Option<TimelineId>) {
         self.unloaded.locked().entry(id).or_default().push(UnloadedFile { path, timeline });
     }
 
-    pub(super) fn has_unloaded(&self, id: StateId) -> bool {
+    pub(crate) fn has_unloaded(&self, id: StateId) -> bool {
         self.unloaded.locked().contains_key(&id)
     }
 
@@ -137,7 +142,7 @@ impl HistoryFiles {
     }
 
     /// Returns whether the file is gone.
-    pub(super) fn erase_file(&self, file: &Arc<HistoryFile>) -> bool {
+    pub(crate) fn erase_file(&self, file: &Arc<HistoryFile>) -> bool {
         if file.erase().is_err() {
             self.mark_active(file.id);
             return false;
@@ -150,37 +155,78 @@ impl HistoryFiles {
     }
 
     /// Forgets the files that have no versions and no users.
-    pub(super) fn forget_empty(&self) {
+    pub(crate) fn forget_empty(&self) {
         self.files.locked().retain(|_, file| {
             let status = file.status();
             Arc::strong_count(file) > 1 || status.len > 0 || !status.is_empty()
         });
     }
 
-    pub(super) fn largest_first(&self) -> Vec<Arc<HistoryFile>> {
+    pub(crate) fn largest_first(&self) -> Vec<Arc<HistoryFile>> {
         let mut files = self.all();
         files.retain(|file| file.status().len > 0);
         files.sort_by_cached_key(|file| std::cmp::Reverse(file.status().len));
         files
     }
 
-    pub(super) fn mark_active(&self, id: StateId) {
+    pub(crate) fn mark_active(&self, id: StateId) {
         self.active.locked().insert(id);
     }
 
-    pub(super) fn count_active(&self) -> usize {
+    pub(crate) fn count_active(&self) -> usize {
         self.active.locked().len()
     }
 
-    pub(super) fn take_active(&self) -> BTreeSet<StateId> {
+    pub(crate) fn take_active(&self) -> BTreeSet<StateId> {
         std::mem::take(&mut self.active.locked())
     }
 
-    pub(super) fn mark_unshared(&self, id: StateId) {
+    pub(crate) fn mark_unshared(&self, id: StateId) {
         self.unshared.locked().insert(id);
     }
 
-    pub(super) fn take_unshared(&self) -> BTreeSet<StateId> {
+    pub(crate) fn take_unshared(&self) -> BTreeSet<StateId> {
         std::mem::take(&mut self.unshared.locked())
     }
+}
+
+/// Records a commit to a state's `pack`. Returns the roots that a compaction must keep for the archiver.
+pub(crate) fn record_commit(
+    store: &Arc<Store>,
+    id: StateId,
+    pack: &mut Pack,
+    before: &StoredMetadata,
+    after: &StoredMetadata,
+    holder_nodes: &[NodeRef],
+) -> Vec<ChunkHash> {
+    let histories = &store.histories;
+    histories.remove_unloaded(id, after.timeline_id());
+    if histories.get(id).is_some_and(|file| Some(file.timeline) != after.timeline_id()) {
+        histories.erase(id);
+    }
+    if let Some(previous) = previous_version(after)
+        && previous_version(before) != Some(previous)
+        && pack.contains(&previous.root).unwrap_or(false)
+    {
+        enqueue(store, id, after, previous);
+    }
+
+    let Some(file) = histories.get(id) else { return Vec::new() };
+    histories.mark_unshared(id);
+    let mut status = file.status();
+    status.shares.retain(|node, _| holder_nodes.contains(node));
+    status.pending.iter().map(|version| version.root).collect()
+}
+
+pub(crate) fn enqueue(store: &Arc<Store>, id: StateId, stored: &StoredMetadata, version: PastVersion) {
+    if let Some(file) = stored.head.as_ref().and_then(|head| store.histories.get_or_create(store, id, head)) {
+        let pending = &mut file.status().pending;
+        pending.push(version);
+        aging::thin(pending, PENDING_MAX, |_| 0);
+        store.histories.mark_active(id);
+    }
+}
+
+pub(crate) fn previous_version(stored: &StoredMetadata) -> Option<PastVersion> {
+    stored.head.as_ref().filter(|_| stored.has_data)?.timeline.as_ref()?.previous
 }

@@ -1,7 +1,7 @@
 //! Gives the space of history files to a write that finds the disk full.
 
-use super::files::HistoryFiles;
-use crate::disk::device::{Access, Disk, DiskFile, DiskSpace};
+use super::device::{Access, Disk, DiskFile, DiskSpace};
+use super::history_files::HistoryFiles;
 use crate::error::is_disk_full;
 use std::io;
 use std::path::{Path, PathBuf};
