@@ -108,7 +108,8 @@ pub(crate) async fn receive(catalog: &Catalog, first: StoreLists, mut reader: Fr
 /// Prefetches the members' lists while this node is the one chosen to do so, and marks the catalog as warm when the
 /// first round is done or has timed out.
 async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
-    let warm_up_end = Instant::now() + WARM_UP_MAX;
+    let mut warm_up_end = Instant::now() + WARM_UP_MAX;
+    let mut probed_count = 0;
     let mut prefetches = ListPrefetches::default();
     let mut checked_routes = Weak::new();
     let mut next_check = Instant::now();
@@ -130,6 +131,13 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
             next_check = Instant::now() + CHECK_EVERY;
         }
 
+        // A prefetch waits for its command's probe, which must not use up the time.
+        if !gateway.catalog().is_warm() {
+            let count = routes.iter().filter(|route| backends.probes().has_passed(route)).count();
+            if count > std::mem::replace(&mut probed_count, count) {
+                warm_up_end = Instant::now() + WARM_UP_MAX;
+            }
+        }
         if !prefetches.is_running() || Instant::now() >= warm_up_end {
             gateway.catalog().set_warm();
         }
