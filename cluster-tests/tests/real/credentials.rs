@@ -87,12 +87,15 @@ async fn stream_ends_with_its_token_and_resumes_without_loss() {
         let (_, last_id) = read(&mut stream, None).await;
         assert_eq!(old.listen(b).await.unwrap().status, 401);
 
-        announce(a, &fresh, 77).await;
+        let response = fresh.post(a, &call(3, "announce", json!({"n": 77}))).await.unwrap();
         let resumed = match last_id {
             Some(id) => fresh.resume(a, &id).await,
             None => fresh.listen(a).await,
         };
-        read(&mut resumed.unwrap(), Some(r#""announced":77"#)).await;
+        // A merged session may deliver a log message with the call that is running.
+        if path == "/own" || !response.text().contains(r#""announced":77"#) {
+            read(&mut resumed.unwrap(), Some(r#""announced":77"#)).await;
+        }
     };
     tokio::join!(check("/own"), check("/mcp"));
 }
@@ -245,10 +248,11 @@ async fn merged_session_collects_no_events_of_a_member_after_its_token_has_expir
     let outsider = Session::open_as(Client::with_token(&issuer.token("ann")), url).await.unwrap();
     let insider = Session { client: expiring(&issuer), ..outsider.clone() };
     insider.call(url, 1, "hr_announce", json!({"n": 66, "after_ms": 9_000})).await.unwrap();
-    insider.call(url, 2, "hr_slow", json!({"ms": 10_000})).await.unwrap();
+    let response = outsider.post(url, &call(2, "slow", json!({"ms": 10_000}))).await.unwrap().text();
+    assert!(response.contains("slept") && !response.contains("announced"), "{response}");
 
     let mut stream = outsider.listen(url).await.unwrap();
-    announce(url, &outsider, 77).await;
+    outsider.call(url, 3, "announce", json!({"n": 77, "after_ms": 100, "times": 100})).await.unwrap();
     assert!(!read(&mut stream, Some(r#""announced":77"#)).await.0.contains(r#""announced":66"#));
 }
 

@@ -158,3 +158,21 @@ async fn logins_survive_upgrade_from_0_4_0() {
     }
     company.check_round(&mut users, 5).await;
 }
+
+#[tokio::test]
+async fn each_login_has_its_metadata_at_its_public_path() {
+    let paths = [("/first", "/first"), ("/stripped", "/prefix/stripped"), ("/", "")];
+    let routes = paths.map(|(path, public)| {
+        let (issuer, url) = ("http://127.0.0.1:1", format!("https://gw.test{public}"));
+        let jwt = [("issuer", issuer), ("jwks", issuer), ("audience", &url), ("client_id", "c")];
+        Route::upstream(issuer).at(path).table("auth.jwt", &jwt)
+    });
+    let cluster = Plan::nodes(1).routes(&routes).start().await.unwrap();
+    for (_, public) in paths {
+        let url = cluster.node("a").url(&format!("/.well-known/oauth-authorization-server{public}"));
+        assert_eq!(
+            http::get(&url).await.unwrap().json().unwrap()["issuer"],
+            format!("https://gw.test{public}")
+        );
+    }
+}

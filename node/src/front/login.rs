@@ -35,15 +35,20 @@ impl Front {
             return None;
         }
         let (step, path) = LoginStep::from_path(request.uri.path())?;
-        self.routes.iter().find_map(|route| {
+        let mut logins = self.routes.iter().filter_map(|route| {
             let verifier = self.auth.token_verifier(route)?;
             let client = verifier.shared_client.as_ref()?;
             // Below a plain HTTP route without consent, that path belongs to the upstream.
             let has_step = step != LoginStep::Consent || route.asks_consent || route.speaks_mcp();
-            let has_path =
-                path.is_none_or(|path| path.trim_end_matches('/') == route.path.trim_end_matches('/'));
-            (has_step && has_path).then_some(LoginRequest { step, route, verifier, client })
-        })
+            has_step.then_some(LoginRequest { step, route, verifier, client })
+        });
+        let path = path.trim_end_matches('/');
+        let exact = logins.clone().find(|login| login.route.path.trim_end_matches('/') == path);
+        if exact.is_some() || step != LoginStep::Metadata {
+            return exact;
+        }
+        // Clients of revisions before 2025-06-18 name no route, and a proxy in front may strip a prefix from other paths.
+        logins.find(|login| path.is_empty() || metadata::has_audience_path(login.verifier, path))
     }
 
     pub(super) async fn handle_login(

@@ -250,7 +250,9 @@ impl Merger {
     /// Sends a response or progress to the member whose request it concerns.
     fn return_to_member(&self, Outgoing { json, headers }: Outgoing, wrapped: &[&str]) {
         let Some((path, json)) = member_ids::unwrap(json, wrapped) else { return };
-        if let Some(mount) = self.mounts.iter().find(|mount| mount.member.path == path) {
+        if let Some(mount) =
+            self.suspended.iter().chain(&*self.mounts).find(|mount| mount.member.path == path)
+        {
             let json = mount.member.client_tasks.for_member(json, &path);
             mount.member.enqueue(Outgoing { json, headers });
         }

@@ -80,7 +80,10 @@ impl Front {
 pub(in crate::front) fn needs_claims(route: &Route, request: &MemberRequest) -> bool {
     let resumes_call =
         || request.headers.get(LAST_EVENT_ID).is_some_and(|id| Resumption::parse(id.as_bytes()).is_some());
-    !route.required_claims.is_empty() && request.method != Method::DELETE && !resumes_call()
+    // Answers to the server's questions, and cancellations.
+    let has_no_call =
+        || ringway_mcp::peek(&request.body, false).is_ok_and(|message| message.calls.ids().is_empty());
+    !(route.required_claims.is_empty() || request.method == Method::DELETE || resumes_call() || has_no_call())
 }
 
 /// Repeats the checks of the configuration, which don't cover a merged route that a reload has removed.

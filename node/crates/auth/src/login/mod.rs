@@ -51,11 +51,10 @@ pub enum LoginStep {
 }
 
 impl LoginStep {
-    /// Returns the step at `path`, and the path of its route. Clients of revisions before 2025-06-18 request the
-    /// metadata without naming a route.
-    pub fn from_path(path: &str) -> Option<(Self, Option<&str>)> {
+    /// Returns the step at `path`, and the path of its route.
+    pub fn from_path(path: &str) -> Option<(Self, &str)> {
         if let Some(route) = path.strip_prefix("/.well-known/oauth-authorization-server") {
-            return Some((Self::Metadata, Some(route).filter(|route| !route.is_empty())));
+            return Some((Self::Metadata, route));
         }
         let (route, name) = path.rsplit_once('/')?;
         let step = match name {
@@ -66,7 +65,7 @@ impl LoginStep {
             "token" => Self::Token,
             _ => return None,
         };
-        Some((step, Some(route)))
+        Some((step, route))
     }
 
     pub fn method(self) -> Method {

@@ -3,6 +3,7 @@
 use crate::client::Session;
 use crate::world::{Server, World, status};
 use hyper::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
+use serde_json::json;
 use std::sync::Arc;
 
 const PASS: Option<&str> = Some("upstream = 'http://127.0.0.1:1/mcp'\nauthorization = 'pass'");
@@ -111,4 +112,11 @@ async fn member_with_require_follows_the_latest_token() {
         assert_eq!(["/a", "/b"].map(|member| world.received(member, "tools/call").len()), [calls, 0]);
     }
     assert_eq!(world.received("/a", "initialize").len(), 1, "the member's session is kept");
+
+    world.emit("/a", json!({ "id": 0, "method": "elicitation/create" }));
+    let question = session.messages_after(1).await.remove(0);
+    Arc::make_mut(&mut session.headers).insert(AUTHORIZATION, HeaderValue::from_static("none"));
+    session.send(json!({ "id": question["id"], "result": {} }));
+    session.messages_after(1).await;
+    assert_eq!(world.received("/a", "POST").len(), 1, "a running call gets its answer");
 }
