@@ -1,5 +1,5 @@
-//! The secret of a [`SharedOAuthClient`](crate::login::SharedOAuthClient). While its file is empty or unreadable, the previous
-//! secret stays in use.
+//! The secret of a [`SharedOAuthClient`](crate::login::SharedOAuthClient). While its file is empty or unreadable,
+//! the previous secret stays in use.
 
 use ringway_os::file_watch::watch_file;
 use ringway_runtime::MutexExt;

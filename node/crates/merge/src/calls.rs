@@ -59,14 +59,16 @@ impl Call {
 
     async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
         let (mount, json) = self.resolve_name(kind, &["params", "name"]).await?;
+        let ledger = &self.context.ledger;
+        if kind == ListKind::Tools && ledger.mark_called(&mount.member.path) && resolve::has_apps(mount) {
+            ledger.save().await;
+        }
         let response = self.forward(mount, kind.capability(), json).await?;
         if kind == ListKind::Tools {
             // A tool call may change the resource list: many servers list their data as resources, and announce no
             // changes.
             mount.member.mark_shared_list_stale(ListKind::Resources, None);
-            for kind in ListKind::ALL {
-                mount.member.list(kind).send_modify(|cache| cache.fetched = None);
-            }
+            mount.member.expire_lists();
         }
         let response = response.ok_or_else(|| {
             self.error(INVALID_PARAMS, &format!("Member {} has no {}", mount.member.path, kind.field()))

@@ -10,6 +10,8 @@ pub(crate) const TASKS: u32 = 1 << 6;
 pub(crate) const TASK_LIST: u32 = 1 << 7;
 const TASK_CANCEL: u32 = 1 << 8;
 pub(crate) const APPS: u32 = 1 << 9;
+/// Not a capability: the client has called one of the member's tools, so one of its apps may be open.
+pub(crate) const CALLED: u32 = 1 << 10;
 
 /// The MCP Apps extension, which needs only tools and resources.
 pub(crate) const APPS_EXTENSION: &str = "io.modelcontextprotocol/ui";

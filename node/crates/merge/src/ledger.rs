@@ -3,6 +3,7 @@
 //! A recorded member session belongs to the record: it outlives the merger, and the node deletes it when the merged
 //! session ends. The merger deletes the others when it stops.
 
+use crate::capabilities::CALLED;
 use crate::gateway::BoxFuture;
 use proto::wire::MemberSession;
 use ringway_runtime::MutexExt;
@@ -49,7 +50,9 @@ impl Ledger {
     }
 
     pub(crate) async fn add(self: &Arc<Self>, session: &MemberSession) {
-        self.entries.locked().current.push(session.clone());
+        let mut entry = session.clone();
+        entry.capabilities |= self.idle(&session.route).map_or(0, |idle| idle.capabilities & CALLED);
+        self.entries.locked().current.push(entry);
         self.remove_idle(&session.route).await;
     }
 
@@ -84,10 +87,22 @@ impl Ledger {
 
     /// Updates a member's name filter. The change needs a [`Self::save`].
     pub(crate) fn set_name_filter(&self, member: &str, names: &[u8]) {
-        let is_own = |entry: &&mut MemberSession| entry.route == member || is_idle(entry, member);
-        for entry in self.entries.locked().current.iter_mut().filter(is_own) {
+        for entry in self.entries.locked().current.iter_mut().filter(|entry| is_of(entry, member)) {
             entry.names = names.to_vec();
         }
+    }
+
+    /// Notes a call of a member's tool. Returns whether it is the first. The change needs a [`Self::save`].
+    pub(crate) fn mark_called(&self, member: &str) -> bool {
+        let mut entries = self.entries.locked();
+        let Some(entry) = entries.current.iter_mut().find(|entry| is_of(entry, member)) else { return false };
+        let is_first = !entry.offers(CALLED);
+        entry.capabilities |= CALLED;
+        is_first
+    }
+
+    pub(crate) fn is_called(&self, member: &str) -> bool {
+        self.entries.locked().current.iter().any(|entry| is_of(entry, member) && entry.offers(CALLED))
     }
 
     pub(crate) async fn save(self: &Arc<Self>) {
@@ -99,6 +114,10 @@ impl Ledger {
             save(self.clone()).await;
         }
     }
+}
+
+fn is_of(entry: &MemberSession, member: &str) -> bool {
+    entry.route == member || is_idle(entry, member)
 }
 
 fn is_idle(entry: &MemberSession, member: &str) -> bool {

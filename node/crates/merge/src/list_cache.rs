@@ -99,8 +99,8 @@ pub(crate) type ListItems = Arc<[ListItem]>;
 pub(crate) struct ListCache {
     /// The latest list, if the member has ever sent one.
     pub(crate) items: Option<ListItems>,
-    /// When the list was fetched, and for which token. `None` once a call may have changed the list.
-    pub(crate) fetched: Option<(Instant, Option<blake3::Hash>)>,
+    /// When the list was fetched, and a digest of the caller's headers. `None` if it may have changed unannounced.
+    pub(crate) fetched: Option<(Instant, blake3::Hash)>,
     /// Whether the list comes from the node's catalog.
     pub(crate) is_from_cache: bool,
     /// Whether another member's name was left out because this list was unknown.

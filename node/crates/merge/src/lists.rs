@@ -1,12 +1,12 @@
 //! Fetches the members' lists in parallel.
 
+use crate::cache_key::describe_caller;
 use crate::gateway::MemberEvent;
 use crate::list_cache::{ListCache, ListItems, ListKind, list_len};
 use crate::member::{Member, Mount};
 use crate::pages;
 use crate::reply::Failure;
 use crate::timers::{FETCH_TIMEOUT, HTTP_AGE_MAX};
-use hyper::header::AUTHORIZATION;
 use proto::wire::Reason;
 use ringway_http::headers::Headers;
 use ringway_mcp::Message;
@@ -85,9 +85,9 @@ pub(crate) fn start_fetch(
             && !cache.is_stale
             && match freshness {
                 Freshness::Cached => true,
-                // Some servers announce no changes, and rules may give a new token other tools.
-                Freshness::Announced => cache.fetched.as_ref().is_some_and(|(time, token)| {
-                    time.elapsed() < HTTP_AGE_MAX && *token == token_digest(headers)
+                // Some servers announce no changes, and lists may depend on the token or on passed headers.
+                Freshness::Announced => cache.fetched.as_ref().is_some_and(|(time, caller)| {
+                    time.elapsed() < HTTP_AGE_MAX && *caller == caller_digest(member, headers)
                 }),
                 Freshness::Fetched => false,
             }
@@ -124,8 +124,12 @@ pub(crate) fn start_fetch(
     deadline
 }
 
-fn token_digest(headers: &Headers) -> Option<blake3::Hash> {
-    headers.get(AUTHORIZATION).map(|token| blake3::hash(token.as_bytes()))
+fn caller_digest(member: &Member, headers: &Arc<Headers>) -> blake3::Hash {
+    let mut hasher = blake3::Hasher::new();
+    describe_caller(&member.context.client, &member.path, headers, |part| {
+        hasher.update(&part.len().to_le_bytes()).update(part);
+    });
+    hasher.finalize()
 }
 
 /// Updates a member's cached list. Announces a change afterwards if the fetch took longer than `wait`, followed a
@@ -175,7 +179,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
                 context.count_cached(cache.items.as_ref().map_or(0, list_len), list_len(&items));
             }
             cache.items = Some(items);
-            cache.fetched = Some((began, token_digest(&headers)));
+            cache.fetched = Some((began, caller_digest(&member, &headers)));
             was_from_cache = std::mem::take(&mut cache.is_from_cache);
             cache.is_stale = cache.changes != changes;
         }

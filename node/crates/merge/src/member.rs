@@ -166,6 +166,13 @@ impl Member {
         &self.lists[kind as usize]
     }
 
+    /// Makes the client's next list request reach this member, whose lists may have changed unannounced.
+    pub(crate) fn expire_lists(&self) {
+        for list in &self.lists {
+            list.send_modify(|cache| cache.fetched = None);
+        }
+    }
+
     /// Returns the latest list, if it is known.
     pub(crate) fn items(&self, kind: ListKind) -> Option<ListItems> {
         if self.may_offer(kind.capability()) {

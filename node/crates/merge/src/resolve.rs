@@ -144,20 +144,25 @@ async fn by_own_name<'a>(
 }
 
 /// Returns the owner of a tool that only an MCP App knows: the sole member with apps, or else the sole such member that
-/// the client has used. No member is asked, since an error can't prove that a call has not run.
+/// the client has called. No member is asked, since an error can't prove that a call has not run.
 fn owner_of_app_tool<'a>(mut mounts: Vec<&'a Mount>, name: &str) -> Result<&'a Mount, Unresolved<'a>> {
     let tools = |mount: &Mount| mount.member.items(ListKind::Tools).unwrap_or_default();
     if mounts.iter().any(|mount| has_item(&tools(mount), name)) {
         return Err(Unresolved::Unknown); // a listed tool without its prefix
     }
-    mounts.retain(|mount| mount.member.offers(capabilities::APPS) || tools(mount).iter().any(has_mcp_app));
-    // Without a session, each node would know of other uses.
+    mounts.retain(|mount| has_apps(mount));
+    // Without a session, each node would know of other calls.
     if mounts.len() > 1 {
         mounts.retain(|Mount { member, .. }| {
-            member.context.envelope.get().is_none() && member.startup.borrow().is_used
+            member.context.envelope.get().is_none() && member.context.ledger.is_called(&member.path)
         });
     }
     if let [owner] = mounts[..] { Ok(owner) } else { Err(Unresolved::Unknown) }
+}
+
+pub(crate) fn has_apps(Mount { member, .. }: &Mount) -> bool {
+    member.offers(capabilities::APPS)
+        || member.items(ListKind::Tools).unwrap_or_default().iter().any(has_mcp_app)
 }
 
 /// Returns the member whose prefix reserves a tool's name. Prefixes reserve names only if the merged route has tool

@@ -9,9 +9,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// When each member was last seen to stall, by its path and the method.
+/// When each member was last seen to stall, by its path, the method and the `list_timeout` that it has missed.
 #[derive(Debug, Default)]
-pub struct Stalls(Mutex<HashMap<(String, Method), Instant>>);
+pub struct Stalls(Mutex<HashMap<(String, Method, Duration), Instant>>);
 
 impl Member {
     fn stalls(&self) -> &Stalls {
@@ -20,9 +20,10 @@ impl Member {
 
     /// Returns how long to wait for the response to `method` before going on without this member.
     pub(crate) fn patience(&self, method: Method) -> Duration {
-        let seen = self.stalls().0.locked().get(&(self.path.clone(), method)).copied();
+        let list_timeout = self.context.client.list_timeout();
+        let seen = self.stalls().0.locked().get(&(self.path.clone(), method, list_timeout)).copied();
         let is_stalled = seen.is_some_and(|seen| seen.elapsed() < REMEMBERED_FOR);
-        if is_stalled { STALLED_WAIT } else { self.context.client.list_timeout() }
+        if is_stalled { STALLED_WAIT } else { list_timeout }
     }
 
     /// Returns how long to wait for a list that an earlier one can replace.
@@ -36,10 +37,11 @@ impl Member {
         method: Method,
         mut request: impl Future<Output = Result<T, E>> + Unpin,
     ) -> Result<T, E> {
-        let key = (self.path.clone(), method);
+        let list_timeout = self.context.client.list_timeout();
+        let key = (self.path.clone(), method, list_timeout);
         let began = Instant::now();
         loop {
-            let outcome = timeout(self.context.client.list_timeout(), &mut request).await;
+            let outcome = timeout(list_timeout, &mut request).await;
             if matches!(outcome, Ok(Ok(_))) {
                 self.stalls().0.locked().remove(&key);
             } else if began.elapsed() >= self.refresh_timeout() {

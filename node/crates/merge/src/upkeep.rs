@@ -310,7 +310,10 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
             stream.reset_backoff();
         }
         match stream.next().await {
-            StreamStep::Connect => attempted_at = Instant::now(),
+            StreamStep::Connect => {
+                member.expire_lists();
+                attempted_at = Instant::now();
+            }
             StreamStep::Message(json) => {
                 if let Ok(message) = Message::parse(json) {
                     member.receive(Some(session), message).await;

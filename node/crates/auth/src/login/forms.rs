@@ -74,7 +74,8 @@ impl LoginForm {
 
         let mut pairs = self.copy(&LOGIN_OPTIONS)?;
         if route.scopes.select_api() {
-            // Clients add this for `offline_access`. Entra does not need it, and refuses it if only administrators may consent.
+            // Clients add this for `offline_access`. Entra does not need it, and refuses it if only
+            // administrators may consent.
             pairs.retain(|(name, value)| (*name, value.as_str()) != ("prompt", "consent"));
         }
         pairs.extend([

@@ -329,8 +329,11 @@ async fn unlisted_tool_goes_to_the_only_member_whose_app_can_be_open() {
         assert_eq!(session.call("hidden").await["error"]["code"], -32602);
         session.call(&format!("{b}two")).await;
         assert_eq!(session.call("hidden").await["result"]["member"], "/b");
+        drop(session);
+        let mut session = world.connect().await; // a takeover
+        assert_eq!(session.call("hidden").await["result"]["member"], "/b");
         session.call(&format!("{a}one")).await;
         assert_eq!(session.call("hidden").await["error"]["code"], -32602);
-        assert_eq!(["/a", "/b"].map(|path| world.received(path, "tools/call").len()), [1, 2]);
+        assert_eq!(["/a", "/b"].map(|path| world.received(path, "tools/call").len()), [1, 3]);
     }
 }

@@ -1,7 +1,7 @@
 //! Names, pages, and slow members in lists.
 
 use crate::world::{SECOND, Server, World, result, status, tool};
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::{ACCEPT_LANGUAGE, AUTHORIZATION, HeaderValue};
 use ringway_merge::MemberEvent;
 use serde_json::json;
 use std::sync::Arc;
@@ -283,11 +283,16 @@ async fn announced_change_causes_no_work_at_other_members() {
     let mut session = world.connect().await;
     session.tools().await;
     let counts = || ["/a", "/b"].map(|path| world.received(path, "tools/list").len());
-    for (event, quiet_lists) in [("nothing", 0), ("call", 1), ("token", 1), ("minute", 1), ("nothing", 0)] {
+    for (event, quiet_lists) in
+        [("nothing", 0), ("call", 1), ("token", 1), ("header", 1), ("minute", 1), ("nothing", 0)]
+    {
         match event {
             "call" => drop(session.call("quiet").await),
             "token" => {
                 Arc::make_mut(&mut session.headers).insert(AUTHORIZATION, HeaderValue::from_static("new"))
+            }
+            "header" => {
+                Arc::make_mut(&mut session.headers).insert(ACCEPT_LANGUAGE, HeaderValue::from_static("de"))
             }
             "minute" => tokio::time::sleep(60 * SECOND).await,
             _ => {}
@@ -302,4 +307,16 @@ async fn announced_change_causes_no_work_at_other_members() {
     let before = counts();
     session.tools().await;
     assert_eq!(counts(), before.map(|count| count + 1), "the client's own request reaches all members");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_missed_a_short_deadline_gets_a_longer_one() {
+    let slow = Server::with_tools("", &["slow"]).delay("initialize", 3);
+    let world = World::new([slow, Server::with_tools("", &["quick"])]);
+    world.configure(&["/a", "/b"], "list_timeout = '1s'");
+    let mut first = world.connect().await;
+    assert_eq!(first.tools().await, ["quick"]);
+    first.messages_after(1).await;
+    world.configure(&["/a", "/b"], "list_timeout = '20s'");
+    assert_eq!(world.connect_anew().await.tools().await, ["slow", "quick"]);
 }
