@@ -40,6 +40,9 @@ pub(super) fn print(cluster: &LocalCluster, routes: &[Arc<Route>], server: &Serv
     let [first_url, last_url] =
         [first, last].map(|node| shell_quote(&(node.origin() + path)) + &credentials_flag(auth));
     print_requests(first_name, &first_url, last_name, &last_url, server.is_empty());
+    // The full path works in another terminal, even if a launcher such as uvx has changed this one's PATH.
+    let program =
+        shell_quote(&std::env::current_exe().unwrap_or_else(|_| "ringway".into()).to_string_lossy());
     println!(
         r#"
 Ask any node which node owns it, and why:
@@ -64,7 +67,6 @@ Ctrl-C ends the demo.
         seed = first.peer_address(),
         first_admin = first.admin_url(),
         last_admin = last.admin_url(),
-        program = std::env::args().next().unwrap_or_else(|| "ringway".to_owned()),
     );
 }
 
