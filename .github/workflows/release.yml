@@ -13,7 +13,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
         with:
@@ -23,6 +23,9 @@ jobs:
         with:
           toolchain: 1.95.0
           components: llvm-tools # for deploy/build-with-profile
+      - uses: actions/setup-python@v6 # for the wheel
+        with:
+          python-version: "3.11"
       - run: deploy/release build
         env:
           SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
