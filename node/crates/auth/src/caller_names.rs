@@ -29,6 +29,9 @@ impl CallerNames {
             return;
         }
         let mut names = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if names.peek(&caller).is_some_and(is_current) {
+            return; // another request has taken the lock first
+        }
         names.put(
             caller,
             CallerName {
