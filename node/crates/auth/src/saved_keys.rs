@@ -50,8 +50,8 @@ impl SavedKeys {
             "the file belongs to another user"
         );
         anyhow::ensure!(
-            metadata.modified()?.elapsed().unwrap_or_default() <= AGE_MAX,
-            "they are more than a day old"
+            metadata.modified()?.elapsed().is_ok_and(|age| age <= AGE_MAX),
+            "the file is more than a day old, or is dated in the future"
         );
         let mut json = Vec::new();
         file.read_to_end(&mut json).await?;
@@ -73,6 +73,8 @@ mod tests {
         assert!(own.load().await.is_ok() && other.load().await.is_err());
         std::fs::File::open(&own.0)?.set_modified(std::time::SystemTime::now() - 2 * AGE_MAX)?;
         assert!(own.load().await.is_err());
+        std::fs::File::open(&own.0)?.set_modified(std::time::SystemTime::now() + AGE_MAX)?;
+        assert!(own.load().await.is_err(), "the age is unknown after the clock was set back");
         Ok(())
     }
 }
