@@ -125,7 +125,10 @@ pub fn known_ids(states: &States) -> Vec<StateId> {
 /// Returns the newest head if it predates this process, and a later head can exist only if the disks are outdated. That
 /// excludes takeovers: after an ordinary takeover, the backup may have a later version that the former owner has never
 /// acknowledged.
-pub(super) fn resumed_head(states: &States, survey: &StateSurvey) -> Option<StateHead> {
+///
+/// A later claim may stem from such an owner, or from a mere read. If the backup `is_unknown`, the claim is taken for a
+/// read: a wrong resumption only reports a fork, whereas a missing one supersedes newer data.
+pub(super) fn resumed_head(states: &States, survey: &StateSurvey, is_unknown: bool) -> Option<StateHead> {
     let head = survey.newest().filter(|head| predates_start(states, head) && has_content(head))?;
     let has_copy =
         |stored: &StoredMetadata| stored.has_data || (stored.head.is_some() && head.root.is_none());
@@ -134,7 +137,7 @@ pub(super) fn resumed_head(states: &States, survey: &StateSurvey) -> Option<Stat
     let is_unclaimed = survey.latest_claim().is_none_or(|claim| {
         claim.term == head.version.term || head.holders.iter().all(|name| *name == claim.by)
     });
-    (head.holders.iter().all(is_holder) && is_unclaimed).then(|| head.clone())
+    (head.holders.iter().all(is_holder) && (is_unclaimed || is_unknown)).then(|| head.clone())
 }
 
 pub fn confirm_deletion(states: &States, id: StateId) {

@@ -285,7 +285,8 @@ impl States {
         }
         let term = self.next_term(survey.term().max(advice.snapshot().map_or(0, |snapshot| snapshot.term())));
         let mut head = self.initial_head(&survey, mode, term, &advice)?;
-        let resumed = offsite::resumed_head(self, &survey).filter(|_| !advice.is_outdated());
+        let is_unchecked = matches!(advice, Advice::Unknown);
+        let resumed = offsite::resumed_head(self, &survey, is_unchecked).filter(|_| !advice.is_outdated());
         let surveyed = survey.newest().map(|head| head.version);
         let is_takeover = survey.may_hide_version();
 
@@ -302,7 +303,7 @@ impl States {
             head = self.initial_head(&survey, mode, term, &advice)?;
         }
         head.takeover_term = head.takeover_term.max(is_takeover.then_some(term));
-        head.is_unchecked = matches!(advice, Advice::Unknown);
+        head.is_unchecked = is_unchecked;
 
         if let Some(resumed) =
             resumed.filter(|old| survey.newest().is_some_and(|new| new.version == old.version))

@@ -293,3 +293,23 @@ async fn old_disks_that_were_only_read_catch_up_when_the_store_returns() {
         assert_eq!(read(&site, caller).await.ok(), Some(expected));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn old_disks_that_were_read_before_a_write_supersede_nothing() {
+    let (_, mut site) = backed_up().await;
+    let old_disks = site.cluster.copy_disks();
+    write(&site, 0, 3).await;
+    assert!(site.wait_for_uploads().await);
+    site.kill(NODES).await;
+    site.cluster.replace_disks(&old_disks, NODES);
+    site.network().is_down = true;
+    site.start(NODES).await;
+    assert_eq!(read(&site, 0).await.ok(), Some(Some(2)));
+    write(&site, 0, 4).await;
+
+    site.network().is_down = false;
+    assert!(site.wait_for_uploads().await);
+    assert_eq!(site.node(0).list(true).await.expect("a list").problems.len(), 1, "the state has forked");
+    site.replace().await;
+    assert_eq!(read(&site, 0).await.ok(), Some(Some(3)));
+}
