@@ -6,13 +6,13 @@ use crate::cluster::Cluster;
 use crate::newer_version::runs_at_least;
 use proto::id::NodeRef;
 use proto::wire::{Phase, StoreLists};
-use ringway_merge::{Catalog, Gateway, ListPrefetches};
+use ringway_merge::{Gateway, ListCache, ListPrefetches};
 use ringway_peer::{FrameReader, Peers};
 use ringway_runtime::Backoff;
 use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -23,9 +23,8 @@ const BATCH_TIME: Duration = Duration::from_millis(10);
 const ATTEMPTS_MAX: usize = 8;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How often a node checks for a configuration reload. Also the time that other nodes get to send their lists before a
-/// new node prefetches any.
-const POLL_EVERY: Duration = Duration::from_secs(1);
+/// The time that other nodes get to send their lists before this node prefetches any.
+const PREFETCH_DELAY: Duration = Duration::from_secs(1);
 /// How often unchanged routes are checked for missing or old lists.
 const CHECK_EVERY: Duration = Duration::from_secs(600);
 /// How long prefetching lists may delay a new node's readiness. Worth waiting for, since some agents never refresh
@@ -74,11 +73,11 @@ async fn replicate_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, peers: &
 }
 
 async fn send(gateway: Arc<dyn Gateway>, peers: Arc<Peers>, to: NodeRef, address: SocketAddr) {
-    let mut changes = gateway.catalog().watch();
+    let mut changes = gateway.list_cache().watch();
     let mut sent = None;
     loop {
         let latest = *changes.borrow_and_update();
-        for entry in gateway.catalog().export(sent.replace(latest)) {
+        for entry in gateway.list_cache().export(sent.replace(latest)) {
             let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
             for _ in 0..ATTEMPTS_MAX {
                 if peers.store_lists(to, address, &entry).await.is_some() {
@@ -95,51 +94,58 @@ async fn send(gateway: Arc<dyn Gateway>, peers: Arc<Peers>, to: NodeRef, address
 }
 
 /// Stores the entry that begins with `first`. Returns `None` if the entry is incomplete or unreadable.
-pub(crate) async fn receive(catalog: &Catalog, first: StoreLists, mut reader: FrameReader) -> Option<()> {
+pub(crate) async fn receive(
+    list_cache: &ListCache,
+    first: StoreLists,
+    mut reader: FrameReader,
+) -> Option<()> {
     let StoreLists { part: mut entry, mut has_more } = first;
     while has_more && entry.len() < StoreLists::TOTAL_LEN_MAX {
         let next: StoreLists = reader.read_frame().await.ok()?.read().ok()?;
         entry.extend(next.part);
         has_more = next.has_more;
     }
-    catalog.import(&entry).ok()
+    list_cache.import(&entry).ok()
 }
 
-/// Prefetches the members' lists while this node is the one chosen to do so, and marks the catalog as warm when the
+/// Prefetches the members' lists while this node is the one chosen to do so, and marks the cache as warm when the
 /// first round is done or has timed out.
 async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends: &Backends) {
     let mut warm_up_end = Instant::now() + WARM_UP_MAX;
     let mut probed_count = 0;
     let mut prefetches = ListPrefetches::default();
-    let mut checked_routes = Weak::new();
-    let mut next_check = Instant::now();
+    let (mut reloads, mut topologies) = (gateway.watch_routes(), cluster.watch_topology());
     loop {
-        periodic::sleep(POLL_EVERY).await;
+        periodic::sleep(PREFETCH_DELAY).await;
         if !cluster.is_leased() {
             continue;
         }
 
         let routes = backends.served_routes();
-        let is_due = Instant::now() >= next_check || !checked_routes.ptr_eq(&Arc::downgrade(&routes));
-        if is_due && is_preparing_node(cluster) {
+        if is_preparing_node(cluster) {
             for (index, route) in routes.iter().enumerate() {
                 if !routes.is_former(index) {
                     prefetches.start(gateway, route);
                 }
             }
-            checked_routes = Arc::downgrade(&routes);
-            next_check = Instant::now() + CHECK_EVERY;
+        }
+
+        if gateway.list_cache().is_warm() {
+            tokio::select! {
+                Ok(()) = reloads.changed() => {}
+                Ok(()) = topologies.changed() => {}
+                () = sleep(CHECK_EVERY) => {}
+            }
+            continue;
         }
 
         // A prefetch waits for its command's probe, which must not use up the time.
-        if !gateway.catalog().is_warm() {
-            let count = routes.iter().filter(|route| backends.probes().has_passed(route)).count();
-            if count > std::mem::replace(&mut probed_count, count) {
-                warm_up_end = Instant::now() + WARM_UP_MAX;
-            }
+        let count = routes.iter().filter(|route| backends.probes().has_passed(route)).count();
+        if count > std::mem::replace(&mut probed_count, count) {
+            warm_up_end = Instant::now() + WARM_UP_MAX;
         }
         if !prefetches.is_running() || Instant::now() >= warm_up_end {
-            gateway.catalog().set_warm();
+            gateway.list_cache().set_warm();
         }
     }
 }

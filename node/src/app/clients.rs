@@ -85,8 +85,8 @@ impl ClientService {
 
 /// Connects merged routes to the front, which serves their requests to member routes.
 fn connect_merged_routes(front: &Arc<ArcSwap<Front>>, components: &Components, tasks: &mut Tasks) {
-    let Components { cluster, peers, backends, sessions, queries, catalog, .. } = components;
-    let gateway = Arc::new(MemberGateway::new(front.clone(), queries.clone(), catalog.clone()));
+    let Components { cluster, peers, backends, sessions, queries, list_cache, .. } = components;
+    let gateway = Arc::new(MemberGateway::new(front.clone(), queries.clone(), list_cache.clone()));
     front.load().set_member_gateway(gateway.clone());
 
     let lists = known_lists::run(gateway.clone(), cluster.clone(), peers.clone(), backends.clone());

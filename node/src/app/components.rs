@@ -19,7 +19,7 @@ use proto::id::SealKeys;
 use proto::wire::NodeInfo;
 use ringway_backup::Repository;
 use ringway_config::{Config, ServedRoutes};
-use ringway_merge::Catalog;
+use ringway_merge::ListCache;
 use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_peer::{PeerEndpoint, Peers};
@@ -92,7 +92,7 @@ pub(super) struct Components {
     pub(super) sessions: Arc<Sessions>,
     pub(super) router: Arc<Router>,
     pub(super) queries: Arc<ClusterQueries>,
-    pub(super) catalog: Arc<Catalog>,
+    pub(super) list_cache: Arc<ListCache>,
     pub(super) offsite: Option<Arc<Offsite>>,
     pub(super) backup_fingerprint: ringway_gossip::Fingerprints,
     pub(super) drain_signal: Arc<DrainSignal>,
@@ -172,7 +172,7 @@ impl Components {
             sessions,
             router: Arc::new(router),
             queries,
-            catalog: Arc::default(),
+            list_cache: Arc::default(),
             offsite,
             backup_fingerprint: crate::config_drift::of_backup(config.backup.as_ref()),
             drain_signal,

@@ -87,7 +87,7 @@ impl PeerService {
             background_tasks: requests.clone(),
             draining: streams.clone(),
             calls: Arc::default(),
-            catalog: components.catalog.clone(),
+            list_cache: components.list_cache.clone(),
         };
 
         let acceptor = PeerAcceptor {

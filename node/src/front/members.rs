@@ -15,9 +15,7 @@ use ringway_auth::tool_access::{Access, decide_access};
 use ringway_config::{Route, ServedRoutes};
 use ringway_http::response::Response;
 use ringway_log::RequestContext;
-use ringway_merge::{
-    BoxFuture, CallerRejected, Catalog, Gateway, MemberEvent, MemberRequest, Stalls, can_prepare,
-};
+use ringway_merge::{BoxFuture, CallerRejected, Gateway, ListCache, MemberEvent, MemberRequest, can_prepare};
 use ringway_metrics::MemberLabels;
 use ringway_text::escape_unprintable;
 use std::sync::Arc;
@@ -27,17 +25,16 @@ use tokio::sync::watch;
 pub(crate) struct MemberGateway {
     front: Arc<ArcSwap<Front>>,
     queries: Arc<ClusterQueries>,
-    catalog: Arc<Catalog>,
-    stalls: Stalls,
+    list_cache: Arc<ListCache>,
 }
 
 impl MemberGateway {
     pub(crate) fn new(
         front: Arc<ArcSwap<Front>>,
         queries: Arc<ClusterQueries>,
-        catalog: Arc<Catalog>,
+        list_cache: Arc<ListCache>,
     ) -> Self {
-        Self { front, queries, catalog, stalls: Stalls::default() }
+        Self { front, queries, list_cache }
     }
 }
 
@@ -97,12 +94,8 @@ impl Gateway for MemberGateway {
         Some(Box::pin(async move { _ = queries.end_session(id.nonce, &id.birth).await }))
     }
 
-    fn catalog(&self) -> &Catalog {
-        &self.catalog
-    }
-
-    fn stalls(&self) -> &Stalls {
-        &self.stalls
+    fn list_cache(&self) -> &ListCache {
+        &self.list_cache
     }
 
     fn all_nodes_support_tickets(&self) -> bool {
@@ -124,10 +117,10 @@ impl Gateway for MemberGateway {
 impl Front {
     /// Returns whether this node has just started, and still waits for the lists of merged routes' members.
     pub(crate) fn is_preparing_lists(&self) -> bool {
-        let Some(gateway) = self.merged_routes.gateway.get() else { return false };
+        let Some(gateway) = self.member_gateway.get() else { return false };
         let members = self.routes.iter().flat_map(|route| &route.members);
         let mut routes = members.filter_map(|member| self.routes.by_id(RouteId::from_path(&member.route)));
-        !gateway.catalog().is_warm() && routes.any(|route| can_prepare(route))
+        !gateway.list_cache().is_warm() && routes.any(|route| can_prepare(route))
     }
 
     async fn serve_member(self: Arc<Self>, index: Option<usize>, request: MemberRequest) -> Response {

@@ -30,7 +30,7 @@ impl Front {
         if is_offered
             && request.method == Method::POST
             && let RequestBody::Buffered(body) = &request.body
-            && let Some(gateway) = self.merged_routes.gateway.get()
+            && let Some(gateway) = self.member_gateway.get()
         {
             let client = Client {
                 gateway: gateway.clone(),
@@ -39,7 +39,7 @@ impl Front {
                 address: request.client_ip,
             };
             if let Some(response) =
-                self.merged_routes.server.serve(client, Arc::new(request.headers.clone()), body).await
+                ringway_merge::serve_sessionless(client, Arc::new(request.headers.clone()), body).await
             {
                 return Ok(response);
             }

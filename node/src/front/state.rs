@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use ringway_config::{Config, ServedRoutes};
 use ringway_http::via::Via;
 use ringway_log::AuditTrail;
-use ringway_merge::{Gateway, SessionlessServer};
+use ringway_merge::Gateway;
 use ringway_metrics::{Metrics, RequestCounters};
 use ringway_traces::Traces;
 use std::net::SocketAddr;
@@ -43,15 +43,8 @@ pub(crate) struct Front {
     pub(super) background_tasks: TaskTracker,
     /// Tracks the replies to HTTP+SSE clients' messages.
     pub(super) replies: Arc<ReplyTracker>,
-    pub(super) merged_routes: Arc<SessionlessMergedRoutes>,
-}
-
-/// Serves merged routes to clients without sessions.
-#[derive(Debug, Default)]
-pub(crate) struct SessionlessMergedRoutes {
     /// Set after the front has been built, since the gateway needs the front.
-    pub(super) gateway: OnceLock<Arc<dyn Gateway>>,
-    pub(super) server: SessionlessServer,
+    pub(super) member_gateway: Arc<OnceLock<Arc<dyn Gateway>>>,
 }
 
 /// The components that a [`Front`] is built from.
@@ -89,7 +82,7 @@ impl Front {
             drain_signal: parts.drain_signal,
             background_tasks: parts.background_tasks,
             replies: Arc::default(),
-            merged_routes: Arc::default(),
+            member_gateway: Arc::default(),
         }
     }
 
@@ -103,7 +96,7 @@ impl Front {
 
     /// Sets the gateway through which sessionless requests to merged routes reach their members.
     pub(crate) fn set_member_gateway(&self, gateway: Arc<dyn Gateway>) {
-        self.merged_routes.gateway.get_or_init(|| gateway);
+        self.member_gateway.get_or_init(|| gateway);
     }
 
     /// Replaces the `current` front with one for a new configuration, and notifies open streams.
@@ -144,7 +137,7 @@ impl Front {
             drain_signal: self.drain_signal.clone(),
             background_tasks: self.background_tasks.clone(),
             replies: self.replies.clone(),
-            merged_routes: self.merged_routes.clone(),
+            member_gateway: self.member_gateway.clone(),
         }
     }
 }

@@ -21,7 +21,7 @@ use proto::wire::{
 };
 use ringway_http::file_body::file_body;
 use ringway_log::session_history;
-use ringway_merge::Catalog;
+use ringway_merge::ListCache;
 use ringway_peer::{Frame, FrameError, FrameReader, FrameWriter, Handler, copy_frames};
 use ringway_runtime::out_of_line;
 use ringway_state::FrameLink;
@@ -49,7 +49,7 @@ pub(crate) struct PeerRequests {
     /// Cancelled when the node drains, to end endless streams.
     pub(crate) draining: CancellationToken,
     pub(crate) calls: Arc<CallDedup>,
-    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) list_cache: Arc<ListCache>,
 }
 
 impl PeerRequests {
@@ -193,7 +193,7 @@ impl Handler for PeerRequests {
             return out_of_line(|| send_folder(writer, archive)).await;
         }
         if let Ok(first) = frame.read::<StoreLists>() {
-            return match out_of_line(|| known_lists::receive(&self.catalog, first, reader)).await {
+            return match out_of_line(|| known_lists::receive(&self.list_cache, first, reader)).await {
                 Some(()) => respond(writer, &ListsStored {}).await,
                 None => writer.reset(StreamCode::Malformed),
             };

@@ -143,7 +143,7 @@ impl Host {
         }
 
         let support = self.probes.session_support(launch, time_max).await;
-        if support == SessionSupport::Unknown {
+        if matches!(support, SessionSupport::Unknown | SessionSupport::Pending) {
             if self.children.health(&launch.route, &launch.command).recent_start_failure().await.is_some() {
                 return Err(UNREACHABLE);
             }

@@ -1,7 +1,7 @@
 //! Remembers the tool and prompt names of unavailable members, so that calls of these names are not sent to another
 //! member.
 
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::names::NameFilter;
 use std::collections::VecDeque;
 

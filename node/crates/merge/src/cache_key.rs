@@ -1,10 +1,10 @@
 //! Decides which sessions may share a member's cached lists.
 
-use crate::catalog::ListCacheKey;
 use crate::context::Context;
 use crate::gateway::Client;
+use crate::list_cache::ListCacheKey;
 use crate::probes::Probe;
-use crate::timers::{FACT_AGE_MAX, HTTP_AGE_MAX, STDIO_AGE_MAX};
+use crate::timers::{AGE_MAX, FACT_AGE_MAX, STDIO_AGE_MAX};
 use hyper::Method;
 use hyper::header::AUTHORIZATION;
 use proto::id::RouteId;
@@ -12,6 +12,10 @@ use ringway_config::{Route, SharedSettings, ToolRule};
 use ringway_http::headers::Headers;
 use ringway_mcp::value_at;
 use std::sync::Arc;
+
+/// Hashes a sequence of parts, such that their boundaries count.
+#[derive(Default)]
+pub(crate) struct KeyHasher(blake3::Hasher);
 
 impl ListCacheKey {
     /// Returns the key under which this session finds a member's cached lists, or `None` if the member's
@@ -40,41 +44,44 @@ impl ListCacheKey {
 
     /// Hashes the member's settings, the `params` of `initialize`, and the caller if `caller_headers` are given.
     fn new(client: &Client, route: &Arc<Route>, params: &str, caller_headers: Option<&Arc<Headers>>) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);
-
+        let mut hasher = KeyHasher::default();
         let SharedSettings { routes, rules } = SharedSettings::new(std::slice::from_ref(route));
         for settings in [&client.route.path, &routes, &rules, &ringway_text::join_list(&route.upstreams)] {
-            add(settings.as_bytes());
+            hasher.add(settings);
         }
-        add(params.as_bytes());
+        hasher.add(params);
         if let Some(headers) = caller_headers {
-            describe_caller(client, &route.path, headers, &mut add);
+            hasher.add_caller(client, &route.path, headers);
         }
 
-        let age_max = if route.command().is_some() { STDIO_AGE_MAX } else { HTTP_AGE_MAX };
-        Self { digest: hasher.finalize(), age_max }
+        let age_max = if route.command().is_some() { STDIO_AGE_MAX } else { AGE_MAX };
+        Self { digest: hasher.finish(), age_max }
     }
 }
 
-/// Calls `add` with each value that a member's route or server can learn about the caller.
-pub(crate) fn describe_caller(
-    client: &Client,
-    member: &str,
-    headers: &Arc<Headers>,
-    mut add: impl FnMut(&[u8]),
-) {
-    add(&client.principal.0);
-    add(client.address.map(|address| address.to_string()).unwrap_or_default().as_bytes());
-    let passed = client.request(Method::POST, member, None, headers).headers;
-    // A token's scopes and claims count even if the member does not get the token.
-    let tokens = headers.iter().filter(|(name, _)| name.as_str() == AUTHORIZATION.as_str());
-    let mut fields: Vec<_> = passed.iter().chain(tokens).collect();
-    fields.retain(|(name, _)| !matches!(name.as_str(), "traceparent" | "tracestate" | "via"));
-    fields.sort_by_key(|&(name, _)| name.as_str());
-    for (name, value) in fields {
-        add(name.as_bytes());
-        add(value.as_bytes());
+impl KeyHasher {
+    pub(crate) fn add(&mut self, part: impl AsRef<[u8]>) -> &mut Self {
+        self.0.update(&part.as_ref().len().to_le_bytes()).update(part.as_ref());
+        self
+    }
+
+    /// Adds each value that a member's route or server can learn about the caller.
+    pub(crate) fn add_caller(&mut self, client: &Client, member: &str, headers: &Arc<Headers>) -> &mut Self {
+        self.add(client.principal.0)
+            .add(client.address.map(|address| address.to_string()).unwrap_or_default());
+        let passed = client.request(Method::POST, member, None, headers).headers;
+        // A token's scopes and claims count even if the member does not get the token.
+        let tokens = headers.iter().filter(|(name, _)| name.as_str() == AUTHORIZATION.as_str());
+        let mut fields: Vec<_> = passed.iter().chain(tokens).collect();
+        fields.retain(|(name, _)| !matches!(name.as_str(), "traceparent" | "tracestate" | "via"));
+        fields.sort_by_key(|&(name, _)| name.as_str());
+        fields
+            .into_iter()
+            .fold(self, |hasher, (name, value)| hasher.add(name.as_bytes()).add(value.as_bytes()))
+    }
+
+    pub(crate) fn finish(&self) -> blake3::Hash {
+        self.0.finalize()
     }
 }
 

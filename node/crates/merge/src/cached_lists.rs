@@ -1,8 +1,8 @@
-//! Answers for a member that has not been opened, from the cached lists in the node's [catalog](crate::catalog).
+//! Answers for a member that has not been opened, from the node's [cache](crate::list_cache).
 
 use crate::capabilities;
-use crate::catalog::{Entry, ListCacheKey};
-use crate::list_cache::{ListItems, ListKind};
+use crate::list_cache::{Entry, ListCacheKey};
+use crate::list_items::{ListItems, ListKind};
 use crate::member::{Member, SessionState};
 use crate::names::NameFilter;
 use crate::probes::{self, Probe};
@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Member {
-    /// Initializes a new member from cached data. The member stays idle if the catalog or an earlier merger knows its
+    /// Initializes a new member from cached data. The member stays idle if the cache or an earlier merger knows its
     /// capabilities.
-    pub(crate) fn init_from_catalog(&self) {
+    pub(crate) fn init_from_cache(&self) {
         let context = &self.context;
         let cache_key = ListCacheKey::for_session(context, &self.path, &context.latest_headers());
         let entry = cache_key.and_then(|cache_key| {
-            context.client.gateway.catalog().get(cache_key).or_else(|| self.copy_prepared_lists(cache_key))
+            context.client.gateway.list_cache().get(cache_key).or_else(|| self.copy_prepared_lists(cache_key))
         });
 
         self.entry.locked().clone_from(&entry);
@@ -49,7 +49,7 @@ impl Member {
 
     fn prepared_entry(&self, probe: Probe) -> Option<Entry> {
         let client = &self.context.client;
-        client.gateway.catalog().get(ListCacheKey::for_prepared_lists(client, &self.path, probe)?)
+        client.gateway.list_cache().get(ListCacheKey::for_prepared_lists(client, &self.path, probe)?)
     }
 
     /// Copies the prepared lists to a new cache key, if the member would list the same items for this client.
@@ -59,11 +59,11 @@ impl Member {
         if !probes::would_get_minimal_lists(self.context.initialize.get()?, &minimal, &full) {
             return None;
         }
-        Some(self.context.client.gateway.catalog().insert_copy(cache_key, minimal))
+        Some(self.context.client.gateway.list_cache().insert_copy(cache_key, minimal))
     }
 
-    /// Uses the [prepared](crate::preparation) lists until a starting member sends its own, if the member took at least
-    /// `start_time_min` to start for the preparation. Returns whether the lists are used.
+    /// Uses the [prepared](crate::prefetch) lists until a starting member sends its own, if the member took at least
+    /// `start_time_min` to start for the prefetch. Returns whether the lists are used.
     pub(crate) fn use_prepared_lists(&self, start_time_min: Duration) -> bool {
         let Some(entry) = self.prepared_entry(Probe::Minimal) else { return false };
         if entry.cached.borrow().start_time < start_time_min
@@ -83,8 +83,8 @@ impl Member {
         true
     }
 
-    /// Updates the session's list from the catalog. Returns whether the member need not be asked.
-    pub(crate) fn load_list_from_catalog(&self, kind: ListKind, headers: &Arc<Headers>) -> bool {
+    /// Updates the session's list from the cache. Returns whether the member need not be asked.
+    pub(crate) fn load_list_from_cache(&self, kind: ListKind, headers: &Arc<Headers>) -> bool {
         self.expected_capabilities.locked().is_some()
             && self.current_entry(headers).is_some_and(|entry| self.copy_list(&entry, kind))
     }
@@ -93,7 +93,7 @@ impl Member {
         self.current_entry(headers).is_some_and(|entry| entry.cached.borrow().lists[kind as usize].is_some())
     }
 
-    /// Returns the catalog's list, for a session that has lost its own copy in a takeover.
+    /// Returns the cache's list, for a session that has lost its own copy in a takeover.
     pub(crate) fn shared_list(&self, kind: ListKind, headers: &Arc<Headers>) -> Option<ListItems> {
         let items = self.current_entry(headers)?.cached.borrow().lists[kind as usize].clone()?;
         self.remember_names(kind, &items);
@@ -117,7 +117,7 @@ impl Member {
         None
     }
 
-    /// Copies a list from the catalog into the session. Returns whether the list is known and up to date.
+    /// Copies a list from the cache into the session. Returns whether the list is known and up to date.
     fn copy_list(&self, entry: &Entry, kind: ListKind) -> bool {
         if self.entry.locked().is_some() && entry.claim_check() {
             self.wake();
@@ -133,7 +133,7 @@ impl Member {
         !cached.is_doubtful[kind as usize]
     }
 
-    /// Marks the catalog's list as stale, so that the next session fetches it. Does nothing if the catalog's list
+    /// Marks the cache's list as stale, so that the next session fetches it. Does nothing if the cache's list
     /// equals `seen`.
     pub(crate) fn mark_shared_list_stale(&self, kind: ListKind, seen: Option<&ListItems>) {
         let Some(entry) = &*self.entry.locked() else { return };

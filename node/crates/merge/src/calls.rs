@@ -1,13 +1,13 @@
 //! Serves a client's request that goes to a single member, and `logging/setLevel`, which goes to all members.
 
 use crate::context::{Context, Outgoing};
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::member::{Member, Mount, SessionState};
 use crate::member_by_key::ScopedKey;
 use crate::reply::{ErrorResponse, Failure};
 use crate::resolve::{self, Unresolved};
 use crate::sessionless::exchange::Exchange;
-use crate::timers::{LOG_LEVEL_WAIT, SET_LEVEL_TIMEOUT, SET_LEVEL_WAIT};
+use crate::timers::{BLOCKING_MESSAGE_WAIT, MESSAGE_TIMEOUT, SET_LEVEL_WAIT};
 use crate::{marks, member_ids, task_ids, tickets};
 use proto::id::RouteId;
 use proto::wire::{MemberSession, Reason};
@@ -162,7 +162,7 @@ impl Call {
         for mount in self.mounts.iter().filter(|mount| mount.member.is_open_with(MemberSession::LOGGING)) {
             let member = mount.member.clone();
             member.lacks_log_level.store(true, Ordering::SeqCst);
-            requests.spawn(async move { member.send_log_level(SET_LEVEL_TIMEOUT).await });
+            requests.spawn(async move { member.send_log_level(MESSAGE_TIMEOUT).await });
         }
         let _ = timeout(SET_LEVEL_WAIT, async { while requests.join_next().await.is_some() {} }).await;
         requests.detach_all();
@@ -207,7 +207,7 @@ impl Call {
         }
 
         member.prepare_for_call().await;
-        member.send_log_level(LOG_LEVEL_WAIT).await;
+        member.send_log_level(BLOCKING_MESSAGE_WAIT).await;
 
         let _token = self.assign(member);
         let json = member.client_tasks.for_member(marks::remove(json, &member.path), &member.path);

@@ -3,7 +3,8 @@
 use crate::absent::AbsentMembers;
 use crate::gateway::{Client, MemberEvent};
 use crate::ledger::Ledger;
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
+use crate::lists::Freshness;
 use crate::member_by_key::MemberByKey;
 use crate::sessionless::envelope::Envelope;
 use ringway_http::headers::Headers;
@@ -131,19 +132,25 @@ impl Context {
 
     /// Sends a message to the client.
     pub(crate) async fn send(&self, json: Message) {
-        for kind in ListKind::ALL.into_iter().filter(|kind| kind.change_notification() == json.method()) {
-            let count = &mut self.announcements.locked()[kind as usize];
-            *count = count.saturating_add(1);
-        }
+        self.count_announcement(json.method());
         if let Some(output) = self.output.upgrade() {
             let _ = output.send(json).await;
         }
     }
 
-    /// Returns whether a list request follows a `list_changed`. Each notification accounts for one request.
-    pub(crate) fn take_announcement(&self, kind: ListKind) -> bool {
+    /// Records that the client gets a notification.
+    pub(crate) fn count_announcement(&self, method: Method) {
+        for kind in ListKind::changed_by(method) {
+            let count = &mut self.announcements.locked()[kind as usize];
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Returns how fresh the answer to a list request must be. Each `list_changed` accounts for one request.
+    pub(crate) fn take_freshness(&self, kind: ListKind) -> Freshness {
         let count = &mut self.announcements.locked()[kind as usize];
-        std::mem::replace(count, count.saturating_sub(1)) > 0
+        let is_announced = std::mem::replace(count, count.saturating_sub(1)) > 0;
+        if is_announced { Freshness::Announced } else { Freshness::Fetched }
     }
 
     /// Reports an event to operators.

@@ -1,8 +1,7 @@
 //! The interface to the node, and the HTTP requests that members get.
 
-use crate::catalog::Catalog;
-use crate::stalls::Stalls;
-use crate::timers::{DELETE_TIMEOUT, LIST_TIMEOUT_DEFAULT};
+use crate::list_cache::ListCache;
+use crate::timers::{LIST_TIMEOUT_DEFAULT, MESSAGE_TIMEOUT};
 use bytes::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, StatusCode};
@@ -48,10 +47,7 @@ pub trait Gateway: Debug + Send + Sync {
     fn end_stdio_session(&self, session: &MemberSession) -> Option<BoxFuture<()>>;
 
     /// Returns this node's cache of the members' lists.
-    fn catalog(&self) -> &Catalog;
-
-    /// Returns this node's record of members that have recently been slow to respond.
-    fn stalls(&self) -> &Stalls;
+    fn list_cache(&self) -> &ListCache;
 
     /// Returns whether all nodes can resume a call from a ticket. Only then does a merger emit checkpoints.
     fn all_nodes_support_tickets(&self) -> bool {
@@ -216,7 +212,7 @@ impl Client {
     pub async fn delete(&self, session: &MemberSession, client_headers: &Arc<Headers>) {
         if session.id.is_some() {
             let request = self.request(Method::DELETE, &session.route, Some(session), client_headers);
-            let response = tokio::time::timeout(DELETE_TIMEOUT, self.gateway.send(request)).await;
+            let response = tokio::time::timeout(MESSAGE_TIMEOUT, self.gateway.send(request)).await;
             // A node refuses requests to a route that it does not know yet, but can ask the session's owner to end it.
             if response.is_ok_and(|response| response.status() == StatusCode::UNAUTHORIZED)
                 && let Some(ending) = self.gateway.end_stdio_session(session)

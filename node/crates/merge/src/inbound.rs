@@ -1,9 +1,9 @@
 //! Passes a member's requests and notifications on to the client, and answers the member's pings.
 
 use crate::context::Outgoing;
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::member::Member;
-use crate::timers::PONG_TIMEOUT;
+use crate::timers::BLOCKING_MESSAGE_WAIT;
 use crate::{marks, member_ids, task_ids};
 use proto::wire::MemberSession;
 use ringway_mcp::{Kind, Message, Method, NotificationTarget, edit};
@@ -21,7 +21,7 @@ impl Member {
         }
         let pong =
             Outgoing { json: Message::result(json.id(), "{}"), headers: self.context.latest_headers() };
-        let _ = timeout(PONG_TIMEOUT, Box::pin(self.post(session, &pong))).await;
+        let _ = timeout(BLOCKING_MESSAGE_WAIT, Box::pin(self.post(session, &pong))).await;
     }
 
     /// Sends a member's message to the client, with ids that are unique across members.
@@ -52,11 +52,7 @@ impl Member {
                 return self.pass_update(json).await;
             }
             Kind::Notification(_) => {
-                for kind in ListKind::ALL {
-                    if kind.change_notification() == method {
-                        self.invalidate(kind);
-                    }
-                }
+                self.invalidate(method);
                 &[]
             }
             // Drop unexpected responses, which the client could mistake for the response to another member's call.
@@ -78,14 +74,17 @@ impl Member {
         }
     }
 
-    fn invalidate(&self, kind: ListKind) {
-        if self.startup.borrow().is_used {
-            self.mark_shared_list_stale(kind, None);
+    /// Marks the lists as stale whose change the notification `method` announces.
+    pub(crate) fn invalidate(&self, method: Method) {
+        for kind in ListKind::changed_by(method) {
+            if self.startup.borrow().is_used {
+                self.mark_shared_list_stale(kind, None);
+            }
+            self.list(kind).send_modify(|cache| {
+                cache.is_stale = true;
+                cache.changes += 1;
+            });
         }
-        self.list(kind).send_modify(|cache| {
-            cache.is_stale = true;
-            cache.changes += 1;
-        });
     }
 
     /// Announces a change of all lists that belong to `capabilities`.

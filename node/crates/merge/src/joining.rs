@@ -2,8 +2,8 @@
 
 use crate::capabilities::TASKS;
 use crate::gateway::MemberEvent;
-use crate::list_cache::{ListKind, template_start};
-use crate::lists::{Freshness, MountList, gather};
+use crate::list_items::{ListKind, template_start};
+use crate::lists::{Freshness, MountList, await_any, gather};
 use crate::member::{Member, Mount};
 use crate::{marks, resolve};
 use bytes::Bytes;
@@ -33,6 +33,10 @@ pub(crate) async fn respond(
         if items.is_none() {
             *items = mount.member.shared_list(kind, headers);
         }
+    }
+    // The deadline keeps a slow member from withholding the others' items. An empty list of tools would help nobody.
+    if kind == ListKind::Tools && lists.iter().all(|list| items(list).next().is_none()) {
+        await_any(&mut lists, kind).await;
     }
 
     let items =

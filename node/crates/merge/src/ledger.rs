@@ -4,15 +4,12 @@
 //! session ends. The merger deletes the others when it stops.
 
 use crate::capabilities::CALLED;
+use crate::encodings::{decode_member, encode_member};
 use crate::gateway::BoxFuture;
 use proto::wire::MemberSession;
 use ringway_runtime::MutexExt;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
-
-/// The prefix that marks the record entry of a member that has not been opened. A node of 0.3.0 treats the prefixed
-/// path as an unknown member, keeps the entry, and opens the real member.
-const IDLE: &str = "idle ";
 
 type Save = Box<dyn Fn(Arc<Ledger>) -> BoxFuture<()> + Send + Sync>;
 
@@ -22,13 +19,37 @@ pub struct Ledger {
 }
 
 struct Entries {
-    current: Vec<MemberSession>,
-    recorded: Vec<MemberSession>,
+    current: Vec<LedgerEntry>,
+    recorded: Vec<LedgerEntry>,
+}
+
+#[derive(Clone, PartialEq)]
+pub(crate) struct LedgerEntry {
+    pub(crate) session: MemberSession,
+    /// Whether the member has not been opened, so that `session` holds only its capabilities and names.
+    pub(crate) is_idle: bool,
+}
+
+impl LedgerEntry {
+    fn is_idle_member(&self, member: &str) -> bool {
+        self.is_idle && self.session.route == member
+    }
+
+    fn is_session(&self, session: &MemberSession) -> bool {
+        !self.is_idle && self.session.route == session.route && self.session.id == session.id
+    }
+}
+
+impl Entries {
+    fn sessions_of(&mut self, member: &str) -> impl Iterator<Item = &mut MemberSession> {
+        self.current.iter_mut().map(|entry| &mut entry.session).filter(move |session| session.route == member)
+    }
 }
 
 impl Ledger {
     pub(crate) fn new(recorded: &[MemberSession]) -> Self {
-        let entries = Entries { current: recorded.to_vec(), recorded: recorded.to_vec() };
+        let recorded: Vec<_> = recorded.iter().map(decode_member).collect();
+        let entries = Entries { current: recorded.clone(), recorded };
         Self { entries: Mutex::new(entries), save: OnceLock::new() }
     }
 
@@ -36,7 +57,7 @@ impl Ledger {
     pub fn commit(&self) -> Vec<MemberSession> {
         let mut entries = self.entries.locked();
         entries.recorded = entries.current.clone();
-        entries.current.clone()
+        entries.current.iter().map(encode_member).collect()
     }
 
     pub fn is_bound(&self) -> bool {
@@ -52,42 +73,42 @@ impl Ledger {
     pub(crate) async fn add(self: &Arc<Self>, session: &MemberSession) {
         let mut entry = session.clone();
         entry.capabilities |= self.idle(&session.route).map_or(0, |idle| idle.capabilities & CALLED);
-        self.entries.locked().current.push(entry);
+        self.entries.locked().current.push(LedgerEntry { session: entry, is_idle: false });
         self.remove_idle(&session.route).await;
     }
 
     /// Returns the capabilities and names of a member that has not been opened.
     pub(crate) fn idle(&self, member: &str) -> Option<MemberSession> {
-        self.entries.locked().current.iter().find(|entry| is_idle(entry, member)).cloned()
+        Some(self.entries.locked().current.iter().find(|entry| entry.is_idle_member(member))?.session.clone())
     }
 
     /// Records a member that has not been opened. Call [`Self::save`] afterwards.
     pub(crate) fn add_idle(&self, member: &str, capabilities: u32) {
         if self.idle(member).is_none() {
-            let route = format!("{IDLE}{member}");
-            let entry =
+            let route = member.to_owned();
+            let session =
                 MemberSession { route, id: None, revision: String::new(), capabilities, names: Vec::new() };
-            self.entries.locked().current.push(entry);
+            self.entries.locked().current.push(LedgerEntry { session, is_idle: true });
         }
     }
 
     pub(crate) async fn remove_idle(self: &Arc<Self>, member: &str) {
-        self.entries.locked().current.retain(|entry| !is_idle(entry, member));
+        self.entries.locked().current.retain(|entry| !entry.is_idle_member(member));
         self.save().await;
     }
 
     pub(crate) async fn remove(self: &Arc<Self>, session: &MemberSession) {
-        self.entries.locked().current.retain(|other| !is_same(other, session));
+        self.entries.locked().current.retain(|entry| !entry.is_session(session));
         self.save().await;
     }
 
     pub(crate) fn is_recorded(&self, session: &MemberSession) -> bool {
-        self.entries.locked().recorded.iter().any(|other| is_same(other, session))
+        self.entries.locked().recorded.iter().any(|entry| entry.is_session(session))
     }
 
     /// Updates a member's name filter. The change needs a [`Self::save`].
     pub(crate) fn set_name_filter(&self, member: &str, names: &[u8]) {
-        for entry in self.entries.locked().current.iter_mut().filter(|entry| is_of(entry, member)) {
+        for entry in self.entries.locked().sessions_of(member) {
             entry.names = names.to_vec();
         }
     }
@@ -95,14 +116,14 @@ impl Ledger {
     /// Notes a call of a member's tool. Returns whether it is the first. The change needs a [`Self::save`].
     pub(crate) fn mark_called(&self, member: &str) -> bool {
         let mut entries = self.entries.locked();
-        let Some(entry) = entries.current.iter_mut().find(|entry| is_of(entry, member)) else { return false };
+        let Some(entry) = entries.sessions_of(member).next() else { return false };
         let is_first = !entry.offers(CALLED);
         entry.capabilities |= CALLED;
         is_first
     }
 
     pub(crate) fn is_called(&self, member: &str) -> bool {
-        self.entries.locked().current.iter().any(|entry| is_of(entry, member) && entry.offers(CALLED))
+        self.entries.locked().sessions_of(member).any(|entry| entry.offers(CALLED))
     }
 
     pub(crate) async fn save(self: &Arc<Self>) {
@@ -114,18 +135,6 @@ impl Ledger {
             save(self.clone()).await;
         }
     }
-}
-
-fn is_of(entry: &MemberSession, member: &str) -> bool {
-    entry.route == member || is_idle(entry, member)
-}
-
-fn is_idle(entry: &MemberSession, member: &str) -> bool {
-    entry.route.strip_prefix(IDLE) == Some(member)
-}
-
-fn is_same(one: &MemberSession, other: &MemberSession) -> bool {
-    one.route == other.route && one.id == other.id
 }
 
 /// Omits the session ids, which are secrets.

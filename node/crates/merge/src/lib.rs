@@ -12,13 +12,14 @@
 //! | [`resources`] | asks the members that [`uris`] finds for a resource |
 //! | [`links`], [`tasks`] | route URIs and task ids back to their member |
 //! | [`lists`], [`joining`] | fetch and join the members' lists |
-//! | [`cached_lists`] | answers for a member that is not open yet, from the node's [`catalog`] |
-//! | [`preparation`] | lists stdio members before any client connects, as two [`probes`] |
+//! | [`cached_lists`] | answers for a member that is not open yet, from the node's [`list_cache`] |
+//! | [`prefetch`] | lists stdio members before any client connects, as two [`probes`] |
 //! | [`tickets`] | lets the next merger continue a running call |
 //! | [`refusals`] | passes a member's [`challenge`] on to the client |
 //! | [`upkeep`] | opens a member's session and reads its notifications |
 //! | [`member`], [`requests`] | exchange messages with one member |
 //! | [`sessionless`] | serves clients without sessions, with the same lists, names and calls |
+//! | [`encodings`] | keeps the released forms of what other nodes read |
 //! | [`timers`] | lists every duration, with its reason |
 
 mod absent;
@@ -26,9 +27,9 @@ mod cache_key;
 mod cached_lists;
 mod calls;
 mod capabilities;
-mod catalog;
 mod challenge;
 mod context;
+mod encodings;
 mod gateway;
 mod handshake;
 mod inbound;
@@ -36,6 +37,7 @@ mod joining;
 mod ledger;
 mod links;
 mod list_cache;
+mod list_items;
 mod lists;
 mod marks;
 mod member;
@@ -45,7 +47,7 @@ mod merger;
 mod names;
 mod pages;
 mod patterns;
-mod preparation;
+mod prefetch;
 mod probes;
 mod refusals;
 mod reply;
@@ -66,11 +68,10 @@ mod upkeep;
 mod uris;
 
 pub use cache_key::can_prepare;
-pub use catalog::Catalog;
 pub use gateway::{BoxFuture, CallerRejected, Client, Gateway, MemberEvent, MemberRequest};
 pub use ledger::Ledger;
+pub use list_cache::ListCache;
 pub use merger::Merger;
-pub use preparation::ListPrefetches;
-pub use sessionless::server::SessionlessServer;
-pub use stalls::Stalls;
+pub use prefetch::ListPrefetches;
+pub use sessionless::server::serve_sessionless;
 pub use tickets::resume_request;

@@ -1,7 +1,7 @@
 //! Marks the URIs in a member's result with the member's path, so that requests for them reach the same member.
 
 use crate::calls::Call;
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::lists::{Freshness, gather};
 use crate::member::Mount;
 use crate::timers::LISTS_WAIT;

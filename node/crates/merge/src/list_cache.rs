@@ -1,119 +1,263 @@
-//! The four kinds of lists, and a session's copy of one member's list.
+//! A node's cache of what members offer, with one size limit and one eviction order for all clients.
+//!
+//! For sessions, [`startup`](crate::startup) stores an [`Entry`] per member, from which
+//! [`cached_lists`](crate::cached_lists) answers. Entries are [copied](transfer) to other nodes. For a client without a
+//! session, the cache holds a [`CallerView`], which stays on this node.
+//!
+//! Each [key](crate::cache_key) covers all that a member can learn about its client, so no list reaches another caller.
 
+mod transfer;
+
+use crate::list_items::{ListItems, ListKind, list_len};
+use crate::sessionless::session_mode::SessionMode;
+use crate::sessionless::view::CallerView;
+use crate::stalls::Stalls;
 use bytes::Bytes;
-use proto::wire::MemberSession;
-use ringway_mcp::Method;
-use std::sync::Arc;
+use lru::LruCache;
+use ringway_runtime::MutexExt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ListKind {
-    Tools,
-    Prompts,
-    Resources,
-    Templates,
+const CACHE_LEN_MAX: usize = 64 << 20;
+/// Size limit of a cached list. A longer list would evict the lists of many other members.
+const LIST_LEN_MAX: usize = 2 << 20;
+/// The memory overhead of an entry, in addition to its JSON.
+const ENTRY_LEN: usize = 1_024;
+
+/// The key of a member's cached lists. Sessions have the same key if neither the member's route nor its server can tell
+/// them apart.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct ListCacheKey {
+    pub(crate) digest: blake3::Hash,
+    pub(crate) age_max: Duration,
 }
 
-impl ListKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Tools, Self::Prompts, Self::Resources, Self::Templates];
+/// A member's `initialize` response and lists, as a new session gets them before its first call.
+#[derive(Clone)]
+pub(crate) struct CachedMemberLists {
+    pub(crate) initialize_response: Bytes,
+    pub(crate) lists: [Option<ListItems>; 4],
+    /// For each kind of list, whether the cached copy may be outdated because a session has seen or caused a change.
+    pub(crate) is_doubtful: [bool; 4],
+    /// Set instead of the lists in the entry [for all callers](ListCacheKey::for_all_callers).
+    pub(crate) session_mode: Option<SessionMode>,
+    /// How long the member took to open when its lists were prefetched.
+    pub(crate) start_time: Duration,
+    checked: Instant,
+    /// The entry's cluster-wide version number. Zero for a copy of prepared lists, which is not sent to other nodes.
+    generation: u64,
+    /// The local sequence number of this node's latest change to the entry.
+    change: u64,
+}
 
-    pub(crate) fn method(self) -> Method {
-        match self {
-            Self::Tools => Method::ListTools,
-            Self::Prompts => Method::ListPrompts,
-            Self::Resources => Method::ListResources,
-            Self::Templates => Method::ListTemplates,
+/// A cache entry: the cached lists for one key. Receivers are notified when the content of a list changes.
+#[derive(Clone)]
+pub(crate) struct Entry {
+    pub(crate) cache_key: ListCacheKey,
+    pub(crate) cached: watch::Sender<CachedMemberLists>,
+}
+
+impl Entry {
+    /// Changes the entry without notifying its receivers.
+    fn edit_without_notifying(&self, edit: impl FnOnce(&mut CachedMemberLists)) {
+        self.cached.send_if_modified(|cached| {
+            edit(cached);
+            false
+        });
+    }
+
+    /// Returns the time since the last check.
+    pub(crate) fn age(&self) -> Duration {
+        self.cached.borrow().checked.elapsed()
+    }
+
+    /// Marks a cached list as stale, so that the next session fetches it from the member.
+    pub(crate) fn mark_stale(&self, kind: ListKind) {
+        self.edit_without_notifying(|cached| cached.is_doubtful[kind as usize] = true);
+    }
+
+    /// Returns whether the entry is due for revalidation, and resets its age so that only one session revalidates it.
+    pub(crate) fn claim_check(&self) -> bool {
+        let mut is_due = false;
+        self.edit_without_notifying(|cached| {
+            is_due = cached.checked.elapsed() >= self.cache_key.age_max;
+            if is_due {
+                cached.checked = Instant::now();
+            }
+        });
+        is_due
+    }
+}
+
+/// The cached lists of all members. Drops the least recently used entries when it is full.
+pub struct ListCache {
+    entries: Mutex<Entries>,
+    pub(crate) stalls: Stalls,
+}
+
+enum Slot {
+    Lists(Entry),
+    View(Arc<CallerView>),
+}
+
+impl Slot {
+    fn entry(&self) -> Option<Entry> {
+        if let Self::Lists(entry) = self { Some(entry.clone()) } else { None }
+    }
+}
+
+struct Entries {
+    by_key: LruCache<blake3::Hash, (Slot, usize)>,
+    /// The sum of the lengths in `by_key`.
+    len: usize,
+    len_max: usize,
+    /// The sequence number of the latest local change. Changed entries are copied to other nodes.
+    changes: watch::Sender<u64>,
+    is_warm: bool,
+}
+
+/// Omits the lists, which may be private.
+impl std::fmt::Debug for ListCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ListCache")
+    }
+}
+
+impl Default for ListCache {
+    fn default() -> Self {
+        Self::with_capacity(CACHE_LEN_MAX)
+    }
+}
+
+impl ListCache {
+    /// Creates a cache of about `len_max` bytes.
+    pub fn with_capacity(len_max: usize) -> Self {
+        let entries = Entries {
+            by_key: LruCache::unbounded(),
+            len: 0,
+            len_max,
+            changes: watch::Sender::new(0),
+            is_warm: false,
+        };
+        Self { entries: Mutex::new(entries), stalls: Stalls::default() }
+    }
+
+    /// Records that the node has finished waiting for the members' first lists after its start.
+    pub fn set_warm(&self) {
+        self.entries.locked().is_warm = true;
+    }
+
+    pub fn is_warm(&self) -> bool {
+        self.entries.locked().is_warm
+    }
+
+    pub(crate) fn get(&self, cache_key: ListCacheKey) -> Option<Entry> {
+        self.entries.locked().by_key.get(&cache_key.digest)?.0.entry()
+    }
+
+    pub(crate) fn view(&self, key: blake3::Hash) -> Option<Arc<CallerView>> {
+        match &self.entries.locked().by_key.get(&key)?.0 {
+            Slot::View(view) => Some(view.clone()),
+            Slot::Lists(_) => None,
         }
     }
 
-    /// Returns the result's key that holds the items.
-    pub(crate) fn field(self) -> &'static str {
-        match self {
-            Self::Tools => "tools",
-            Self::Prompts => "prompts",
-            Self::Resources => "resources",
-            Self::Templates => "resourceTemplates",
+    /// Stores a view, or updates its size. Running requests keep a view that is dropped to make room.
+    pub(crate) fn store_view(&self, key: blake3::Hash, view: Arc<CallerView>, len: usize) {
+        self.entries.locked().put(key, Slot::View(view), len);
+    }
+
+    pub(crate) fn remove_view(&self, key: blake3::Hash) {
+        let mut entries = self.entries.locked();
+        entries.len -= entries.by_key.pop(&key).map_or(0, |(_, len)| len);
+    }
+
+    /// Changes or creates an entry, without notifying its sessions.
+    pub(crate) fn update(&self, cache_key: ListCacheKey, edit: impl FnOnce(&mut CachedMemberLists)) -> Entry {
+        let mut entries = self.entries.locked();
+        let entry = entries.get_or_create(cache_key);
+        entry.edit_without_notifying(edit);
+        entries.publish(&entry);
+        entry
+    }
+
+    /// Stores a copy of the `prepared` lists under `cache_key`, unless that key has lists of its own.
+    pub(crate) fn insert_copy(&self, cache_key: ListCacheKey, prepared: CachedMemberLists) -> Entry {
+        let mut entries = self.entries.locked();
+        let entry = entries.get_or_create(cache_key);
+        entry.edit_without_notifying(|cached| {
+            if cached.generation == 0 {
+                *cached = CachedMemberLists { generation: 0, change: 0, ..prepared };
+            }
+        });
+        entries.store(&entry);
+        entry
+    }
+
+    pub(crate) fn set_list(&self, entry: &Entry, kind: ListKind, items: &ListItems) {
+        let items = (list_len(items) <= LIST_LEN_MAX).then(|| items.clone());
+        entry.cached.send_if_modified(|cached| {
+            if kind == ListKind::Tools {
+                cached.checked = Instant::now();
+            }
+            cached.is_doubtful[kind as usize] = false;
+            let list = &mut cached.lists[kind as usize];
+            let has_changed = list.is_some() && *list != items;
+            *list = items;
+            has_changed
+        });
+        self.entries.locked().publish(entry);
+    }
+}
+
+impl Entries {
+    fn get_or_create(&mut self, cache_key: ListCacheKey) -> Entry {
+        self.by_key.get(&cache_key.digest).and_then(|(slot, _)| slot.entry()).unwrap_or_else(|| {
+            let cached = CachedMemberLists {
+                initialize_response: Bytes::new(),
+                lists: Default::default(),
+                is_doubtful: [false; 4],
+                session_mode: None,
+                checked: Instant::now(),
+                start_time: Duration::ZERO,
+                generation: 0,
+                change: 0,
+            };
+            Entry { cache_key, cached: watch::Sender::new(cached) }
+        })
+    }
+
+    /// Stores an entry that this node has changed.
+    fn publish(&mut self, entry: &Entry) {
+        self.store(entry);
+        self.changes.send_modify(|change| {
+            *change += 1;
+            entry.edit_without_notifying(|cached| {
+                cached.generation += 1;
+                cached.change = *change;
+            });
+        });
+    }
+
+    /// Stores an entry with its current size.
+    fn store(&mut self, entry: &Entry) {
+        let cached = entry.cached.borrow();
+        let len = ENTRY_LEN
+            + cached.initialize_response.len()
+            + cached.lists.iter().flatten().map(list_len).sum::<usize>();
+        self.put(entry.cache_key.digest, Slot::Lists(entry.clone()), len);
+    }
+
+    /// Drops the least recently used slots to make room.
+    fn put(&mut self, key: blake3::Hash, slot: Slot, len: usize) {
+        self.len += len;
+        self.len -= self.by_key.put(key, (slot, len)).map_or(0, |(_, len)| len);
+        while self.len > self.len_max
+            && let Some((_, (_, len))) = self.by_key.pop_lru()
+        {
+            self.len -= len;
         }
     }
-
-    /// Returns the key that identifies an item.
-    pub(crate) fn key(self) -> &'static str {
-        match self {
-            Self::Tools | Self::Prompts => "name",
-            Self::Resources => "uri",
-            Self::Templates => "uriTemplate",
-        }
-    }
-
-    pub(crate) fn has_prefixes(self) -> bool {
-        matches!(self, Self::Tools | Self::Prompts)
-    }
-
-    pub(crate) fn capability(self) -> u32 {
-        match self {
-            Self::Tools => MemberSession::TOOLS,
-            Self::Prompts => MemberSession::PROMPTS,
-            Self::Resources | Self::Templates => MemberSession::RESOURCES,
-        }
-    }
-
-    /// Returns the notification that announces a change.
-    pub(crate) fn change_notification(self) -> Method {
-        match self {
-            Self::Tools => Method::ToolsChanged,
-            Self::Prompts => Method::PromptsChanged,
-            Self::Resources | Self::Templates => Method::ResourcesChanged,
-        }
-    }
-}
-
-/// A tool, prompt, resource or template, as its member lists it.
-#[derive(PartialEq)]
-pub(crate) struct ListItem {
-    /// The name, URI or URI template.
-    pub(crate) key: Box<str>,
-    /// `None` if the item is malformed. Clients can still ask for such an item by its key.
-    pub(crate) json: Option<Bytes>,
-}
-
-/// Returns whether a well-formed item has `key`.
-pub(crate) fn has_item(items: &[ListItem], key: &str) -> bool {
-    items.iter().any(|item| *item.key == *key && item.json.is_some())
-}
-
-/// Returns about how many bytes a list takes.
-pub(crate) fn list_len(items: &ListItems) -> usize {
-    let item_len =
-        |item: &ListItem| size_of::<ListItem>() + item.key.len() + item.json.as_ref().map_or(0, Bytes::len);
-    items.iter().map(item_len).sum()
-}
-
-/// Returns the text with which all URIs of a template begin.
-pub(crate) fn template_start(template: &str) -> &str {
-    template.split_once('{').map_or(template, |(start, _)| start)
-}
-
-pub(crate) type ListItems = Arc<[ListItem]>;
-
-#[derive(Default)]
-pub(crate) struct ListCache {
-    /// The latest list, if the member has ever sent one.
-    pub(crate) items: Option<ListItems>,
-    /// When the list was fetched, and a digest of the caller's headers. `None` if it may have changed unannounced.
-    pub(crate) fetched: Option<(Instant, blake3::Hash)>,
-    /// Whether the list comes from the node's catalog.
-    pub(crate) is_from_cache: bool,
-    /// Whether another member's name was left out because this list was unknown.
-    pub(crate) hides_names: bool,
-    /// Whether the member has announced a change since the latest list.
-    pub(crate) is_stale: bool,
-    /// Counts the announced changes, to detect one during a fetch.
-    pub(crate) changes: u64,
-    /// The time until which requests wait for the running fetch. `None` if no fetch is running.
-    pub(crate) deadline: Option<Instant>,
-    /// Whether the latest fetch was slow, so that requests don't wait for the next.
-    pub(crate) was_slow: bool,
-    /// The number of consecutive failed fetches. After a failure, calls for other members don't wait for the next
-    /// fetch.
-    pub(crate) failures: u32,
 }

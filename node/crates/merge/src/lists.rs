@@ -1,12 +1,13 @@
 //! Fetches the members' lists in parallel.
 
-use crate::cache_key::describe_caller;
+use crate::cache_key::KeyHasher;
 use crate::gateway::MemberEvent;
-use crate::list_cache::{ListCache, ListItems, ListKind, list_len};
+use crate::list_items::{ListItems, ListKind, ListState, list_len};
 use crate::member::{Member, Mount};
 use crate::pages;
 use crate::reply::Failure;
-use crate::timers::{FETCH_TIMEOUT, HTTP_AGE_MAX};
+use crate::timers::{AGE_MAX, FETCH_TIMEOUT};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::wire::Reason;
 use ringway_http::headers::Headers;
 use ringway_mcp::Message;
@@ -51,6 +52,18 @@ pub(crate) async fn gather<'a>(
     lists
 }
 
+/// Waits until one of the unknown `lists` that are being fetched has items, or none is left.
+pub(crate) async fn await_any(lists: &mut [MountList<'_>], kind: ListKind) {
+    let unknown = lists.iter_mut().filter(|(_, items)| items.is_none());
+    let fetches = unknown.map(|(mount, items)| async move {
+        drop(mount.member.list(kind).subscribe().wait_for(|list| list.deadline.is_none()).await);
+        *items = mount.member.items(kind);
+        items.as_ref().is_some_and(|items| !items.is_empty())
+    });
+    let mut fetches: FuturesUnordered<_> = fetches.collect();
+    while fetches.next().await == Some(false) {}
+}
+
 /// Waits for a member to start and send an unknown list. After a takeover, only the name filter shows that a request is
 /// meant for such a member.
 pub(crate) async fn await_start(member: &Arc<Member>, kind: ListKind, headers: &Arc<Headers>) {
@@ -80,19 +93,19 @@ pub(crate) fn start_fetch(
     if !member.offers(kind.capability()) {
         return None;
     }
-    let is_settled = |cache: &ListCache| {
+    let is_settled = |cache: &ListState| {
         cache.items.is_some()
             && !cache.is_stale
             && match freshness {
                 Freshness::Cached => true,
                 // Some servers announce no changes, and lists may depend on the token or on passed headers.
                 Freshness::Announced => cache.fetched.as_ref().is_some_and(|(time, caller)| {
-                    time.elapsed() < HTTP_AGE_MAX && *caller == caller_digest(member, headers)
+                    time.elapsed() < AGE_MAX && *caller == caller_digest(member, headers)
                 }),
                 Freshness::Fetched => false,
             }
     };
-    if is_settled(&member.list(kind).borrow()) || member.load_list_from_catalog(kind, headers) {
+    if is_settled(&member.list(kind).borrow()) || member.load_list_from_cache(kind, headers) {
         return None;
     }
 
@@ -125,15 +138,11 @@ pub(crate) fn start_fetch(
 }
 
 fn caller_digest(member: &Member, headers: &Arc<Headers>) -> blake3::Hash {
-    let mut hasher = blake3::Hasher::new();
-    describe_caller(&member.context.client, &member.path, headers, |part| {
-        hasher.update(&part.len().to_le_bytes()).update(part);
-    });
-    hasher.finalize()
+    KeyHasher::default().add_caller(&member.context.client, &member.path, headers).finish()
 }
 
 /// Updates a member's cached list. Announces a change afterwards if the fetch took longer than `wait`, followed a
-/// failure, or replaced a list from the catalog.
+/// failure, or replaced a list from the cache.
 async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc<Headers>) {
     let context = &member.context;
     let cache = member.list(kind);
@@ -197,7 +206,7 @@ async fn fetch(member: Arc<Member>, kind: ListKind, wait: Duration, headers: Arc
     }
 }
 
-/// Returns a list, and the [count of changes](ListCache::changes) that it includes. Servers add items right after the
+/// Returns a list, and the [count of changes](ListState::changes) that it includes. Servers add items right after the
 /// handshake, and some clients list only once, so a first list that changes meanwhile is fetched once more.
 async fn fetch_stable(
     member: &Member,

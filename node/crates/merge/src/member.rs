@@ -1,11 +1,11 @@
 //! The state of one member, and the HTTP requests to its route.
 
 use crate::absent::AbsentMember;
-use crate::catalog::Entry;
 use crate::challenge::LastChallenge;
 use crate::context::{Context, Outgoing};
 use crate::gateway::{MemberEvent, MemberRequest};
-use crate::list_cache::{ListCache, ListItem, ListItems, ListKind};
+use crate::list_cache::Entry;
+use crate::list_items::{ListItem, ListItems, ListKind, ListState};
 use crate::names::NameFilter;
 use crate::reply::{ErrorResponse, Failure};
 use crate::task_ids::ClientTasks;
@@ -42,7 +42,7 @@ pub(crate) enum SessionState {
 /// The progress of a member's [startup](crate::startup).
 #[derive(Default)]
 pub(crate) struct Startup {
-    /// The number of lists being fetched for the catalog.
+    /// The number of lists being fetched for the cache.
     pub(crate) prefetches: usize,
     /// Whether the member may have received a message from the client.
     pub(crate) is_used: bool,
@@ -63,7 +63,7 @@ pub(crate) struct Member {
     pub(crate) context: Arc<Context>,
     pub(crate) state: watch::Sender<SessionState>,
     pub(crate) startup: watch::Sender<Startup>,
-    /// The member's entry in the catalog.
+    /// The member's entry in the cache.
     pub(crate) entry: Mutex<Option<Entry>>,
     /// The capabilities assumed for a member that has not been opened yet.
     pub(crate) expected_capabilities: Mutex<Option<u32>>,
@@ -83,7 +83,7 @@ pub(crate) struct Member {
     pub(crate) running_calls: RwLock<()>,
     /// The cancelled requests whose streams are still being read.
     pub(crate) cancelled: Mutex<HashSet<Id>>,
-    lists: [watch::Sender<ListCache>; 4],
+    lists: [watch::Sender<ListState>; 4],
     outbox: mpsc::Sender<Outgoing>,
     reported: Mutex<BTreeSet<MemberEvent>>,
     omissions: Mutex<BTreeSet<String>>,
@@ -162,7 +162,7 @@ impl Member {
         member
     }
 
-    pub(crate) fn list(&self, kind: ListKind) -> &watch::Sender<ListCache> {
+    pub(crate) fn list(&self, kind: ListKind) -> &watch::Sender<ListState> {
         &self.lists[kind as usize]
     }
 

@@ -4,8 +4,7 @@ use crate::calls::Call;
 use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
-use crate::list_cache::ListKind;
-use crate::lists::Freshness;
+use crate::list_items::ListKind;
 use crate::member::{Member, Mount, record_absent};
 use crate::timers::CANCEL_GRACE;
 use crate::{handshake, joining, member_ids, task_ids, upkeep};
@@ -282,14 +281,10 @@ async fn serve_until_cancelled(
     let mut serving = pin!(async {
         match ListKind::ALL.into_iter().find(|kind| kind.method() == method) {
             Some(kind) => {
-                let freshness = if call.context.take_announcement(kind) {
-                    Freshness::Announced
-                } else {
-                    Freshness::Fetched
-                };
+                let freshness = call.context.take_freshness(kind);
                 let response =
                     joining::respond(&call.mounts, kind, freshness, id, &call.request.headers).await;
-                call.context.ledger.save().await; // saves the name filters of lists taken from the catalog
+                call.context.ledger.save().await; // saves the name filters of lists taken from the cache
                 response
             }
             None if method == Method::Initialize => {

@@ -1,7 +1,7 @@
 //! Bloom filters of the names and URIs that a member has listed. They are stored with the member's session, so that the
 //! next merger knows which names may be the member's before the member responds.
 
-use crate::list_cache::{ListItem, ListKind, template_start};
+use crate::list_items::{ListItem, ListKind, template_start};
 
 /// The size of one filter in bytes. With 30 names, the false positive rate is 1 in 500.
 const FILTER_LEN: usize = 64;

@@ -1,7 +1,7 @@
 //! Reads all pages of one member's list.
 
 use crate::gateway::MemberEvent;
-use crate::list_cache::{ListItem, ListItems, ListKind};
+use crate::list_items::{ListItem, ListItems, ListKind};
 use crate::member::Member;
 use crate::reply::{Failure, error_message};
 use crate::shapes;

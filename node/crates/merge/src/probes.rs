@@ -1,9 +1,9 @@
-//! The two synthetic clients with which a [preparation](crate::preparation) fetches a member's lists.
+//! The two synthetic clients with which a [prefetch](crate::prefetch) fetches a member's lists.
 //!
 //! The probes differ in name and capabilities, so their lists show whether the member's lists depend on the client.
 
-use crate::catalog::CachedMemberLists;
-use crate::list_cache::ListItems;
+use crate::list_cache::CachedMemberLists;
+use crate::list_items::ListItems;
 use ringway_mcp::{Message, Method, value_at};
 use serde_json::{Value, json};
 use std::collections::HashSet;

@@ -1,10 +1,10 @@
 //! Finds the member that has a tool or a prompt.
 
 use crate::capabilities;
-use crate::list_cache::{ListItem, ListKind, has_item};
+use crate::list_items::{ListItem, ListKind, has_item};
 use crate::lists::{Freshness, MountList, await_start, gather, start_fetch};
 use crate::member::Mount;
-use crate::timers::START_WAIT;
+use crate::timers::OWNER_TIMEOUT;
 use hyper::Method;
 use ringway_http::headers::Headers;
 use ringway_mcp::edit;
@@ -235,7 +235,7 @@ async fn owner_with_longest_prefix<'a>(
     name: &str,
     headers: &Arc<Headers>,
 ) -> Result<&'a Mount, Unresolved<'a>> {
-    let deadline = Instant::now() + START_WAIT;
+    let deadline = Instant::now() + OWNER_TIMEOUT;
     for mount in unknown.iter().filter(|mount| mount.outranks(claimant, name)) {
         mount.member.retry();
         let _ = timeout_at(deadline, await_start(&mount.member, kind, headers)).await;

@@ -3,7 +3,7 @@
 use crate::calls::Call;
 use crate::member::Mount;
 use crate::reply::ErrorResponse;
-use crate::timers::SEARCH_TIMEOUT;
+use crate::timers::OWNER_TIMEOUT;
 use crate::uris::{self, Candidate, UriMatch};
 use crate::{links, marks};
 use proto::wire::{MemberSession, ON_RECORD_LEN_MAX, Reason};
@@ -119,9 +119,9 @@ impl Call {
             let response = if uri_match == UriMatch::Listed || index + 1 == candidates.len() {
                 forwarding.await?
             } else {
-                timeout(SEARCH_TIMEOUT, forwarding).await.map_err(|_| {
+                timeout(OWNER_TIMEOUT, forwarding).await.map_err(|_| {
                     let detail =
-                        format!("it did not tell within {SEARCH_TIMEOUT:?} whether it has the resource");
+                        format!("it did not tell within {OWNER_TIMEOUT:?} whether it has the resource");
                     self.abandon(mount, request, Reason::UpstreamBroke, &detail)
                 })??
             };

@@ -4,9 +4,10 @@
 //! Some SDKs accept `null` for an absent field, and `true` or `false` for a schema. These forms are replaced by their
 //! equivalents, which all SDKs accept. An optional field whose value only some SDKs accept is removed.
 
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::schemas;
 use Shape::{Boolean, List, Map, Number, Object, OnlyIf, Required, Schema, Text, Word};
+use jiff::fmt::temporal::Pieces;
 use ringway_mcp::edit;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -173,11 +174,11 @@ fn normalize_object(shapes: &[(&'static str, Shape)], json: &str) -> Result<Stri
     Ok(edit::splice(json, edits))
 }
 
-/// Returns whether a value is a time of RFC 3339, which includes a zone.
+/// Returns whether a value is a time of RFC 3339. jiff reads more forms than clients accept, but prints only that one.
 fn is_timestamp(value: &Value) -> bool {
-    let Some(text) = value.as_str().filter(|text| !text.contains(":60")) else { return false };
-    let is_utc = |text: &str| text.ends_with('Z') && humantime::parse_rfc3339(text).is_ok();
-    let Some((local, offset)) = text.rsplit_once(['+', '-']) else { return false };
-    // Validate the zone offset by parsing it as a time of day, which has the same form.
-    is_utc(text) || (is_utc(&format!("{local}Z")) && is_utc(&format!("2000-01-01T{offset}:00Z")))
+    let text = value.as_str().unwrap_or_default();
+    let digits = text.bytes().skip_while(|byte| *byte != b'.').skip(1).take_while(u8::is_ascii_digit).count();
+    Pieces::parse(text).is_ok_and(|time| {
+        time.offset().is_some() && time.time_zone_annotation().is_none() && format!("{time:.digits$}") == text
+    })
 }

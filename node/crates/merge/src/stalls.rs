@@ -1,7 +1,7 @@
 //! Remembers which members have been slow to respond, so that the node's other sessions don't wait for them too.
 
 use crate::member::Member;
-use crate::timers::{REMEMBERED_FOR, STALLED_WAIT};
+use crate::timers::{AGE_MAX, STALLED_WAIT};
 use ringway_mcp::Method;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -11,18 +11,18 @@ use tokio::time::{Instant, timeout};
 
 /// When each member was last seen to stall, by its path, the method and the `list_timeout` that it has missed.
 #[derive(Debug, Default)]
-pub struct Stalls(Mutex<HashMap<(String, Method, Duration), Instant>>);
+pub(crate) struct Stalls(Mutex<HashMap<(String, Method, Duration), Instant>>);
 
 impl Member {
     fn stalls(&self) -> &Stalls {
-        self.context.client.gateway.stalls()
+        &self.context.client.gateway.list_cache().stalls
     }
 
     /// Returns how long to wait for the response to `method` before going on without this member.
     pub(crate) fn patience(&self, method: Method) -> Duration {
         let list_timeout = self.context.client.list_timeout();
         let seen = self.stalls().0.locked().get(&(self.path.clone(), method, list_timeout)).copied();
-        let is_stalled = seen.is_some_and(|seen| seen.elapsed() < REMEMBERED_FOR);
+        let is_stalled = seen.is_some_and(|seen| seen.elapsed() < AGE_MAX);
         if is_stalled { STALLED_WAIT } else { list_timeout }
     }
 

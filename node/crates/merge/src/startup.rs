@@ -1,11 +1,11 @@
-//! The steps between opening a member and its first use: prefetching its lists for the [catalog](crate::catalog), and
+//! The steps between opening a member and its first use: prefetching its lists for the [cache](crate::list_cache), and
 //! waiting until it has the client's roots.
 //!
 //! Once a member has received a call or a response from the client, its lists may reveal the client's data. Such lists
 //! are never shared.
 
-use crate::catalog::{Entry, ListCacheKey};
-use crate::list_cache::ListKind;
+use crate::list_cache::{Entry, ListCacheKey};
+use crate::list_items::ListKind;
 use crate::member::Member;
 use crate::timers::{
     PREFETCH_TIMEOUT, PREFETCH_WAIT, ROOTS_ANSWER_WAIT, ROOTS_APPLY_WAIT, ROOTS_REQUEST_WAIT,
@@ -19,17 +19,18 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 impl Member {
-    /// Starts to fetch the lists for the catalog. Must precede the first use of the session, which has been opened
+    /// Starts to fetch the lists for the cache. Must precede the first use of the session, which has been opened
     /// with `headers`.
     pub(crate) fn start_prefetch(self: &Arc<Self>, initialize_response: &[u8], headers: &Arc<Headers>) {
         let capabilities = capabilities::read(initialize_response);
         let Some(cache_key) = ListCacheKey::for_session(&self.context, &self.path, headers) else { return };
-        let catalog = self.context.client.gateway.catalog();
-        let is_first = catalog.get(cache_key).is_none();
-        let entry = catalog.set_initialize_response(cache_key, initialize_response);
+        let list_cache = self.context.client.gateway.list_cache();
+        let is_first = list_cache.get(cache_key).is_none();
+        let entry = list_cache
+            .update(cache_key, |cached| cached.initialize_response = initialize_response.to_vec().into());
         *self.entry.locked() = Some(entry.clone());
         for kind in ListKind::ALL.into_iter().filter(|kind| capabilities & kind.capability() != 0) {
-            // A list that was too long or too slow for the catalog is tried again only if a client asks for it.
+            // A list that was too long or too slow for the cache is tried again only if a client asks for it.
             let is_stored = entry.cached.borrow().lists[kind as usize].is_some();
             if is_first || is_stored || self.list(kind).borrow().deadline.is_some() {
                 self.startup.send_modify(|startup| startup.prefetches += 1);
@@ -49,7 +50,7 @@ impl Member {
             if is_handed_over || self.startup.borrow().is_used {
                 self.mark_shared_list_stale(kind, Some(&items));
             } else {
-                self.context.client.gateway.catalog().set_list(&entry, kind, &items);
+                self.context.client.gateway.list_cache().set_list(&entry, kind, &items);
             }
             self.list(kind).send_modify(|cache| {
                 has_changed = cache.is_from_cache && cache.items.as_ref() != Some(&items);
@@ -85,7 +86,7 @@ impl Member {
         });
     }
 
-    /// Waits up to `wait` until the lists for the catalog have been fetched.
+    /// Waits up to `wait` until the lists for the cache have been fetched.
     pub(crate) async fn await_prefetch(&self, wait: Duration) {
         let _ = timeout(wait, self.startup.subscribe().wait_for(|startup| startup.prefetches == 0)).await;
     }

@@ -6,45 +6,31 @@ use std::time::Duration;
 
 /// Some clients list tools only once, so the default is most of the 10 s that the least patient of them allow.
 pub(crate) const LIST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(8);
-/// A member session that can't be deleted within this time is left to its idle timeout.
-pub(crate) const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a stalled member is waited for, in case it has recovered.
 pub(crate) const STALLED_WAIT: Duration = Duration::from_millis(50);
-/// How long a stall counts. After that, the member gets the whole `list_timeout` again.
-pub(crate) const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// How long a request waits for starting members, if one of them may own its name or URI. Most clients give up after a
-/// minute.
-pub(crate) const START_WAIT: Duration = Duration::from_secs(30);
+/// How long a request waits for a member that may own its name or URI. Most clients give up after a minute.
+pub(crate) const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Ends a fetch for which no request waits any longer. A member's process may have to start first.
 pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a search waits for a member whose lists don't match the URI. Most clients give up after 60 s.
-pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a result waits for the members' resource lists, which may show that its links need no mark.
 pub(crate) const LISTS_WAIT: Duration = Duration::from_millis(250);
-/// How long a member's capabilities and lists are used without asking again.
-pub(crate) const AGE_MAX: Duration = Duration::from_secs(60);
 /// How long a request waits for a repeated `server/discover` of a known member.
 pub(crate) const RECHECK_WAIT: Duration = Duration::from_millis(500);
 /// Timeout for one `server/discover`. The member's `start_timeout` usually ends an attempt sooner.
 pub(crate) const DISCOVER_TIMEOUT: Duration = Duration::from_secs(600);
-/// A stdio route that takes this long to refuse `server/discover` has timed out on a starting server.
-pub(crate) const LATE_REFUSAL: Duration = Duration::from_secs(6);
-/// How long the client's acknowledgement waits for the members' acknowledgements. Slower members join the subscription
-/// later.
-pub(crate) const ACKNOWLEDGE_WAIT: Duration = Duration::from_secs(2);
 /// How long to wait for a JSON result. After this time the response becomes an event stream, whose comments keep
 /// proxies from closing the connection.
 pub(crate) const JSON_WAIT: Duration = Duration::from_secs(15);
 
 // Ages of cached data. Members need not announce changes, and a closed member can't.
 
-/// How long cached lists are used before a session opens the member to revalidate them. For a stdio member, each
-/// revalidation starts a process.
+/// How long a member's capabilities, lists and stalls count without asking the member again.
+pub(crate) const AGE_MAX: Duration = Duration::from_secs(60);
+/// The age for the lists of a closed stdio member, since asking starts a process.
 pub(crate) const STDIO_AGE_MAX: Duration = Duration::from_secs(3_600);
-pub(crate) const HTTP_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long caller-independent information about a member is cached.
 pub(crate) const FACT_AGE_MAX: Duration = Duration::from_secs(600);
-/// When a failed and a successful preparation are repeated. Each starts two processes.
+/// When a failed and a successful prefetch are repeated. Each starts two processes.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(3_600);
 pub(crate) const RENEW_AFTER: Duration = Duration::from_secs(24 * 3_600);
 /// How long a node keeps the lists of a caller without a session, who never says that it has left.
@@ -75,14 +61,10 @@ pub(crate) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const PING_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// How long the running calls of a removed member may take.
 pub(crate) const REMOVAL_WAIT: Duration = Duration::from_secs(600);
-/// How long a member's calls and notifications may be delayed while the client's log level is sent to that member.
-pub(crate) const LOG_LEVEL_WAIT: Duration = Duration::from_secs(5);
+/// How long a member's calls and notifications may be delayed by a log level or a pong that is sent to it.
+pub(crate) const BLOCKING_MESSAGE_WAIT: Duration = Duration::from_secs(5);
 /// How long `logging/setLevel` waits for the members. Slower members still receive the request.
 pub(crate) const SET_LEVEL_WAIT: Duration = Duration::from_secs(1);
-/// Ends such a request. The member then gets the level before its next call.
-pub(crate) const SET_LEVEL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the response to a ping may delay the member's further messages.
-pub(crate) const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Calls.
 

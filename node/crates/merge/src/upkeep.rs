@@ -4,12 +4,12 @@
 use crate::challenge::is_denial;
 use crate::context::{Context, Outgoing};
 use crate::gateway::{CallerRejected, MemberEvent};
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::member::{Member, SessionState, is_lost};
 use crate::reply::{Failure, Messages, error_message};
 use crate::timers::{
-    LISTEN_PAUSE_MAX, LISTEN_PAUSE_MIN, LOG_LEVEL_WAIT, MESSAGE_TIMEOUT, OPEN_PAUSE_MAX, OPEN_PAUSE_MIN,
-    PING_PAUSE_MAX, PREFETCH_TIMEOUT, REMOVAL_WAIT, STABLE_AFTER,
+    BLOCKING_MESSAGE_WAIT, LISTEN_PAUSE_MAX, LISTEN_PAUSE_MIN, MESSAGE_TIMEOUT, OPEN_PAUSE_MAX,
+    OPEN_PAUSE_MIN, PING_PAUSE_MAX, PREFETCH_TIMEOUT, REMOVAL_WAIT, STABLE_AFTER,
 };
 use crate::{capabilities, marks};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub(crate) fn start(context: &Arc<Context>, path: &str, resumed: Option<MemberSe
     let resumed = resumed.map(Arc::new);
     let (member, outbox) =
         Member::new(context, path, resumed.clone().map_or(SessionState::Opening, SessionState::Open));
-    member.init_from_catalog();
+    member.init_from_cache();
     ringway_runtime::spawn(run(member.clone(), resumed, outbox));
     member
 }
@@ -226,7 +226,7 @@ async fn send_first_log_level(
     let sending = async {
         member.read_response(Some(session), &request, member.post(Some(session), &request).await).await
     };
-    let response = timeout(LOG_LEVEL_WAIT, sending).await.ok()?.ok()?;
+    let response = timeout(BLOCKING_MESSAGE_WAIT, sending).await.ok()?.ok()?;
     mcp::error_code(&response).is_none().then_some(level)
 }
 
@@ -335,7 +335,7 @@ async fn listen(member: &Member, session: &Arc<MemberSession>) {
                 is_down = false;
                 member.announce_lists(session.capabilities).await; // changes may have been missed
             }
-            member.send_log_level(LOG_LEVEL_WAIT).await;
+            member.send_log_level(BLOCKING_MESSAGE_WAIT).await;
             stream.attach(Messages::new(response));
         } else if is_denial(status) && response.extensions().get::<CallerRejected>().is_some() {
             // The client's token has expired, or lacks a claim that the member requires.

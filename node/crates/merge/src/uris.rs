@@ -1,6 +1,6 @@
 //! Finds the members that may have a resource.
 
-use crate::list_cache::{ListItem, ListKind, has_item, template_start};
+use crate::list_items::{ListItem, ListKind, has_item, template_start};
 use crate::lists::{Freshness, await_start, gather, start_fetch};
 use crate::marks;
 use crate::member::Mount;

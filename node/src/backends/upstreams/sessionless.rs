@@ -53,7 +53,11 @@ pub(super) fn reject(replica: &Replica, support: SessionSupport, body: &RequestB
             "Bad Request: unsupported protocol version: this server needs a session (send initialize)",
         )
     };
-    json_with_status(status, mcp::error_body(&calls, code, &format!("{message}; {SET_AFFINITY}"), None))
+    let data = (support == SessionSupport::Pending).then(|| json!({ mcp::modern::STARTING: true }));
+    json_with_status(
+        status,
+        mcp::error_body(&calls, code, &format!("{message}; {SET_AFFINITY}"), data.as_ref()),
+    )
 }
 
 /// Returns whether a child rejected `initialize` because it lacks sessions. If the route can't serve such a server,

@@ -2,20 +2,21 @@
 
 use super::link::{BROKEN, CallContext, CallError, result_of};
 use super::session::Session;
+use ringway_mcp::modern::resubscribe::{self, Feed};
 use ringway_mcp::{INVALID_PARAMS, METHOD_NOT_FOUND, Message, Method, RawObject};
-use ringway_runtime::Backoff;
+use ringway_runtime::BoxFuture;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long a client's request waits for the server's acknowledgement. The subscription continues either way.
 const ACKNOWLEDGEMENT_WAIT: Duration = Duration::from_secs(1);
-const BACKOFF_MIN: Duration = Duration::from_millis(500);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// The longest pause between attempts to subscribe.
+const LISTEN_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Limit on the total length of a session's URIs, which every renewal sends.
 const URIS_LEN_MAX: usize = 256 * 1024;
 
@@ -78,48 +79,61 @@ impl Subscriptions {
     /// Starts a listener. Also returns the error of its first attempt.
     async fn listen(&self, filter: Filter) -> (AbortOnDropHandle<()>, Option<CallError>) {
         let (first, failed) = oneshot::channel();
-        let listening = keep_listening(self.session.clone(), filter, first);
+        let feed = Listener { session: self.session.clone(), filter, first: Some(first) };
+        let listening = async { _ = resubscribe::follow(feed, None).await };
         let listener = AbortOnDropHandle::new(ringway_runtime::spawn(listening));
         (listener, timeout(ACKNOWLEDGEMENT_WAIT, failed).await.ok().and_then(Result::ok))
     }
 }
 
-/// Subscribes again whenever the subscription ends. `first` gets the first attempt's error, or is dropped.
-async fn keep_listening(session: Arc<Session>, filter: Filter, first: oneshot::Sender<CallError>) {
-    let params = filter.to_params();
-    let mut first = Some(first);
-    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-    loop {
-        let began = Instant::now();
-        let mut context = CallContext::default();
-        let acknowledged = context.acknowledged.clone();
-        let mut listening = std::pin::pin!(session.request(Method::Listen, &params, &mut context));
-        let ended = tokio::select! {
-            ended = &mut listening => ended,
-            () = acknowledged.cancelled() => {
-                let has_gap = first.take().is_none_or(|waiting| waiting.is_closed());
-                let catching_up = async {
-                    if has_gap {
-                        filter.notify_all_changed(&session).await;
-                    }
-                };
-                tokio::join!(listening, catching_up).0
-            }
-        };
-        let error = ended
-            .map_or_else(CallError::from, |response| result_of(&response).err().unwrap_or(BROKEN.into()));
-        let is_final = error.code() == Some(METHOD_NOT_FOUND);
-        tracing::debug!(code = error.code(), "the subscription of a translated session has ended");
-        if let Some(first) = first.take() {
+struct Listener {
+    session: Arc<Session>,
+    filter: Filter,
+    /// Gets the first attempt's error, or is dropped.
+    first: Option<oneshot::Sender<CallError>>,
+}
+
+impl Listener {
+    /// Fails if the server has no subscriptions.
+    fn record_end(&mut self, error: CallError) -> Result<(), ()> {
+        let code = error.code();
+        tracing::debug!(code, "the subscription of a translated session has ended");
+        if let Some(first) = self.first.take() {
             let _ = first.send(error);
         }
-        if is_final {
-            return;
+        if code == Some(METHOD_NOT_FOUND) { Err(()) } else { Ok(()) }
+    }
+}
+
+impl Feed for Listener {
+    type Stream = BoxFuture<'static, CallError>;
+    type End = ();
+    const PAUSE_MAX: Duration = LISTEN_PAUSE_MAX;
+
+    async fn subscribe(&mut self) -> Result<Option<Self::Stream>, ()> {
+        let (session, params, mut context) =
+            (self.session.clone(), self.filter.to_params(), CallContext::default());
+        let acknowledged = context.acknowledged.clone();
+        let mut listening: Self::Stream = Box::pin(async move {
+            let ended = session.request(Method::Listen, &params, &mut context).await;
+            ended.map_or_else(CallError::from, |response| result_of(&response).err().unwrap_or(BROKEN.into()))
+        });
+        match acknowledged.run_until_cancelled(&mut listening).await {
+            Some(error) => self.record_end(error).map(|()| None),
+            None => Ok(Some(listening)),
         }
-        if began.elapsed() > BACKOFF_MAX {
-            backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-        }
-        sleep(backoff.next_delay()).await;
+    }
+
+    async fn forward(&mut self, listening: Self::Stream, after_gap: bool) -> Result<(), ()> {
+        // A client that still waits for its subscription has missed nothing.
+        let is_awaited = self.first.take().is_some_and(|waiting| !waiting.is_closed());
+        let catching_up = async {
+            if after_gap && !is_awaited {
+                self.filter.notify_all_changed(&self.session).await;
+            }
+        };
+        let (error, ()) = tokio::join!(listening, catching_up);
+        self.record_end(error)
     }
 }
 

@@ -28,6 +28,8 @@ const STARTUP_TIME_MAX: Duration = Duration::from_secs(20);
 pub enum SessionSupport {
     #[default]
     Unknown,
+    /// A probe is still running.
+    Pending,
     /// The server supports sessions, and possibly 2026-07-28 as well.
     Sessions,
     Sessionless,
@@ -108,7 +110,10 @@ impl Probes {
         if findings.borrow().support == SessionSupport::Unknown {
             let _ = timeout(time_max, self.probe(launch)).await;
         }
-        findings.borrow().support
+        match *findings.borrow() {
+            Findings { support: SessionSupport::Unknown, is_probing: true, .. } => SessionSupport::Pending,
+            Findings { support, .. } => support,
+        }
     }
 
     /// Records that a child opened a session.

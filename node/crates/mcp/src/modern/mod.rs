@@ -7,6 +7,7 @@ mod header;
 mod id_spans;
 mod meta;
 mod mirror;
+pub mod resubscribe;
 mod subscription;
 
 pub use crate::message::OriginalIds;
@@ -23,3 +24,7 @@ use hyper::header::HeaderName;
 pub const NAME: HeaderName = HeaderName::from_static("mcp-name");
 /// Header that mirrors the method of a request (SEP-2243).
 pub const METHOD: HeaderName = HeaderName::from_static("mcp-method");
+
+/// A key in the `data` of a refused `server/discover`. It says that the server is still starting, so that its revisions
+/// are unknown.
+pub const STARTING: &str = "ringway/starting";

@@ -7,19 +7,21 @@ use crate::challenge::{checks_client_token, is_denial};
 use crate::context::Outgoing;
 use crate::gateway::{CallerRejected, MemberEvent};
 use crate::inbound::updates_for_client;
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::member::Mount;
 use crate::reply::{ErrorResponse, Messages};
-use crate::timers::{ACKNOWLEDGE_WAIT, LISTEN_PAUSE_MAX, LISTEN_PAUSE_MIN};
+use crate::timers::{LISTEN_PAUSE_MAX, LISTEN_PAUSE_MIN};
 use crate::{marks, member_ids};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use proto::wire::MemberSession;
 use ringway_mcp::modern::SubscriptionMessage;
+use ringway_mcp::modern::resubscribe::{self, Feed};
 use ringway_mcp::{self as mcp, INVALID_PARAMS, Kind, Message, Method, NOT_SERVED, edit};
 use ringway_runtime::Backoff;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 const FILTER: &[&str] = &["params", "notifications"];
 const URIS: &str = "resourceSubscriptions";
@@ -63,12 +65,15 @@ impl Request {
     /// Runs until the subscription ends. A renewal is not acknowledged again, and reports everything as changed.
     pub(super) async fn listen(&self, is_renewal: bool) -> Result<ListenOutcome, ErrorResponse> {
         let mut changes = self.view.changes.subscribe();
+        self.view.mounts.iter().for_each(|mount| mount.member.expire_lists());
         let mut lists = LISTS.to_vec();
         lists.retain(|(key, _)| self.call.request.json.raw(&[FILTER, &[key]].concat()) == Some("true"));
 
         let (mut parts, unplaced) = self.split(&lists).await?;
-        let attempts =
-            join_all(parts.iter().map(|part| timeout(ACKNOWLEDGE_WAIT, self.subscribe(part)))).await;
+        let attempts = join_all(
+            parts.iter().map(|part| timeout(part.mount.member.refresh_timeout(), self.subscribe(part))),
+        )
+        .await;
         let attempts: Vec<_> =
             attempts.into_iter().map(|attempt| attempt.unwrap_or(Attempt::Failed)).collect();
         for (part, attempt) in parts.iter_mut().zip(&attempts) {
@@ -193,6 +198,9 @@ impl Request {
                 SubscriptionMessage::Acknowledgement(_) => {
                     let filter =
                         mcp::value_at(&json, FILTER).and_then(|json| serde_json::from_str(json).ok());
+                    if filter == Some(json!({})) {
+                        return Attempt::Unsupported;
+                    }
                     return Attempt::Accepted(messages, filter.unwrap_or_default());
                 }
                 SubscriptionMessage::Error(Some(code))
@@ -211,41 +219,14 @@ impl Request {
         &self,
         part: &MemberFilter<'_>,
         all_uris: &[String],
-        mut attempt: Attempt,
+        first: Attempt,
     ) -> Result<(), ListenOutcome> {
-        let mut backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
-        let mut was_accepted = false;
-        loop {
-            match attempt {
-                Attempt::Accepted(_, filter) if filter == json!({}) => return Ok(()),
-                Attempt::Accepted(mut messages, _) => {
-                    was_accepted = true;
-                    let since = Instant::now();
-                    while let Some(json) = messages.next().await {
-                        self.pass_to_client(part, all_uris, json).await;
-                    }
-                    if since.elapsed() >= LISTEN_PAUSE_MAX {
-                        backoff = Backoff::new(LISTEN_PAUSE_MIN, LISTEN_PAUSE_MAX);
-                    }
-                }
-                Attempt::Unsupported => return Ok(()),
-                Attempt::Denied if was_accepted => return Err(ListenOutcome::Ended),
-                Attempt::Denied | Attempt::Failed => {
-                    let detail = || "its notifications can't be received".to_owned();
-                    part.mount.member.report_once(MemberEvent::StreamLost, detail);
-                }
-            }
-
-            if !part.tasks.is_empty() {
-                return Err(ListenOutcome::Ended); // a missed status can't be reconstructed
-            }
-            sleep(backoff.next_delay()).await;
-            attempt = self.subscribe(part).await;
-            // The client may have missed notifications while the member was not subscribed.
-            if !matches!(attempt, Attempt::Denied | Attempt::Failed) && !part.is_empty() {
-                self.catch_up(&part.lists, &part.uris).await;
-            }
-        }
+        let mut feed = MemberFeed { request: self, part, all_uris, was_accepted: false };
+        let Err(outcome) = match feed.accept(first) {
+            Ok(open) => resubscribe::follow(feed, open).await,
+            Err(outcome) => Err(outcome),
+        };
+        outcome.map_or(Ok(()), Err)
     }
 
     async fn pass_to_client(&self, part: &MemberFilter<'_>, all_uris: &[String], json: Bytes) {
@@ -262,6 +243,8 @@ impl Request {
             let json = for_client(part.mount, json);
             self.exchange.notify(self.mark_task(part.mount, json, "params").await).await;
         } else if part.lists.iter().any(|(_, kind)| kind.change_notification() == method) {
+            part.mount.member.invalidate(method);
+            self.view.context.count_announcement(method);
             self.exchange.notify(json).await;
         }
     }
@@ -280,6 +263,66 @@ impl Request {
         let id = serde_json::from_str::<Value>(self.call.id().get()).unwrap_or_default();
         params["_meta"] = json!({ edit::SUBSCRIPTION_ID: id });
         self.exchange.notify(Message::notification(method, &params)).await;
+    }
+}
+
+/// One member's notifications for a subscription.
+struct MemberFeed<'a> {
+    request: &'a Request,
+    part: &'a MemberFilter<'a>,
+    all_uris: &'a [String],
+    was_accepted: bool,
+}
+
+impl MemberFeed<'_> {
+    fn accept(&mut self, attempt: Attempt) -> Result<Option<Box<Messages>>, Option<ListenOutcome>> {
+        match attempt {
+            Attempt::Accepted(messages, _) => {
+                self.was_accepted = true;
+                Ok(Some(messages))
+            }
+            Attempt::Unsupported => Err(None),
+            Attempt::Denied if self.was_accepted => Err(Some(ListenOutcome::Ended)),
+            Attempt::Denied | Attempt::Failed => {
+                let detail = || "its notifications can't be received".to_owned();
+                self.part.mount.member.report_once(MemberEvent::StreamLost, detail);
+                Ok(None)
+            }
+        }
+    }
+
+    async fn catch_up(&self) {
+        self.part.mount.member.expire_lists();
+        self.request.catch_up(&self.part.lists, &self.part.uris).await;
+    }
+}
+
+impl Feed for MemberFeed<'_> {
+    type Stream = Box<Messages>;
+    /// `None` if the subscription goes on without this member.
+    type End = Option<ListenOutcome>;
+    const PAUSE_MAX: Duration = LISTEN_PAUSE_MAX;
+
+    async fn subscribe(&mut self) -> Result<Option<Self::Stream>, Self::End> {
+        if !self.part.tasks.is_empty() {
+            return Err(Some(ListenOutcome::Ended)); // a missed status can't be reconstructed
+        }
+        let attempt = self.request.subscribe(self.part).await;
+        if matches!(attempt, Attempt::Unsupported) && !self.part.is_empty() {
+            self.catch_up().await; // the member is back, although it announces nothing
+        }
+        self.accept(attempt)
+    }
+
+    async fn forward(&mut self, mut messages: Self::Stream, after_gap: bool) -> Result<(), Self::End> {
+        if after_gap {
+            self.catch_up().await;
+        }
+        while let Some(json) = messages.next().await {
+            self.request.pass_to_client(self.part, self.all_uris, json).await;
+        }
+        self.part.mount.member.expire_lists();
+        Ok(())
     }
 }
 

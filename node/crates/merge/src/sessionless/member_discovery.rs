@@ -5,24 +5,20 @@ use crate::capabilities;
 use crate::context::{Context, Outgoing};
 use crate::gateway::MemberEvent;
 use crate::member::{Member, SessionState};
-use crate::reply::{Failure, error_message};
-use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, LATE_REFUSAL, RECHECK_WAIT};
+use crate::reply::{Failure, Messages, error_message};
+use crate::timers::{AGE_MAX, DISCOVER_TIMEOUT, OPEN_PAUSE_MIN, RECHECK_WAIT};
 use bytes::Bytes;
-use hyper::StatusCode;
 use proto::wire::{MemberSession, Reason};
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Method, NOT_SERVED, edit};
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(super) const TASKS_EXTENSION: &str = "io.modelcontextprotocol/tasks";
 pub(super) const EVENTS_EXTENSION: &str = "io.modelcontextprotocol/events";
 /// The capability bit of the Events extension. Sessions lack the extension, so the bit is never stored.
 pub(super) const EVENTS: u32 = 1 << 31;
-/// Limit on retries while a server starts. A stdio route refuses a request after 8 s, so these cover the default
-/// `start_timeout` of 60 s.
-const LATE_REFUSALS_MAX: usize = 8;
 
 /// One caller's knowledge of a member.
 pub(super) struct Discovery {
@@ -158,31 +154,24 @@ impl Discovery {
         Ok(MemberSession { route: member.path.clone(), id: None, revision, capabilities, names: Vec::new() })
     }
 
-    /// Sends the request until the member's server has started. A stdio route also answers 404 when the start takes too
-    /// long, so a late 404 is retried.
-    async fn post_until_started(&self, request: &Outgoing) -> Result<Response, Failure> {
-        let member = &self.member;
-        for _ in 0..LATE_REFUSALS_MAX {
-            let began = Instant::now();
-            let response = member.post(None, request).await;
-            let is_late_refusal =
-                response.status() == StatusCode::NOT_FOUND && began.elapsed() >= LATE_REFUSAL;
-            if !is_late_refusal || !member.context.client.is_stdio(&member.path) {
-                return Ok(response);
+    /// Sends the request until the member's server has started. Returns `None` if the member's route refuses it.
+    async fn post_until_started(&self, request: &Outgoing) -> Option<Response> {
+        loop {
+            let response = self.member.post(None, request).await;
+            if !matches!(response.status().as_u16(), 400 | 404 | 405) {
+                return Some(response);
             }
+            let refusal = Messages::new(response).next().await?;
+            mcp::value_at(&refusal, &["error", "data", mcp::modern::STARTING])?;
+            sleep(OPEN_PAUSE_MIN).await;
         }
-        Err(Failure::not_run(Reason::UpstreamUnreachable, "it is still starting"))
     }
 
     /// Returns the member's response, or `None` if the member needs a session.
     async fn discover(&self) -> Result<Option<Bytes>, Failure> {
         let member = &self.member;
         let request = member.context.request(Method::Discover, "{}", member.context.latest_headers());
-        let response = self.post_until_started(&request).await?;
-        if matches!(response.status().as_u16(), 400 | 404 | 405) {
-            return Ok(None);
-        }
-
+        let Some(response) = self.post_until_started(&request).await else { return Ok(None) };
         let discover_response = member.read_response(None, &request, response).await?;
         let code = mcp::error_code(&discover_response);
         if code.is_some_and(|code| code == NOT_SERVED || mcp::is_server_fault(code)) {

@@ -22,5 +22,5 @@ mod request;
 mod request_state;
 mod response;
 pub(crate) mod server;
-mod session_mode;
-mod view;
+pub(crate) mod session_mode;
+pub(crate) mod view;

@@ -10,11 +10,11 @@ use super::view::CallerView;
 use crate::calls::Call;
 use crate::context::Outgoing;
 use crate::gateway::MemberEvent;
-use crate::list_cache::{ListKind, has_item};
+use crate::list_items::{ListKind, has_item};
 use crate::lists::{Freshness, await_start, gather, start_fetch};
 use crate::member::{Mount, SessionState};
 use crate::reply::{ErrorResponse, Failure};
-use crate::timers::START_WAIT;
+use crate::timers::OWNER_TIMEOUT;
 use crate::uris::{self, UriMatch};
 use crate::{capabilities, joining, marks, member_ids, task_ids};
 use futures_util::future::join_all;
@@ -79,9 +79,13 @@ impl Request {
         {
             return Err(failure_from_state(&mount.member.state.borrow()).to_response(id, &mount.member.path));
         }
-        Ok(with_no_cache_hints(
-            joining::respond(mounts, kind, Freshness::Fetched, id, &request.headers).await,
-        ))
+        // Only a running subscription reports the changes of the other members.
+        let freshness = if self.view.is_subscribed() {
+            self.view.context.take_freshness(kind)
+        } else {
+            Freshness::Fetched
+        };
+        Ok(with_no_cache_hints(joining::respond(mounts, kind, freshness, id, &request.headers).await))
     }
 
     pub(super) async fn call_by_name(&self, kind: ListKind) -> Result<Message, ErrorResponse> {
@@ -166,7 +170,7 @@ impl Request {
             });
         }
 
-        let deadline = Instant::now() + START_WAIT;
+        let deadline = Instant::now() + OWNER_TIMEOUT;
         while !is_found().await {
             if timeout_at(deadline, starts.next()).await != Ok(Some(())) {
                 return false;

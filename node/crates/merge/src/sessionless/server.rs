@@ -6,10 +6,10 @@ use super::listen::ListenOutcome;
 use super::request::Request;
 use super::response::{self, Output, Start};
 use super::session_mode::SessionMode;
-use super::view::CallerViews;
+use super::view::CallerView;
 use crate::context::Outgoing;
 use crate::gateway::Client;
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::reply::{ErrorResponse, has_reason};
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -20,68 +20,44 @@ use ringway_mcp::modern::{MirroredParams, has_required_meta, header_mismatch};
 use ringway_mcp::{self as mcp, FIRST_MODERN_REVISION, Kind, Message, Method, edit};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
-use std::fmt;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-const CACHE_LEN_MAX: usize = 64 << 20;
 /// Notifications queued for the client before members have to wait.
 const OUTPUT_LEN: usize = 16;
 
-/// The server of a node's merged routes for clients without sessions.
-pub struct SessionlessServer(Arc<CallerViews>);
-
-impl fmt::Debug for SessionlessServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SessionlessServer")
+/// Serves a POST of 2026-07-28. Returns `None` if the client has to open a session. Dropping the future or the
+/// response cancels the request.
+pub async fn serve_sessionless(client: Client, headers: Arc<Headers>, json: &Bytes) -> Option<Response> {
+    if client.route.sessionless == Some(false) {
+        return None;
     }
-}
+    let json = &Message::parse(json.clone()).ok()?;
+    let Kind::Request { id, .. } = json.kind() else {
+        // Accept and drop notifications: 2026-07-28 has none that a member needs.
+        return Some(mcp::empty_response(StatusCode::ACCEPTED));
+    };
 
-impl Default for SessionlessServer {
-    fn default() -> Self {
-        Self::with_capacity(CACHE_LEN_MAX)
+    if let Err(error) = validate(&headers, json) {
+        return Some(response::json(error, StatusCode::BAD_REQUEST));
     }
-}
-
-impl SessionlessServer {
-    /// Creates a server that caches about `len_max` bytes of its callers' lists.
-    pub fn with_capacity(len_max: usize) -> Self {
-        Self(Arc::new(CallerViews::new(len_max)))
+    let message = Outgoing { json: json.clone(), headers };
+    let view = CallerView::get(&client, &message).await;
+    if json.method() == Method::Discover {
+        let is_offered = view.offers_sessionless().await;
+        return is_offered.then(|| response::json(view.describe(id), StatusCode::OK));
     }
 
-    /// Serves a POST of 2026-07-28. Returns `None` if the client has to open a session. Dropping the future or the
-    /// response cancels the request.
-    pub async fn serve(&self, client: Client, headers: Arc<Headers>, json: &Bytes) -> Option<Response> {
-        if client.route.sessionless == Some(false) {
-            return None;
-        }
-        let json = &Message::parse(json.clone()).ok()?;
-        let Kind::Request { id, .. } = json.kind() else {
-            // Accept and drop notifications: 2026-07-28 has none that a member needs.
-            return Some(mcp::empty_response(StatusCode::ACCEPTED));
-        };
-
-        if let Err(error) = validate(&headers, json) {
-            return Some(response::json(error, StatusCode::BAD_REQUEST));
-        }
-        let message = Outgoing { json: json.clone(), headers };
-        let view = self.0.get(client, &message).await;
-        if json.method() == Method::Discover {
-            let is_offered = view.offers_sessionless().await;
-            return is_offered.then(|| response::json(view.describe(id), StatusCode::OK));
-        }
-
-        let (notifications, queued) = mpsc::channel(OUTPUT_LEN);
-        let exchange = Arc::new(Exchange::new(notifications));
-        let request = Arc::new(Request::new(view.clone(), message, exchange.clone()));
-        let serving = Box::pin(dispatch(self.0.clone(), request.clone()));
-        match Output::new(serving, queued).start().await {
-            Start::Stream(response) => Some(response),
-            Start::Response(_) if view.all_members_have_mode(SessionMode::NeedsSession) => None,
-            Start::Response(json) => {
-                let refusal = request.call.refusal(&json);
-                Some(refusal.unwrap_or_else(|| response::json(json, *exchange.status.locked())))
-            }
+    let (notifications, queued) = mpsc::channel(OUTPUT_LEN);
+    let exchange = Arc::new(Exchange::new(notifications));
+    let request = Arc::new(Request::new(view.clone(), message, exchange.clone()));
+    let serving = Box::pin(dispatch(request.clone()));
+    match Output::new(serving, queued).start().await {
+        Start::Stream(response) => Some(response),
+        Start::Response(_) if view.all_members_have_mode(SessionMode::NeedsSession) => None,
+        Start::Response(json) => {
+            let refusal = request.call.refusal(&json);
+            Some(refusal.unwrap_or_else(|| response::json(json, *exchange.status.locked())))
         }
     }
 }
@@ -107,14 +83,14 @@ fn validate(headers: &Headers, request: &Message) -> Result<(), ErrorResponse> {
 
 /// Returns the response, or `None` if a stream ends without one.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no member gets other methods")]
-async fn dispatch(views: Arc<CallerViews>, request: Arc<Request>) -> Option<Message> {
+async fn dispatch(request: Arc<Request>) -> Option<Message> {
     let served = match request.call.request.json.method() {
         Method::CallTool => request.call_by_name(ListKind::Tools).await,
         Method::GetPrompt => request.call_by_name(ListKind::Prompts).await,
         Method::ReadResource => request.read().await,
         Method::Complete => request.complete().await,
         Method::GetTask | Method::UpdateTask | Method::CancelTask => request.serve_task().await,
-        Method::Listen => return Box::pin(listen(&views, request)).await.err(),
+        Method::Listen => return Box::pin(listen(request)).await.err(),
         Method::ListEvents => request.list_events().await,
         Method::PollEvents | Method::SubscribeEvents | Method::UnsubscribeEvents => {
             request.forward_to_event().await
@@ -133,7 +109,7 @@ async fn dispatch(views: Arc<CallerViews>, request: Arc<Request>) -> Option<Mess
 }
 
 /// Runs a subscription, and renews it when a reload changes the members or their prefixes.
-async fn listen(views: &Arc<CallerViews>, mut request: Arc<Request>) -> Result<(), ErrorResponse> {
+async fn listen(mut request: Arc<Request>) -> Result<(), ErrorResponse> {
     let mut is_renewal = false;
     loop {
         let client = request.view.context.client.clone();
@@ -160,7 +136,7 @@ async fn listen(views: &Arc<CallerViews>, mut request: Arc<Request>) -> Result<(
             return Ok(());
         }
         let Request { call, exchange, .. } = &*request;
-        let view = views.get(Client { route, ..client }, &call.request).await;
+        let view = CallerView::get(&Client { route, ..client }, &call.request).await;
         request = Arc::new(Request::new(view, call.request.clone(), exchange.clone()));
         is_renewal = true;
     }

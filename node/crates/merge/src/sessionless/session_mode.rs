@@ -1,8 +1,8 @@
 //! Whether a member can serve requests without a session.
 
 use super::envelope::PARAM_HEADER;
-use crate::catalog::{Entry, ListCacheKey};
 use crate::gateway::{Client, Gateway};
+use crate::list_cache::{Entry, ListCacheKey};
 use hyper::header::AUTHORIZATION;
 use proto::id::RouteId;
 use ringway_config::{AffinityKey, MergedMember, Upstream};
@@ -10,23 +10,12 @@ use ringway_http::headers::Headers;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SessionMode {
+pub(crate) enum SessionMode {
     Sessionless,
     NeedsSession,
 }
 
-impl SessionMode {
-    /// Returns the encoding that is stored in the catalog, which other nodes read.
-    fn as_bytes(self) -> &'static [u8] {
-        match self {
-            Self::Sessionless => b"sessionless",
-            Self::NeedsSession => b"needs_session",
-        }
-    }
-}
-
-/// A member's last known need for sessions, shared by all callers. It is stored in place of the `initialize` response
-/// of a catalog entry, so that it is copied to all nodes.
+/// A member's last known need for sessions, shared by all callers and nodes.
 pub(super) struct CachedSessionMode {
     gateway: Arc<dyn Gateway>,
     /// `None` if the member's route is unknown.
@@ -41,17 +30,14 @@ impl CachedSessionMode {
     }
 
     pub(super) fn get(&self) -> Option<SessionMode> {
-        let stored = self.entry()?.cached.borrow().initialize_response.clone();
-        [SessionMode::Sessionless, SessionMode::NeedsSession]
-            .into_iter()
-            .find(|mode| mode.as_bytes() == stored)
+        self.entry()?.cached.borrow().session_mode
     }
 
     pub(super) fn set(&self, mode: SessionMode) {
         if let Some(cache_key) = self.cache_key
             && self.get() != Some(mode)
         {
-            self.gateway.catalog().set_initialize_response(cache_key, mode.as_bytes());
+            self.gateway.list_cache().update(cache_key, |cached| cached.session_mode = Some(mode));
         }
     }
 
@@ -63,7 +49,7 @@ impl CachedSessionMode {
     }
 
     fn entry(&self) -> Option<Entry> {
-        self.gateway.catalog().get(self.cache_key?)
+        self.gateway.list_cache().get(self.cache_key?)
     }
 }
 

@@ -1,24 +1,21 @@
-//! A node's cache of what the members offer to one caller.
+//! What the members offer to one caller, as the node's [cache](crate::list_cache) holds it.
 
 use super::envelope::Envelope;
 use super::member_discovery::Discovery;
 use super::session_mode::{self, SessionMode};
-use crate::cache_key;
+use crate::cache_key::KeyHasher;
 use crate::context::{Context, Outgoing};
 use crate::gateway::Client;
 use crate::ledger::Ledger;
-use crate::list_cache::ListKind;
+use crate::list_items::ListKind;
 use crate::member::{Mount, record_absent};
 use crate::timers::{AGE_MAX, IDLE_MAX};
-use lru::LruCache;
 use ringway_http::headers::Headers;
 use ringway_runtime::MutexExt;
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, Weak};
-use tokio::sync::{broadcast, mpsc, watch};
-use tokio::time::Instant;
+use std::sync::{Arc, Mutex};
+use tokio::sync::{broadcast, mpsc};
+use tokio::time::{Instant, timeout_at};
 
-const VIEWS_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("it is not zero");
 /// Size limit of the client's `_meta`. With a larger one, the view is not cached.
 const ENVELOPE_LEN_MAX: usize = 64 << 10;
 /// The memory overhead counted for each member of a view, for its task and channels.
@@ -26,7 +23,7 @@ const MEMBER_LEN: usize = 8 << 10;
 const CHANGES_LEN: usize = 16;
 
 /// The members and lists of a merged route, as one caller sees them.
-pub(super) struct CallerView {
+pub(crate) struct CallerView {
     pub(super) context: Arc<Context>,
     pub(super) mounts: Arc<[Mount]>,
     /// The discovery state of each member, in the order of `mounts`.
@@ -34,13 +31,55 @@ pub(super) struct CallerView {
     /// Announces the lists that arrived too late for their request.
     pub(super) changes: broadcast::Sender<ListKind>,
     lists_expire: Mutex<Instant>,
+    used_at: Mutex<Instant>,
 }
 
 impl CallerView {
+    /// Returns the view of a request's caller.
+    ///
+    /// Requests share a view only if no member can tell their clients apart. A reload replaces all views.
+    pub(super) async fn get(client: &Client, request: &Outgoing) -> Arc<Self> {
+        let excluded = client.excluded_members(&client.route, &request.headers, |_| false).await;
+        let envelope = Envelope::read(&request.json);
+        let mut hasher = KeyHasher::default();
+        hasher.add("view").add(&client.route.path).add(envelope.0.as_bytes());
+        hasher.add(Vec::from_iter(excluded.iter().flat_map(|position| position.to_le_bytes())));
+        for (index, member) in client.route.members.iter().enumerate() {
+            // Members without `passed_headers` all get the same headers, so the first member covers them.
+            if index == 0 || !member.passed_headers.is_empty() {
+                hasher.add_caller(client, &member.route, &request.headers);
+            }
+        }
+        let key = hasher.finish();
+
+        let mut former = client.gateway.list_cache().view(key);
+        if let Some(view) = former.take_if(|view| Arc::ptr_eq(&view.context.client.route, &client.route)) {
+            *view.used_at.locked() = Instant::now();
+            view.expire_lists();
+            return view;
+        }
+
+        let is_kept = envelope.0.len() <= ENVELOPE_LEN_MAX;
+        let view = Arc::new(Self::new(client.clone(), envelope, &request.headers, &excluded));
+        if let Some(former) = former {
+            view.context.absent.locked().clone_from(&former.context.absent.locked());
+            record_absent(&view.context, &former.mounts, &view.mounts);
+        }
+        if is_kept {
+            client.gateway.list_cache().store_view(key, view.clone(), 0);
+            view.context.spawn(keep_cached(view.context.clone(), key));
+        }
+        view
+    }
+
     fn new(client: Client, envelope: Envelope, headers: &Headers, excluded: &[usize]) -> Self {
         let (output, mut messages) = mpsc::channel(CHANGES_LEN);
         let context = Arc::new(Context::new(client, Ledger::new(&[]), &output));
-        context.count_cached(0, envelope.0.len() + context.client.route.members.len() * MEMBER_LEN);
+        let headers_len: usize = headers.iter().map(|(_, value)| value.as_bytes().len()).sum();
+        context.count_cached(
+            0,
+            envelope.0.len() + headers_len + context.client.route.members.len() * MEMBER_LEN,
+        );
         context.envelope.get_or_init(|| envelope);
         context.set_latest_headers(headers);
 
@@ -49,8 +88,7 @@ impl CallerView {
         context.spawn(async move {
             let _output = output;
             while let Some(message) = messages.recv().await {
-                let is_changed = |kind: &ListKind| kind.change_notification() == message.method();
-                if let Some(kind) = ListKind::ALL.into_iter().find(is_changed) {
+                if let Some(kind) = ListKind::changed_by(message.method()).next() {
                     let _ = listeners.send(kind);
                 }
             }
@@ -70,7 +108,14 @@ impl CallerView {
             discoveries.push(discovery);
         }
         let lists_expire = Mutex::new(Instant::now() + AGE_MAX);
-        Self { context, mounts: mounts.into(), discoveries, changes, lists_expire }
+        Self {
+            context,
+            mounts: mounts.into(),
+            discoveries,
+            changes,
+            lists_expire,
+            used_at: Instant::now().into(),
+        }
     }
 
     /// Records the members that need a session as unavailable to this caller.
@@ -86,6 +131,10 @@ impl CallerView {
         let has_mode = |discovery: &Arc<Discovery>| discovery.session_mode() == Some(session_mode);
         self.discoveries.iter().any(has_mode)
             && self.discoveries.iter().all(|discovery| discovery.member.is_excluded || has_mode(discovery))
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.changes.receiver_count() > 0
     }
 
     /// Expires old lists, since a view has no stream that would announce changes.
@@ -107,82 +156,17 @@ impl Drop for CallerView {
     }
 }
 
-pub(super) struct CallerViews {
-    /// Each view with the time of its last use.
-    by_caller: Mutex<LruCache<blake3::Hash, (Arc<CallerView>, Instant)>>,
-    /// Limit on the bytes of all views.
-    len_max: usize,
-}
-
-impl CallerViews {
-    pub(super) fn new(len_max: usize) -> Self {
-        Self { by_caller: Mutex::new(LruCache::new(VIEWS_MAX)), len_max }
-    }
-
-    /// Returns the view of a request's caller.
-    ///
-    /// Requests share a view only if no member can tell their clients apart. A reload replaces all views.
-    pub(super) async fn get(self: &Arc<Self>, client: Client, request: &Outgoing) -> Arc<CallerView> {
-        let excluded = client.excluded_members(&client.route, &request.headers, |_| false).await;
-        let envelope = Envelope::read(&request.json);
-        let mut hasher = blake3::Hasher::new();
-        let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);
-        add(client.route.path.as_bytes());
-        add(envelope.0.as_bytes());
-        add(&Vec::from_iter(excluded.iter().flat_map(|position| position.to_le_bytes())));
-        for (index, member) in client.route.members.iter().enumerate() {
-            // Members without `passed_headers` all get the same headers, so the first member covers them.
-            if index == 0 || !member.passed_headers.is_empty() {
-                cache_key::describe_caller(&client, &member.route, &request.headers, &mut add);
-            }
+/// Tells the cache each new size of a view, since lists also arrive between requests. Removes the view once it is idle.
+async fn keep_cached(context: Arc<Context>, key: blake3::Hash) {
+    let cache = context.client.gateway.list_cache();
+    let mut cached_len = context.cached_len.subscribe();
+    while let Some(view) = cache.view(key).filter(|view| Arc::ptr_eq(&view.context, &context)) {
+        let idle_at = if view.is_subscribed() { Instant::now() } else { *view.used_at.locked() } + IDLE_MAX;
+        if idle_at <= Instant::now() {
+            return cache.remove_view(key);
         }
-        let key = hasher.finalize();
-
-        let mut views = self.by_caller.locked();
-        while views.peek_lru().is_some_and(|(_, (_, used))| used.elapsed() >= IDLE_MAX) {
-            views.pop_lru();
-        }
-
-        if let Some((view, used)) = views.get_mut(&key)
-            && Arc::ptr_eq(&view.context.client.route, &client.route)
-        {
-            *used = Instant::now();
-            view.expire_lists();
-            return view.clone();
-        }
-
-        let is_kept = envelope.0.len() <= ENVELOPE_LEN_MAX;
-        let view = Arc::new(CallerView::new(client, envelope, &request.headers, &excluded));
-        if let Some((former, _)) = views.peek(&key) {
-            view.context.absent.locked().clone_from(&former.context.absent.locked());
-            record_absent(&view.context, &former.mounts, &view.mounts);
-        }
-
-        if is_kept {
-            views.put(key, (view.clone(), Instant::now()));
-            view.context.spawn(evict_on_growth(Arc::downgrade(self), view.context.cached_len.subscribe()));
-        }
-        view
-    }
-
-    /// Drops the least recently used views until the rest fits the limit. Running requests keep their views.
-    fn evict(&self) {
-        let mut views = self.by_caller.locked();
-        let mut len: usize = views.iter().map(|(_, (view, _))| *view.context.cached_len.borrow()).sum();
-        while len > self.len_max
-            && let Some((_, (view, _))) = views.pop_lru()
-        {
-            len = len.saturating_sub(*view.context.cached_len.borrow());
-        }
-    }
-}
-
-/// Enforces the limit whenever a view's size changes, since lists also arrive between requests.
-async fn evict_on_growth(views: Weak<CallerViews>, mut cached_len: watch::Receiver<usize>) {
-    cached_len.mark_changed();
-    while cached_len.changed().await.is_ok()
-        && let Some(views) = views.upgrade()
-    {
-        views.evict();
+        let len = *cached_len.borrow_and_update();
+        cache.store_view(key, view, len);
+        let _ = timeout_at(idle_at, cached_len.changed()).await;
     }
 }

@@ -3,7 +3,7 @@
 use crate::world::{SECOND, Server, World, result, status, tool};
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use proto::id::RouteId;
-use ringway_merge::{Catalog, Gateway, ListPrefetches};
+use ringway_merge::{Gateway, ListCache, ListPrefetches};
 use ringway_runtime::MutexExt;
 use serde_json::json;
 use std::sync::Arc;
@@ -144,6 +144,7 @@ async fn first_call_waits_until_member_has_clients_roots() {
 async fn unopened_members_tools_are_routed_after_takeover() {
     let world = known([stdio("write"), stdio("write"), stdio("slow").delay("initialize", 15)]).await;
     world.connect_anew().await;
+    assert_eq!(world.record.locked()[0].route, "idle /a", "as in 0.4.0");
     world.server("/a", |server| server.script = Some(Box::new(|_| Some(status(503)))));
     let mut session = world.new_node().connect().await;
     assert_eq!(session.call("slow").await["result"]["member"], "/c");
@@ -151,11 +152,11 @@ async fn unopened_members_tools_are_routed_after_takeover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_catalog_drops_the_oldest_entry() {
+async fn full_cache_drops_the_oldest_entry() {
     let mut server = Server::with_tools("", &[]);
     server.initialize_result["instructions"] = "x".repeat(10_000).into();
     let mut world = World::new([server]);
-    Arc::get_mut(&mut world).unwrap().catalog = Catalog::with_capacity(40_000);
+    Arc::get_mut(&mut world).unwrap().list_cache = ListCache::with_capacity(40_000);
     for (principal, opened) in [(1, 1), (2, 2), (3, 3), (4, 4), (2, 4), (1, 5)] {
         world.caller.locked().principal = principal;
         world.connect_anew().await;
@@ -200,15 +201,15 @@ async fn lists_that_may_depend_on_caller_values_are_not_shared() {
 #[tokio::test(start_paused = true)]
 async fn replicated_lists_stay_per_caller_and_newest_wins() {
     let first = known([Server::with_tools("", &["old"])]).await;
-    let old: Vec<_> = first.catalog.export(None).collect();
-    let sent = *first.catalog.watch().borrow();
+    let old: Vec<_> = first.list_cache.export(None).collect();
+    let sent = *first.list_cache.watch().borrow();
     set_tool(&first, "new");
     first.connect_anew().await.call("new").await;
     let second = first.new_node();
-    for entry in old.iter().cloned().chain(first.catalog.export(Some(sent))).chain(old.clone()) {
-        second.catalog.import(&entry).unwrap();
+    for entry in old.iter().cloned().chain(first.list_cache.export(Some(sent))).chain(old.clone()) {
+        second.list_cache.import(&entry).unwrap();
     }
-    assert_eq!([Some(0), None].map(|since| second.catalog.export(since).count()), [0, 1]);
+    assert_eq!([Some(0), None].map(|since| second.list_cache.export(since).count()), [0, 1]);
     set_tool(&first, "own");
     assert_eq!(second.connect_anew().await.tools().await, ["new"]);
     second.caller.locked().principal = 2;

@@ -67,7 +67,7 @@ async fn cursor_that_never_advances_ends_the_list() {
     });
     let world = World::new([stuck]);
     assert_eq!(world.connect().await.tools().await, ["one"]);
-    assert_eq!(world.received("/a", "tools/list").len(), 2 + 2, "for the catalog, and for the client");
+    assert_eq!(world.received("/a", "tools/list").len(), 2 + 2, "for the cache, and for the client");
     assert_eq!(world.count("/a", MemberEvent::ListFailed), 1);
 }
 
@@ -145,7 +145,7 @@ async fn announced_change_updates_the_routing_of_names() {
     let mut session = world.connect().await;
     assert_eq!(session.call("moving").await["result"]["member"], "/a");
     assert_eq!(session.call("moving").await["result"]["member"], "/a");
-    assert_eq!(world.received("/a", "tools/list").len(), 1 + 1, "for the catalog, and for the first call");
+    assert_eq!(world.received("/a", "tools/list").len(), 1 + 1, "for the cache, and for the first call");
     let tools = world.server("/a", |server| std::mem::take(&mut server.lists));
     world.server("/b", |server| server.lists = tools);
     world.emit("/a", json!({ "method": "notifications/tools/list_changed" }));
@@ -264,9 +264,14 @@ async fn output_schema_that_may_not_compile_is_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_resource_timestamp_and_size_are_removed() {
-    for (zone, size, is_kept) in
-        [("Z", json!(1), true), (".123-05:30", json!(0), true), ("", json!(1.5), false)]
-    {
+    for (zone, size, is_kept) in [
+        ("Z", json!(1), true),
+        (".123-05:30", json!(0), true),
+        (".100+00:00", json!(0), true),
+        ("", json!(1.5), false),
+        ("+0100", json!("1"), false),
+        ("Z[UTC]", json!("1"), false),
+    ] {
         let annotations = json!({ "lastModified": format!("2026-01-01T10:00:00{zone}") });
         let own = json!({ "name": "r", "uri": "r:1", "size": size, "annotations": annotations });
         let mut server = Server::with_tools("", &[]).resources("", &[], &[]);
@@ -319,4 +324,11 @@ async fn member_that_missed_a_short_deadline_gets_a_longer_one() {
     first.messages_after(1).await;
     world.configure(&["/a", "/b"], "list_timeout = '20s'");
     assert_eq!(world.connect_anew().await.tools().await, ["slow", "quick"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_waits_until_one_member_has_answered() {
+    let slow = |name, seconds| Server::with_tools("", &[name]).delay("tools/list", seconds);
+    let mut session = World::new([slow("slower", 50), slow("slow", 20)]).connect().await;
+    assert_eq!(session.tools().await, ["slow"]);
 }

@@ -8,7 +8,7 @@ use proto::id::{Principal, RouteId};
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_mcp::modern::MirroredParams;
-use ringway_merge::{Client, Gateway, SessionlessServer};
+use ringway_merge::{Client, Gateway, serve_sessionless};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -20,12 +20,11 @@ pub(crate) const CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilitie
 #[derive(Default)]
 pub(crate) struct Node {
     pub(crate) world: Arc<World>,
-    pub(crate) server: SessionlessServer,
 }
 
 impl Node {
     pub(crate) fn new(world: Arc<World>) -> Self {
-        Self { world, server: SessionlessServer::default() }
+        Self { world }
     }
 
     /// Sends a request as the world's current caller. `extra` headers replace the usual ones.
@@ -53,7 +52,7 @@ impl Node {
             principal: Principal([principal; 16]),
             address: None,
         };
-        self.server.serve(client, Arc::new(headers), &body).await
+        serve_sessionless(client, Arc::new(headers), &body).await
     }
 
     /// Returns the response, and the notifications before it.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use ringway_http::body::{pending_body, with_guard, with_prefix};
 use ringway_http::response::Response;
-use ringway_merge::{MemberEvent, SessionlessServer};
+use ringway_merge::{ListCache, MemberEvent};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -226,7 +226,7 @@ async fn event_poll_fails_while_best_matching_member_is_down() {
 #[tokio::test(start_paused = true)]
 async fn full_cache_drops_the_oldest_callers_lists() {
     let mut node = Node::new(World::new([modern("", "x".repeat(20_000).leak())]));
-    node.server = SessionlessServer::with_capacity(120_000);
+    Arc::get_mut(&mut node.world).unwrap().list_cache = ListCache::with_capacity(120_000);
     for (principal, opened) in [(1, 1), (2, 2), (3, 3), (2, 3), (1, 4)] {
         node.world.caller.locked().principal = principal;
         node.request("tools/list", json!({})).await;
@@ -241,8 +241,13 @@ async fn copied_discovery_result_avoids_a_second_probe() {
     let first = Node::new(World::new([Server { settings, ..refusing(404) }]));
     assert!(!is_offered(&first).await);
     let second = Node::new(first.world.new_node());
-    for entry in first.world.catalog.export(None) {
-        second.world.catalog.import(&entry).unwrap();
+    for entry in first.world.list_cache.export(None) {
+        assert_eq!(
+            serde_json::from_slice::<Value>(&entry).unwrap()["greeting"],
+            "needs_session",
+            "as in 0.4.0"
+        );
+        second.world.list_cache.import(&entry).unwrap();
     }
     for asked in [1, 2] {
         assert!(!is_offered(&second).await);
@@ -264,13 +269,14 @@ async fn call_for_absent_member_is_not_sent_to_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_404_does_not_prove_that_member_needs_sessions() {
+async fn starting_member_is_asked_again() {
     let started = tokio::time::Instant::now() + 15 * SECOND;
     let settings = Some("command = ['s']\nsandbox = false\naffinity = { principal = true }");
-    let starting =
-        Server { settings, ..Server::default() }.delay("server/discover", 8).script(move |request| {
-            Some(if started.elapsed().is_zero() { status(404) } else { respond("y", request) })
-        });
+    let starting = Server { settings, ..Server::default() }.script(move |request| {
+        let refusal = r#"{"error":{"code":-32601,"data":{"ringway/starting":true}}}"#;
+        let refusal = ringway_mcp::json_with_status(hyper::StatusCode::NOT_FOUND, refusal);
+        Some(if started.elapsed().is_zero() { refusal } else { respond("y", request) })
+    });
     let node = Node::new(World::new([modern("", "x"), starting]));
     node.request("tools/call", json!({ "name": "y" })).await;
     assert_eq!(["/a", "/b"].map(|path| node.world.received(path, "tools/call").len()), [0, 1]);
@@ -353,4 +359,49 @@ async fn check_answer(question: Value) {
         node.world.received("/a", "tools/call")[1].json["params"].get("requestState"),
         own_state.as_ref()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn announced_change_causes_no_work_at_other_members() {
+    let (announce, announcements) = tokio::sync::mpsc::channel(1);
+    let announcements = std::sync::Mutex::new(Some(ringway_http::body::channel_body(announcements)));
+    let loud = Server::default().script(move |request| {
+        if request.method != "subscriptions/listen" {
+            return Some(respond("x", request));
+        }
+        let first = notification("subscriptions/acknowledged", &request.json["params"]);
+        Some(events(String::new()).map(|_| with_prefix(first.into(), announcements.locked().take().unwrap())))
+    });
+    let node = Node::new(World::new([loud, modern("", "y")]));
+    let params = json!({ "notifications": { "toolsListChanged": true } });
+    let mut stream = node.post("subscriptions/listen", params, &[]).await.unwrap();
+    next_message(&mut stream).await.unwrap();
+    node.request("tools/list", json!({})).await;
+
+    announce.send(notification("tools/list_changed", &json!({})).into()).await.unwrap();
+    next_message(&mut stream).await.unwrap();
+    for expected in [[2, 1], [3, 2]] {
+        node.request("tools/list", json!({})).await;
+        assert_eq!(["/a", "/b"].map(|path| node.world.received(path, "tools/list").len()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_keeps_a_thousand_callers() {
+    let node = Node::new(World::new([modern("", "x")]));
+    for caller in (0..1_000).chain(0..1_000) {
+        let token = &*format!("Bearer {caller}").leak();
+        node.post("tools/list", json!({}), &[("authorization", token)]).await.unwrap();
+    }
+    assert_eq!(node.world.received("/a", "server/discover").len(), 1_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_callers_lists_are_dropped() {
+    let node = Node::new(World::new([modern("", "x")]));
+    node.request("tools/list", json!({})).await;
+    for (seconds, is_cached) in [(590, true), (20, false)] {
+        sleep(seconds * SECOND).await;
+        assert_eq!(Arc::strong_count(&node.world) > 1, is_cached);
+    }
 }

@@ -10,7 +10,7 @@ use ringway_config::{Flags, Route, load};
 use ringway_http::body::{channel_body, full};
 use ringway_http::headers::{CALLER_VALUES, EVENT_STREAM, Headers, SESSION_ID};
 use ringway_http::response::Response;
-use ringway_merge::{BoxFuture, Catalog, Client, Gateway, MemberEvent, MemberRequest, Merger, Stalls};
+use ringway_merge::{BoxFuture, Client, Gateway, ListCache, MemberEvent, MemberRequest, Merger};
 use ringway_runtime::MutexExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,8 +187,7 @@ pub(crate) struct World {
     reloads: tokio::sync::watch::Sender<Arc<ringway_config::ServedRoutes>>,
     /// Counts the mergers. Only the latest may change the record.
     mergers: AtomicUsize,
-    pub(crate) catalog: Catalog,
-    stalls: Stalls,
+    pub(crate) list_cache: ListCache,
     servers: Arc<Mutex<BTreeMap<String, Server>>>,
     pub(crate) events: Mutex<Vec<(String, MemberEvent)>>,
     /// The member sessions in the merged session's record.
@@ -258,12 +257,8 @@ impl Gateway for World {
         None
     }
 
-    fn catalog(&self) -> &Catalog {
-        &self.catalog
-    }
-
-    fn stalls(&self) -> &Stalls {
-        &self.stalls
+    fn list_cache(&self) -> &ListCache {
+        &self.list_cache
     }
 
     fn report(&self, _: &Route, member: &str, event: MemberEvent, _: &str) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringway_http::body::{BodyStream, channel_body, with_guard};
 use ringway_log::request_context::with_current;
 use ringway_mcp as mcp;
-use ringway_mcp::modern::{AcknowledgedFilter, SubscriptionMessage};
+use ringway_mcp::modern::{AcknowledgedFilter, SubscriptionMessage, resubscribe};
 use std::convert::Infallible;
 use std::future::pending;
 use std::ops::ControlFlow;
@@ -78,7 +78,7 @@ struct SourceHandle {
     target: SourceTarget,
     number: u64,
     state: SourceState,
-    _task: AbortOnDropHandle<Option<()>>,
+    _task: AbortOnDropHandle<Result<Infallible, ()>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -199,8 +199,9 @@ impl<S: Subscriber> Subscription<S> {
             reports: self.reporter.clone(),
             client: self.client.clone(),
             acknowledged: self.acknowledged.clone(),
+            early_ends: 0,
         };
-        let task = ringway_runtime::spawn(with_current(source.run(open)));
+        let task = ringway_runtime::spawn(with_current(resubscribe::follow(source, open)));
         self.sources.push(SourceHandle { target, number, state, _task: AbortOnDropHandle::new(task) });
     }
 

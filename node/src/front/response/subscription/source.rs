@@ -7,22 +7,18 @@ use hyper::StatusCode;
 use ringway_http::body::BodyError;
 use ringway_http::response::Response;
 use ringway_mcp::modern::SubscriptionMessage;
+use ringway_mcp::modern::resubscribe::{Feed, STABLE_AFTER};
 use ringway_mcp::{self as mcp, INTERNAL_ERROR, NOT_SERVED};
-use ringway_os::random;
-use ringway_runtime::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Backoff between attempts, before jitter.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest pause between attempts.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Timeout for an acknowledgement. A child process may have to start first.
 const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(30);
-/// A stream that lasts this long resets the backoff.
-pub(super) const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// A server that shuts down ends a subscription once. After this many early ends in a row, it is taken to want no
 /// subscription.
 pub(super) const EARLY_ENDS_MAX: u32 = 5;
@@ -67,6 +63,8 @@ pub(super) struct SubscriptionSource<S> {
     pub(super) client: mpsc::Sender<Bytes>,
     /// Cancelled once the client has its acknowledgement, which must precede all events.
     pub(super) acknowledged: CancellationToken,
+    /// How many streams in a row the server has ended early.
+    pub(super) early_ends: u32,
 }
 
 /// How a stream ended.
@@ -75,43 +73,37 @@ struct SourceEnd {
     is_by_server: bool,
 }
 
+/// Ends when the server rejects the subscription, or the client has left.
+impl<S: Subscriber> Feed for SubscriptionSource<S> {
+    type Stream = SourceReader;
+    type End = ();
+    const PAUSE_MAX: Duration = PAUSE_MAX;
+
+    async fn subscribe(&mut self) -> Result<Option<SourceReader>, ()> {
+        let attempt = timeout(ATTEMPT_TIME_MAX, Box::pin(self.attempt())).await;
+        match attempt.unwrap_or(Err(SubscribeError::Transient)) {
+            Ok(reader) => Ok(Some(reader)),
+            Err(SubscribeError::Transient) => self.report(SourceReport::Unreachable).await.map(|()| None),
+            Err(SubscribeError::Refused(why)) => {
+                self.report(SourceReport::Refused { last: None, why }).await.and(Err(()))
+            }
+        }
+    }
+
+    async fn forward(&mut self, reader: SourceReader, after_gap: bool) -> Result<(), ()> {
+        if after_gap {
+            self.report(SourceReport::Subscribed).await?;
+        }
+        self.acknowledged.cancelled().await;
+        let began = Instant::now();
+        let SourceEnd { last, is_by_server } = self.forward_events(reader).await?;
+        self.early_ends =
+            if began.elapsed() < STABLE_AFTER { self.early_ends + u32::from(is_by_server) } else { 0 };
+        self.report(SourceReport::Lost { last, keeps_ending: self.early_ends >= EARLY_ENDS_MAX }).await
+    }
+}
+
 impl<S: Subscriber> SubscriptionSource<S> {
-    /// Runs until the server rejects the subscription. `open` is an already acknowledged stream.
-    pub(super) async fn run(self, mut open: Option<SourceReader>) -> Option<()> {
-        let mut backoff = Backoff::with_immediate_retry(PAUSE_MIN, PAUSE_MAX);
-        let mut early_ends = 0;
-        loop {
-            let reader = match open.take() {
-                Some(reader) => reader,
-                None => self.open(&mut backoff).await?,
-            };
-            self.acknowledged.cancelled().await;
-            let began = Instant::now();
-            let SourceEnd { last, is_by_server } = self.forward_events(reader).await?;
-            if began.elapsed() >= STABLE_AFTER {
-                backoff = Backoff::with_immediate_retry(PAUSE_MIN, PAUSE_MAX);
-                early_ends = 0;
-            } else if is_by_server {
-                early_ends += 1;
-            }
-            self.report(SourceReport::Lost { last, keeps_ending: early_ends >= EARLY_ENDS_MAX }).await?;
-        }
-    }
-
-    async fn open(&self, backoff: &mut Backoff) -> Option<SourceReader> {
-        loop {
-            sleep(with_jitter(backoff.next_delay())).await;
-            let attempt = timeout(ATTEMPT_TIME_MAX, Box::pin(self.attempt())).await;
-            match attempt.unwrap_or(Err(SubscribeError::Transient)) {
-                Ok(reader) => return self.report(SourceReport::Subscribed).await.map(|()| reader),
-                Err(SubscribeError::Transient) => self.report(SourceReport::Unreachable).await?,
-                Err(SubscribeError::Refused(why)) => {
-                    return self.report(SourceReport::Refused { last: None, why }).await.and(None);
-                }
-            }
-        }
-    }
-
     /// Subscribes, and reads up to the acknowledgement.
     async fn attempt(&self) -> Result<SourceReader, SubscribeError> {
         let response = self.subscriber.subscribe(self.target).await?;
@@ -129,11 +121,11 @@ impl<S: Subscriber> SubscriptionSource<S> {
         }
     }
 
-    async fn forward_events(&self, mut reader: SourceReader) -> Option<SourceEnd> {
+    async fn forward_events(&self, mut reader: SourceReader) -> Result<SourceEnd, ()> {
         loop {
             let (last, is_by_server) = match reader.next().await {
                 Ok((event, SubscriptionMessage::Other)) => {
-                    self.client.send(event).await.ok()?;
+                    self.client.send(event).await.map_err(drop)?;
                     continue;
                 }
                 // A server with durable state has restarted and received the request again.
@@ -145,17 +137,20 @@ impl<S: Subscriber> SubscriptionSource<S> {
                 Ok((event, SubscriptionMessage::Error(code))) => match classify_code(code) {
                     SubscribeError::Transient => (Some(event), true),
                     SubscribeError::Refused(why) => {
-                        return self.report(SourceReport::Refused { last: Some(event), why }).await.and(None);
+                        return self
+                            .report(SourceReport::Refused { last: Some(event), why })
+                            .await
+                            .and(Err(()));
                     }
                 },
                 Err(error) => (None, !matches!(error, Some(BodyError::Hop | BodyError::Moved))),
             };
-            return Some(SourceEnd { last, is_by_server });
+            return Ok(SourceEnd { last, is_by_server });
         }
     }
 
-    async fn report(&self, report: SourceReport) -> Option<()> {
-        self.reports.send((self.number, report)).await.ok()
+    async fn report(&self, report: SourceReport) -> Result<(), ()> {
+        self.reports.send((self.number, report)).await.map_err(drop)
     }
 }
 
@@ -186,10 +181,4 @@ fn classify_code(code: Option<i64>) -> SubscribeError {
         Some(INTERNAL_ERROR | NOT_SERVED) => SubscribeError::Transient,
         Some(_) | None => SubscribeError::Refused("the server refuses it"),
     }
-}
-
-/// Returns a random 50 to 100 % of `pause`, so that the subscribers of a restarted server don't all return at once.
-fn with_jitter(pause: Duration) -> Duration {
-    let [random_byte] = random().unwrap_or_default();
-    pause - pause * u32::from(random_byte) / 512
 }

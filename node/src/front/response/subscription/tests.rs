@@ -1,7 +1,7 @@
 //! Tests of subscriptions against scripted servers, on a paused clock.
 
 use super::merge::{GATHER_TIME_MAX, OUTAGE_TIME_MAX, merged_stream};
-use super::source::{EARLY_ENDS_MAX, PAUSE_MAX, STABLE_AFTER, SourceTarget, SubscribeError, Subscriber};
+use super::source::{EARLY_ENDS_MAX, PAUSE_MAX, SourceTarget, SubscribeError, Subscriber};
 use crate::router::ReplicaLocation;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -11,6 +11,7 @@ use proto::id::{Incarnation, NodeRef, Tag, UpstreamTag};
 use ringway_http::body::{BodyError, BodyStream, full, poll_body};
 use ringway_http::headers::EVENT_STREAM;
 use ringway_http::response::Response;
+use ringway_mcp::modern::resubscribe::STABLE_AFTER;
 use ringway_mcp::{self as mcp, EVENT_LEN_MAX};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 //! first session with a new cache key uses them if they [don't depend on the client](crate::probes), or if the member
 //! starts too slowly.
 
-use crate::catalog::ListCacheKey;
 use crate::context::Context;
 use crate::gateway::{Client, Gateway};
 use crate::ledger::Ledger;
+use crate::list_cache::ListCacheKey;
 use crate::member::{Member, SessionState};
 use crate::probes::Probe;
 use crate::reply::Failure;
@@ -44,7 +44,7 @@ impl ListPrefetches {
                     break;
                 };
                 let is_known =
-                    gateway.catalog().get(cache_key).is_some_and(|entry| entry.age() < RENEW_AFTER);
+                    gateway.list_cache().get(cache_key).is_some_and(|entry| entry.age() < RENEW_AFTER);
                 if !is_known && !self.started.contains_key(&cache_key) {
                     self.started.insert(cache_key, Instant::now());
                     due.push(probe);
@@ -85,7 +85,11 @@ async fn run_probe(client: Client, path: &str, probe: Probe) -> Result<(), Failu
     member.start_prefetch(&initialize_response, &headers);
     let entry = member.entry.locked().clone();
     if let Some(entry) = entry {
-        context.client.gateway.catalog().set_start_time(&entry, context.began.elapsed());
+        context
+            .client
+            .gateway
+            .list_cache()
+            .update(entry.cache_key, |cached| cached.start_time = context.began.elapsed());
     }
 
     member.await_prefetch(PREFETCH_TIMEOUT).await;

@@ -1,7 +1,8 @@
-//! Copies entries between the catalogs of nodes. The format is JSON, so a new field needs `#[serde(default)]`.
+//! Copies entries between the caches of nodes. The format is JSON, so a new field needs `#[serde(default)]`.
 
-use super::{Catalog, Entry, ListCacheKey};
-use crate::list_cache::{ListItem, ListItems};
+use super::{Entry, ListCache, ListCacheKey};
+use crate::encodings;
+use crate::list_items::{ListItem, ListItems};
 use ringway_runtime::MutexExt;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -21,22 +22,21 @@ struct EntryCopy {
     /// The entry's version number. On import, the higher number wins.
     generation: u64,
     start_time: Duration,
-    #[serde(rename = "greeting")]
-    initialize_response: String,
+    greeting: String,
     lists: [Option<Vec<ItemCopy>>; 4],
     is_doubtful: [bool; 4],
 }
 
-impl Catalog {
+impl ListCache {
     /// Returns a receiver of the number of this node's latest change.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.0.locked().changes.subscribe()
+        self.entries.locked().changes.subscribe()
     }
 
     /// Encodes the entries that this node has changed `since` a change, or else all entries.
     pub fn export(&self, since: Option<u64>) -> impl Iterator<Item = Vec<u8>> + use<> {
         let mut entries: Vec<_> =
-            self.0.locked().by_key.iter().map(|(_, (entry, _))| entry.clone()).collect();
+            self.entries.locked().by_key.iter().filter_map(|(_, (slot, _))| slot.entry()).collect();
         entries.retain(|entry| {
             let cached = entry.cached.borrow();
             cached.generation > 0 && since.is_none_or(|since| cached.change > since)
@@ -51,15 +51,15 @@ impl Catalog {
     pub fn import(&self, json: &[u8]) -> Result<(), serde_json::Error> {
         let copy: EntryCopy = serde_json::from_slice(json)?;
         let lists = copy.lists.map(|items| items.map(decode_items));
-        let mut entries = self.0.locked();
+        let mut entries = self.entries.locked();
         let entry =
-            entries.get_or_insert(ListCacheKey { digest: copy.cache_key.into(), age_max: copy.age_max });
+            entries.get_or_create(ListCacheKey { digest: copy.cache_key.into(), age_max: copy.age_max });
         entry.cached.send_if_modified(|cached| {
             let is_later = copy.generation > cached.generation;
             if is_later {
                 cached.generation = copy.generation;
                 cached.start_time = copy.start_time;
-                cached.initialize_response = copy.initialize_response.into();
+                (cached.initialize_response, cached.session_mode) = encodings::decode_greeting(copy.greeting);
                 cached.checked = Instant::now().checked_sub(copy.age).unwrap_or(cached.checked);
             }
             let mut has_changed = false;
@@ -87,7 +87,7 @@ fn encode(entry: Entry) -> Vec<u8> {
         age: cached.checked.elapsed(),
         generation: cached.generation,
         start_time: cached.start_time,
-        initialize_response: text(&cached.initialize_response),
+        greeting: encodings::encode_greeting(&cached),
         lists: cached.lists.each_ref().map(|items| Some(items.as_ref()?.iter().map(copy_item).collect())),
         is_doubtful: cached.is_doubtful,
     };

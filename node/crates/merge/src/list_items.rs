@@ -1,0 +1,124 @@
+//! The four kinds of lists, their items, and the state of one member's list in one session.
+
+use bytes::Bytes;
+use proto::wire::MemberSession;
+use ringway_mcp::Method;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ListKind {
+    Tools,
+    Prompts,
+    Resources,
+    Templates,
+}
+
+impl ListKind {
+    pub(crate) const ALL: [Self; 4] = [Self::Tools, Self::Prompts, Self::Resources, Self::Templates];
+
+    pub(crate) fn method(self) -> Method {
+        match self {
+            Self::Tools => Method::ListTools,
+            Self::Prompts => Method::ListPrompts,
+            Self::Resources => Method::ListResources,
+            Self::Templates => Method::ListTemplates,
+        }
+    }
+
+    /// Returns the result's key that holds the items.
+    pub(crate) fn field(self) -> &'static str {
+        match self {
+            Self::Tools => "tools",
+            Self::Prompts => "prompts",
+            Self::Resources => "resources",
+            Self::Templates => "resourceTemplates",
+        }
+    }
+
+    /// Returns the key that identifies an item.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            Self::Tools | Self::Prompts => "name",
+            Self::Resources => "uri",
+            Self::Templates => "uriTemplate",
+        }
+    }
+
+    pub(crate) fn has_prefixes(self) -> bool {
+        matches!(self, Self::Tools | Self::Prompts)
+    }
+
+    pub(crate) fn capability(self) -> u32 {
+        match self {
+            Self::Tools => MemberSession::TOOLS,
+            Self::Prompts => MemberSession::PROMPTS,
+            Self::Resources | Self::Templates => MemberSession::RESOURCES,
+        }
+    }
+
+    /// Returns the kinds whose change the notification `method` announces.
+    pub(crate) fn changed_by(method: Method) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(move |kind| kind.change_notification() == method)
+    }
+
+    /// Returns the notification that announces a change.
+    pub(crate) fn change_notification(self) -> Method {
+        match self {
+            Self::Tools => Method::ToolsChanged,
+            Self::Prompts => Method::PromptsChanged,
+            Self::Resources | Self::Templates => Method::ResourcesChanged,
+        }
+    }
+}
+
+/// A tool, prompt, resource or template, as its member lists it.
+#[derive(PartialEq)]
+pub(crate) struct ListItem {
+    /// The name, URI or URI template.
+    pub(crate) key: Box<str>,
+    /// `None` if the item is malformed. Clients can still ask for such an item by its key.
+    pub(crate) json: Option<Bytes>,
+}
+
+/// Returns whether a well-formed item has `key`.
+pub(crate) fn has_item(items: &[ListItem], key: &str) -> bool {
+    items.iter().any(|item| *item.key == *key && item.json.is_some())
+}
+
+/// Returns about how many bytes a list takes.
+pub(crate) fn list_len(items: &ListItems) -> usize {
+    let item_len =
+        |item: &ListItem| size_of::<ListItem>() + item.key.len() + item.json.as_ref().map_or(0, Bytes::len);
+    items.iter().map(item_len).sum()
+}
+
+/// Returns the text with which all URIs of a template begin.
+pub(crate) fn template_start(template: &str) -> &str {
+    template.split_once('{').map_or(template, |(start, _)| start)
+}
+
+pub(crate) type ListItems = Arc<[ListItem]>;
+
+#[derive(Default)]
+pub(crate) struct ListState {
+    /// The latest list, if the member has ever sent one.
+    pub(crate) items: Option<ListItems>,
+    /// When the list was fetched, and a digest of the caller's headers. `None` if it may have changed unannounced.
+    pub(crate) fetched: Option<(Instant, blake3::Hash)>,
+    /// Whether the list comes from the node's cache.
+    pub(crate) is_from_cache: bool,
+    /// Whether another member's name was left out because this list was unknown.
+    pub(crate) hides_names: bool,
+    /// Whether the member has announced a change since the latest list.
+    pub(crate) is_stale: bool,
+    /// Counts the announced changes, to detect one during a fetch.
+    pub(crate) changes: u64,
+    /// The time until which requests wait for the running fetch. `None` if no fetch is running.
+    pub(crate) deadline: Option<Instant>,
+    /// Whether the latest fetch was slow, so that requests don't wait for the next.
+    pub(crate) was_slow: bool,
+    /// The number of consecutive failed fetches. After a failure, calls for other members don't wait for the next
+    /// fetch.
+    pub(crate) failures: u32,
+}
