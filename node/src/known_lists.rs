@@ -3,7 +3,7 @@
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;
-use crate::newer_version::runs_at_least;
+use crate::newer_version::Feature;
 use proto::id::NodeRef;
 use proto::wire::{Phase, StoreLists};
 use ringway_merge::{Catalog, Gateway, ListPrefetches};
@@ -32,9 +32,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(600);
 /// their first list of tools.
 const WARM_UP_MAX: Duration = Duration::from_secs(20);
 
-/// The first version that stores known lists.
-const FIRST_VERSION: &str = "0.4.0";
-
 pub(crate) async fn run(
     gateway: Arc<dyn Gateway>,
     cluster: Arc<Cluster>,
@@ -52,10 +49,7 @@ async fn replicate_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, peers: &
         let topology = topologies.borrow_and_update().clone();
         let mut former = std::mem::take(&mut senders);
         for other in topology.view.nodes() {
-            if other.node == cluster.me()
-                || other.phase == Phase::Dead
-                || !runs_at_least(other, FIRST_VERSION)
-            {
+            if other.node == cluster.me() || other.phase == Phase::Dead || !Feature::KnownLists.is_on(other) {
                 continue;
             }
             let sender = former.remove(&other.node).unwrap_or_else(|| {
@@ -147,6 +141,6 @@ async fn prefetch_lists(gateway: &Arc<dyn Gateway>, cluster: &Cluster, backends:
 fn is_preparing_node(cluster: &Cluster) -> bool {
     let topology = cluster.topology();
     let nodes = topology.view.nodes().iter();
-    let able = nodes.filter(|node| node.phase == Phase::Active && runs_at_least(node, FIRST_VERSION));
+    let able = nodes.filter(|node| node.phase == Phase::Active && Feature::KnownLists.is_on(node));
     able.map(|node| node.node).min() == Some(cluster.me())
 }

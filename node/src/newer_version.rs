@@ -1,13 +1,50 @@
-//! Compares the nodes' versions, and warns of data that only a later version of Ringway understands.
+//! Derives the nodes' features from their versions, and warns of data that only a later version of Ringway understands.
 
 use crate::cluster::Topology;
 use proto::wire::{NodeInfo, Phase};
+use ringway_decisions::view::View;
 use ringway_os::clock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Minimum interval between warnings, since clients repeat their requests.
 const WARN_EVERY_MS: u64 = 10_000;
+
+/// A behavior that nodes announce only through their version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Feature {
+    /// Stores the lists of merged routes' members that other nodes send.
+    KnownLists,
+    /// Continues a merged session whose members are not all open.
+    LazyMembers,
+    /// Maps an affinity key to a replica by rendezvous hashing instead of modulo.
+    RendezvousHashing,
+    /// Serves sessionless requests to merged routes.
+    SessionlessMerge,
+    /// Reports a command as `Up` only after starting it.
+    CommandCheck,
+    /// Answers [`proto::wire::FetchVerdicts`].
+    FetchVerdicts,
+    /// Answers [`proto::wire::FindUnusedRoutes`].
+    FindUnusedRoutes,
+    /// Keeps the snapshots of an abridged catalog, and of a state that was deleted with `--keep-backup`.
+    KeptSnapshots,
+}
+
+impl Feature {
+    pub(crate) fn is_on(self, node: &NodeInfo) -> bool {
+        let first_version = match self {
+            Self::KnownLists | Self::LazyMembers | Self::RendezvousHashing | Self::SessionlessMerge => [0, 4],
+            Self::CommandCheck | Self::FetchVerdicts | Self::FindUnusedRoutes | Self::KeptSnapshots => [0, 5],
+        };
+        version_numbers(&node.version).ge(first_version)
+    }
+
+    /// Returns whether every living node has the feature.
+    pub(crate) fn is_on_all(self, view: &View) -> bool {
+        view.nodes().iter().all(|info| info.phase == Phase::Dead || self.is_on(info))
+    }
+}
 
 /// Warns that `what` came from a later version, and names the version to install.
 pub(crate) fn warn_newer_version(topology: &Topology, what: &str) {
@@ -29,32 +66,34 @@ pub(crate) fn warn_newer_version(topology: &Topology, what: &str) {
 /// Returns the latest version running in the cluster, if it is later than this node's.
 fn newest_version(topology: &Topology) -> Option<&str> {
     let living = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
-    let latest = living.map(|info| info.version.as_str()).max_by_key(|version| version_numbers(version))?;
-    (version_numbers(latest) > version_numbers(OWN_VERSION)).then_some(latest)
+    let latest = living.max_by(|a, b| version_numbers(&a.version).cmp(version_numbers(&b.version)))?;
+    version_numbers(&latest.version).gt(version_numbers(OWN_VERSION)).then_some(&latest.version)
 }
 
-/// Returns whether no living node is older than `version`.
-pub(crate) fn all_run_at_least(topology: &Topology, version: &str) -> bool {
-    let mut living = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
-    living.all(|info| runs_at_least(info, version))
-}
-
-pub(crate) fn runs_at_least(node: &NodeInfo, version: &str) -> bool {
-    version_numbers(&node.version) >= version_numbers(version)
-}
-
-fn version_numbers(version: &str) -> Vec<u32> {
-    version.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse().ok()).collect()
+fn version_numbers(version: &str) -> impl Iterator<Item = u32> {
+    version.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse().ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proto::id::{Incarnation, NodeRef, Tag};
 
     #[test]
     fn versions_compare_numerically() {
-        assert!(version_numbers("0.10.0") > version_numbers("0.9.1"));
-        assert!(version_numbers("1.0.0-rc1") > version_numbers("0.9.1"));
-        assert_eq!(version_numbers(""), Vec::<u32>::new());
+        assert!(version_numbers("0.10.0").gt(version_numbers("0.9.1")));
+        assert!(version_numbers("1.0.0-rc1").gt(version_numbers("0.9.1")));
+        assert_eq!(version_numbers("").count(), 0);
+    }
+
+    #[test]
+    fn feature_starts_with_its_release() {
+        let node = NodeRef { tag: Tag(1), inc: Incarnation(1) };
+        let mut info =
+            NodeInfo::at("a".parse().expect("a name"), node, Phase::Active, ([127, 0, 0, 1], 0).into());
+        for (version, expected) in [("", false), ("0.4.9", false), ("0.5.0", true), ("0.10.0", true)] {
+            info.version = version.to_owned();
+            assert_eq!(Feature::FetchVerdicts.is_on(&info), expected, "{version}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Starts a node's part in the [backup](ringway_offsite).
 
 use crate::cluster::Cluster;
-use crate::newer_version::all_run_at_least;
+use crate::newer_version::Feature;
 use anyhow::Context;
 use ringway_backup::{BackupError, Repository};
 use ringway_config::BackupSettings;
@@ -25,10 +25,9 @@ pub(crate) async fn open_repository(settings: &BackupSettings) -> anyhow::Result
     }
 }
 
-/// Returns whether a node would erase snapshots that this version keeps: those of an abridged catalog, or of a state
-/// that was deleted with `--keep-backup`.
+/// Returns whether a node would erase snapshots that this version keeps.
 pub(crate) fn has_older_peers(cluster: &Cluster) -> bool {
-    !all_run_at_least(&cluster.topology(), "0.5.0")
+    !Feature::KeptSnapshots.is_on_all(&cluster.topology().view)
 }
 
 /// Runs the backup on a thread of its own, so that hashing and encryption delay no call.

@@ -1,6 +1,7 @@
 //! Replica selection and load accounting for one route.
 
-use proto::wire::{Ms, NodeInfo, Phase};
+use crate::newer_version::Feature;
+use proto::wire::Ms;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
 use ringway_decisions::view::View;
@@ -9,9 +10,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-/// The Ringway versions that map an affinity key to a replica by modulo instead of rendezvous hashing.
-const MODULO_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 /// The replicas of one route.
 #[derive(Debug)]
@@ -52,7 +50,7 @@ impl Backend {
     /// that picks by modulo, the others do the same.
     pub(super) fn order_for_key(&self, key: Position, view: &View) -> Vec<Arc<Replica>> {
         let mut order = self.rotated_from(key.0 as usize);
-        if order.len() > 1 && !view.nodes().iter().any(picks_by_modulo) {
+        if order.len() > 1 && Feature::RendezvousHashing.is_on_all(view) {
             order.sort_by_cached_key(|replica| {
                 (replica.priority(), Reverse(xxh3_64_with_seed(&replica.tag().0.to_be_bytes(), key.0)))
             });
@@ -97,10 +95,6 @@ impl Backend {
         let (replica, choice) = chosen.or_else(|| Some((last_resort()?, Choice::LastResort)))?;
         Some((replica.clone(), choice))
     }
-}
-
-fn picks_by_modulo(info: &NodeInfo) -> bool {
-    info.phase != Phase::Dead && MODULO_VERSIONS.iter().any(|prefix| info.version.starts_with(prefix))
 }
 
 /// Rotates the replicas of each priority separately, so that they get equal shares.

@@ -6,7 +6,7 @@ use super::request::member::needs_claims;
 use super::response::errors;
 use super::state::Front;
 use crate::cluster_queries::ClusterQueries;
-use crate::newer_version::all_run_at_least;
+use crate::newer_version::Feature;
 use arc_swap::ArcSwap;
 use hyper::{Method, Version};
 use proto::id::RouteId;
@@ -106,7 +106,7 @@ impl Gateway for MemberGateway {
     }
 
     fn all_nodes_support_tickets(&self) -> bool {
-        all_run_at_least(&self.front.load().cluster.topology(), "0.4.0")
+        Feature::LazyMembers.is_on_all(&self.front.load().cluster.topology().view)
     }
 
     fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str) {

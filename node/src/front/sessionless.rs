@@ -2,7 +2,7 @@
 
 use super::request::read::SessionlessPolicy;
 use super::state::Front;
-use crate::newer_version::all_run_at_least;
+use crate::newer_version::Feature;
 use crate::routed_request::RoutedRequest;
 use crate::router::RouteError;
 use hyper::Method;
@@ -12,9 +12,6 @@ use ringway_http::response::Response;
 use ringway_mcp as mcp;
 use ringway_merge::Client;
 use std::sync::Arc;
-
-/// The first version that serves sessionless requests to merged routes.
-const FIRST_VERSION: &str = "0.4.0";
 
 impl Front {
     /// Serves a sessionless request to a merged route. A request that needs a session goes to the router, which rejects
@@ -26,7 +23,7 @@ impl Front {
     ) -> Result<Response, RouteError> {
         // Offer sessionless use only if all nodes support it, since the client's next request may reach any node.
         let is_offered = policy != SessionlessPolicy::Discover
-            || all_run_at_least(&self.cluster.topology(), FIRST_VERSION);
+            || Feature::SessionlessMerge.is_on_all(&self.cluster.topology().view);
         if is_offered
             && request.method == Method::POST
             && let RequestBody::Buffered(body) = &request.body

@@ -2,7 +2,7 @@
 //! the route until no node has a session of it, or can open one.
 
 use crate::cluster::Cluster;
-use crate::newer_version::all_run_at_least;
+use crate::newer_version::Feature;
 use crate::sessions::Sessions;
 use proto::id::RouteId;
 use proto::wire::{FindUnusedRoutes, NodeInfo, Phase};
@@ -12,8 +12,6 @@ use ringway_runtime::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The first version that answers [`FindUnusedRoutes`].
-const FIRST_VERSION: &str = "0.5.0";
 /// Bounds on the time between two checks. A route's last session may live for weeks.
 const CHECK_DELAY_MIN: Duration = Duration::from_millis(250);
 const CHECK_DELAY_MAX: Duration = Duration::from_secs(15);
@@ -59,7 +57,7 @@ async fn find_unused(
     let nodes = topology.view.nodes();
     if !(cluster.has_complete_view()
         && nodes.iter().all(is_at_rest)
-        && all_run_at_least(&topology, FIRST_VERSION))
+        && Feature::FindUnusedRoutes.is_on_all(&topology.view))
     {
         return None;
     }

@@ -7,6 +7,7 @@ use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::cluster_queries::upstreams::UpstreamStatus;
+use crate::newer_version::Feature;
 use proto::id::RouteId;
 use proto::wire::{NodeInfo, Phase, ReplicaState};
 use ringway_config::Route;
@@ -220,9 +221,7 @@ fn is_served(route: &Route, peers: &[NodeInfo], upstreams: &[UpstreamStatus]) ->
         .collect();
 
     let can_start = reports.iter().any(|(peer, report)| {
-        // Nodes before 0.5.0 also report `Up` for a command that they have never started.
-        let checks_commands = peer.version.split('.').map_while(|part| part.parse::<u32>().ok()).ge([0, 5]);
-        report.state == ReplicaState::Up && (checks_commands || report.sessions > 0)
+        report.state == ReplicaState::Up && (Feature::CommandCheck.is_on(peer) || report.sessions > 0)
     });
     let sessions: u32 = reports.iter().map(|(_, report)| report.sessions).sum();
     let has_server_per_session = !route.has_caller_state() && !route.has_shared_state();

@@ -3,15 +3,13 @@
 
 use super::effects::EffectRunner;
 use crate::cluster::Cluster;
-use crate::newer_version::runs_at_least;
+use crate::newer_version::Feature;
 use proto::protocol::VERDICTS_MAX;
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_gossip::Gossip;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The first version that answers [`FetchVerdicts`].
-const FIRST_VERSION: &str = "0.5.0";
 /// A verdict with seven heirs takes up to 121 bytes, so a page fills half of a frame.
 const PAGE_LEN: usize = 512;
 /// Limit on the nodes that are asked, since each may take a request's timeout.
@@ -71,7 +69,7 @@ async fn is_view_partial(cluster: &Cluster, gossip: &Gossip) -> bool {
 
 /// Returns whether one of the `sources` has sent all its verdicts.
 async fn fetch_from_any(runner: &EffectRunner, sources: &[NodeInfo]) -> bool {
-    let able: Vec<_> = sources.iter().filter(|info| runs_at_least(info, FIRST_VERSION)).collect();
+    let able: Vec<_> = sources.iter().filter(|info| Feature::FetchVerdicts.is_on(info)).collect();
     for info in able.into_iter().take(SOURCES_MAX) {
         let request = |request| runner.peers.fetch_verdicts(info.node, info.peer, request);
         if let Some(verdicts) = fetch_pages(request).await {

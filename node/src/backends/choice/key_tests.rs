@@ -3,6 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 use proto::id::{Incarnation, NodeRef, Tag};
+use proto::wire::{NodeInfo, Phase};
 use ringway_config::{Upstream, UpstreamUrl};
 
 const KEYS: usize = 2_000;
