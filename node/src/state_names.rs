@@ -11,9 +11,7 @@ use ringway_state::names::{NameSource, known_labels};
 use ringway_state::orphans::OrphanCheck;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::Instant;
 
-const RELOAD_POLL: Duration = Duration::from_secs(2);
 /// A node with an empty disk learns of states only after its start.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -38,16 +36,13 @@ pub(crate) fn orphan_check(served: &ServedRoutes) -> OrphanCheck<'_> {
 pub(crate) async fn warn_of_orphans(backends: Arc<Backends>) -> anyhow::Result<()> {
     let mut logged = Vec::new();
     loop {
+        let reloaded = backends.configured.notified();
         let served = backends.served_routes();
         let warnings = orphan_check(&served).warnings(&known_labels(backends.states()));
         for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
             tracing::warn!("{warning}");
         }
         logged = warnings;
-
-        let checked_at = Instant::now();
-        while Arc::ptr_eq(&served, &backends.served_routes()) && checked_at.elapsed() < CHECK_INTERVAL {
-            periodic::sleep(RELOAD_POLL).await;
-        }
+        let _ = periodic::timeout(CHECK_INTERVAL, reloaded).await;
     }
 }

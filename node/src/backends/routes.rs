@@ -20,7 +20,7 @@ use ringway_traces::Traces;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 /// Limit on concurrent DELETE requests for upstream sessions.
 const CONCURRENT_DELETES_MAX: usize = 16;
@@ -36,6 +36,8 @@ pub(crate) struct Backends {
     pub(super) sidecar_work: Arc<SidecarWork>,
     /// Replaced as a whole when the configuration changes.
     routes: ArcSwap<Routes>,
+    /// Wakes its waiters after a configuration has been applied.
+    pub(crate) configured: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -54,6 +56,7 @@ impl Backends {
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
+            configured: Notify::new(),
         })
     }
 
@@ -72,6 +75,7 @@ impl Backends {
         for route in before.served.iter().filter(|route| served.by_id(route.id).is_none()) {
             self.remove_series(route);
         }
+        self.configured.notify_waiters();
     }
 
     /// Removes the series that a route's requests have created. The periodic check of replicas misses a short-lived route.

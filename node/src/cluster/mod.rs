@@ -68,6 +68,8 @@ pub(crate) struct Cluster {
     takeover_after: Mutex<Option<Duration>>,
     /// Signals an input to the lease from another task, which may have effects or end the lease's idle state.
     lease_changed: Notify,
+    /// Signals that the lease has handled a message or a tick.
+    lease_updated: Notify,
     /// Signals that a peer has acknowledged a beat.
     acknowledged: Notify,
     phase: watch::Sender<Phase>,
@@ -106,6 +108,7 @@ impl Cluster {
             is_learning_verdicts: AtomicBool::new(false),
             takeover_after: Mutex::new(me.takeover_after),
             lease_changed: Notify::new(),
+            lease_updated: Notify::new(),
             acknowledged: Notify::new(),
             phase: watch::Sender::new(me.phase),
             topology: watch::Sender::new(Arc::new(topology)),
@@ -540,7 +543,19 @@ impl Cluster {
                 *topology = Arc::new(next);
             });
         }
+        self.lease_updated.notify_waiters();
         effects
+    }
+
+    /// Waits until a condition on the lease's state or the verdicts holds.
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let updated = self.lease_updated.notified(); // registers before the check
+            if condition() {
+                return;
+            }
+            updated.await;
+        }
     }
 
     /// Records the session count reported in a forwarded response.

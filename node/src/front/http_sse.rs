@@ -41,7 +41,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -139,8 +138,7 @@ impl Front {
     }
 }
 
-/// Poll interval and timeout for a sent reply to appear on the client's stream. A client may read slowly.
-const REPLY_POLL_EVERY: Duration = Duration::from_millis(10);
+/// Timeout for a sent reply to appear on the client's stream. A client may read slowly.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds an internal request for the same session as `request`.
@@ -304,15 +302,12 @@ impl PendingPost {
     /// appears or the owner dies.
     async fn confirm_delivery(&self, owner: Option<NodeRef>) -> bool {
         let (Some(expected), Some(owner)) = (&self.expected, owner) else { return true };
-        let deadline = Instant::now() + REPLY_TIMEOUT;
-        while !expected.is_delivered() && expected.is_stream_local() && Instant::now() < deadline {
-            let cluster = &self.cluster;
-            if cluster.is_gone(owner) || cluster.topology().succession.has_verdict(owner) {
-                return false;
-            }
-            tokio::time::sleep(REPLY_POLL_EVERY).await;
+        let is_lost = || self.cluster.is_gone(owner) || self.cluster.topology().succession.has_verdict(owner);
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(REPLY_TIMEOUT, expected.wait_for_local_delivery()) => true,
+            () = self.cluster.wait_until(is_lost) => false,
         }
-        true
     }
 
     /// Returns whether this node has seen the reply on the client's stream.

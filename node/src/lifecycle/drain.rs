@@ -30,7 +30,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-const POLL_EVERY: Duration = Duration::from_millis(20);
 /// Even with a deadline of 0, the other nodes get this long to learn of the drain, or they would report a death.
 const NOTICE_TIME: Duration = Duration::from_millis(200);
 /// Gossip lists a new node within this time, as alive or as dead.
@@ -274,8 +273,9 @@ impl Drain {
     async fn wait_for_newcomers(&self) {
         let is_in_view =
             |peer: &_| self.runner.cluster.topology().view.nodes().iter().any(|info| info.peer == *peer);
+        let mut topology_rx = self.runner.cluster.watch_topology();
         while self.is_alone() && !self.gossip.peer_addresses().await.iter().all(is_in_view) {
-            tokio::time::sleep(POLL_EVERY).await;
+            let _ = topology_rx.changed().await;
         }
     }
 
@@ -286,8 +286,9 @@ impl Drain {
             let topology = cluster.topology();
             topology.view.nodes().iter().any(|info| info.node != cluster.me() && info.phase == phase)
         };
+        let mut topology_rx = cluster.watch_topology();
         while has_other(Phase::Joining) && !has_other(Phase::Active) {
-            tokio::time::sleep(POLL_EVERY).await;
+            let _ = topology_rx.changed().await;
         }
     }
 

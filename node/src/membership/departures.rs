@@ -9,11 +9,11 @@ use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 /// How long to wait for a draining node to announce its end; longer than the last steps of a drain.
 const DRAIN_END_WAIT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reports each node's departure once, although it is detected in several ways and in any order.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct DepartureTracker {
     seen: Mutex<BTreeSet<NodeRef>>,
     /// The last reported drain of each node, with the incarnation that was current then. A node sends these events at
     /// once, whereas gossip may take longer than a short drain.
-    drains: Mutex<BTreeMap<Tag, (NodeRef, DrainStage)>>,
+    drains: watch::Sender<BTreeMap<Tag, (NodeRef, DrainStage)>>,
 }
 
 impl DepartureTracker {
@@ -38,16 +38,17 @@ impl DepartureTracker {
             "drain_ended" => DrainStage::Ended,
             _ => return,
         };
-        let mut drains = self.drains.locked();
-        drains.retain(|tag, _| view.by_tag(*tag).is_some());
-        if let Some(info) = view.nodes().iter().find(|info| info.name == event.by) {
-            drains.insert(info.node.tag, (info.node, stage));
-        }
+        self.drains.send_modify(|drains| {
+            drains.retain(|tag, _| view.by_tag(*tag).is_some());
+            if let Some(info) = view.nodes().iter().find(|info| info.name == event.by) {
+                drains.insert(info.node.tag, (info.node, stage));
+            }
+        });
     }
 
     /// Returns the stage of the drain that has ended, or will end, this incarnation.
     pub(super) fn drain_stage(&self, node: NodeRef) -> Option<DrainStage> {
-        let (reporter, stage) = *self.drains.locked().get(&node.tag)?;
+        let (reporter, stage) = *self.drains.borrow().get(&node.tag)?;
         // A drained node sends its last event as a new incarnation, so accept later incarnations too.
         (reporter.inc >= node.inc).then_some(stage)
     }
@@ -92,9 +93,14 @@ impl DepartureTracker {
                 let successor = cluster.topology().view.by_tag(node.tag).map(|info| info.node.inc);
                 tracker.drain_stage(node) == Some(DrainStage::Ended) || successor == Some(node.inc.reborn())
             };
-            let deadline = Instant::now() + DRAIN_END_WAIT;
-            while !has_finished() && Instant::now() < deadline {
-                sleep(POLL_INTERVAL).await;
+            let (mut drains, mut topology_rx) = (tracker.drains.subscribe(), cluster.watch_topology());
+            let mut deadline = std::pin::pin!(sleep(DRAIN_END_WAIT));
+            while !has_finished() {
+                tokio::select! {
+                    _ = drains.changed() => {}
+                    _ = topology_rx.changed() => {}
+                    () = &mut deadline => break,
+                }
             }
             events.emit(if has_finished() {
                 Event::Left { name }

@@ -8,7 +8,7 @@ use proto::protocol::VERDICTS_MAX;
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_gossip::Gossip;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 /// A verdict with seven heirs takes up to 121 bytes, so a page fills half of a frame.
 const PAGE_LEN: usize = 512;
@@ -104,19 +104,14 @@ where
 
 /// Waits until this node has the same verdicts as one of the `sources`, or no more arrive.
 async fn wait_for_sync(cluster: &Cluster, sources: &[NodeInfo]) {
-    let mut known = 0;
-    let mut deadline = Instant::now() + STALL_TIMEOUT;
-    while !sources.iter().any(|info| cluster.has_synced_with(info.node)) {
-        if Instant::now() >= deadline {
+    let is_synced = || sources.iter().any(|info| cluster.has_synced_with(info.node));
+    while !is_synced() {
+        let known = cluster.topology().succession.len();
+        let progress = cluster.wait_until(|| is_synced() || cluster.topology().succession.len() > known);
+        if timeout(STALL_TIMEOUT, progress).await.is_err() {
             return tracing::warn!(
                 "no peer has sent the heirs of ended nodes; requests for moved sessions fail until one does"
             );
-        }
-        sleep(POLL_INTERVAL).await;
-        let count = cluster.topology().succession.len();
-        if count > known {
-            known = count;
-            deadline = Instant::now() + STALL_TIMEOUT;
         }
     }
 }
@@ -126,7 +121,6 @@ mod tests {
     use super::*;
     use proto::id::{ClusterSecret, Incarnation, NodeRef, SealKeys, Tag};
     use proto::wire::{WireVersion, codec};
-    use tokio::time::timeout;
 
     /// Returns a node with the longest encoding.
     fn node(number: usize) -> NodeRef {
@@ -175,7 +169,7 @@ mod tests {
         }
         let digest = cluster.topology().succession.digest();
         receive(&cluster, LeaseMessageBody::Beat { sent: 1, digest });
-        assert!(timeout(2 * POLL_INTERVAL, waiting).await.is_ok());
+        assert!(timeout(Duration::ZERO, waiting).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,8 +8,8 @@ use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_mcp::{BodyFormat, Calls, IdHash, Summarizer};
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use tokio::sync::watch;
 
 /// Pending replies by session, for sessions with a stream or a pending message on this node.
 #[derive(Debug, Default)]
@@ -24,7 +24,8 @@ struct SessionReplies {
 #[derive(Debug)]
 struct ReplyWaiter {
     unanswered: Calls,
-    is_delivered: Arc<AtomicBool>,
+    /// Also notified when a stream of the session ends.
+    is_delivered: watch::Sender<bool>,
 }
 
 /// A registration for a message's replies; removed on drop.
@@ -32,13 +33,13 @@ struct ReplyWaiter {
 pub(in crate::front) struct ExpectedReplies {
     replies: Arc<ReplyTracker>,
     session: Nonce,
-    is_delivered: Arc<AtomicBool>,
+    is_delivered: watch::Sender<bool>,
 }
 
 impl ReplyTracker {
     /// Registers the calls of a message in `session`.
     pub(in crate::front) fn expect(self: &Arc<Self>, session: Nonce, calls: &Calls) -> ExpectedReplies {
-        let is_delivered = Arc::new(AtomicBool::new(false));
+        let is_delivered = watch::Sender::new(false);
         let waiting = ReplyWaiter { unanswered: calls.clone(), is_delivered: is_delivered.clone() };
         self.0.locked().entry(session).or_default().waiting.push(waiting);
         ExpectedReplies { replies: self.clone(), session, is_delivered }
@@ -56,7 +57,7 @@ impl ReplyTracker {
         for waiting in all.get_mut(&session).into_iter().flat_map(|entry| &mut entry.waiting) {
             waiting.unanswered.remove(id);
             if matches!(waiting.unanswered, Calls::None) {
-                waiting.is_delivered.store(true, Ordering::Release);
+                waiting.is_delivered.send_replace(true);
             }
         }
     }
@@ -74,18 +75,24 @@ impl ReplyTracker {
 impl ExpectedReplies {
     /// Returns whether all replies to the message have been delivered.
     pub(in crate::front) fn is_delivered(&self) -> bool {
-        self.is_delivered.load(Ordering::Acquire)
+        *self.is_delivered.borrow()
+    }
+
+    /// Waits until all replies have been delivered, or this node does not serve the client's stream.
+    pub(in crate::front) async fn wait_for_local_delivery(&self) {
+        let mut changes = self.is_delivered.subscribe();
+        while !self.is_delivered() && self.is_stream_local() && changes.changed().await.is_ok() {}
     }
 
     /// Returns whether this node serves the client's stream, and so sees its replies.
-    pub(in crate::front) fn is_stream_local(&self) -> bool {
+    fn is_stream_local(&self) -> bool {
         self.replies.0.locked().get(&self.session).is_some_and(|entry| entry.streams > 0)
     }
 }
 
 impl Drop for ExpectedReplies {
     fn drop(&mut self) {
-        let is_this = |waiting: &ReplyWaiter| Arc::ptr_eq(&waiting.is_delivered, &self.is_delivered);
+        let is_this = |waiting: &ReplyWaiter| waiting.is_delivered.same_channel(&self.is_delivered);
         self.replies.update(self.session, |entry| entry.waiting.retain(|waiting| !is_this(waiting)));
     }
 }
@@ -99,7 +106,12 @@ struct ReplyObserver {
 
 impl Drop for ReplyObserver {
     fn drop(&mut self) {
-        self.replies.update(self.session, |entry| entry.streams -= 1);
+        self.replies.update(self.session, |entry| {
+            entry.streams -= 1;
+            for waiting in &entry.waiting {
+                waiting.is_delivered.send_modify(|_| {});
+            }
+        });
     }
 }
 
@@ -122,6 +134,8 @@ mod tests {
     use http_body_util::BodyExt;
     use ringway_http::body::full;
     use ringway_mcp as mcp;
+    use std::time::Duration;
+    use tokio::time::timeout;
 
     fn calls(json: &str) -> Calls {
         mcp::peek(json.as_bytes(), true).expect("a message").calls
@@ -150,5 +164,25 @@ mod tests {
         assert!(!one.is_stream_local());
         drop((one, two, other));
         assert!(replies.0.locked().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_ends_with_the_reply_or_the_stream() {
+        let (replies, session) = (Arc::<ReplyTracker>::default(), Nonce([1; 12]));
+        let one = replies.expect(session, &calls(r#"{"jsonrpc":"2.0","id":1,"method":"ping"}"#));
+        let two = replies.expect(session, &calls(r#"{"jsonrpc":"2.0","id":2,"method":"ping"}"#));
+        let stream = replies.observe(session, full(""));
+        let mut first = std::pin::pin!(one.wait_for_local_delivery());
+        let mut second = std::pin::pin!(two.wait_for_local_delivery());
+        assert!(timeout(Duration::ZERO, &mut first).await.is_err());
+
+        let event = "event: message\ndata: {\"jsonrpc\":\"2.0\",\"id\":1,\"result\":{}}\n\n";
+        let mut replying = replies.observe(session, full(event));
+        replying.frame().await.expect("a frame").expect("data");
+        assert!(timeout(Duration::ZERO, first).await.is_ok());
+        assert!(timeout(Duration::ZERO, &mut second).await.is_err());
+
+        drop((stream, replying));
+        assert!(timeout(Duration::ZERO, second).await.is_ok());
     }
 }

@@ -14,6 +14,7 @@ use ringway_os::clock;
 use ringway_runtime::MutexExt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Limit on concurrent handovers, so that each waits only a few milliseconds for its new owner rather than behind
 /// hundreds of others.
@@ -21,7 +22,6 @@ const HANDOVERS_MAX: usize = 128;
 /// Above this many sessions, busy ones are counted only once per interval (in ms): scanning 200,000 takes about 10 ms.
 const COUNTED_MAX: usize = 10_000;
 const COUNT_EVERY: u64 = 500;
-const HELD_CALL_POLL: Duration = Duration::from_millis(50);
 
 /// The progress of drains, which requests read without the table's lock.
 #[derive(Debug, Default)]
@@ -30,6 +30,8 @@ pub(in crate::sessions) struct DrainState {
     holds_new_calls: AtomicBool,
     /// The time until a drain cuts off running calls, in milliseconds; `u32::MAX` unless that is near.
     cutoff_in_ms: AtomicU32,
+    /// Signals a new cutoff or a round of handovers.
+    progress: watch::Sender<()>,
     /// Whether sessions are being handed over.
     is_handing_over: AtomicBool,
     /// Whether another node is draining, and may still proxy calls of the sessions that it has handed over.
@@ -58,6 +60,7 @@ impl DrainState {
     pub(in crate::sessions) fn set_cutoff_in(&self, time: Option<Duration>) {
         let ms = time.and_then(|time| time.as_millis().try_into().ok());
         self.cutoff_in_ms.store(ms.unwrap_or(u32::MAX), Ordering::Relaxed);
+        self.progress.send_replace(());
     }
 
     /// Sets whether there is a node to hand sessions over to.
@@ -91,8 +94,9 @@ impl SessionTable {
 
     /// Holds a call that is [too late](Self::is_too_late_for_call) until its session has moved or the time is up.
     pub(in crate::sessions) async fn hold_late_call(&self, nonce: Nonce) {
+        let mut progress = self.drain.progress.subscribe();
         while self.is_too_late_for_call(nonce) && self.drain.cutoff_in_ms.load(Ordering::Relaxed) > 0 {
-            tokio::time::sleep(HELD_CALL_POLL).await;
+            let _ = progress.changed().await;
         }
     }
 
@@ -141,6 +145,7 @@ impl SessionTable {
             entries.forget(nonce);
         }
         self.changed.notify_one();
+        self.drain.progress.send_replace(());
         entries.remaining()
     }
 

@@ -198,13 +198,13 @@ async fn call_that_may_be_cut_off_waits_for_the_handover() {
     let is_released =
         async || tokio::time::timeout(Duration::from_secs(1), table.hold_late_call(nonce(1))).await.is_ok();
     assert!(!is_released().await);
-    table.drain.set_cutoff_in(Some(Duration::ZERO));
-    assert!(is_released().await && table.is_too_late_for_call(nonce(1)));
+    let cut_off = async { table.drain.set_cutoff_in(Some(Duration::ZERO)) };
+    assert!(tokio::join!(is_released(), cut_off).0 && table.is_too_late_for_call(nonce(1)));
 
     table.drain.set_cutoff_in(Some(Duration::from_secs(25)));
     drop(running);
-    table.hand_over(&Succession::default(), true);
-    assert!(is_released().await);
+    let hand_over = async { table.hand_over(&Succession::default(), true) };
+    assert!(tokio::join!(is_released(), hand_over).0);
 }
 
 #[test]
