@@ -29,7 +29,7 @@ use ringway_state::Store;
 use ringway_traces::SpanExport;
 use sockets::Sockets;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tasks::Tasks;
 use tokio::sync::mpsc;
 
@@ -191,12 +191,10 @@ fn open_store(config: &Config) -> anyhow::Result<Store> {
 /// Builds this node's identity. Its incarnation exceeds those of earlier starts unless the clock was set back and the
 /// store is new, which [`name_check`](crate::membership::name_check) detects on contact with other nodes.
 fn own_node_info(config: &Config, sockets: &Sockets, store: &Store) -> NodeInfo {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let tag = Tag::from_name(config.cluster.as_str(), &config.name);
     // The margin covers rebirths that the previous process has not stored.
     let floor = store.last_incarnation(tag).map_or(0, |last| last.0.saturating_add(100));
-    let node = NodeRef { tag, inc: Incarnation(now_ms.max(floor)) };
+    let node = NodeRef { tag, inc: Incarnation(crate::events::now_ms().max(floor)) };
     let name = config.name.clone();
     let advertise = sockets.advertise;
     sockets.endpoint.set_greeting(Greeting { name: name.clone(), node, advertise });

@@ -168,24 +168,18 @@ impl ClusterQueries {
         let mut outcome = None;
         for _ in 0..END_HOPS_MAX {
             let end = EndSession { nonce, birth: birth.clone() };
-            let response = match topology.view.get(owner) {
+            outcome = match topology.view.get(owner) {
                 _ if owner == me => Some(self.end_locally(end).await),
                 Some(info) if info.phase != Phase::Dead => {
                     self.peers.end_session(owner, info.peer, &end).await
                 }
                 Some(_) | None => None,
             };
-            outcome = response;
-            match response {
-                Some(EndOutcome::Elsewhere(Some(next))) if next != owner => owner = next,
-                Some(
-                    EndOutcome::Elsewhere(_)
-                    | EndOutcome::Ended
-                    | EndOutcome::Gone(_)
-                    | EndOutcome::Unsettled,
-                )
-                | None => break,
+            let Some(EndOutcome::Elsewhere(Some(next))) = outcome else { break };
+            if next == owner {
+                break;
             }
+            owner = next;
         }
         outcome
     }

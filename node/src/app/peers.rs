@@ -143,7 +143,7 @@ impl PeerService {
         tasks.spawn(maintain_lifelines(lifelines, runner.clone()));
 
         tasks.spawn(with_priority(maintain_lease(runner.clone(), lifeline_events, control)));
-        tasks.spawn(forgotten_machines::sync(gossip.clone(), cluster.clone(), runner.clone()));
+        tasks.spawn(forgotten_machines::sync(gossip.clone(), runner.clone()));
         tasks.spawn(check_seeds(cluster.clone(), peers.clone(), seeds.clone()));
     }
 }

@@ -599,9 +599,7 @@ async fn wait_for_probe(cluster: &Cluster, node: NodeRef) -> bool {
     let mut topology_rx = cluster.watch_topology();
     let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
     loop {
-        let acknowledged = cluster.acknowledged.notified();
-        tokio::pin!(acknowledged);
-        acknowledged.as_mut().enable();
+        let acknowledged = cluster.acknowledged.notified(); // registers before the check
         if is_responsive() {
             return true;
         }

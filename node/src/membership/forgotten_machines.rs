@@ -1,7 +1,6 @@
 //! Synchronizes the cluster-wide list of nodes that operators have declared permanently gone.
 
 use super::effects::EffectRunner;
-use crate::cluster::Cluster;
 use ringway_gossip::Gossip;
 use ringway_runtime::periodic;
 use std::sync::Arc;
@@ -10,12 +9,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Announces the declarations made through this node, and applies those of all nodes.
-pub(crate) async fn sync(
-    gossip: Arc<Gossip>,
-    cluster: Arc<Cluster>,
-    runner: Arc<EffectRunner>,
-) -> anyhow::Result<()> {
-    let mut own = cluster.forgotten().watch_local_declarations();
+pub(crate) async fn sync(gossip: Arc<Gossip>, runner: Arc<EffectRunner>) -> anyhow::Result<()> {
+    let mut own = runner.cluster.forgotten().watch_local_declarations();
     loop {
         let forgotten = own.borrow_and_update().clone();
         if !forgotten.is_empty() {
@@ -23,7 +18,7 @@ pub(crate) async fn sync(
         }
         let all = gossip.forgotten().await;
         if !all.is_empty() {
-            runner.execute(cluster.forget(&all));
+            runner.execute(runner.cluster.forget(&all));
         }
         let _ = periodic::timeout(POLL_INTERVAL, own.changed()).await;
     }

@@ -196,11 +196,10 @@ impl NameCheck {
     }
 
     /// Returns one of the processes that is alive, if any.
-    async fn find_alive(self: &Arc<Self>, namesakes: Vec<(NodeInfo, u64)>) -> Option<NodeInfo> {
+    async fn find_alive(self: &Arc<Self>, mut namesakes: Vec<(NodeInfo, u64)>) -> Option<NodeInfo> {
         // Of several processes at one address, only the latest can be alive.
-        let latest: BTreeMap<_, _> =
-            namesakes.into_iter().map(|entry| ((entry.0.peer, entry.0.node), entry)).collect();
-        let latest: BTreeMap<_, _> = latest.into_iter().map(|((addr, _), entry)| (addr, entry)).collect();
+        namesakes.sort_by_key(|(info, _)| info.node);
+        let latest: BTreeMap<_, _> = namesakes.into_iter().map(|entry| (entry.0.peer, entry)).collect();
         let mut queries = JoinSet::new();
         for (info, beats) in latest.into_values().filter(|(info, _)| info.peer != self.own_addr) {
             let check = self.clone();

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
+use tokio_util::either::Either;
 
 /// Limit of the kernel's buffer for unsent data (`TCP_NOTSENT_LOWAT`). It bounds the memory held for a slow reader, and
 /// is how much a client must read for the node to notice progress: 64 KiB in 60 s is 1 KB/s.
@@ -20,9 +21,11 @@ const UNSENT_LEN_MAX: u32 = 64 * 1024;
 /// The start of HTTP/2's preface ("PRI * HTTP/2.0"), which no HTTP/1.1 method shares.
 const HTTP_2: [u8; 3] = *b"PRI";
 
+type PlainOrTls = Either<SendTimeoutStream, Box<TlsStream<SendTimeoutStream>>>;
+
 #[derive(Debug)]
 pub(in crate::front) struct Socket {
-    kind: SocketKind,
+    stream: PlainOrTls,
     /// Bytes pushed back by [`Self::unread`].
     pushed_back: BytesMut,
     /// The first bytes that the client sent.
@@ -32,27 +35,18 @@ pub(in crate::front) struct Socket {
     _permit: ConnectionPermit,
 }
 
-#[derive(Debug)]
-enum SocketKind {
-    Plain(SendTimeoutStream),
-    Tls(Box<TlsStream<SendTimeoutStream>>),
-}
-
 impl Socket {
     pub(in crate::front) fn plain(tcp: SendTimeoutStream, permit: ConnectionPermit) -> Self {
-        Self {
-            kind: SocketKind::Plain(tcp),
-            pushed_back: BytesMut::new(),
-            prefix: [0; 3],
-            prefix_len: 0,
-            cork_trigger: None,
-            _permit: permit,
-        }
+        Self::new(Either::Left(tcp), permit)
     }
 
     pub(in crate::front) fn tls(tls: TlsStream<SendTimeoutStream>, permit: ConnectionPermit) -> Self {
+        Self::new(Either::Right(Box::new(tls)), permit)
+    }
+
+    fn new(stream: PlainOrTls, permit: ConnectionPermit) -> Self {
         Self {
-            kind: SocketKind::Tls(Box::new(tls)),
+            stream,
             pushed_back: BytesMut::new(),
             prefix: [0; 3],
             prefix_len: 0,
@@ -67,10 +61,7 @@ impl Socket {
 
     /// Returns whether the last write had to wait for the client, so that a response may be partly sent.
     pub(in crate::front) fn is_write_blocked(&self) -> bool {
-        match &self.kind {
-            SocketKind::Plain(tcp) => tcp.stall_timer.is_some(),
-            SocketKind::Tls(tls) => tls.get_ref().0.stall_timer.is_some(),
-        }
+        self.transport().stall_timer.is_some()
     }
 
     /// Pushes back bytes so that they are read again.
@@ -80,10 +71,7 @@ impl Socket {
 
     /// Makes dropping the socket reset the connection.
     pub(in crate::front) fn reset_on_close(&self) {
-        match &self.kind {
-            SocketKind::Plain(tcp) => tcp.reset_on_close(),
-            SocketKind::Tls(tls) => tls.get_ref().0.reset_on_close(),
-        }
+        self.transport().reset_on_close();
     }
 
     /// Delays HTTP/1 writes briefly once `trigger` is set, so that the last one and the close arrive together.
@@ -92,12 +80,16 @@ impl Socket {
         self.cork_trigger = Some(trigger);
     }
 
+    fn transport(&self) -> &SendTimeoutStream {
+        match &self.stream {
+            Either::Left(plain) => plain,
+            Either::Right(tls) => tls.get_ref().0,
+        }
+    }
+
     fn cork_if_due(&mut self) {
         if self.cork_trigger.take_if(|trigger| trigger.get().is_some()).is_some() && self.speaks_http_1() {
-            ringway_os::sys::current().cork(match &self.kind {
-                SocketKind::Plain(stream) => &stream.tcp,
-                SocketKind::Tls(tls) => &tls.get_ref().0.tcp,
-            });
+            ringway_os::sys::current().cork(&self.transport().tcp);
         }
     }
 
@@ -125,10 +117,7 @@ impl AsyncRead for Socket {
         }
 
         let before = buf.filled().len();
-        let read = match &mut self.kind {
-            SocketKind::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
-            SocketKind::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
-        };
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if self.prefix_len < self.prefix.len() {
             self.record_prefix(&buf.filled()[before..]);
         }
@@ -139,10 +128,7 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.cork_if_due();
-        match &mut self.kind {
-            SocketKind::Plain(tcp) => Pin::new(tcp).poll_write(cx, buf),
-            SocketKind::Tls(tls) => Pin::new(tls).poll_write(cx, buf),
-        }
+        Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -151,31 +137,19 @@ impl AsyncWrite for Socket {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.cork_if_due();
-        match &mut self.kind {
-            SocketKind::Plain(tcp) => Pin::new(tcp).poll_write_vectored(cx, bufs),
-            SocketKind::Tls(tls) => Pin::new(tls).poll_write_vectored(cx, bufs),
-        }
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.kind {
-            SocketKind::Plain(tcp) => tcp.is_write_vectored(),
-            SocketKind::Tls(tls) => tls.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.kind {
-            SocketKind::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
-            SocketKind::Tls(tls) => Pin::new(tls).poll_flush(cx),
-        }
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.kind {
-            SocketKind::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            SocketKind::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
-        }
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 
