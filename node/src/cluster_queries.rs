@@ -10,6 +10,7 @@ use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::events::{Event, Events};
 use crate::sessions::SessionDirectory;
+use crate::timers::RELIST_PAUSE;
 use proto::id::{Birth, NodeName, NodeRef, Nonce, short_id};
 use proto::protocol::FORWARDS_MAX;
 use proto::wire::{
@@ -25,14 +26,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// The maximum number of sessions per page.
 pub(crate) const PAGE_LEN_MAX: usize = 1_000;
 /// How many times the nodes are queried while a session is moving between owners, which takes milliseconds.
 const ROUNDS_MAX: usize = 10;
-const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// How many nodes a request to end a session tries: the owner by the verdicts, then each node it was handed to.
 const END_HOPS_MAX: usize = FORWARDS_MAX;
 
@@ -90,7 +89,7 @@ impl ClusterQueries {
             if is_settled || round == ROUNDS_MAX {
                 return page;
             }
-            tokio::time::sleep(ROUND_INTERVAL).await;
+            tokio::time::sleep(RELIST_PAUSE).await;
         }
     }
 

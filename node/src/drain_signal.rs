@@ -1,5 +1,6 @@
 //! The schedule of a drain, and the signal that tells connections and streams to end in time.
 
+use crate::timers::{DRAINING_PORT_MAX, END_STREAM_EVERY, GOSSIP_TIME, QUIET_PERIOD, STREAMS_OPEN_MAX};
 use ringway_runtime::MutexExt;
 use ringway_runtime::cores::PerCore;
 use serde::Serialize;
@@ -9,17 +10,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// Time for the drain to reach the other nodes: three gossip rounds.
-const GOSSIP_TIME: Duration = Duration::from_millis(600);
-/// After this long without a request, balancers have stopped sending: they check /readyz about once a second.
-const QUIET_PERIOD: Duration = Duration::from_secs(2);
-/// The longest time for which the client port stays open, for balancers that have not noticed the drain yet.
-const PORT_OPEN_MAX: Duration = Duration::from_secs(5);
-/// The time from the start of a drain by which all endless streams have been ended.
-const STREAMS_OPEN_MAX: Duration = Duration::from_secs(15);
-/// Average interval between ending two streams, since their clients reconnect and load the upstreams. Shorter if they
-/// would not all end in time.
-const STREAM_EVERY: Duration = Duration::from_millis(250);
 /// 2^32 divided by the golden ratio. Any number of its multiples, modulo 2^32, fill that range evenly (Weyl, 1916).
 const GOLDEN: u32 = 2_654_435_769;
 
@@ -45,7 +35,7 @@ impl DrainSchedule {
         Self {
             began,
             announced_at: began + GOSSIP_TIME.min(time / 8),
-            close_port_at: began + PORT_OPEN_MAX.min(time / 3),
+            close_port_at: began + DRAINING_PORT_MAX.min(time / 3),
             end_streams_at: began + STREAMS_OPEN_MAX.min(time / 2),
             abort_at: began + time,
             step: GOSSIP_TIME.min(time / 15),
@@ -54,7 +44,7 @@ impl DrainSchedule {
 
     /// Returns the period, starting now, over which to end this many streams.
     pub(crate) fn stream_closing_period(&self, streams: u32) -> Duration {
-        (STREAM_EVERY * streams).min(self.end_streams_at.saturating_duration_since(Instant::now()))
+        (END_STREAM_EVERY * streams).min(self.end_streams_at.saturating_duration_since(Instant::now()))
     }
 }
 
@@ -297,7 +287,7 @@ mod tests {
             () = requests => {}
             () = drain_signal.wait_quiet(&schedule) => {}
         }
-        assert_eq!(began.elapsed(), PORT_OPEN_MAX);
+        assert_eq!(began.elapsed(), DRAINING_PORT_MAX);
 
         let began = Instant::now();
         let schedule = DrainSchedule::new(began, Duration::from_secs(30));

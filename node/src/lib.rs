@@ -28,6 +28,7 @@ mod sessions;
 mod state_names;
 mod state_network;
 mod stream_credential;
+mod timers;
 
 #[cfg(feature = "test-util")]
 #[path = "../testing/fuzzing/mod.rs"]

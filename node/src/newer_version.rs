@@ -15,8 +15,8 @@ const WARN_EVERY_MS: u64 = 10_000;
 pub(crate) enum Feature {
     /// Stores the lists of merged routes' members that other nodes send.
     KnownLists,
-    /// Continues a merged session whose members are not all open.
-    LazyMembers,
+    /// Resumes a call to a merged route from its ticket.
+    CallTickets,
     /// Maps an affinity key to a replica by rendezvous hashing instead of modulo.
     RendezvousHashing,
     /// Serves sessionless requests to merged routes.
@@ -34,7 +34,7 @@ pub(crate) enum Feature {
 impl Feature {
     pub(crate) fn is_on(self, node: &NodeInfo) -> bool {
         let first_version = match self {
-            Self::KnownLists | Self::LazyMembers | Self::RendezvousHashing | Self::SessionlessMerge => [0, 4],
+            Self::KnownLists | Self::CallTickets | Self::RendezvousHashing | Self::SessionlessMerge => [0, 4],
             Self::CommandCheck | Self::FetchVerdicts | Self::FindUnusedRoutes | Self::KeptSnapshots => [0, 5],
         };
         version_numbers(&node.version).ge(first_version)

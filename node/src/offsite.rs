@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::newer_version::Feature;
+use crate::timers::BACKUP_PROBE_TIMEOUT;
 use anyhow::Context;
 use ringway_backup::{BackupError, Repository};
 use ringway_config::BackupSettings;
@@ -9,15 +10,11 @@ use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_state::States;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long a start waits for a store that does not respond.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fails if the store says that it can't hold a backup. Any other failure may pass, so the node starts and keeps trying.
 pub(crate) async fn open_repository(settings: &BackupSettings) -> anyhow::Result<Arc<Repository>> {
     let repository = Repository::new(settings)?;
-    match tokio::time::timeout(PROBE_TIMEOUT, Box::pin(repository.probe())).await {
+    match tokio::time::timeout(BACKUP_PROBE_TIMEOUT, Box::pin(repository.probe())).await {
         Ok(Err(error @ (BackupError::Unsupported(_) | BackupError::NoConditionalWrites))) => {
             Err(error).with_context(|| format!("can't back up to {}", settings.target))
         }

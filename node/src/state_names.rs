@@ -2,6 +2,7 @@
 
 use crate::backends::Backends;
 use crate::cluster_queries::ClusterQueries;
+use crate::timers::ORPHAN_CHECK_INTERVAL;
 use proto::id::Principal;
 use proto::wire::CallerName;
 use ringway_auth::named::is_principal_of;
@@ -10,10 +11,6 @@ use ringway_runtime::{BoxFuture, boxed, periodic};
 use ringway_state::names::{NameSource, known_labels};
 use ringway_state::orphans::OrphanCheck;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
-
-/// A node with an empty disk learns of states only after its start.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct ClusterNames(pub(crate) Weak<ClusterQueries>);
@@ -43,6 +40,6 @@ pub(crate) async fn warn_of_orphans(backends: Arc<Backends>) -> anyhow::Result<(
             tracing::warn!("{warning}");
         }
         logged = warnings;
-        let _ = periodic::timeout(CHECK_INTERVAL, reloaded).await;
+        let _ = periodic::timeout(ORPHAN_CHECK_INTERVAL, reloaded).await;
     }
 }

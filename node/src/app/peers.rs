@@ -13,6 +13,7 @@ use crate::membership::joining::{join, run_membership};
 use crate::membership::name_check::NameCheck;
 use crate::membership::seed_check::check_seeds;
 use crate::peer_requests::PeerRequests;
+use crate::timers::{BROADCAST_PAUSE, LEASE_TICK, LIFELINES_INTERVAL};
 use proto::wire::{EventNotice, LeaseMessage, NodeInfo, Phase, codec};
 use ringway_config::Config;
 use ringway_gossip::{Gossip, GossipChannel, SeedResolver};
@@ -22,20 +23,13 @@ use ringway_runtime::priority::with_priority;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Resolution of the lease's timers. While nothing is in doubt, the lease ticks only to send beats, on the schedule of
-/// [`periodic`].
-const TICK: Duration = Duration::from_millis(20);
 const _: () = assert!(periodic::STEP.as_millis() == proto::protocol::BEAT_INTERVAL as u128);
-/// Refresh interval of the list of watched nodes. A membership change refreshes it immediately.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Pause between event broadcasts. Each peer's queue holds 32 messages, and gossip sends about five per second.
-const BROADCAST_PAUSE: Duration = Duration::from_millis(20);
 /// Capacity of the channel from the peer endpoint to chitchat.
 const GOSSIP_INBOX: usize = 1_024;
 
@@ -175,7 +169,7 @@ async fn maintain_lifelines(lifelines: Lifelines, runner: Arc<EffectRunner>) -> 
         let live = topology.view.nodes().iter().filter(|info| info.phase != Phase::Dead);
         runner.peers.set_nodes(live.map(|info| info.peer));
         lifelines.set_targets(runner.lifeline_targets());
-        let _ = periodic::timeout(WATCH_EVERY, topology_rx.changed()).await;
+        let _ = periodic::timeout(LIFELINES_INTERVAL, topology_rx.changed()).await;
     }
 }
 
@@ -189,8 +183,9 @@ async fn maintain_lease(
     let mut timer = pin!(sleep_until(last_tick));
     loop {
         let next_beat = periodic::next_after(last_tick);
-        if timer.deadline() > last_tick + TICK && control.is_empty() && !runner.cluster.is_lease_idle() {
-            timer.as_mut().reset(last_tick + TICK);
+        if timer.deadline() > last_tick + LEASE_TICK && control.is_empty() && !runner.cluster.is_lease_idle()
+        {
+            timer.as_mut().reset(last_tick + LEASE_TICK);
         }
         tokio::select! {
             () = &mut timer => {

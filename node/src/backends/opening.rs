@@ -13,6 +13,7 @@ use super::routes::Backends;
 use super::translation::{InitializeOutcome, Translation};
 use super::upstream_session::{UpstreamSession, response_cookies};
 use crate::routed_request::{Directive, RoutedRequest};
+use crate::timers::{HEDGE_DELAY, OPEN_TIMEOUT, OPTIONAL_TRANSLATION_TIMEOUT, SLOW_OPEN_TIME};
 use bytes::Bytes;
 use hyper::{Method, StatusCode, header};
 use proto::id::Principal;
@@ -29,22 +30,9 @@ use ringway_os::clock;
 use ringway_upstream::Replica;
 use ringway_upstream::request::{MergerStart, StartReason, UpstreamRequest};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-
-/// Delay before the next replica is tried in parallel. Servers usually respond within milliseconds; a slower one is
-/// deprioritized while it is overdue. The tenth replica is tried after 9 s, before clients give up (30 s).
-const HEDGE_DELAY: Duration = Duration::from_secs(1);
-/// A replica that takes longer to open a session is marked as failed. Servers that start on their first request take 1
-/// to 3 s.
-const SLOW_OPEN_TIME: Duration = Duration::from_secs(5);
-/// Timeout for `initialize` over HTTP. Slow servers take 20 s, and clients should get an error before they give up at
-/// 30 s.
-pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(25);
-/// Timeout for a translated session at a server that can also be used without one.
-const OPTIONAL_TRANSLATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Candidates {

@@ -5,6 +5,7 @@ use super::logins::is_login_path;
 use super::routes::Backends;
 use super::upstream_session::UpstreamSession;
 use crate::routed_request::RoutedRequest;
+use crate::timers::DETACHED_REQUEST_TIMEOUT;
 use bytes::Bytes;
 use hyper::{Method, header};
 use proto::wire::Refusal;
@@ -18,10 +19,7 @@ use ringway_traces::{SpanKind, TRACEPARENT};
 use ringway_upstream::Replica;
 use ringway_upstream::request::{StartReason, UpstreamRequest};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// Timeout for the DELETE that ends an upstream session.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
+use std::time::Instant;
 
 #[derive(Debug)]
 pub(crate) struct SessionToDelete {
@@ -95,7 +93,7 @@ impl Backends {
         let Ok(_permit) = self.delete_permits.acquire().await else { return };
         let deleting =
             self.send_in_session(Method::DELETE, &route, &route.path, &upstream, &headers, Bytes::new());
-        let _ = tokio::time::timeout(DELETE_TIMEOUT, deleting).await;
+        let _ = tokio::time::timeout(DETACHED_REQUEST_TIMEOUT, deleting).await;
     }
 
     /// Sends a request that Ringway originates in a session, reusing a client's `target` and `headers`.

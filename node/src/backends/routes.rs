@@ -5,6 +5,7 @@ use super::listing::replica_labels;
 use super::sidecar_work::SidecarWork;
 use super::upstream_session::{UpstreamSession, recorded_place};
 use super::upstreams::Upstreams;
+use crate::timers::OPEN_WORK_POLL;
 use arc_swap::ArcSwap;
 use hyper::header::HeaderValue;
 use proto::id::{RouteId, UpstreamPlace};
@@ -19,12 +20,10 @@ use ringway_state::States;
 use ringway_traces::Traces;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 
 /// Limit on concurrent DELETE requests for upstream sessions.
 const CONCURRENT_DELETES_MAX: usize = 16;
-const WORK_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(crate) struct Backends {
@@ -146,7 +145,7 @@ impl Backends {
     /// Waits until [`Self::open_work`] is empty.
     pub(crate) async fn wait_for_open_work(&self) {
         while !self.open_work().is_empty() {
-            tokio::time::sleep(WORK_POLL).await;
+            tokio::time::sleep(OPEN_WORK_POLL).await;
         }
     }
 

@@ -4,6 +4,7 @@ use super::choice::Backend;
 use super::routes::Backends;
 use crate::cluster::Cluster;
 use crate::routed_request::Affinity;
+use crate::timers::REPLICA_CHECK_INTERVAL;
 use proto::id::UpstreamTag;
 use proto::wire::{ListReplicas, ListedReplica, ReplicasListed};
 use ringway_config::ServerAddress;
@@ -15,10 +16,6 @@ use ringway_mcp as mcp;
 use ringway_upstream::Replica;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How often a subscription checks that calls still go to its replica.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Backends {
     /// Lists the replicas that a route with `listen = "all"` subscribes to.
@@ -83,7 +80,7 @@ fn wait_for_reroute(
     async move {
         let stays = |home| home == current || Some(home) == first_choice;
         while target().is_none_or(stays) {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(REPLICA_CHECK_INTERVAL).await;
         }
     }
 }
@@ -109,7 +106,7 @@ mod tests {
     use tokio::time::timeout;
 
     async fn resolves(moved: impl Future<Output = ()>) -> bool {
-        timeout(CHECK_INTERVAL * 2, moved).await.is_ok()
+        timeout(REPLICA_CHECK_INTERVAL * 2, moved).await.is_ok()
     }
 
     fn reroute(

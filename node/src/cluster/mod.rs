@@ -11,6 +11,7 @@ mod topology;
 
 pub(crate) use topology::Topology;
 
+use crate::timers::{LIVENESS_TIMEOUT, TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
 use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
 use join_status::JoinStatus;
@@ -20,7 +21,6 @@ use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::routing::{self, Hop, RoutingContext, RoutingDecision, RoutingTarget};
-use ringway_decisions::seeds::SILENT_SEED_TIMEOUT;
 use ringway_decisions::succession::Succession;
 use ringway_decisions::view::View;
 use ringway_gossip::Rooms;
@@ -31,19 +31,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, watch};
-
-/// How long a view must be unchanged before absent nodes count as dead. The nodes notice a change within about a
-/// second of each other.
-const SETTLED_AFTER: Duration = Duration::from_secs(5);
-
-/// Uptime after which a node found neither at a seed nor in gossip counts as permanently gone. Equals the seed timeout.
-const UNKNOWN_IS_GONE_AFTER: Duration = Duration::from_millis(SILENT_SEED_TIMEOUT);
-
-/// Timeout for a liveness probe: one worst-case intercontinental round trip.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// Time from the end of a node's `takeover_after` until every node has its verdict, if the first proposers are lost too.
-const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -287,7 +274,7 @@ impl Cluster {
     /// identified, and the view contains this node's current incarnation.
     pub(crate) fn is_settled(&self) -> bool {
         let is_stable = |topology: &Topology| {
-            topology.since.elapsed() >= SETTLED_AFTER && topology.view.get(self.me()).is_some()
+            topology.since.elapsed() >= VIEW_SETTLED_AFTER && topology.view.get(self.me()).is_some()
         };
         self.seeds_known.load(Ordering::Relaxed)
             && self.phase() != Phase::Joining
@@ -460,7 +447,7 @@ impl Cluster {
     }
 
     /// Returns whether the node is alive, so that a request sent to it won't be lost. Without a recent acknowledgement,
-    /// probes it and waits up to [`PROBE_TIMEOUT`].
+    /// probes it and waits up to [`LIVENESS_TIMEOUT`].
     pub(crate) async fn confirm_alive(&self, node: NodeRef) -> bool {
         self.is_responsive(node) || out_of_line(|| wait_for_probe(self, node)).await
     }
@@ -597,7 +584,7 @@ impl Cluster {
 async fn wait_for_probe(cluster: &Cluster, node: NodeRef) -> bool {
     let is_responsive = || cluster.is_responsive(node);
     let mut topology_rx = cluster.watch_topology();
-    let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + LIVENESS_TIMEOUT;
     loop {
         let acknowledged = cluster.acknowledged.notified(); // registers before the check
         if is_responsive() {

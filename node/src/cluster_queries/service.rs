@@ -1,6 +1,7 @@
 //! Collects the routes' calls, the servers' stderr and the callers' names from all nodes.
 
 use super::ClusterQueries;
+use crate::timers::OPTIONAL_QUERY_TIMEOUT;
 use proto::id::{NodeName, Principal, RouteId};
 use proto::wire::{
     CallerName, CallerNamesListed, GetCallerNames, GetRouteCalls, GetStderr, RouteCalls, RouteCallsListed,
@@ -9,10 +10,6 @@ use proto::wire::{
 use ringway_peer::Peers;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Timeout for fetching callers' names. Short, because the list of sessions is useful without them.
-const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ClusterQueries {
     pub(crate) fn local_calls(&self, GetRouteCalls { routes }: GetRouteCalls) -> RouteCallsListed {
@@ -85,7 +82,7 @@ impl ClusterQueries {
         let has_aliases = self.has_aliases();
         let is_missing = |caller: &Principal| has_aliases || !names.contains_key(caller);
         let missing: HashSet<_> = callers.iter().copied().filter(is_missing).collect();
-        let deadline = tokio::time::Instant::now() + NAMES_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + OPTIONAL_QUERY_TIMEOUT;
         for chunk in Vec::from_iter(missing).chunks(GetCallerNames::CALLERS_MAX) {
             let fetch = |peers: Arc<Peers>, node, address| {
                 let query = GetCallerNames { callers: chunk.to_vec() };

@@ -1,11 +1,8 @@
 //! Allocator tuning, so that memory returns to the system after many streams have closed.
 
+use crate::timers::COLLECT_MEMORY_EVERY;
 use ringway_os::sys;
 use ringway_runtime::periodic;
-use std::time::Duration;
-
-/// Interval between collections. Longer than mimalloc's `purge_delay` (1 s), for which freed memory awaits reuse.
-const COLLECT_EVERY: Duration = Duration::from_secs(2);
 
 /// Turns off transparent huge pages: the kernel would refill a 2 MiB page after part of it was released.
 pub(super) fn disable_huge_pages() {
@@ -16,7 +13,7 @@ pub(super) fn disable_huge_pages() {
 /// does so only on further frees, which an idle node may never make.
 pub(super) async fn release_unused_pages() {
     loop {
-        periodic::sleep(COLLECT_EVERY).await;
+        periodic::sleep(COLLECT_MEMORY_EVERY).await;
         collect();
     }
 }

@@ -1,6 +1,7 @@
 //! Groups the nodes by their fingerprints, and tracks how long they have differed.
 
 use super::fingerprint::{BACKUPS, KEYS, PARTS};
+use crate::timers::CONFIG_DRIFT_GRACE;
 use proto::id::NodeName;
 use ringway_gossip::Fingerprints;
 use ringway_text::join_list;
@@ -8,9 +9,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
-
-/// A difference is reported after this long, so that all nodes can load files that were changed together.
-const LASTING_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Comparison {
@@ -42,7 +40,7 @@ impl Comparison {
     }
 
     pub(crate) fn lasting_differences(&self) -> impl Iterator<Item = &Difference> {
-        self.differences.iter().filter(|difference| difference.age >= LASTING_AFTER)
+        self.differences.iter().filter(|difference| difference.age >= CONFIG_DRIFT_GRACE)
     }
 
     /// Returns the parts in which a node is outside the largest group; `None` if the node was not compared. In a tie,

@@ -9,6 +9,7 @@ pub(crate) use fingerprint::of_backup;
 
 use crate::cluster::Cluster;
 use crate::front::Front;
+use crate::timers::STATUS_INTERVAL;
 use arc_swap::ArcSwap;
 use fingerprint::PARTS;
 use proto::id::NodeName;
@@ -19,10 +20,8 @@ use ringway_metrics::{Metrics, PartLabels};
 use ringway_runtime::periodic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::watch;
-
-const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
 /// Announces this node's fingerprints and publishes each comparison. Never returns.
 pub(crate) async fn run(
@@ -52,7 +51,7 @@ pub(crate) async fn run(
             report(comparison, &next, &metrics);
             *comparison = next;
         });
-        periodic::sleep(COMPARE_EVERY).await;
+        periodic::sleep(STATUS_INTERVAL).await;
     }
 }
 

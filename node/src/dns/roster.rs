@@ -6,6 +6,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::heartbeats::Heartbeats;
+use crate::timers::DNS_ROSTER_POLL;
 use arc_swap::ArcSwap;
 use proto::id::NodeRef;
 use proto::wire::Phase;
@@ -13,10 +14,8 @@ use ringway_gossip::{Gossip, NodeReachability};
 use ringway_text::join_list;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// 1.8 s: longer than a lease, and short enough to leave a second of the promised 3 s for gossip's delay.
 const SILENT_POLLS_MAX: u32 = 18;
 
@@ -44,7 +43,7 @@ impl AddressBook {
 
     /// Keeps the addresses up to date. Never returns.
     pub(super) async fn run(&self, gossip: &Gossip) {
-        let mut polls = tokio::time::interval(POLL_INTERVAL);
+        let mut polls = tokio::time::interval(DNS_ROSTER_POLL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut heartbeats = Heartbeats::new(SILENT_POLLS_MAX);
         loop {

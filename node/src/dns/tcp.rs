@@ -1,18 +1,14 @@
 //! DNS over TCP: each message follows its length in two bytes (RFC 7766).
 
+use crate::timers::{DNS_ACCEPT_RETRY, DNS_EXCHANGE_TIMEOUT};
 use std::collections::VecDeque;
 use std::io;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
 /// Connection limit. Exceeding it closes the oldest connection, so that idle ones can't lock resolvers out.
 const CONNECTIONS_MAX: usize = 64;
-/// Timeout for receiving one query and sending its response.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Backoff after `accept` fails, which it does immediately while the process is out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 pub(super) async fn serve(
     listener: std::net::TcpListener,
@@ -23,7 +19,7 @@ pub(super) async fn serve(
     let mut connections = VecDeque::<JoinHandle<_>>::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
+            tokio::time::sleep(DNS_ACCEPT_RETRY).await;
             continue;
         };
         let _ = stream.set_nodelay(true);
@@ -42,7 +38,8 @@ async fn serve_connection(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     respond: impl Fn(&[u8]) -> Option<Vec<u8>>,
 ) {
-    while let Ok(Ok(())) = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange(&mut stream, &respond)).await {}
+    while let Ok(Ok(())) = tokio::time::timeout(DNS_EXCHANGE_TIMEOUT, exchange(&mut stream, &respond)).await {
+    }
 }
 
 async fn exchange(
@@ -74,7 +71,7 @@ mod tests {
         let mut received = Vec::new();
         client.write_all(b"\0\x01a\0\x02bc\0\x09d").await.expect("sent");
         client.read_to_end(&mut received).await.expect("closed");
-        assert_eq!((received.as_slice(), began.elapsed()), (&b"\0\x01a\0\x02bc"[..], EXCHANGE_TIMEOUT));
+        assert_eq!((received.as_slice(), began.elapsed()), (&b"\0\x01a\0\x02bc"[..], DNS_EXCHANGE_TIMEOUT));
     }
 
     #[tokio::test]

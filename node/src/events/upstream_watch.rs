@@ -2,16 +2,13 @@
 
 use super::{Event, Events};
 use crate::backends::Backends;
+use crate::timers::{REPLICA_EVENT_PAUSE, STATUS_INTERVAL};
 use proto::wire::{ReplicaKey, ReplicaReport, ReplicaState};
 use ringway_metrics::{Metrics, UpstreamLabels};
 use ringway_runtime::periodic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between events about one replica, to damp flapping.
-const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(10);
+use std::time::Instant;
 
 pub(crate) async fn watch(
     backends: Arc<Backends>,
@@ -26,7 +23,7 @@ pub(crate) async fn watch(
             events.emit(change_event);
         }
         measured = update_metrics(&metrics, &replicas, &measured);
-        periodic::sleep(POLL_INTERVAL).await;
+        periodic::sleep(STATUS_INTERVAL).await;
     }
 }
 
@@ -44,7 +41,7 @@ impl ReportedStates {
         for replica in in_service {
             let (state, is_due) = match self.0.get(&replica.key()) {
                 Some((state, reported_at)) => {
-                    (*state, now.duration_since(*reported_at) >= REPORT_INTERVAL_MIN)
+                    (*state, now.duration_since(*reported_at) >= REPLICA_EVENT_PAUSE)
                 }
                 None => (ReplicaState::Up, true),
             };
@@ -107,6 +104,7 @@ fn replica_labels((route, upstream, address): &ReplicaKey) -> UpstreamLabels {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     fn replica_status(upstream: &str, state: ReplicaState) -> ReplicaReport {
         ReplicaReport {

@@ -11,7 +11,7 @@ use super::request::read::ParsedRequest;
 use super::response::deadline::{CallDeadline, expired};
 use super::response::errors;
 use super::response::events::{EventTracker, StreamRole, error_reason};
-use super::response::keep_alive::{KEEP_ALIVE_INTERVAL, StreamKind};
+use super::response::keep_alive::StreamKind;
 use super::response::rescue::LOSSES_MAX;
 use super::state::Front;
 use crate::cluster::Cluster;
@@ -21,6 +21,7 @@ use crate::routed_request::{Affinity, Directive, RoutedRequest};
 use crate::router::{RouteError, Router};
 use crate::sessions::REVOKED_QUERY;
 use crate::stream_credential::StreamCredential;
+use crate::timers::{KEEP_ALIVE_INTERVAL, SSE_END_RETRY, SSE_POST_WAIT, SSE_REPLY_TIMEOUT};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::header;
@@ -38,16 +39,10 @@ use ringway_mcp as mcp;
 use ringway_mcp::Calls;
 use ringway_metrics::Metrics;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-
-/// How long a POST waits for its message's outcome before it gets 202. Some clients send one message at a time and time
-/// out after 5 s; a missing session is usually detected at once.
-const POST_WAIT: Duration = Duration::from_secs(1);
-const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Front {
     /// Prepends the `endpoint` event to the stream, and reattaches the stream if the session's owner is lost.
@@ -121,7 +116,7 @@ impl Front {
             response_tx: Some(response_tx),
         };
         self.background_tasks.spawn(with_current(post.run(deadline)));
-        match tokio::time::timeout(POST_WAIT, response).await {
+        match tokio::time::timeout(SSE_POST_WAIT, response).await {
             Ok(Ok(answered)) => answered,
             Ok(Err(_)) | Err(_) => (errors::accepted(), "answered"),
         }
@@ -137,9 +132,6 @@ impl Front {
         }
     }
 }
-
-/// Timeout for a sent reply to appear on the client's stream. A client may read slowly.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Builds an internal request for the same session as `request`.
 fn session_request(
@@ -178,7 +170,7 @@ async fn end_when_revoked(
             Err(RouteError::Refused(Refusal::Gone(_))) => return,
             Ok(_) | Err(_) => {}
         }
-        tokio::time::sleep(REVOCATION_INTERVAL).await;
+        tokio::time::sleep(SSE_END_RETRY).await;
     }
 }
 
@@ -305,7 +297,7 @@ impl PendingPost {
         let is_lost = || self.cluster.is_gone(owner) || self.cluster.topology().succession.has_verdict(owner);
         tokio::select! {
             biased;
-            _ = tokio::time::timeout(REPLY_TIMEOUT, expected.wait_for_local_delivery()) => true,
+            _ = tokio::time::timeout(SSE_REPLY_TIMEOUT, expected.wait_for_local_delivery()) => true,
             () = self.cluster.wait_until(is_lost) => false,
         }
     }

@@ -106,7 +106,7 @@ impl Gateway for MemberGateway {
     }
 
     fn all_nodes_support_tickets(&self) -> bool {
-        Feature::LazyMembers.is_on_all(&self.front.load().cluster.topology().view)
+        Feature::CallTickets.is_on_all(&self.front.load().cluster.topology().view)
     }
 
     fn report(&self, merged: &Route, member: &str, event: MemberEvent, detail: &str) {

@@ -11,18 +11,16 @@
 //! the oldest are about to give up.
 
 use crate::drain_signal::DrainSignal;
+use crate::timers::OVERTAKEN_TIME_MAX;
 use ringway_runtime::MutexExt;
 use ringway_runtime::cores::PerCore;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Once};
-use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 /// The most requests that a core starts before its other ready tasks have run.
 const STARTS_PER_ROUND: usize = 32;
-/// No request overtakes one that has waited this long, so that patient clients are served during an overload too.
-const OVERTAKEN_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestQueue(PerCore<Arc<CoreQueue>>);

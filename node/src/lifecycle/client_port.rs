@@ -7,6 +7,7 @@ use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::drain_signal::DrainSignal;
 use crate::front::{Listener, RequestGuard};
+use crate::timers::{JOINING_PORT_MAX, OUTAGE_POLL, PARKED_PORT_MAX, REBIND_PAUSE_MAX, STREAMS_END_OVER};
 use proto::wire::Phase;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -19,15 +20,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long a parked node keeps its port open. Together with the lease, this covers a network outage of 7 s.
-const PARKED_MAX: Duration = Duration::from_secs(6);
-/// How long a joining node keeps its port open. A node without reachable seeds starts a cluster after 10 s.
-const JOINING_MAX: Duration = Duration::from_secs(15);
-/// The period over which event streams are ended, so that their clients do not all reconnect at once.
-const STREAMS_END_OVER: Duration = Duration::from_millis(500);
-const REBIND_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct ClientPort {
     pub(crate) listener: Listener,
@@ -68,20 +60,20 @@ impl ClientPort {
     }
 
     async fn reopen(&mut self) {
-        let taken_over_at =
-            Instant::now() + self.cluster.takeover_after().unwrap_or_default().saturating_sub(PARKED_MAX);
+        let taken_over_at = Instant::now()
+            + self.cluster.takeover_after().unwrap_or_default().saturating_sub(PARKED_PORT_MAX);
         while !(self.cluster.phase() == Phase::Active && self.cluster.is_leased()) {
             // After the takeover, clients send their answers to the heirs. Fail the servers' pending requests, which
             // would otherwise wait forever.
             if Instant::now() >= taken_over_at {
                 self.backends.upstreams.bridges.fail_server_requests();
             }
-            periodic::sleep(POLL_EVERY).await;
+            periodic::sleep(OUTAGE_POLL).await;
         }
 
         self.cluster.set_stranded(false);
         self.drain_signal.keep_streams();
-        let mut backoff = Backoff::new(POLL_EVERY, REBIND_PAUSE_MAX);
+        let mut backoff = Backoff::new(OUTAGE_POLL, REBIND_PAUSE_MAX);
         while let Err(error) = self.listener.reopen() {
             tracing::error!(%error, listen = %self.listener.addr, "can't reopen the client port; retrying");
             tokio::time::sleep(backoff.next_delay()).await;
@@ -93,8 +85,8 @@ impl ClientPort {
 /// Returns how long the node's current outage may last, or `None` if it is serving or draining.
 fn outage_limit(cluster: &Cluster) -> Option<Duration> {
     match cluster.phase() {
-        Phase::Joining => Some(JOINING_MAX),
-        Phase::Active => (!cluster.is_leased() && cluster.is_parked()).then_some(PARKED_MAX),
+        Phase::Joining => Some(JOINING_PORT_MAX),
+        Phase::Active => (!cluster.is_leased() && cluster.is_parked()).then_some(PARKED_PORT_MAX),
         Phase::Draining | Phase::Dead => None,
     }
 }
@@ -106,9 +98,9 @@ async fn wait_outage_limit(limit: impl Fn() -> Option<Duration>) {
     let mut current = None;
     let mut lasted = Duration::ZERO;
     loop {
-        periodic::sleep(POLL_EVERY).await;
+        periodic::sleep(OUTAGE_POLL).await;
         let previous = std::mem::replace(&mut current, limit());
-        lasted = if current == previous { lasted + POLL_EVERY } else { Duration::ZERO };
+        lasted = if current == previous { lasted + OUTAGE_POLL } else { Duration::ZERO };
         if current.is_some_and(|limit| lasted >= limit) {
             return;
         }
@@ -129,20 +121,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn closes_after_a_long_outage() {
-        assert_eq!(closes_at(|ms| (ms >= 5_000).then_some(PARKED_MAX)).await, Some(11_000));
-        assert_eq!(closes_at(|_| Some(JOINING_MAX)).await, Some(15_100));
+        assert_eq!(closes_at(|ms| (ms >= 5_000).then_some(PARKED_PORT_MAX)).await, Some(11_000));
+        assert_eq!(closes_at(|_| Some(JOINING_PORT_MAX)).await, Some(15_100));
     }
 
     #[tokio::test(start_paused = true)]
     async fn short_lease_gaps_do_not_add_up() {
-        assert_eq!(closes_at(|ms| (ms % 6_000 < 5_800).then_some(PARKED_MAX)).await, None);
+        assert_eq!(closes_at(|ms| (ms % 6_000 < 5_800).then_some(PARKED_PORT_MAX)).await, None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn joining_does_not_count_as_parked() {
         let limit = |ms| match ms {
-            ..10_000 => Some(JOINING_MAX),
-            10_000..11_000 => Some(PARKED_MAX),
+            ..10_000 => Some(JOINING_PORT_MAX),
+            10_000..11_000 => Some(PARKED_PORT_MAX),
             _ => None,
         };
         assert_eq!(closes_at(limit).await, None);
@@ -150,9 +142,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn process_pause_does_not_count_as_outage() {
-        let mut waiting = std::pin::pin!(wait_outage_limit(|| Some(PARKED_MAX)));
-        assert!(timeout(PARKED_MAX / 4, &mut waiting).await.is_err());
+        let mut waiting = std::pin::pin!(wait_outage_limit(|| Some(PARKED_PORT_MAX)));
+        assert!(timeout(PARKED_PORT_MAX / 4, &mut waiting).await.is_err());
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert!(timeout(PARKED_MAX / 4, &mut waiting).await.is_err());
+        assert!(timeout(PARKED_PORT_MAX / 4, &mut waiting).await.is_err());
     }
 }

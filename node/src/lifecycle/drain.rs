@@ -14,6 +14,7 @@ use crate::events::{Event, Events};
 use crate::front::ConnectionTable;
 use crate::membership::effects::EffectRunner;
 use crate::sessions::LeftoverSessionCounts;
+use crate::timers::{DRAIN_NOTICE_TIME, KILL_TIMEOUT, LAST_RESPONSES_TIMEOUT, NEWCOMERS_TIMEOUT};
 use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
 use proto::wire::Phase;
@@ -29,15 +30,6 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// Even with a deadline of 0, the other nodes get this long to learn of the drain, or they would report a death.
-const NOTICE_TIME: Duration = Duration::from_millis(200);
-/// Gossip lists a new node within this time, as alive or as dead.
-const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for killed processes to exit, which normally takes milliseconds.
-const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for the admin endpoint to send its last responses, which carry the drain's outcome.
-const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The components that a drain needs.
 pub(crate) struct Drain {
@@ -128,7 +120,7 @@ impl Drain {
         let _ = tokio::time::timeout(schedule.step, self.clients.close()).await;
 
         if !is_alone {
-            tokio::time::sleep_until(began + NOTICE_TIME).await;
+            tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
         let states = self.backends.states();

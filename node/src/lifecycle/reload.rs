@@ -8,6 +8,7 @@ use crate::drain_signal::DrainSignal;
 use crate::events::{Event, Events};
 use crate::front::{ConnectionTable, Front};
 use crate::sessions::Sessions;
+use crate::timers::RELOAD_RETRY;
 use arc_swap::ArcSwap;
 use ringway_auth::KEY_FILE_CHECKS;
 use ringway_config::{self as config, Config, ConfigErrors, FixedSetting, Flags, Location, ServedRoutes};
@@ -18,13 +19,9 @@ use ringway_peer::Peers;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::signal::unix::Signal;
 
 const SUBJECT: &str = "configuration";
-/// Retry interval for an invalid file. The error may concern another file that it names, such as a key set written a
-/// moment later.
-const RETRY_EVERY: Duration = Duration::from_secs(5);
 /// Length limit in characters of the errors in an event, since broadcast events may have at most 2 KiB. The log has all
 /// errors.
 const WHY_LEN_MAX: usize = 500;
@@ -218,6 +215,6 @@ async fn next_retry(refused: &mut Option<(Vec<u8>, ConfigErrors)>) -> Option<(Ve
     if refused.is_none() {
         return std::future::pending().await;
     }
-    tokio::time::sleep(RETRY_EVERY).await;
+    tokio::time::sleep(RELOAD_RETRY).await;
     refused.take()
 }

@@ -4,17 +4,13 @@
 use crate::cluster::Cluster;
 use crate::newer_version::Feature;
 use crate::sessions::Sessions;
+use crate::timers::{REMOVED_ROUTE_POLL_MAX, REMOVED_ROUTE_POLL_MIN};
 use proto::id::RouteId;
 use proto::wire::{FindUnusedRoutes, NodeInfo, Phase};
 use ringway_config::{Route, ServedRoutes};
 use ringway_peer::Peers;
 use ringway_runtime::Backoff;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Bounds on the time between two checks. A route's last session may live for weeks.
-const CHECK_DELAY_MIN: Duration = Duration::from_millis(250);
-const CHECK_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Waits until some former routes are unused, and returns the routes without them.
 pub(super) async fn wait_for_unused(
@@ -24,7 +20,7 @@ pub(super) async fn wait_for_unused(
     sessions: &Sessions,
 ) -> ServedRoutes {
     let former: Vec<_> = served[served.configured().len()..].iter().map(|route| route.id).collect();
-    let mut backoff = Backoff::new(CHECK_DELAY_MIN, CHECK_DELAY_MAX);
+    let mut backoff = Backoff::new(REMOVED_ROUTE_POLL_MIN, REMOVED_ROUTE_POLL_MAX);
     loop {
         tokio::time::sleep(backoff.next_delay()).await;
         sessions.prune_routes(); // a plain route has no sessions, so it is never a former route

@@ -9,6 +9,7 @@
 //! Any two nodes are at most one step apart at any time, so each accepts what the other uses.
 
 use crate::cluster::Cluster;
+use crate::timers::{PEER_WARN_EVERY, STATUS_INTERVAL};
 use proto::id::{ClusterSecret, SealKeys};
 use ringway_config as config;
 use ringway_metrics::{Metrics, SecretLabels, SecretUseLabels, StrangerLabels};
@@ -18,13 +19,7 @@ use ringway_runtime::periodic;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior};
-
-/// Interval between updates of the metrics; shorter than the usual scrape interval.
-const COUNT_EVERY: Duration = Duration::from_secs(1);
-/// Minimum interval between warnings about unauthenticated peers.
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Applies changes of the secret file to the components that use the secrets.
 pub(crate) struct SecretRotation {
@@ -56,7 +51,7 @@ impl SecretRotation {
         }
 
         let mut snapshot = CounterSnapshot::default();
-        let mut ticks = periodic::interval(COUNT_EVERY);
+        let mut ticks = periodic::interval(STATUS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut warnings = WarningState::default();
         loop {
@@ -155,7 +150,7 @@ impl SecretRotation {
     fn warn_unauthenticated(&self, warnings: &mut WarningState) {
         let auth_failures =
             PeerChannel::ALL.map(|channel| self.endpoint.unauthenticated().failures(channel)).iter().sum();
-        let is_due = warnings.reported_at.is_none_or(|reported_at| reported_at.elapsed() >= WARN_EVERY);
+        let is_due = warnings.reported_at.is_none_or(|reported_at| reported_at.elapsed() >= PEER_WARN_EVERY);
         if auth_failures > warnings.reported && is_due {
             let attempts = auth_failures - warnings.reported;
             let last = self.endpoint.unauthenticated().last_source().map(|source| source.to_string());

@@ -2,12 +2,12 @@
 //!
 //! A joining node is not on the ring, so peers of any version give it no sessions, keys or states.
 
-use super::joining::CONTACT_TIMEOUT;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::cluster_queries::upstreams::UpstreamStatus;
 use crate::newer_version::Feature;
+use crate::timers::{COMMAND_POLL, COMMAND_RETRY_MAX, CONTACT_TIMEOUT};
 use proto::id::RouteId;
 use proto::wire::{NodeInfo, Phase, ReplicaState};
 use ringway_config::Route;
@@ -16,12 +16,8 @@ use ringway_runtime::{Backoff, MutexExt};
 use ringway_text::escape_unprintable;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct CommandCheck {
     pub(super) cluster: Arc<Cluster>,
@@ -60,7 +56,7 @@ impl CommandCheck {
     pub(crate) async fn run(self: Arc<Self>) {
         let probes = self.backends.probes();
         let mut phase = self.cluster.watch_phase();
-        let mut backoff = Backoff::new(POLL_INTERVAL, RETRY_DELAY_MAX);
+        let mut backoff = Backoff::new(COMMAND_POLL, COMMAND_RETRY_MAX);
         while !probes.startup.is_cancelled() {
             for route in self.unproven_routes() {
                 if !probes.is_checked(&route)
@@ -88,7 +84,7 @@ impl CommandCheck {
             blocking.is_empty() || blocking.iter().any(|other| other.id == route.id)
         };
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(COMMAND_POLL).await;
             if !is_relevant(&self.blocking.locked()) {
                 return;
             }
@@ -113,7 +109,7 @@ impl CommandCheck {
             tokio::select! {
                 _ = topology.changed() => {}
                 () = self.checked.notified() => {}
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep(COMMAND_POLL) => {}
             }
         }
     }
@@ -178,7 +174,7 @@ impl CommandCheck {
         let mut topology = self.cluster.watch_topology();
         let mut rechecked = BTreeSet::new();
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(COMMAND_POLL).await;
             let newcomers: Vec<_> = self.nodes_in(&[Phase::Joining]).collect();
             if newcomers.is_empty() {
                 rechecked.clear();

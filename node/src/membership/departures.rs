@@ -2,18 +2,15 @@
 
 use crate::cluster::{Cluster, Topology};
 use crate::events::{DeathDetection, Event, Events};
+use crate::timers::DRAIN_END_WAIT;
 use proto::id::{NodeRef, Tag};
 use proto::wire::EventNotice;
 use ringway_decisions::view::View;
 use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
-
-/// How long to wait for a draining node to announce its end; longer than the last steps of a drain.
-const DRAIN_END_WAIT: Duration = Duration::from_secs(2);
 
 /// Reports each node's departure once, although it is detected in several ways and in any order.
 #[derive(Debug, Default)]

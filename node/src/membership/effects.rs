@@ -5,6 +5,7 @@ use super::departures::{DepartureKind, DepartureTracker};
 use crate::cluster::{Cluster, Topology};
 use crate::events::{DeathDetection, Event, Events};
 use crate::sessions::{LeftoverSessionCounts, Sessions};
+use crate::timers::DRAIN_END_WAIT;
 use proto::id::{NodeRef, Tag};
 use proto::wire::{LeaseMessage, LeaseMessageBody, Phase, Verdict, WireVersion, codec};
 use ringway_decisions::lease::Effect;
@@ -16,10 +17,6 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
-
-/// Time in which a draining node closes its connections itself: its last steps take 600 ms each.
-const DRAIN_CLOSE_DELAY: Duration = Duration::from_secs(2);
 
 /// Unacknowledged beats after which a node is tried over TCP. Low enough that no lease expires first.
 const UNANSWERED_MAX: u32 = 3;
@@ -160,7 +157,7 @@ impl EffectRunner {
         // A draining node still redirects the requests that are in flight to it.
         let peers = self.peers.clone();
         ringway_runtime::spawn(async move {
-            tokio::time::sleep(DRAIN_CLOSE_DELAY).await;
+            tokio::time::sleep(DRAIN_END_WAIT).await;
             peers.disconnect(|node| node == over, |_| false);
         });
     }

@@ -1,12 +1,10 @@
 //! Synchronizes the cluster-wide list of nodes that operators have declared permanently gone.
 
 use super::effects::EffectRunner;
+use crate::timers::FORGOTTEN_POLL;
 use ringway_gossip::Gossip;
 use ringway_runtime::periodic;
 use std::sync::Arc;
-use std::time::Duration;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Announces the declarations made through this node, and applies those of all nodes.
 pub(crate) async fn sync(gossip: Arc<Gossip>, runner: Arc<EffectRunner>) -> anyhow::Result<()> {
@@ -20,6 +18,6 @@ pub(crate) async fn sync(gossip: Arc<Gossip>, runner: Arc<EffectRunner>) -> anyh
         if !all.is_empty() {
             runner.execute(runner.cluster.forget(&all));
         }
-        let _ = periodic::timeout(POLL_INTERVAL, own.changed()).await;
+        let _ = periodic::timeout(FORGOTTEN_POLL, own.changed()).await;
     }
 }

@@ -6,6 +6,7 @@ use super::effects::EffectRunner;
 use super::name_check::NameCheck;
 use super::past_verdicts;
 use crate::cluster::Cluster;
+use crate::timers::{CONTACT_TIMEOUT, GOSSIP_SYNC_INTERVAL};
 use proto::protocol::LEASE;
 use proto::wire::{NodeInfo, Phase};
 use ringway_gossip::Gossip;
@@ -13,12 +14,6 @@ use ringway_os::clock;
 use ringway_runtime::periodic;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-/// How often this node's load is published in gossip. Forwarded responses carry it too.
-const LOAD_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a node without seeds waits to be found. Running nodes contact a missing seed every 2 s.
-pub(super) const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Announces `me` to the cluster, then keeps the cluster state and gossip in sync.
 ///
@@ -67,7 +62,7 @@ async fn exchange_state(gossip: &Gossip, cluster: &Cluster) -> anyhow::Result<()
             gossip.announce_room(&room).await;
         }
         cluster.set_peer_rooms(gossip.rooms().await);
-        let _ = periodic::timeout(LOAD_INTERVAL, phases.changed()).await;
+        let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, phases.changed()).await;
     }
 }
 

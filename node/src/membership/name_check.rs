@@ -6,6 +6,10 @@
 
 use super::effects::EffectRunner;
 use crate::cluster::Cluster;
+use crate::timers::{
+    GOSSIP_POLL, HEARTBEAT_TIMEOUT, INCARNATION_TIMEOUT, LATER_RESPONSE_TIMEOUT, NAMESAKE_ALIVE_AFTER,
+    NAMESAKE_WAIT, OPTIONAL_QUERY_TIMEOUT,
+};
 use proto::id::{Incarnation, NodeName};
 use proto::wire::{NodeInfo, Phase};
 use ringway_gossip::Gossip;
@@ -15,24 +19,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-/// A short poll interval, since gossip arrives within milliseconds.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeouts for the first response, and then further responses, when querying peers for this node's known incarnations.
-const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-const LATER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time for gossip to report other processes with this name. It omits those that ended long ago.
-const GOSSIP_WAIT: Duration = Duration::from_secs(1);
-/// An unresponsive process without a new heartbeat for this long has ended. Heartbeats arrive every 200 ms.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// An unresponsive process whose heartbeats continue for this long is alive.
-const ALIVE_AFTER: Duration = Duration::from_secs(5);
-
-/// Timeout for switching to a higher incarnation. The verdict on the current one takes about 100 ms.
-const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Error: another process has this node's name. Restarting would not help.
 #[derive(Debug)]
@@ -95,8 +83,8 @@ impl NameCheck {
         let mut is_logged = false;
         loop {
             let namesakes = self.gossip.nodes_named(name).await;
-            if namesakes.is_empty() && began.elapsed() < GOSSIP_WAIT {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            if namesakes.is_empty() && began.elapsed() < NAMESAKE_WAIT {
+                tokio::time::sleep(GOSSIP_POLL).await;
                 continue;
             }
 
@@ -113,7 +101,7 @@ impl NameCheck {
                         tracing::info!(%name, at = %other.peer, "a node with this name is leaving; waiting for it to exit");
                         is_logged = true;
                     }
-                    tokio::time::sleep(POLL_INTERVAL).await;
+                    tokio::time::sleep(GOSSIP_POLL).await;
                 }
                 Some(other) => return Err(NameTaken::new(name, &other).into()),
             }
@@ -154,7 +142,7 @@ impl NameCheck {
             if !others.is_empty() {
                 return others;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(GOSSIP_POLL).await;
         }
     }
 
@@ -167,7 +155,7 @@ impl NameCheck {
         }
 
         let mut latest = 0;
-        let mut until = Instant::now() + FIRST_RESPONSE_TIMEOUT;
+        let mut until = Instant::now() + OPTIONAL_QUERY_TIMEOUT;
         while let Ok(Some(response)) = tokio::time::timeout_at(until, queries.join_next()).await {
             if let Ok(Some(known)) = response {
                 latest = known.max(latest);
@@ -184,12 +172,12 @@ impl NameCheck {
             // This incarnation's witnesses may not respond. After a restart the node has no witnesses, so it needs no
             // verdict.
             anyhow::ensure!(
-                began.elapsed() < RAISE_TIMEOUT,
+                began.elapsed() < INCARNATION_TIMEOUT,
                 "the clock was set back: the cluster knows a later incarnation of {}: start it again",
                 self.cluster().name()
             );
             self.runner.execute(self.cluster().raise_incarnation(remembered));
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(GOSSIP_POLL).await;
         }
         self.gossip.announce_incarnation(self.cluster().me().inc).await;
         Ok(())
@@ -229,7 +217,7 @@ impl NameCheck {
         tokio::select! {
             is_alive = response => is_alive,
             () = self.wait_for_silence(namesake, beats) => false,
-            () = tokio::time::sleep(ALIVE_AFTER) => true,
+            () = tokio::time::sleep(NAMESAKE_ALIVE_AFTER) => true,
         }
     }
 
@@ -237,7 +225,7 @@ impl NameCheck {
     async fn wait_for_silence(&self, namesake: &NodeInfo, mut beats: u64) {
         let mut since = Instant::now();
         while since.elapsed() < HEARTBEAT_TIMEOUT {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(GOSSIP_POLL).await;
             let latest = self.gossip.nodes_named(&namesake.name).await.into_iter();
             let latest = latest.filter(|(info, _)| info.peer == namesake.peer).map(|(_, beats)| beats).max();
             if latest.is_some_and(|latest| latest > beats) {

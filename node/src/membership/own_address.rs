@@ -1,5 +1,6 @@
 //! Determines this node's address for its peers when the configuration gives a host name or no address.
 
+use crate::timers::{RESOLVE_RETRY, RESOLVE_TIMEOUT, SEEDS_TIMEOUT};
 use anyhow::{Context, bail};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
@@ -9,14 +10,7 @@ use ringway_resolver as resolver;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// Timeout for resolving this host's name. DNS may list a new container late, and cache the negative result for 30 s.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
-const RESOLVE_RETRY: Duration = Duration::from_millis(500);
-/// Timeout for resolving the seeds, which is needed when this host has several addresses.
-const SEEDS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the address to listen on for peers, and the address to advertise if one is configured.
 pub(crate) async fn find_own_address(config: &Config) -> anyhow::Result<(SocketAddr, Option<SocketAddr>)> {

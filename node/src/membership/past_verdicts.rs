@@ -4,25 +4,22 @@
 use super::effects::EffectRunner;
 use crate::cluster::Cluster;
 use crate::newer_version::Feature;
+use crate::timers::{GOSSIP_POLL, VERDICTS_TIMEOUT};
 use proto::protocol::VERDICTS_MAX;
 use proto::wire::{FetchVerdicts, LeaseMessage, LeaseMessageBody, NodeInfo, Phase, Verdict, VerdictsFetched};
 use ringway_gossip::Gossip;
-use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// A verdict with seven heirs takes up to 121 bytes, so a page fills half of a frame.
 const PAGE_LEN: usize = 512;
 /// Limit on the nodes that are asked, since each may take a request's timeout.
 const SOURCES_MAX: usize = 3;
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time without a new verdict after which heartbeats are not waited for: twenty beats.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Activates a joining node, which becomes ready once it knows the verdicts of the nodes that it has found.
 pub(super) async fn learn_and_activate(runner: &EffectRunner, gossip: &Gossip) {
     let cluster = &runner.cluster;
     while sources(cluster).is_empty() && is_view_partial(cluster, gossip).await {
-        sleep(POLL_INTERVAL).await;
+        sleep(GOSSIP_POLL).await;
     }
 
     let found = sources(cluster);
@@ -108,7 +105,7 @@ async fn wait_for_sync(cluster: &Cluster, sources: &[NodeInfo]) {
     while !is_synced() {
         let known = cluster.topology().succession.len();
         let progress = cluster.wait_until(|| is_synced() || cluster.topology().succession.len() > known);
-        if timeout(STALL_TIMEOUT, progress).await.is_err() {
+        if timeout(VERDICTS_TIMEOUT, progress).await.is_err() {
             return tracing::warn!(
                 "no peer has sent the heirs of ended nodes; requests for moved sessions fail until one does"
             );
@@ -121,6 +118,7 @@ mod tests {
     use super::*;
     use proto::id::{ClusterSecret, Incarnation, NodeRef, SealKeys, Tag};
     use proto::wire::{WireVersion, codec};
+    use std::time::Duration;
 
     /// Returns a node with the longest encoding.
     fn node(number: usize) -> NodeRef {
@@ -165,7 +163,7 @@ mod tests {
         let mut waiting = std::pin::pin!(wait_for_sync(&cluster, &sources));
         for count in 1..10 {
             receive(&cluster, verdicts(count));
-            assert!(timeout(STALL_TIMEOUT / 2, &mut waiting).await.is_err());
+            assert!(timeout(VERDICTS_TIMEOUT / 2, &mut waiting).await.is_err());
         }
         let digest = cluster.topology().succession.digest();
         receive(&cluster, LeaseMessageBody::Beat { sent: 1, digest });
@@ -174,6 +172,6 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_peer_does_not_block_readiness() {
-        assert!(timeout(2 * STALL_TIMEOUT, wait_for_sync(&cluster(), &[info(1)])).await.is_ok());
+        assert!(timeout(2 * VERDICTS_TIMEOUT, wait_for_sync(&cluster(), &[info(1)])).await.is_ok());
     }
 }

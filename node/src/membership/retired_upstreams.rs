@@ -4,16 +4,13 @@
 use crate::backends::Backends;
 use crate::backends::retirement::RetiredUpstream;
 use crate::events::now_ms;
+use crate::timers::GOSSIP_SYNC_INTERVAL;
 use ringway_gossip::{Gossip, RETIRED_LEN_MAX, Retirements};
 use ringway_runtime::periodic;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// How often other nodes' entries are merged, and the set is applied to new replicas.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct RetiredUpstreams {
@@ -75,7 +72,7 @@ impl RetiredUpstreams {
                 gossip.announce_retired(&known).await;
             }
             backends.set_retired(&retired_upstreams(&known));
-            let _ = periodic::timeout(POLL_INTERVAL, changes.changed()).await;
+            let _ = periodic::timeout(GOSSIP_SYNC_INTERVAL, changes.changed()).await;
         }
     }
 }

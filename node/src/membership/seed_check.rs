@@ -3,6 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::join_status::{JoinStatus, SeedStatus};
+use crate::timers::{JOIN_GRACE, JOINING_SEED_POLL, SEED_LOG_DELAY, SEED_POLL};
 use proto::wire::Phase;
 use ringway_decisions::seeds::{self, SeedProbe};
 use ringway_gossip::{SeedResolution, SeedResolver};
@@ -15,16 +16,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Interval between probes; shorter than the 5 s after which an unchanged view is settled.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The shorter poll interval while joining, when the node is waiting for the result.
-const JOINING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Limit on concurrent probes, for names with many addresses.
 const CONCURRENT_PROBES_MAX: usize = 64;
-/// Time within which a responsive node should appear in the view; it usually takes under a second.
-const JOIN_GRACE: Duration = Duration::from_secs(5);
-/// Problems are logged only after this delay: when several nodes start together, many are missing at first.
-const LOG_DELAY: Duration = Duration::from_secs(2);
 
 /// Probes the seeds forever, except those that have been in the view.
 pub(crate) async fn check_seeds(
@@ -50,7 +43,7 @@ pub(crate) async fn check_seeds(
         let alone_at = alone_after.map(|after| last_found_at + Duration::from_millis(after));
         let are_seeds_known = seeds::SeedCounts::from_probes(&probes).is_complete(elapsed_ms);
         cluster.set_join_status(are_seeds_known, JoinStatus { seeds: found, alone_at });
-        let pause = if cluster.phase() == Phase::Joining { JOINING_POLL_INTERVAL } else { POLL_INTERVAL };
+        let pause = if cluster.phase() == Phase::Joining { JOINING_SEED_POLL } else { SEED_POLL };
         let _ = periodic::timeout(pause, changes.changed()).await;
     }
 }
@@ -139,7 +132,7 @@ impl SeedCheck {
             let key = (seed.seed.clone(), seed.address);
             let known = before.remove(&key).filter(|(probe, ..)| *probe == seed.probe);
             let (probe, since, mut is_logged) = known.unwrap_or_else(|| (seed.probe, Instant::now(), false));
-            if !is_logged && since.elapsed() >= LOG_DELAY {
+            if !is_logged && since.elapsed() >= SEED_LOG_DELAY {
                 is_logged = true;
                 match phase {
                     Phase::Joining => tracing::warn!("not joined yet: {problem}"),

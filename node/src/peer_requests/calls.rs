@@ -1,17 +1,16 @@
 //! Deduplicates forwarded calls by the id that all their copies share, so that none runs twice and a lost response can
 //! be requested again.
 
+use crate::timers::RESPONSE_RETENTION;
 use bytes::Bytes;
 use foldhash::HashMap;
 use ringway_runtime::MutexExt;
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::watch;
 
-/// How long an undelivered response is retained. The entry node retries within 10 s.
-const RETAIN_FOR: Duration = Duration::from_secs(60);
 /// Limit on retained responses: at 64 KiB each they take at most 64 MiB. Older entries only record that the call ran.
 const RETAINED_MAX: usize = 1_024;
 const ENTRIES_MAX: usize = 65_536;
@@ -97,7 +96,7 @@ impl DedupEntries {
             self.stripped += 1;
         }
         while let Some(oldest) = self.retained.front() {
-            if self.retained.len() <= ENTRIES_MAX && oldest.since.elapsed() < RETAIN_FOR {
+            if self.retained.len() <= ENTRIES_MAX && oldest.since.elapsed() < RESPONSE_RETENTION {
                 break;
             }
             self.by_uid.remove(&oldest.uid);

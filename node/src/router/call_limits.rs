@@ -2,6 +2,7 @@
 //! ring changes, that node copies its counts to their new owners. Only a crash resets counts.
 
 use crate::cluster::Cluster;
+use crate::timers::{COUNTS_SCAN_PAUSE, COUNTS_TIMEOUT};
 use proto::id::NodeRef;
 use proto::wire::{CallCount, Ms, StoreCallCounts};
 use ringway_decisions::ring::Position;
@@ -10,7 +11,6 @@ use ringway_peer::Peers;
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -20,10 +20,6 @@ const MINUTE_US: u64 = 60_000_000;
 const PRUNE_LEN_MIN: usize = 1_024;
 /// Counts per message, at up to 14 bytes each.
 const BATCH_LEN: usize = 2_048;
-/// Timeout for one message, and the delay before it is sent again.
-const COPY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Minimum time between two scans of all counts.
-const SCAN_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct CallLimits {
@@ -134,16 +130,17 @@ impl CallLimits {
                 for batch in counts.chunks(BATCH_LEN) {
                     let (peers, message) = (peers.clone(), StoreCallCounts { counts: batch.to_vec() });
                     copies.spawn(async move {
-                        let sent = timeout(COPY_TIMEOUT, peers.store_call_counts(node, addr, &message)).await;
+                        let sent =
+                            timeout(COUNTS_TIMEOUT, peers.store_call_counts(node, addr, &message)).await;
                         if sent == Ok(true) {
                             return None;
                         }
-                        sleep(COPY_TIMEOUT).await;
+                        sleep(COUNTS_TIMEOUT).await;
                         Some(message.counts)
                     });
                 }
             }
-            sleep(SCAN_PAUSE).await;
+            sleep(COUNTS_SCAN_PAUSE).await;
         }
     }
 }

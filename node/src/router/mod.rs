@@ -14,6 +14,7 @@ use crate::cluster::{Cluster, placement};
 use crate::hop_encoding;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::sessions::Sessions;
+use crate::timers::{CALL_COUNT_TIMEOUT, LIVENESS_EVERY};
 use call_limits::CallLimits;
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
@@ -36,12 +37,6 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// How often a waiting request triggers a liveness check of its node.
-const LIVENESS_EVERY: Duration = Duration::from_secs(1);
-
-/// Timeout for another node to count a rate-limited call. After that this node counts it.
-const COUNT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why routing produced no response.
 #[derive(Debug, PartialEq, Eq)]
@@ -127,7 +122,7 @@ impl Router {
         let remote_response = match info {
             Some(info) => {
                 let asking = self.peers.reserve_call(info.node, info.peer, call);
-                tokio::time::timeout(COUNT_TIMEOUT, asking).await.ok().flatten()
+                tokio::time::timeout(CALL_COUNT_TIMEOUT, asking).await.ok().flatten()
             }
             None => None,
         };

@@ -6,6 +6,7 @@ use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
 use crate::cluster::placement;
 use crate::routed_request::RoutedRequest;
+use crate::timers::{CLUSTER_OPEN_TIMEOUT, NODE_HEDGE_DELAY};
 use proto::id::NodeRef;
 use proto::wire::{Reason, Refusal};
 use ringway_config::Upstream;
@@ -14,15 +15,7 @@ use ringway_http::response::Response;
 use ringway_runtime::MutexExt;
 use std::pin::Pin;
 use std::sync::Mutex;
-use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-
-/// How long to wait for one node before also trying others. A session may queue there for 8 s (`sessions::rate_limiter`), and
-/// should not leave that queue for another node's.
-const HEDGE_AFTER: Duration = Duration::from_secs(10);
-/// Deadline for opening a session. SDK clients give up after 30 s or 60 s, and should get the reason first. A node
-/// gives its upstreams 25 s (`backends::opening`).
-const OPEN_TIME_MAX: Duration = Duration::from_secs(28);
 
 /// The nodes that a request for a new session has been sent to.
 #[derive(Debug, Default)]
@@ -51,7 +44,7 @@ impl Router {
             return OwnerSearch::new(self, request, Hop::Entry, &[]).run(Some(&TriedNodes::default())).await;
         }
 
-        let deadline = Instant::now() + OPEN_TIME_MAX;
+        let deadline = Instant::now() + CLUSTER_OPEN_TIMEOUT;
         let opening = async {
             let began = Instant::now();
             match self.open_hedged(request, Vec::new()).await {
@@ -59,7 +52,7 @@ impl Router {
                 Err(RouteError::Refused(refusal))
                     if refusal.is_retryable()
                         && is_upstream_failure(refusal)
-                        && began.elapsed() < HEDGE_AFTER
+                        && began.elapsed() < NODE_HEDGE_DELAY
                         && self.cluster.is_leased() =>
                 {
                     let opened = self.sessions.open_session(request, Candidates::All).await;
@@ -82,7 +75,7 @@ impl Router {
             let tried = TriedNodes { earlier, current: Mutex::default() };
             let mut first =
                 Box::pin(OwnerSearch::new(self, request, Hop::Entry, &tried.earlier).run(Some(&tried)));
-            if let Ok(result) = timeout(HEDGE_AFTER, &mut first).await {
+            if let Ok(result) = timeout(NODE_HEDGE_DELAY, &mut first).await {
                 return result;
             }
             let all = tried.all();

@@ -2,6 +2,7 @@
 
 use crate::backends::Backends;
 use crate::cluster::Cluster;
+use crate::timers::{OPTIONAL_QUERY_TIMEOUT, REPLICA_CHECK_INTERVAL, REPLICA_QUERY_PAUSE};
 use proto::id::{NodeRef, RouteId, UpstreamTag};
 use proto::wire::{ListReplicas, ListedReplica, NodeInfo, Phase, WireVersion};
 use ringway_peer::Peers;
@@ -9,16 +10,9 @@ use ringway_runtime::MutexExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-/// Pause between two rounds of queries. It grows with the cluster, so that a node sends at most 50 per second.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
-const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
-/// Timeout of a query. A new subscription waits for the first round.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A replica, and the node through which this node reaches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,8 +80,8 @@ impl ReplicaPoller {
                 list.send_replace(replicas);
             }
 
-            let pause = PAUSE_PER_NODE * u32::try_from(others.len()).unwrap_or(u32::MAX);
-            let _ = timeout(pause.max(PAUSE_MIN), topology_rx.changed()).await;
+            let pause = REPLICA_QUERY_PAUSE * u32::try_from(others.len()).unwrap_or(u32::MAX);
+            let _ = timeout(pause.max(REPLICA_CHECK_INTERVAL), topology_rx.changed()).await;
         }
     }
 
@@ -99,7 +93,7 @@ impl ReplicaPoller {
             let node = info.node;
             let addr = info.peer;
             queries.spawn(async move {
-                let listed = timeout(QUERY_TIMEOUT, peers.list_replicas(node, addr, query)).await;
+                let listed = timeout(OPTIONAL_QUERY_TIMEOUT, peers.list_replicas(node, addr, query)).await;
                 Some((node, listed.ok()??.replicas))
             });
         }

@@ -6,6 +6,7 @@ use super::{RouteError, Router};
 use crate::backends::opening::Candidates;
 use crate::cluster::Topology;
 use crate::routed_request::{Affinity, RoutedRequest};
+use crate::timers::{LONG_FORWARD, ROUTING_PAUSE_MAX, ROUTING_PAUSE_MIN, ROUTING_TIME};
 use hyper::header::HeaderValue;
 use proto::id::NodeRef;
 use proto::protocol::FORWARDS_MAX;
@@ -18,18 +19,8 @@ use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
 use ringway_runtime::out_of_line;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// How long a request may wait for its owner to be known and reached, unless a takeover can take longer.
-const ROUTING_TIME: Duration = Duration::from_secs(10);
-/// If a node rejects a forwarded request after this long, the request gets a new [`ROUTING_TIME`], once.
-const LONG_FORWARD: Duration = Duration::from_secs(3);
-/// Backoff between decisions; a cluster change ends a pause at once. The first pause is about as long as a session's
-/// handover.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) struct OwnerSearch<'a> {
     router: &'a Router,
@@ -66,7 +57,7 @@ impl<'a> OwnerSearch<'a> {
             is_deadline_renewed: false,
             round: Round::excluding(excluded),
             topology_rx: None,
-            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+            backoff: Backoff::new(ROUTING_PAUSE_MIN, ROUTING_PAUSE_MAX),
             last_refusal: None,
             waited: false,
         }

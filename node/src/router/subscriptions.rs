@@ -3,6 +3,7 @@
 use super::Router;
 use super::replicas::{ReplicaLocation, ReplicaPoller};
 use crate::routed_request::{Affinity, Directive, RoutedRequest};
+use crate::timers::{REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN, SUBSCRIBE_TIMEOUT};
 use proto::id::{NodeRef, RouteId};
 use ringway_decisions::ring::Position;
 use ringway_http::body::{BodyError, until};
@@ -11,15 +12,8 @@ use ringway_http::response::Response;
 use ringway_peer::ForwardOutcome;
 use ringway_runtime::Backoff;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-
-/// Timeout for connecting to a node.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Backoff between retries at a key's owner that was skipped.
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Router {
     /// Subscribes to the route's replicas on all nodes. The list is empty until they are known.
@@ -72,7 +66,7 @@ impl Router {
 
     /// Retries until `node` accepts the request. It may have been briefly unreachable, or may lack the route.
     async fn retry_until_accepted(self: Arc<Self>, node: NodeRef, request: RoutedRequest) {
-        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        let mut backoff = Backoff::new(REOPEN_PAUSE_MIN, REOPEN_PAUSE_MAX);
         loop {
             sleep(backoff.next_delay()).await;
             if self.run_at_node(node, &request).await.is_some() {
@@ -85,7 +79,7 @@ impl Router {
         if node == self.cluster.me() {
             return Box::pin(self.proxy.forward(request)).await.ok();
         }
-        match Box::pin(self.forward(node, request, Instant::now() + CONNECT_TIMEOUT)).await {
+        match Box::pin(self.forward(node, request, Instant::now() + SUBSCRIBE_TIMEOUT)).await {
             ForwardOutcome::Response { response, .. } => Some(response),
             ForwardOutcome::Refused(_) | ForwardOutcome::NotHere(_) | ForwardOutcome::Unsent => None,
         }

@@ -2,7 +2,8 @@
 //! to protect its own upstreams and child processes whichever node the request entered by. The entry node retries a
 //! rejected session on another node at once.
 
-use super::rate_limiter::{FairRateLimiter, QueueKey, RateDecision, Ticket, WAIT_MAX};
+use super::rate_limiter::{FairRateLimiter, QueueKey, RateDecision, Ticket};
+use crate::timers::OPEN_QUEUE_TIME_MAX;
 use proto::wire::{Limit, Reason, Refusal};
 use ringway_runtime::MutexExt;
 use std::collections::HashMap;
@@ -63,7 +64,7 @@ impl OpenQueue {
         };
 
         // Other requests may be queued ahead of this one meanwhile.
-        match tokio::time::timeout(WAIT_MAX, granted).await {
+        match tokio::time::timeout(OPEN_QUEUE_TIME_MAX, granted).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(self.state.locked().refusal()),
         }

@@ -3,6 +3,7 @@
 //! The client's stream ends with its token. Most HTTP servers can't replay events, and would drop those that occur
 //! before the client is back. The client's next GET therefore continues the server's response to the previous one.
 
+use crate::timers::PARKED_STREAM_TIME_MAX;
 use hyper::header::HeaderValue;
 use ringway_http::body::{BodyStream, NextChunk, full, poll_body};
 use ringway_http::headers::{CALLER_VALUES, Headers, LAST_EVENT_ID};
@@ -11,12 +12,8 @@ use ringway_mcp::{self as mcp, EventBoundary};
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-
-/// Clients reconnect after a second, and a refresh takes a few more at a slow issuer.
-const PARKED_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Holds the unread standalone stream of one session.
 #[derive(Default)]
@@ -117,7 +114,7 @@ impl Drop for Reader {
         std::mem::swap(response.headers_mut(), &mut self.headers);
         let expiring = self.slot.clone();
         let _expiry = AbortOnDropHandle::new(runtime.spawn(async move {
-            tokio::time::sleep(PARKED_TIME_MAX).await;
+            tokio::time::sleep(PARKED_STREAM_TIME_MAX).await;
             if let Some(slot) = expiring.upgrade() {
                 slot.replace(Slot::Empty);
             }
@@ -163,7 +160,7 @@ mod tests {
         }
 
         let (_slot, server) = after_reading("data: 1\n\n").await;
-        tokio::time::sleep(2 * PARKED_TIME_MAX).await;
+        tokio::time::sleep(2 * PARKED_STREAM_TIME_MAX).await;
         assert!(server.is_closed());
     }
 }

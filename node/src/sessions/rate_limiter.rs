@@ -2,14 +2,12 @@
 //! turns, as do the clients within each, so that a client opening thousands at once delays no other. Does no IO:
 //! [`super::open_queue`] supplies the time and holds the waiting requests.
 
+use crate::timers::OPEN_QUEUE_TIME_MAX;
 use proto::id::Principal;
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// A request that would wait longer is rejected at once. Clients wait 30 to 60 s for a response, and the upstream needs
-/// some of that.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(8);
 /// The burst size is the rate per second divided by this.
 const BURST: u32 = 10;
 
@@ -74,7 +72,7 @@ impl FairRateLimiter {
         let per_second = per_second.get();
         self.interval = Duration::from_secs(1) / per_second;
         self.burst = (per_second / BURST).max(1);
-        self.waiting_max = (per_second as usize).saturating_mul(WAIT_MAX.as_secs() as usize);
+        self.waiting_max = (per_second as usize).saturating_mul(OPEN_QUEUE_TIME_MAX.as_secs() as usize);
     }
 
     pub(super) fn request(&mut self, QueueKey { group, client }: QueueKey, now: Duration) -> RateDecision {
@@ -260,7 +258,7 @@ mod tests {
         assert_eq!(limiter.request(client(1), SECOND), RateDecision::Now);
         let all: Vec<_> = (0..80).map(|_| ticket(limiter.request(client(1), SECOND))).collect();
         assert_eq!(limiter.request(client(1), SECOND), RateDecision::Rejected, "8 s are taken");
-        assert!(limiter.backlog_time() > WAIT_MAX);
+        assert!(limiter.backlog_time() > OPEN_QUEUE_TIME_MAX);
 
         let next_decision = limiter.request(client(2), SECOND);
         let RateDecision::Queued { displaced: Some(displaced), .. } = next_decision else {

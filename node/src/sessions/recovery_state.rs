@@ -1,6 +1,7 @@
 //! Per-session state for replacing a lost upstream session, and for deciding when to give up.
 
 use crate::backends::sidecar_work::SidecarWork;
+use crate::timers::SHORT_LIFETIME;
 use bytes::Bytes;
 use proto::wire::Refusal;
 use ringway_decisions::link::{LinkState, RepairOutcome};
@@ -13,8 +14,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// An upstream session lost sooner than this counts as short-lived.
-const SHORT_LIFETIME: Duration = Duration::from_secs(10);
 /// The session is given up after this many short-lived upstream sessions in a row. That many restarts are unlikely even
 /// in a rolling deploy: the upstream keeps no sessions, or its balancer has no affinity.
 const SHORT_LIVED_MAX: u32 = 4;

@@ -2,6 +2,7 @@
 
 use super::table::SessionTable;
 use crate::cluster::Cluster;
+use crate::timers::{RECORD_BATCH_WINDOW, RECORD_FETCH_TIMEOUT, RECORD_RESEND_POLL, STANDBY_WAIT};
 use proto::id::{NodeRef, Nonce};
 use proto::wire::{
     FetchRecord, GoneReason, HandOverSession, Phase, RecordFetched, RecordUpdate, StoreRecords,
@@ -12,20 +13,11 @@ use ringway_peer::{ConnectResult, Peers};
 use ringway_runtime::periodic;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Changes within this window are sent as one batch.
-const BATCH_WINDOW: Duration = Duration::from_millis(2);
-/// Poll interval for resending unacknowledged messages.
-const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Limit on messages in flight. More than one, so that an unresponsive node does not delay the others.
 const IN_FLIGHT_MAX: usize = 32;
-/// Longest wait for a standby before the client gets its new session. A session without a standby is better than none.
-const COPY_TIME_MAX: Duration = Duration::from_millis(200);
-/// How long a new owner waits for the other nodes' copies.
-const FETCH_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Copies records to the nodes that would take over their sessions.
 #[derive(Debug)]
@@ -45,8 +37,8 @@ impl Replicator {
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let mut has_more = false;
         loop {
-            if has_more || periodic::timeout(POLL_EVERY, self.table.changed()).await.is_ok() {
-                tokio::time::sleep(BATCH_WINDOW).await;
+            if has_more || periodic::timeout(RECORD_RESEND_POLL, self.table.changed()).await.is_ok() {
+                tokio::time::sleep(RECORD_BATCH_WINDOW).await;
             }
             let messages = self.table.records(|records, now| records.take_messages(now));
             has_more = self.table.records(|records, now| records.is_due(now));
@@ -90,7 +82,7 @@ impl Replicator {
         let mut requests = self.send_to_standbys(nonce, &RecordUpdate::Live(record));
         let first =
             async { while !requests.join_next().await.is_none_or(|is_stored| is_stored.unwrap_or(false)) {} };
-        if tokio::time::timeout(COPY_TIME_MAX, first).await.is_err() {
+        if tokio::time::timeout(STANDBY_WAIT, first).await.is_err() {
             tracing::debug!("no backup has confirmed the new session's record yet");
         }
         requests.detach_all(); // the other standby's copy is still being sent
@@ -100,7 +92,7 @@ impl Replicator {
     pub(super) async fn replicate_end(&self, nonce: Nonce, why: GoneReason) {
         let mut requests = self.send_to_standbys(nonce, &RecordUpdate::Ended { nonce, why });
         let all = async { while requests.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(COPY_TIME_MAX, all).await;
+        let _ = tokio::time::timeout(STANDBY_WAIT, all).await;
         requests.detach_all();
     }
 
@@ -156,7 +148,7 @@ impl Replicator {
                 }
             }
         };
-        if tokio::time::timeout(FETCH_TIMEOUT, gathering).await.is_err() {
+        if tokio::time::timeout(RECORD_FETCH_TIMEOUT, gathering).await.is_err() {
             copies.add_missing_response();
         }
         // A copy may have arrived meanwhile.

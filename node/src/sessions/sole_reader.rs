@@ -3,6 +3,7 @@
 use super::parked_stream::Unparked;
 use super::stream_readers::{ReadPermit, SessionStream};
 use super::table::live::{LiveSession, SessionGuard};
+use crate::timers::{CONFLICT_PAUSE_MAX, CONFLICT_PAUSE_MIN, CONFLICT_TIME_MAX, DISPLACED_GRACE};
 use bytes::Bytes;
 use hyper::{StatusCode, header};
 use proto::wire::{Reason, Refusal};
@@ -10,21 +11,7 @@ use ringway_http::body::{BodyError, BodyStream, full, pending_body, poll_body};
 use ringway_http::headers::{EVENT_STREAM, Headers};
 use ringway_http::response::Response;
 use ringway_runtime::Backoff;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// How long a displaced reader's request may still get a response before it is cancelled and the next is sent. With two
-/// pending GETs, the Python SDK serves neither.
-const DISPLACED_GRACE: Duration = Duration::from_millis(250);
-
-/// How long a 409 is retried. After that the other reader is not this node's: a former owner closes its connections
-/// when its lease ends (1.2 s), and a vanished one is detected by the upstream itself, or never.
-const CONFLICT_TIME_MAX: Duration = Duration::from_secs(4);
-
-/// Backoff between attempts, which doubles each time: 12 attempts in all.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Like [`request_exclusive`], for a client that leaves its standalone stream whenever its token expires.
 pub(super) async fn continue_or_request<F: Future<Output = Result<Response, Refusal>>>(
@@ -68,7 +55,7 @@ async fn retry_on_conflict<F: Future<Output = Result<Response, Refusal>>>(
     send: impl Fn() -> F,
 ) -> Result<Response, Refusal> {
     let begun = Instant::now();
-    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut backoff = Backoff::new(CONFLICT_PAUSE_MIN, CONFLICT_PAUSE_MAX);
     loop {
         let response = send().await?;
         let pause = backoff.next_delay();

@@ -5,19 +5,15 @@
 //! The entry node decides what a displaced client gets (`front::response::reattach`).
 
 use super::parked_stream::ParkedStream;
+use crate::timers::CLOSE_NOTICE_TIME;
 use bytes::Bytes;
 use ringway_http::body::{BodyError, BodyStream, NextChunk};
 use ringway_runtime::MutexExt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-
-/// Time for an upstream to notice a closed connection: a few round trips and one turn of a busy event loop. rmcp 3.9
-/// gives an earlier reader a stream without events.
-const CLOSE_NOTICE_TIME: Duration = Duration::from_millis(25);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionStream {

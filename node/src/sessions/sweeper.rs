@@ -2,8 +2,8 @@
 
 use super::deps::SessionDeps;
 use super::recovery::{SessionRecovery, should_migrate};
-use super::table::BATCH_PAUSE;
 use super::table::live::LiveSession;
+use crate::timers::BATCH_PAUSE;
 use proto::id::RouteId;
 use proto::wire::{GoneReason, NodeInfo, Phase};
 use ringway_host::{Durability, IdleServers, Need};

@@ -10,8 +10,9 @@ mod sleep;
 mod state;
 mod takeover;
 
-use super::table::live::{IDLE_AFTER, LiveSession, SessionGuard, now_ms};
+use super::table::live::{LiveSession, SessionGuard, now_ms};
 use crate::backends::upstream_session::{UpstreamSession, invalidate_address};
+use crate::timers::{BATCH_PAUSE, IDLE_AFTER};
 use ringway_runtime::MutexExt;
 
 use super::recovery_state::RecoveryState;
@@ -35,9 +36,6 @@ use tokio::sync::{Notify, mpsc};
 const RESEND_AFTER_MS: u64 = 250;
 /// Sessions or copies checked per lock acquisition. Each takes under a microsecond, or longer if it ends.
 const BATCH_LEN: usize = 512;
-
-/// Pause between two batches of work on many sessions, so that others get the table's lock.
-pub(super) const BATCH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The sessions that a draining node still has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

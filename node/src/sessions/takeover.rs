@@ -3,9 +3,10 @@
 use super::create::first_record;
 use super::deps::SessionDeps;
 use super::saving::StateSaver;
-use super::table::{BATCH_PAUSE, RemainingSessions, TakeoverStep};
+use super::table::{RemainingSessions, TakeoverStep};
 use crate::backends::upstream_session::UpstreamSession;
 use crate::routed_request::RoutedRequest;
+use crate::timers::BATCH_PAUSE;
 use proto::id::{NodeRef, Nonce, SessionId};
 use proto::protocol::OnLoss;
 use proto::wire::{

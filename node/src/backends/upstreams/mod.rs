@@ -4,6 +4,7 @@ mod sessionless;
 mod translated;
 
 use super::upstream_session::UpstreamSession;
+use crate::timers::HTTP_START_TIMEOUT;
 use hyper::Method;
 use hyper::header::HeaderValue;
 use proto::id::{Principal, RouteId};
@@ -29,9 +30,6 @@ use ringway_upstream::{LastError, Replica};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use translator::Translator;
-
-/// Timeout for a bridged HTTP server's first response.
-const HTTP_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State shared by all upstreams: bridged sessions and child processes.
 #[derive(Debug)]

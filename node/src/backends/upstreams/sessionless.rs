@@ -1,5 +1,6 @@
 //! Errors and hints that name the setting a stdio route needs to serve sessionless requests.
 
+use crate::timers::DISCOVER_TIMEOUT;
 use hyper::StatusCode;
 use ringway_config::Route;
 use ringway_host::QUEUE_TIME_MAX;
@@ -19,9 +20,6 @@ const NO_SESSIONS: &str = "the server has no sessions (MCP 2026-07-28)";
 const SET_AUTH_OR_AFFINITY: &str = "set `auth` or `affinity = { principal = true }` on its Ringway route";
 const SET_AFFINITY: &str =
     "to pass MCP 2026-07-28 to the server, set `affinity = { principal = true }` on its Ringway route";
-
-/// How long `server/discover` waits for a probe. The Python SDK gives up after 10 s.
-const DISCOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns how long a request may wait for the probe of its server's session support.
 pub(super) fn probe_timeout(body: &RequestBody, start_timeout: Duration) -> Duration {

@@ -6,6 +6,7 @@
 //! queue: the kernel drops excess handshakes, and the clients' TCP retries them. The queue grows back while the
 //! node keeps emptying it, so that bursts which overflow only a short queue don't prolong the overload.
 
+use crate::timers::{BACKLOG_GROW_EVERY, BURST_TIME_MAX, OVERLOADED_AFTER};
 use ringway_metrics::Gauge;
 use socket2::SockRef;
 use std::future::poll_fn;
@@ -14,7 +15,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
@@ -30,14 +30,6 @@ const TLS_BATCH_LEN: u32 = 4;
 /// During an overload, the scheduler rounds between two accepts that replace no departed client. On a busy core, each
 /// such accept displaces a connected client, which costs more than a call.
 const ROUNDS_PER_EXTRA_CLIENT: u32 = 4;
-/// An empty queue doubles its length this often, which takes it from [`SHORT_BACKLOG`] to [`BACKLOG`] in a second.
-const GROW_EVERY: Duration = Duration::from_millis(125);
-/// The queue must stay non-empty this long before an overload begins. TCP retries dropped handshakes after a second, all
-/// at once. With a shorter time, those retries could start the next overload on a node that has time to serve them.
-const OVERLOADED_AFTER: Duration = Duration::from_secs(1);
-/// The longest time that a burst keeps a short queue from emptying. A burst can refill such a queue many times, because
-/// clients connect faster than even an idle node accepts them.
-const BURST_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Counts the clients that have closed their connection after getting their response.
 ///
@@ -197,7 +189,7 @@ impl OverloadDetector {
             self.streak > BACKLOG && streak_time > OVERLOADED_AFTER
         };
         if is_flood {
-            self.short = Some(ShortQueue { backlog: SHORT_BACKLOG, grows_at: now + GROW_EVERY });
+            self.short = Some(ShortQueue { backlog: SHORT_BACKLOG, grows_at: now + BACKLOG_GROW_EVERY });
             if backlog > SHORT_BACKLOG {
                 self.old_queued = backlog;
             }
@@ -209,7 +201,7 @@ impl OverloadDetector {
         self.streak_began = None;
         self.old_queued = 0;
         if let Some(short) = self.short.take_if(|short| short.grows_at <= now) {
-            let grown = ShortQueue { backlog: 2 * short.backlog, grows_at: now + GROW_EVERY };
+            let grown = ShortQueue { backlog: 2 * short.backlog, grows_at: now + BACKLOG_GROW_EVERY };
             self.short = (grown.backlog < BACKLOG).then_some(grown);
         }
     }

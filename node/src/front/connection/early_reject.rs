@@ -2,15 +2,12 @@
 //! Also drains the client's input, because closing with unread data would reset the connection and lose the response.
 
 use super::table::LimitReached;
+use crate::timers::REJECT_TIMEOUT;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_http::response::Response;
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-/// Timeout for sending the rejection, and again for draining the client's input.
-const TIME_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::front) enum EarlyReject {
@@ -35,7 +32,7 @@ impl EarlyReject {
             stream.write_all(&[head.as_bytes(), text.as_bytes()].concat()).await?;
             stream.shutdown().await
         };
-        if matches!(tokio::time::timeout(TIME_MAX, sending).await, Ok(Ok(()))) {
+        if matches!(tokio::time::timeout(REJECT_TIMEOUT, sending).await, Ok(Ok(()))) {
             discard_input(stream).await;
         }
     }
@@ -77,12 +74,12 @@ impl EarlyReject {
     }
 }
 
-/// Discards the client's input after this node has closed its write half, until the client closes too or [`TIME_MAX`]
+/// Discards the client's input after this node has closed its write half, until the client closes too or [`REJECT_TIMEOUT`]
 /// passes.
 pub(in crate::front) async fn discard_input(mut stream: impl AsyncRead + Unpin) {
     let draining = async {
         let mut buffer = [0; 4_096];
         while stream.read(&mut buffer).await.is_ok_and(|len| len > 0) {}
     };
-    let _ = tokio::time::timeout(TIME_MAX, draining).await;
+    let _ = tokio::time::timeout(REJECT_TIMEOUT, draining).await;
 }

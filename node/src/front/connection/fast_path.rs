@@ -9,6 +9,7 @@ mod writer;
 
 use super::long_lived::LongLived;
 use super::socket::Socket;
+use crate::timers::{CLOSE_CROSSING_TIME, DETACHED_REQUEST_TIMEOUT};
 use bytes::{Bytes, BytesMut};
 use hyper::http::Extensions;
 use hyper::{Method, Uri, Version};
@@ -36,12 +37,6 @@ const LEN_MAX: usize = 64 * 1024;
 const READ_LEN: usize = 16 * 1024;
 /// Requests with more headers go to hyper.
 const HEADERS_MAX: usize = 64;
-/// Longest wait from a request's first byte to its last. Slower requests go to hyper, where the regular timeouts apply.
-pub(in crate::front) const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long after a close a request may arrive that the client sent before it saw the close.
-const CROSSING_TIME: Duration = Duration::from_millis(300);
-/// Timeout for delivering a message that arrived just after the close. No client disconnect can cancel that delivery.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the fast path stopped serving a connection.
 pub(in crate::front) enum FastPathExit {
@@ -145,11 +140,13 @@ async fn close(socket: &mut Socket) -> FastPathExit {
 /// resend those, and a running call may wait for one. A call is dropped, since its result could not be returned.
 async fn close_and_deliver<Fut: Future>(socket: &mut Socket, handler: &impl Fn(Request) -> Fut) {
     close(socket).await;
-    let Ok(Some(request)) = tokio::time::timeout(CROSSING_TIME, read_request(socket)).await else { return };
+    let Ok(Some(request)) = tokio::time::timeout(CLOSE_CROSSING_TIME, read_request(socket)).await else {
+        return;
+    };
     if let IncomingBody::Buffered(body) = &request.body
         && mcp::peek(body, true).is_ok_and(|message| matches!(message.calls, Calls::None))
     {
-        let _ = tokio::time::timeout(DELIVERY_TIMEOUT, handler(request)).await;
+        let _ = tokio::time::timeout(DETACHED_REQUEST_TIMEOUT, handler(request)).await;
     }
 }
 

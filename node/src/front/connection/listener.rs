@@ -4,6 +4,7 @@
 use super::accept_queue::{AcceptQueue, BACKLOG};
 use super::server::Server;
 use super::table::{ConnectionTable, RequestGuard};
+use crate::timers::{ACCEPT_GRACE, ACCEPT_RETRY, TCP_PROBE_AFTER, TCP_PROBE_EVERY};
 use ringway_config::Limits;
 use ringway_http::request::Request;
 use ringway_http::response::Response;
@@ -18,16 +19,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// TCP keepalive detects a dead client after 30 s, so that a sleeping laptop does not hold its session.
-const PROBE_AFTER: Duration = Duration::from_secs(15);
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-/// Time for a client that connected just before the port closed to send its request.
-const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Listener {
@@ -138,7 +132,8 @@ impl Listener {
         let table = &self.table;
         let least_loaded = CoreBalancer::default();
         let server = Arc::new(Server::new(handler, table.clone(), self.tls.clone(), tasks.clone()));
-        let keepalive = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_EVERY).with_retries(3);
+        let keepalive =
+            TcpKeepalive::new().with_time(TCP_PROBE_AFTER).with_interval(TCP_PROBE_EVERY).with_retries(3);
         let mut has_stopped = false;
         loop {
             let accepted = if has_stopped {
@@ -161,7 +156,7 @@ impl Listener {
                     // Probably out of file descriptors, which may be freed shortly.
                     tracing::warn!(%error, "can't accept a connection");
                     table.shed_connection();
-                    tokio::time::sleep(Duration::from_millis(50)).await;
+                    tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;
                 }
             };
@@ -203,6 +198,7 @@ mod tests {
     use crate::front::connection::table::tests::limits;
     use ringway_http::body::{BodyError, full, poll_body, with_prefix};
     use std::task::Poll;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// Reads an HTTP/1.0 response of unknown length, whose body ends with `error` or else cleanly.

@@ -1,13 +1,14 @@
 //! Serves HTTP/1.1 and HTTP/2 on an accepted connection, with TLS (by ALPN) or without (by prior knowledge).
 
 use super::early_reject::{EarlyReject, discard_input};
-use super::fast_path::{FastPathExit, PARTIAL_REQUEST_TIMEOUT};
+use super::fast_path::FastPathExit;
 use super::handshakes::HandshakeQueue;
 use super::long_lived::LentSocket;
 use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
 use super::{fast_path, long_lived};
+use crate::timers::{HTTP2_PING_TIME, PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
 use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
 use hyper::{StatusCode, Version};
@@ -36,13 +37,6 @@ use tokio_util::task::TaskTracker;
 /// Head size at which hyper itself responds 431, without a body. Twice [`ringway_http::request::HEAD_LEN_MAX`], so that
 /// moderately oversized heads get a response that states the reason.
 const HEADERS_LEN_MAX: usize = 2 * ringway_http::request::HEAD_LEN_MAX;
-/// HTTP/2 pings detect clients that vanish without closing.
-const PING_EVERY: Duration = Duration::from_secs(20);
-const PONG_TIME_MAX: Duration = Duration::from_secs(20);
-/// Time for a TLS handshake to finish after the port has closed.
-const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
-/// When the port closes, a connection that has been idle for less may be about to carry a request.
-const REUSE_TIME: Duration = Duration::from_secs(1);
 /// Concurrent requests per HTTP/2 connection.
 const STREAMS_MAX: u32 = 1_024;
 /// Limit on streams that an HTTP/2 client resets before they are accepted ("rapid reset", CVE-2023-44487). Leaving a
@@ -65,8 +59,8 @@ fn http_builder() -> auto::Builder<TokioExecutor> {
         .max_pending_accept_reset_streams(RESETS_MAX)
         .max_local_error_reset_streams(ERRORS_MAX)
         .max_send_buf_size(SEND_BUFFER_LEN)
-        .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PONG_TIME_MAX);
+        .keep_alive_interval(HTTP2_PING_TIME)
+        .keep_alive_timeout(HTTP2_PING_TIME);
     http_builder
 }
 
@@ -111,7 +105,7 @@ where
         }
     }
 
-    /// Aborts the TLS handshakes that don't finish within [`HANDSHAKE_GRACE`].
+    /// Aborts the TLS handshakes that don't finish within [`PORT_CLOSE_GRACE`].
     pub(super) fn limit_handshakes(&self) {
         self.stop.cancel();
     }
@@ -126,14 +120,14 @@ where
 
     /// Completes when a connection must close because the port has closed.
     ///
-    /// A request that crosses the close fails, so a connection that was just used gets [`REUSE_TIME`] for one more. A
+    /// A request that crosses the close fails, so a connection that was just used gets [`PORT_CLOSE_GRACE`] for one more. A
     /// connection that is busy gets none, or a long call could be followed by another. Its client sees the close
     /// together with the end of the response; see [`Socket::cork_once_set`].
     async fn wait_for_port_close(&self, handle: &ConnectionHandle) {
         self.closing.local().cancelled().await;
         let closing_for = self.closing_since.get().map_or(Duration::ZERO, Instant::elapsed);
-        if let Some(idle) = handle.idle_time().filter(|idle| (closing_for..REUSE_TIME).contains(idle)) {
-            out_of_line(|| tokio::time::sleep(REUSE_TIME - idle)).await;
+        if let Some(idle) = handle.idle_time().filter(|idle| (closing_for..PORT_CLOSE_GRACE).contains(idle)) {
+            out_of_line(|| tokio::time::sleep(PORT_CLOSE_GRACE - idle)).await;
         }
     }
 
@@ -276,7 +270,7 @@ where
 
     async fn handshake_grace_over(&self) {
         self.stop.cancelled().await;
-        tokio::time::sleep(HANDSHAKE_GRACE).await;
+        tokio::time::sleep(PORT_CLOSE_GRACE).await;
     }
 
     /// Serves one connection with hyper, starting with a request that began at `since`. Returns the rejection to send

@@ -13,6 +13,7 @@ pub(crate) use guards::RequestGuard;
 pub(in crate::front) use guards::{ConnectionHandle, ConnectionPermit};
 
 use super::accept_queue::Vacancies;
+use crate::timers::EVICTED_READ_GRACE;
 use arc_swap::ArcSwap;
 use ringway_config::Limits;
 use ringway_http::{CountMap, client_network};
@@ -38,9 +39,6 @@ const EVICTED_TIME_MS: u64 = 1_500;
 /// Bounds on the number of connections without a slot, which otherwise equals the number of slots.
 const EVICTED_MIN: usize = 64;
 const EVICTED_MAX: usize = 1_024;
-/// Time for a slotless connection's task to read pending data before it may be closed, since closing with unread data
-/// resets it. Accepting pauses meanwhile, which allows up to 50,000 rejections per second.
-const READ_GRACE: Duration = Duration::from_millis(20);
 
 /// Flag in [`ConnectionState::in_flight`]: the connection has no slot.
 const EVICTED: u32 = 1 << 31;
@@ -180,7 +178,7 @@ impl ConnectionTable {
     /// Waits out an evicted connection's grace period, and returns whether it must be closed. The task must poll the
     /// connection before this future.
     async fn wait_grace_period(&self, id: u64, connection: &ConnectionState) -> bool {
-        tokio::time::sleep(READ_GRACE).await;
+        tokio::time::sleep(EVICTED_READ_GRACE).await;
         self.mark_closable(id);
         loop {
             let left_ms = connection.closes_at_ms.load(Ordering::Relaxed).saturating_sub(self.now_ms());

@@ -1,6 +1,7 @@
 //! Reads a request's body within its limits of size, time and memory.
 
 use super::rejection::Rejection;
+use crate::timers::DISCARDING_TIME_MAX;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
@@ -13,7 +14,6 @@ use std::time::Duration;
 
 /// Limit on draining a rejected body: 16 times the default body limit.
 const DISCARDED_LEN_MAX: usize = 64 * 1024 * 1024;
-pub(super) const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
 /// A chunk costs as much CPU as a hundred bytes, so their number has its own limit. It grows with a larger body limit.
 const CHUNKS_MAX: usize = 64 * 1024;
 

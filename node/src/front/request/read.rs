@@ -1,7 +1,7 @@
 //! Reads and validates a client's HTTP request. [`guards`](super::guards) takes over once an MCP request has been read.
 
 use super::authorize::AuthFailure;
-use super::body::{DISCARDING_TIME_MAX, discard, read_body};
+use super::body::{discard, read_body};
 use super::guards::Incoming;
 use super::origin;
 use super::rejection::Rejection;
@@ -11,6 +11,7 @@ use crate::front::connection::table::RequestGuard;
 use crate::front::record::RequestRecord;
 use crate::front::state::Front;
 use crate::routed_request::{self, ForwardHistory, RoutedRequest};
+use crate::timers::DISCARDING_TIME_MAX;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;

@@ -3,6 +3,7 @@
 
 use crate::front::state::{Front, OpenStreamGuard};
 use crate::stream_credential::{StreamCredential, credential_ended};
+use crate::timers::HALF_CLOSE_TIMEOUT;
 use hyper::Version;
 use hyper::body::Body;
 use hyper::header::{self, HeaderValue};
@@ -14,14 +15,10 @@ use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_http::upgrade;
 use ringway_http::upgrade::UpgradeLink;
-use std::time::Duration;
 
 /// Upgrades to these protocols are ignored, as RFC 9110 allows: HTTP requests on the upgraded connection would bypass
 /// the routes.
 const IGNORED_PROTOCOLS: [&str; 3] = ["h2c", "http", "tls"];
-
-/// Time for the client to close after the upstream has closed its half. Matches Linux's `tcp_fin_timeout`.
-const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request to upgrade. It gets a normal response if the upstream declines.
 pub(in crate::front) struct UpgradeRequest {

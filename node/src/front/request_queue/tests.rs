@@ -1,6 +1,7 @@
 use super::*;
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 

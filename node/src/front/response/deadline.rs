@@ -8,6 +8,7 @@ use super::resume::resumption;
 use crate::front::state::Front;
 use crate::routed_request::{Affinity, RoutedRequest};
 use crate::router::{RouteError, Router};
+use crate::timers::CANCEL_TIMEOUT;
 use bytes::Bytes;
 use hyper::{Method, header};
 use proto::wire::{Reason, Refusal, RequestKind};
@@ -27,8 +28,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 const HANDSHAKES: [mcp::Method; 2] = [mcp::Method::Initialize, mcp::Method::Discover];
-/// Timeout for a cancellation. Outlasts the search for a session's owner, which takes up to 15 s.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Limits the number of deadlines that outlive their client's connection. Each holds up to 64 KiB of headers.
 static DETACHED: Semaphore = Semaphore::const_new(1024);
 

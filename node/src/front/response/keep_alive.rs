@@ -3,15 +3,11 @@
 
 use crate::drain_signal::{DrainSignal, StreamTurn};
 use crate::stream_credential::StreamCredential;
+use crate::timers::KEEP_ALIVE_INTERVAL;
 use ringway_runtime::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-
-/// Interval between keep-alive comments, as in rmcp's server. Proxies close idle connections after 60 s, and Node's
-/// fetch after 300 s.
-pub(in crate::front) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::front) enum StreamKind {

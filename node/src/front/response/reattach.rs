@@ -9,6 +9,10 @@ use crate::front::state::Front;
 use crate::routed_request::{Affinity, ForwardHistory, RoutedRequest};
 use crate::router::{RouteError, Router};
 use crate::stream_credential::StreamCredential;
+use crate::timers::{
+    CALL_OUTAGE_MAX, CALL_RETRY_WINDOW, DISPLACED_TIME, REATTACH_PAUSE_MAX, REATTACH_PAUSE_MIN,
+    REPLAY_PAUSE_MAX, REPLAY_PAUSE_MIN, STANDALONE_OUTAGE_MAX, STREAM_STABLE_AFTER,
+};
 use bytes::Bytes;
 use hyper::header;
 use hyper::{Method, StatusCode};
@@ -28,25 +32,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// How long a standalone stream stays open while it can't be resumed. Its client would reconnect to the same cluster,
-/// and some clients retry only once or twice.
-const STANDALONE_OUTAGE_MAX: Duration = Duration::from_secs(60);
-/// How long a pending call's stream stays open: the router's 10 s for finding the new owner, plus 5 s from the first
-/// response to an attempt.
-const CALL_OUTAGE_MAX: Duration = Duration::from_secs(15);
-const CALL_RETRY_WINDOW: Duration = Duration::from_secs(5);
-/// How long a stream displaced by a newer request stays open. Its connection is usually dead, which is detected after
-/// 30 s (`connection::listener`). Two live clients would otherwise displace each other every second.
-const DISPLACED_TIME: Duration = Duration::from_secs(60);
-/// Backoff between attempts, which doubles each time.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// After this long, even without events, a resumed stream counts as stable and its next loss as a new outage.
-const STABLE_AFTER: Duration = Duration::from_secs(5);
-/// Backoff for re-requesting a resumed call. Some servers, such as server-everything, replay their stored events but
-/// send no later ones.
-const REPLAY_PAUSE_MIN: Duration = Duration::from_secs(2);
-const REPLAY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// An SSE comment, which clients ignore.
 const COMMENT: Bytes = Bytes::from_static(b": \n\n");
 
@@ -388,7 +373,7 @@ impl Front {
 impl StreamOutage {
     fn new(is_standalone: bool) -> Self {
         let time_max = if is_standalone { STANDALONE_OUTAGE_MAX } else { CALL_OUTAGE_MAX };
-        let backoff = Backoff::with_immediate_retry(PAUSE_MIN, PAUSE_MAX);
+        let backoff = Backoff::with_immediate_retry(REATTACH_PAUSE_MIN, REATTACH_PAUSE_MAX);
         let deadline = Instant::now() + time_max;
         Self { deadline, backoff, attached: None, ends_with: BodyError::Hop, is_routine: false }
     }
@@ -400,7 +385,7 @@ impl StreamOutage {
     }
 
     fn is_stable(&self) -> bool {
-        self.attached.is_some_and(|attached| attached.elapsed() >= STABLE_AFTER)
+        self.attached.is_some_and(|attached| attached.elapsed() >= STREAM_STABLE_AFTER)
     }
 }
 

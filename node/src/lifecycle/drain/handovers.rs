@@ -3,20 +3,10 @@
 use crate::drain_signal::DrainSchedule;
 use crate::membership::effects::EffectRunner;
 use crate::sessions::table::RemainingSessions;
+use crate::timers::{HAND_OVER_EVERY, HANDOVER_STALL_TIME, HOLD_PERIOD, LAST_HOLD_MAX};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-const HAND_OVER_EVERY: Duration = Duration::from_millis(20);
-/// New calls are alternately held and served for this long. The first hold sends them to the next owners of the
-/// sessions that move at once. Later ones let a busy session become idle. Entry nodes wait 10 s.
-const HOLD_PERIOD: Duration = Duration::from_secs(3);
-/// The longest period before the deadline in which new calls are held because they may not finish in time: half of the
-/// SDKs' usual timeout.
-const LAST_HOLD_MAX: Duration = Duration::from_secs(30);
-/// If no session has moved for this long, their heir has restarted or is unreachable. Idle sessions are then left to
-/// the verdict on this node, which passes them on as after a crash.
-const STALL_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HandoverStatus {
@@ -83,7 +73,7 @@ impl StallDetector {
         if remaining < std::mem::replace(&mut self.remaining, remaining) {
             self.fell_at = Instant::now();
         }
-        self.fell_at.elapsed() >= STALL_TIME
+        self.fell_at.elapsed() >= HANDOVER_STALL_TIME
     }
 }
 
@@ -96,10 +86,10 @@ mod tests {
         let mut stall = StallDetector::new();
         for remaining in (5..20).rev() {
             assert!(!stall.is_stalled(remaining));
-            tokio::time::advance(STALL_TIME / 2).await;
+            tokio::time::advance(HANDOVER_STALL_TIME / 2).await;
         }
         assert!(!stall.is_stalled(5));
-        tokio::time::advance(STALL_TIME / 2).await;
+        tokio::time::advance(HANDOVER_STALL_TIME / 2).await;
         assert!(stall.is_stalled(5));
         assert!(!stall.is_stalled(4));
     }

@@ -5,16 +5,14 @@ use crate::backends::Backends;
 use crate::drain_signal::{DrainBacklog, DrainSignal};
 use crate::events::{Event, Events};
 use crate::front::ConnectionTable;
+use crate::timers::{DRAIN_LOG_EVERY, STATUS_INTERVAL};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-const UPDATE_EVERY: Duration = Duration::from_secs(1);
-const LOG_EVERY: Duration = Duration::from_secs(10);
 /// Asks systemd to wait another 30 s for this process to exit (sd_notify(3)).
 const EXTEND_TIMEOUT: &[u8] = b"EXTEND_TIMEOUT_USEC=30000000";
 
@@ -48,7 +46,7 @@ impl Progress {
 
             let backlog = self.backlog();
             self.drain_signal.set_backlog(remaining.map(|_| backlog));
-            if logged_at.elapsed() >= LOG_EVERY {
+            if logged_at.elapsed() >= DRAIN_LOG_EVERY {
                 tracing::info!(
                     sessions = backlog.sessions,
                     busy_sessions = backlog.busy_sessions,
@@ -63,7 +61,7 @@ impl Progress {
             }
 
             if remaining.is_some() {
-                tokio::time::sleep(UPDATE_EVERY).await;
+                tokio::time::sleep(STATUS_INTERVAL).await;
             } else {
                 let _ = self.handovers.clone().wait_for(Option::is_some).await;
             }

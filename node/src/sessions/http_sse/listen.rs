@@ -4,6 +4,7 @@ use super::outbox::Outbox;
 use super::replies::{Delivery, report_read_error};
 use super::requests::get_request;
 use crate::sessions::exchange::Exchange;
+use crate::timers::{REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN};
 use hyper::StatusCode;
 use proto::id::SessionId;
 use proto::wire::{Refusal, RequestKind};
@@ -12,12 +13,8 @@ use ringway_http::headers::LAST_EVENT_ID;
 use ringway_mcp as mcp;
 use ringway_mcp::{Calls, EventReader, ResumableStream, StreamStep};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 
-/// Backoff before reopening an ended stream. The minimum is what servers usually ask clients to wait.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// 1 + 2 + 4 + 8 + 16 + 4 x 30 s: a restarting upstream is back within 2.5 minutes. After that, the client's next
 /// message restarts the attempts.
 const ATTEMPTS_MAX: u32 = 9;
@@ -33,7 +30,7 @@ pub(super) async fn listen(exchange: &Exchange, id: &SessionId, route: &Arc<Rout
 
 async fn listen_with_retries(exchange: &Exchange, id: &SessionId, route: &Arc<Route>, outbox: &Arc<Outbox>) {
     let mut delivery = Delivery::new(outbox.clone(), Calls::None, false);
-    let mut stream = ResumableStream::new(PAUSE_MIN, PAUSE_MAX);
+    let mut stream = ResumableStream::new(REOPEN_PAUSE_MIN, REOPEN_PAUSE_MAX);
     let mut opened_at = Instant::now();
     loop {
         match stream.next().await {
@@ -46,7 +43,7 @@ async fn listen_with_retries(exchange: &Exchange, id: &SessionId, route: &Arc<Ro
             }
             StreamStep::Ended(error) => {
                 report_read_error(error);
-                if opened_at.elapsed() > PAUSE_MAX {
+                if opened_at.elapsed() > REOPEN_PAUSE_MAX {
                     stream.reset_backoff();
                 }
                 continue;

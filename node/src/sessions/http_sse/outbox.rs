@@ -3,6 +3,7 @@
 
 use super::authorization::StreamAuthorization;
 use super::listener::UpstreamListener;
+use crate::timers::OUTBOX_RETENTION;
 use bytes::Bytes;
 use ringway_http::body::{BodyError, BodyStream, NextChunk, poll_body};
 use ringway_http::budget::BUDGET;
@@ -19,8 +20,6 @@ use tokio::time::Instant;
 /// pace. A single message may be larger.
 const PENDING_MAX: u64 = 1_024;
 const PENDING_LEN_MAX: usize = 4 * 1024 * 1024;
-/// How long read messages are retained. A broken connection between nodes is detected after 10 s of silence.
-const RETAIN_FOR: Duration = Duration::from_secs(15);
 /// Size limit of retained messages: 640 MiB if 10,000 clients all get a message at once.
 const RETAINED_LEN_MAX: usize = 64 * 1024;
 
@@ -247,7 +246,7 @@ fn next_message(outbox: Arc<Outbox>, reader_id: u64, position: u64) -> BoxFuture
             }
             if !outbox.has_retained() {
                 queue_changed.await;
-            } else if tokio::time::timeout(RETAIN_FOR, queue_changed).await.is_err() {
+            } else if tokio::time::timeout(OUTBOX_RETENTION, queue_changed).await.is_err() {
                 outbox.state.locked().trim_retained(0);
             }
         }
@@ -323,7 +322,7 @@ mod tests {
 
         let mut reader = outbox.read(Some("2.2"));
         assert_eq!(read(&mut reader).await, None);
-        tokio::time::advance(RETAIN_FOR).await;
+        tokio::time::advance(OUTBOX_RETENTION).await;
         assert_eq!(read(&mut reader).await, None);
         assert_eq!(read(&mut outbox.read(None)).await, None, "the retention has expired");
     }
@@ -337,10 +336,10 @@ mod tests {
         assert!(old.frame().await.is_none());
         drop(old);
         assert_eq!(read(&mut new).await, event(0, "1"));
-        let unread = tokio::time::timeout(RETAIN_FOR, outbox.wait_unread_for(Duration::ZERO));
+        let unread = tokio::time::timeout(OUTBOX_RETENTION, outbox.wait_unread_for(Duration::ZERO));
         assert!(unread.await.is_err(), "the old reader's end is not the new one's");
         drop(new);
-        outbox.wait_unread_for(RETAIN_FOR).await;
+        outbox.wait_unread_for(OUTBOX_RETENTION).await;
         outbox.close();
         outbox.wait_unread_for(Duration::MAX / 4).await;
     }

@@ -5,6 +5,7 @@ use super::requests::{get_headers, get_request};
 use crate::routed_request::RoutedRequest;
 use crate::sessions::exchange::Exchange;
 use crate::sessions::table::live::SessionGuard;
+use crate::timers::{IN_TRANSIT_GRACE, REOPEN_PAUSE_MIN};
 use bytes::Bytes;
 use proto::id::SessionId;
 use proto::wire::RequestKind;
@@ -17,16 +18,11 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// A server may end a response's stream at any time and have its client resume it (SEP-1699). This allows one resume
 /// per second for 10 minutes.
 const RESUMES_MAX: u32 = 600;
-const RESUME_AFTER: Duration = Duration::from_secs(1);
-/// Delay of a session's handover after each reply, since cutting the stream would lose a message still in transit to
-/// the client.
-const IN_TRANSIT_GRACE: Duration = Duration::from_millis(250);
 
 /// Delivers a response's messages to the outbox, and tracks the calls that are still pending.
 #[derive(Debug)]
@@ -91,7 +87,7 @@ impl Delivery {
         id: &SessionId,
         body: BodyStream,
     ) -> Result<(), BodyError> {
-        let mut stream = ResumableStream::new(RESUME_AFTER, RESUME_AFTER);
+        let mut stream = ResumableStream::new(REOPEN_PAUSE_MIN, REOPEN_PAUSE_MIN);
         stream.attach(EventReader::new(body));
         while stream.retries() < RESUMES_MAX {
             match stream.next().await {

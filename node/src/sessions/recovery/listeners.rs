@@ -5,20 +5,16 @@ use super::search::Prober;
 use crate::routed_request::RoutedRequest;
 use crate::sessions::recovery_state::SleepCause;
 use crate::sessions::table::live::LiveSession;
+use crate::timers::{ROOM_POLL, WAKE_PAUSE_MAX};
 use ringway_decisions::link::Observation;
 use ringway_http::headers::Headers;
 use ringway_runtime::{Backoff, MutexExt, cores};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often a listener looks for room.
-const ROOM_POLL: Duration = Duration::from_secs(1);
-/// The longest pause after a failed start.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Concurrent wakes of a route for each core: as many as the permits allow on a busy CPU.
 const WAKES_PER_CORE: usize = 2;
 
@@ -52,7 +48,7 @@ impl SessionRecovery {
     async fn wake(self: Arc<Self>, live: Arc<LiveSession>, cause: SleepCause, mut prober: Prober) {
         let new_queue = || Arc::new(Semaphore::new(cores::count() * WAKES_PER_CORE));
         let queue = self.waking.locked().entry(prober.route.id).or_insert_with(new_queue).clone();
-        let mut backoff = Backoff::new(ROOM_POLL, BACKOFF_MAX);
+        let mut backoff = Backoff::new(ROOM_POLL, WAKE_PAUSE_MAX);
         for round in 1u64.. {
             let turn = queue.acquire().await;
             if !self.deps.table.is_current(&live) || live.recovery().is_leaving.load(Ordering::Relaxed) {

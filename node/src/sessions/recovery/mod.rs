@@ -12,6 +12,7 @@ use super::recovery_state::{RepairResult, RepairState};
 use super::saving::StateSaver;
 use super::table::live::LiveSession;
 use crate::backends::Backends;
+use crate::timers::ROUTING_TIME;
 use proto::id::RouteId;
 use proto::protocol::OnLoss;
 use ringway_config::{Route, Upstream};
@@ -27,9 +28,6 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-/// How long a request waits for the repair of a remote session: as long as it may wait for its owner
-/// (docs/clients.md#error--31001).
-const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Limit on concurrent reinitializations, so that the sessions of a lost server do not overwhelm the other servers.
 const OPENING_MAX: usize = 32;
 
@@ -109,9 +107,9 @@ impl SessionRecovery {
 /// Returns how long a request waits for a repair. A child process or a merger gets as long to start as in a new session.
 fn repair_wait_timeout(route: &Route) -> Duration {
     if route.upstreams.iter().any(Upstream::is_local) {
-        replay::open_timeout(route).saturating_add(WAIT_MAX)
+        replay::open_timeout(route).saturating_add(ROUTING_TIME)
     } else {
-        WAIT_MAX
+        ROUTING_TIME
     }
 }
 
@@ -137,7 +135,7 @@ mod tests {
     #[test]
     fn request_waits_for_a_childs_start_timeout() {
         let remote = route(Protocol::Mcp, None);
-        assert_eq!(repair_wait_timeout(&remote), WAIT_MAX);
+        assert_eq!(repair_wait_timeout(&remote), ROUTING_TIME);
         let start_timeout = Duration::from_secs(90);
         let child = Upstream::Stdio(Arc::new(ChildCommand { start_timeout, ..ChildCommand::default() }));
         assert!(repair_wait_timeout(&Route { upstreams: vec![child], ..remote }) > start_timeout);

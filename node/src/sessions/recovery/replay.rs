@@ -4,10 +4,11 @@ use super::observe::SendResult;
 use super::search::Prober;
 use crate::backends::Backends;
 use crate::backends::choice::OpeningGuard;
-use crate::backends::opening::{Candidates, InitializeRequest, OPEN_TIMEOUT, OpenResponse, SessionCleanup};
+use crate::backends::opening::{Candidates, InitializeRequest, OpenResponse, SessionCleanup};
 use crate::backends::results::read_result;
 use crate::backends::translation::Translation;
 use crate::backends::upstream_session::{UpstreamSession, response_cookies, was_translated};
+use crate::timers::{MCP_HANDSHAKE_TIMEOUT, OPEN_TIMEOUT};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::{Reason, Record, Refusal, StateRef};
@@ -22,9 +23,6 @@ use ringway_upstream::request::{MergerStart, StartReason};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Timeout for the rest of a handshake after the server has started.
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Limit on rounds over the replicas. A balancer without health checks sends some attempts to dead ones.
 const ROUNDS_MAX: usize = 6;
@@ -195,7 +193,7 @@ pub(super) fn replay_timeout(route: &Route) -> Duration {
         Upstream::Http(_) | Upstream::HttpSse(_) => OPEN_TIMEOUT,
         Upstream::Merged => MERGED_START_TIMEOUT,
     });
-    start_times.max().unwrap_or_default().saturating_add(HANDSHAKE_TIME_MAX)
+    start_times.max().unwrap_or_default().saturating_add(MCP_HANDSHAKE_TIMEOUT)
 }
 
 /// Returns the timeout for opening a session, including a process's wait for its permit.

@@ -5,6 +5,7 @@ use super::run::UNREACHABLE;
 use crate::backends::Backends;
 use crate::backends::upstream_session::{UpstreamSession, recorded_place};
 use crate::routed_request::RoutedRequest;
+use crate::timers::{BRIEF_PING_TIME_MAX, PING_TIME_MAX};
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode, header};
@@ -19,13 +20,9 @@ use serde_json::json;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-const BRIEF_TIME_MAX: Duration = Duration::from_secs(2);
-/// Timeout for a ping. Longer than balancers wait for a server (Traefik 30 s, nginx 60 s).
-const PING_TIME_MAX: Duration = Duration::from_secs(75);
 /// Limit on other addresses to ping. Behind a balancer all of them know a session, and otherwise usually none.
 const OTHERS_MAX: usize = 16;
 /// Minimum length of a session id that counts as unique. A shorter id may be a counter, and match another client's
@@ -83,7 +80,7 @@ impl Prober {
 
         // A server that accepted the connection and stays silent for long may be busy with a call.
         let (limit, on_timeout) = if is_brief {
-            (BRIEF_TIME_MAX, Observation::Silent)
+            (BRIEF_PING_TIME_MAX, Observation::Silent)
         } else {
             (PING_TIME_MAX, Observation::Inconclusive)
         };

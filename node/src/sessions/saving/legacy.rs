@@ -4,6 +4,7 @@
 //! This node imports both when it becomes the owner, and provides both while such a node is in the cluster.
 
 use crate::sessions::deps::SessionDeps;
+use crate::timers::{ARCHIVE_LOST_AFTER, ARCHIVE_READ_TIMEOUT, ARCHIVE_WAIT};
 use proto::id::Nonce;
 use proto::wire::{
     FetchFolder, FolderCopy, Phase, Record, RecordUpdate, SAVED_TEXT_LEN_MAX, SavedText, StateContent,
@@ -19,16 +20,10 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one handover attempt waits for the archive. The sender retries.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// An archive that no node has had for this long is lost: 0.2.0 persists nothing across restarts.
-const LOST_AFTER: Duration = Duration::from_secs(15);
 const FETCHES_MAX: usize = 8;
 
 type Archive = (FolderCopy, Arc<File>);
@@ -70,7 +65,7 @@ impl LegacyState {
         self.slots.locked().retain(|nonce, (slot, last_used)| {
             let is_needed =
                 || matches!(self.deps.table.find_record(*nonce), Some(RecordUpdate::Live(record)) if record.has_legacy_state());
-            Arc::strong_count(slot) > 1 || last_used.elapsed() < LOST_AFTER || is_needed()
+            Arc::strong_count(slot) > 1 || last_used.elapsed() < ARCHIVE_LOST_AFTER || is_needed()
         });
     }
 
@@ -110,7 +105,7 @@ impl LegacyState {
         });
         async move {
             let Some(fetching) = fetching else { return true };
-            matches!(timeout(HANDOVER_TIMEOUT, fetching).await, Ok(Ok(Ok(_))))
+            matches!(timeout(ARCHIVE_WAIT, fetching).await, Ok(Ok(Ok(_))))
         }
     }
 
@@ -132,7 +127,7 @@ impl LegacyState {
                 continue;
             };
             let mut file = tokio::fs::File::from_std(self.states().store().scratch_file()?);
-            while let Ok(Ok(Some(chunk))) = timeout(CHUNK_TIMEOUT, reader.read_chunk()).await {
+            while let Ok(Ok(Some(chunk))) = timeout(ARCHIVE_READ_TIMEOUT, reader.read_chunk()).await {
                 file.write_all(&chunk).await?;
             }
             file.flush().await?;
@@ -144,7 +139,7 @@ impl LegacyState {
             }
         }
 
-        if missing_since.get_or_insert_with(Instant::now).elapsed() < LOST_AFTER {
+        if missing_since.get_or_insert_with(Instant::now).elapsed() < ARCHIVE_LOST_AFTER {
             return Err(io::Error::other("no node has the folder that a node of 0.2.0 has saved").into());
         }
         Ok(known)

@@ -5,6 +5,7 @@ use crate::backends::Backends;
 use crate::sessions::deps::SessionDeps;
 use crate::sessions::table::SessionTable;
 use crate::sessions::table::live::LiveSession;
+use crate::timers::{STATE_CLOSE_WAIT, STATE_END_RETRY_MAX, STATE_END_WAIT, STATE_SYNC_EVERY};
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Reason, Record, Refusal, StateContent, StateLabel, StateRef};
 use ringway_peer::Peers;
@@ -12,21 +13,14 @@ use ringway_runtime::periodic;
 use ringway_state::{Manifest, OpenMode, StateError, States, Volume, handover};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const SYNC_EVERY: Duration = Duration::from_secs(1);
 const CONCURRENT_MAX: usize = 32;
-/// How long ending a session waits for its state's cleanup, which then continues in the background.
-const END_WAIT: Duration = Duration::from_secs(2);
 /// Limit on attempts to clean up an ended session's state, which span about an hour. After that, the state stays until
 /// its retention expires.
 const END_ATTEMPTS: usize = 120;
-const END_RETRY_MAX: Duration = Duration::from_secs(30);
-/// Timeout for a stopped server's state to close. The server has 5 s to exit.
-const LEAVE_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(crate) struct StateSaver {
@@ -115,7 +109,7 @@ impl StateSaver {
     /// Syncs the stored records periodically. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            periodic::sleep(SYNC_EVERY).await;
+            periodic::sleep(STATE_SYNC_EVERY).await;
             self.sync().await;
         }
     }
@@ -182,12 +176,12 @@ impl StateSaver {
     pub(in crate::sessions) async fn finish_ended(self: &Arc<Self>) {
         let ended = self.table.take_ended_states().into_iter();
         let mut ending: JoinSet<_> = ended.map(|(state, why)| self.clone().finish(state, why)).collect();
-        let _ = timeout(END_WAIT, async { while ending.join_next().await.is_some() {} }).await;
+        let _ = timeout(STATE_END_WAIT, async { while ending.join_next().await.is_some() {} }).await;
         ending.detach_all();
     }
 
     async fn finish(self: Arc<Self>, state: StateRef, why: GoneReason) {
-        let mut backoff = ringway_runtime::Backoff::new(SYNC_EVERY, END_RETRY_MAX);
+        let mut backoff = ringway_runtime::Backoff::new(STATE_SYNC_EVERY, STATE_END_RETRY_MAX);
         for _ in 0..END_ATTEMPTS {
             let permit = self.permits.acquire().await;
             let Err(error) = self.close(&state, why).await else { return };
@@ -212,7 +206,7 @@ impl StateSaver {
             self.backends.delete_session(to_delete).await;
         }
         if let Some(state) = self.table.record(live.nonce).and_then(|record| record.state()) {
-            let _ = timeout(LEAVE_WAIT, self.states.wait_closed(state.id)).await;
+            let _ = timeout(STATE_CLOSE_WAIT, self.states.wait_closed(state.id)).await;
         }
         if self.legacy.has_heir_without_state(live.nonce) {
             tracing::warn!(

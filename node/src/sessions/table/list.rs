@@ -1,7 +1,8 @@
 //! Lists and explains the table's sessions for operators.
 
 use super::SessionTable;
-use super::live::{IDLE_AFTER, LiveSession};
+use super::live::LiveSession;
+use crate::timers::IDLE_AFTER;
 use proto::id::Nonce;
 use proto::wire::{GoneReason, Record, SessionExplained, SessionRole, SessionState};
 use ringway_decisions::records::SessionHolding;

@@ -22,14 +22,10 @@ use ringway_runtime::MutexExt;
 use ringway_upstream::Replica;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
 
 /// How long a call still counts as work after its event stream was cut short. Clients resume after 1 s. Shorter than
 /// the time for which a drain holds new calls, so that a session whose client drops every stream can still move.
 const RESUME_TIME: Ms = 2_500;
-
-/// A session counts as idle after this long without a request: longer than an agent thinks between two calls.
-pub(in crate::sessions) const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The reading of [`now_ms`] at boot: ten years, since a session from another node may have been idle since before then.
 const CLOCK_START: Ms = 10 * 365 * 24 * 3_600 * 1_000;

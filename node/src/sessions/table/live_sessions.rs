@@ -1,6 +1,7 @@
 //! The live sessions, ordered by their next idle check, so that idle and expired ones are found without a full scan.
 
-use super::live::{IDLE_AFTER, LiveSession};
+use super::live::LiveSession;
+use crate::timers::IDLE_AFTER;
 use proto::id::{Nonce, RouteId};
 use ringway_http::CountMap;
 use std::collections::{BTreeSet, HashMap};

@@ -1,7 +1,8 @@
 //! Table queries about sessions with durable state.
 
 use super::live::LiveSession;
-use super::{BATCH_LEN, BATCH_PAUSE, SessionTable};
+use super::{BATCH_LEN, SessionTable};
+use crate::timers::BATCH_PAUSE;
 use proto::wire::{GoneReason, Record, StateRef};
 use ringway_decisions::records::RecordStore;
 use ringway_runtime::MutexExt;

@@ -1,4 +1,5 @@
 use super::*;
+use std::time::Duration;
 use tokio::net::TcpSocket;
 
 impl OverloadDetector {
@@ -94,7 +95,7 @@ fn backlogs_after_bursts(burst_time: Duration, burst_len: impl Fn(u32) -> u32) -
     let mut detector = overloaded(now);
     detector.record_empty(now);
     [(); 8].map(|()| {
-        now += GROW_EVERY;
+        now += BACKLOG_GROW_EVERY;
         detector.record_accept(now);
         now += burst_time;
         detector.accept_streak(burst_len(detector.backlog()) - 1, now);
@@ -126,7 +127,7 @@ fn connection_flood_shrinks_a_grown_accept_queue() {
     let mut now = Instant::now();
     let mut detector = overloaded(now);
     while detector.backlog() < 256 {
-        now += GROW_EVERY;
+        now += BACKLOG_GROW_EVERY;
         detector.record_empty(now);
     }
     detector.accept_streak(512, now);

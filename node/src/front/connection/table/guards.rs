@@ -1,14 +1,12 @@
 //! Guards by which a connection and its requests report to the [`ConnectionTable`].
 
 use super::{ConnectionState, ConnectionTable, EVICTED, LimitReached};
+use crate::timers::LIMITS_REREAD_INTERVAL;
 use ringway_config::Limits;
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-/// How soon an idle connection notices that a reload has shortened its timeout.
-const LIMITS_REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A connection's slot in the table; released on drop.
 #[derive(Debug)]

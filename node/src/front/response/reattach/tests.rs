@@ -180,7 +180,7 @@ async fn permanent_rejection_ends_stream_at_once() {
         let since = Instant::now();
         let mut client = Client::new(Calls::None, scripted_body(&[PRIMING], LOST), &[scripted]);
         assert_eq!(client.read_for(LONG).await, (format!("{PRIMING}{RECONNECT_HINT}"), false));
-        assert!(since.elapsed() < PAUSE_MIN && client.has_ended());
+        assert!(since.elapsed() < REATTACH_PAUSE_MIN && client.has_ended());
         assert_eq!(client.outcome_count("given_up"), 1);
     }
 }
@@ -194,7 +194,7 @@ async fn unresumable_stream_ends_at_deadline() {
         let (text, reset) = client.read_for(LONG).await;
         assert_eq!((text.replace(": \n\n", ""), reset), (format!("{EVENT}{RECONNECT_HINT}"), false));
         assert!(since.elapsed() <= STANDALONE_OUTAGE_MAX);
-        assert!(since.elapsed() > STANDALONE_OUTAGE_MAX - PAUSE_MAX * 2);
+        assert!(since.elapsed() > STANDALONE_OUTAGE_MAX - REATTACH_PAUSE_MAX * 2);
         assert_eq!(client.outcome_count("given_up"), 1);
     }
 }
@@ -291,7 +291,11 @@ async fn unresumable_call_gets_exactly_one_error() {
         assert!(text.starts_with(&format!("{PRIMING}{ERROR}")), "{text}");
         assert!(text.contains("\"mayHaveRun\":true") && text.contains("owner_broke"), "{text}");
         assert_eq!((text.matches("\"error\"").count(), reset), (1, false), "{text}");
-        assert!(since.elapsed() <= Duration::from_secs(seconds) + PAUSE_MIN, "{:?}", since.elapsed());
+        assert!(
+            since.elapsed() <= Duration::from_secs(seconds) + REATTACH_PAUSE_MIN,
+            "{:?}",
+            since.elapsed()
+        );
         assert_eq!((client.outcome_count("resumed"), client.outcome_count("given_up")), (0, 1));
     }
 }
