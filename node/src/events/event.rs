@@ -2,12 +2,14 @@
 
 use proto::id::NodeName;
 use proto::wire::ReplicaState;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How a node's death was detected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum DeathDetection {
     /// The node's process is proven to have exited.
     Proven,
@@ -17,7 +19,9 @@ pub(crate) enum DeathDetection {
     Agreed,
 }
 
-#[derive(Debug)]
+/// The names of the fields are those of `/v1/events`.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
 pub(crate) enum Event {
     /// A new node has appeared.
     Joined {
@@ -43,6 +47,7 @@ pub(crate) enum Event {
     },
     /// The cluster agreed that an incarnation has ended; its heirs own its sessions.
     Verdict {
+        #[serde(rename = "name")]
         over: String,
         heirs: Vec<String>,
     },
@@ -66,6 +71,7 @@ pub(crate) enum Event {
         waits_for: Vec<String>,
     },
     DrainBegan {
+        #[serde(rename = "deadline_s", serialize_with = "as_seconds")]
         deadline: Duration,
         sessions: u32,
     },
@@ -74,6 +80,7 @@ pub(crate) enum Event {
         busy: usize,
     },
     DrainEnded {
+        #[serde(rename = "seconds", serialize_with = "as_seconds")]
         took: Duration,
         /// The number of sessions that were not handed over in time, and that other nodes take over as after a crash.
         inherited: usize,
@@ -91,6 +98,7 @@ pub(crate) enum Event {
         route: String,
         upstream: String,
         address: Option<SocketAddr>,
+        #[serde(skip)]
         state: ReplicaState,
         error: Option<String>,
     },
@@ -182,43 +190,53 @@ impl Event {
 
     /// Returns the JSON fields other than `id`, `at`, `node` and `kind`.
     pub(super) fn fields(&self) -> Map<String, Value> {
-        let fields = match self {
-            Self::Joined { name, peer, incarnation } => {
-                json!({ "name": name, "peer": peer, "incarnation": incarnation })
-            }
-            Self::Active { name } | Self::Draining { name } | Self::Left { name } => json!({ "name": name }),
-            Self::Died { name, how } => json!({ "name": name, "how": how.as_str() }),
-            Self::Verdict { over, heirs } => json!({ "name": over, "heirs": heirs }),
-            Self::Takeover { from, sessions } => json!({ "from": from, "sessions": sessions }),
-            Self::Reborn { incarnation, moved, lost } => {
-                json!({ "incarnation": incarnation, "moved": moved, "lost": lost })
-            }
-            Self::Leased => json!({}),
-            Self::Parked { waits_for } => json!({ "waits_for": waits_for }),
-            Self::DrainBegan { deadline, sessions } => {
-                json!({ "deadline_s": deadline.as_secs_f64(), "sessions": sessions })
-            }
-            Self::DrainProgress { sessions, busy } => json!({ "sessions": sessions, "busy": busy }),
-            Self::DrainEnded { took, inherited, lost, kept } => {
-                json!({ "seconds": took.as_secs_f64(), "inherited": inherited, "lost": lost, "kept": kept })
-            }
-            Self::SessionEnded { session, route } => {
-                json!({ "session": session, "route": route, "by": "operator" })
-            }
-            Self::UpstreamChanged { route, upstream, address, state: _, error } => {
-                json!({ "route": route, "upstream": upstream, "address": address, "error": error })
-            }
-            Self::UpstreamRetired { upstream, address } | Self::UpstreamRestored { upstream, address } => {
-                json!({ "upstream": upstream, "address": address, "by": "operator" })
-            }
-            Self::Reloaded { what: message } => json!({ "what": message }),
-            Self::ReloadFailed { what: message, why } => json!({ "what": message, "why": why }),
-        };
-        match fields {
-            Value::Object(fields) => fields,
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-                Map::new()
-            }
+        let Value::Object(mut fields) = json!(self) else { return Map::new() };
+        if matches!(
+            self,
+            Self::SessionEnded { .. } | Self::UpstreamRetired { .. } | Self::UpstreamRestored { .. }
+        ) {
+            fields.insert("by".to_owned(), "operator".into());
         }
+        fields
+    }
+}
+
+fn as_seconds<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(duration.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_keep_their_released_names() {
+        let check = |event: Event, expected| assert_eq!(Value::Object(event.fields()), expected);
+        let (text, time) = (|| "a".to_owned(), Duration::from_millis(1_500));
+        check(Event::Leased, json!({}));
+        check(
+            Event::Died { name: "a".parse().expect("a name"), how: DeathDetection::Proven },
+            json!({ "name": "a", "how": "proven" }),
+        );
+        check(Event::Verdict { over: text(), heirs: vec![text()] }, json!({ "name": "a", "heirs": ["a"] }));
+        check(Event::DrainBegan { deadline: time, sessions: 1 }, json!({ "deadline_s": 1.5, "sessions": 1 }));
+        check(
+            Event::DrainEnded { took: time, inherited: 1, lost: 2, kept: 3 },
+            json!({ "seconds": 1.5, "inherited": 1, "lost": 2, "kept": 3 }),
+        );
+        check(
+            Event::UpstreamChanged {
+                route: text(),
+                upstream: text(),
+                address: None,
+                state: ReplicaState::Up,
+                error: None,
+            },
+            json!({ "route": "a", "upstream": "a", "address": null, "error": null }),
+        );
+        check(
+            Event::UpstreamRetired { upstream: text(), address: None },
+            json!({ "upstream": "a", "address": null, "by": "operator" }),
+        );
     }
 }
