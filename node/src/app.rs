@@ -90,13 +90,7 @@ impl Node {
         if source.flags.trial.is_some() {
             components.backends.finish_startup(); // the command line reports its servers' failures itself
         }
-        let commands = Arc::new(CommandCheck::new(
-            cluster,
-            &peers.gossip,
-            &components.backends,
-            &components.queries,
-            has_secret,
-        ));
+        let commands = Arc::new(CommandCheck::new(&peers.gossip, &components.queries, has_secret));
         peers.join_cluster(me, sockets.control, may_lack_state, &commands, &mut tasks);
 
         if let Some(name_server) = sockets.name_server {
@@ -123,7 +117,6 @@ impl Node {
             gossip: peers.gossip,
             backends: components.backends,
             offsite: components.offsite,
-            metrics: components.metrics,
             events: components.events,
             drain_signal: components.drain_signal,
             clients: clients.listener,

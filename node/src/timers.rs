@@ -1,4 +1,4 @@
-//! The durations of a node, with their reasons.
+//! The durations of this crate, with their reasons.
 
 use ringway_decisions::seeds::SILENT_SEED_TIMEOUT;
 use std::time::Duration;
@@ -134,7 +134,7 @@ pub(crate) const ROUTING_PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(crate) const LIVENESS_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a liveness probe: one worst-case intercontinental round trip.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_millis(250);
-/// Time from the end of a node's `takeover_after` until every node has its verdict, if the first proposers are lost too.
+/// Time after a node's `takeover_after` until every node has its verdict, if the first proposers are lost too.
 pub(crate) const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
 /// Timeout for a cancellation. Outlasts the search for a session's owner, which takes up to 15 s.
 pub(crate) const CANCEL_TIMEOUT: Duration = Duration::from_secs(20);

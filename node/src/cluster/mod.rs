@@ -298,13 +298,8 @@ impl Cluster {
 
     /// Updates the view from gossip's nodes and their session counts.
     pub(crate) fn update_view(&self, nodes: Vec<(NodeInfo, u32)>) {
-        let (nodes, loads): (Vec<_>, Vec<_>) = nodes
-            .into_iter()
-            .map(|(info, sessions)| {
-                let node = info.node;
-                (info, (node, sessions))
-            })
-            .unzip();
+        let loads: Vec<_> = nodes.iter().map(|(info, sessions)| (info.node, *sessions)).collect();
+        let nodes = nodes.into_iter().map(|(info, _)| info).collect();
         let mut lease = self.lease.locked(); // held, so that no node ends in between
         let view = view_with_deaths(nodes, &lease);
         lease.set_node_settings(&view);

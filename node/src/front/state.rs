@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 /// The client-facing state of a node. Immutable: a reload replaces it, and each request uses the one it started with.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Front {
     pub(super) queue: Arc<RequestQueue>,
     pub(super) router: Arc<Router>,
@@ -37,7 +37,7 @@ pub(crate) struct Front {
     pub(super) audit: Option<AuditTrail>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
-    pub(super) requests: RequestCounters,
+    pub(super) requests: Arc<RequestCounters>,
     pub(super) drain_signal: Arc<DrainSignal>,
     /// Tasks that outlive their request and that a drain waits for: upgraded connections and HTTP+SSE messages.
     pub(super) background_tasks: TaskTracker,
@@ -126,26 +126,7 @@ impl Front {
     }
 
     pub(crate) fn with_routes(&self, routes: Arc<ServedRoutes>, auth: Arc<Authenticator>) -> Self {
-        Self {
-            queue: self.queue.clone(),
-            router: self.router.clone(),
-            cluster: self.cluster.clone(),
-            via: self.via.clone(),
-            requests: request_counters(&self.metrics, &routes),
-            latest_routes: self.latest_routes.clone(),
-            routes,
-            auth,
-            latest_auth: self.latest_auth.clone(),
-            hosts: self.hosts.clone(),
-            allowed_origins: self.allowed_origins.clone(),
-            audit: self.audit.clone(),
-            metrics: self.metrics.clone(),
-            traces: self.traces.clone(),
-            drain_signal: self.drain_signal.clone(),
-            background_tasks: self.background_tasks.clone(),
-            replies: self.replies.clone(),
-            merged_routes: self.merged_routes.clone(),
-        }
+        Self { requests: request_counters(&self.metrics, &routes), routes, auth, ..self.clone() }
     }
 }
 
@@ -174,6 +155,6 @@ fn via(cluster: &Cluster) -> Via {
     }
 }
 
-fn request_counters(metrics: &Arc<Metrics>, routes: &ServedRoutes) -> RequestCounters {
-    RequestCounters::new(metrics, routes.iter().map(|route| (&*route.path, route.speaks_mcp())))
+fn request_counters(metrics: &Arc<Metrics>, routes: &ServedRoutes) -> Arc<RequestCounters> {
+    RequestCounters::new(metrics, routes.iter().map(|route| (&*route.path, route.speaks_mcp()))).into()
 }

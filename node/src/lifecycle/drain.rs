@@ -19,7 +19,6 @@ use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
 use proto::wire::Phase;
 use ringway_gossip::Gossip;
-use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_state::handover;
 use std::sync::Arc;
@@ -39,7 +38,6 @@ pub(crate) struct Drain {
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) backends: Arc<Backends>,
     pub(crate) offsite: Option<Arc<Offsite>>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) drain_signal: Arc<DrainSignal>,
     pub(crate) clients: RunningListener,
@@ -234,7 +232,7 @@ impl Drain {
         }
 
         self.clients.stop.cancel();
-        let streams = u32::try_from(self.metrics.streams.get()).unwrap_or(0);
+        let streams = u32::try_from(self.runner.metrics.streams.get()).unwrap_or(0);
         self.drain_signal.end_streams(schedule.stream_closing_period(streams));
         self.clients.close().await;
         self.background_tasks.close();

@@ -210,11 +210,9 @@ async fn wait_for_change(file: &mut Option<WatchedFiles>) -> Vec<u8> {
     }
 }
 
-/// Returns the rejected text after the retry interval. Never completes if there is none.
+/// Returns the rejected text after the retry interval, or `None` at once.
 async fn next_retry(refused: &mut Option<(Vec<u8>, ConfigErrors)>) -> Option<(Vec<u8>, ConfigErrors)> {
-    if refused.is_none() {
-        return std::future::pending().await;
-    }
+    refused.as_ref()?;
     tokio::time::sleep(RELOAD_RETRY).await;
     refused.take()
 }

@@ -76,7 +76,7 @@ impl SecretRotation {
 
             self.update_metrics(&mut snapshot);
             if self.reload(&contents.concat()) {
-                snapshot.reset_use_counters();
+                snapshot.uses = Default::default(); // new secrets count from zero
             }
         }
     }
@@ -170,13 +170,6 @@ impl SecretRotation {
 struct CounterSnapshot {
     uses: [Vec<u64>; 2],
     auth_failures: [u64; PeerChannel::ALL.len()],
-}
-
-impl CounterSnapshot {
-    /// Resets the use counters after the secrets changed.
-    fn reset_use_counters(&mut self) {
-        self.uses = Default::default();
-    }
 }
 
 #[derive(Default)]

@@ -33,17 +33,11 @@ pub(crate) struct CommandCheck {
 }
 
 impl CommandCheck {
-    pub(crate) fn new(
-        cluster: &Arc<Cluster>,
-        gossip: &Arc<Gossip>,
-        backends: &Arc<Backends>,
-        queries: &Arc<ClusterQueries>,
-        may_have_peers: bool,
-    ) -> Self {
+    pub(crate) fn new(gossip: &Arc<Gossip>, queries: &Arc<ClusterQueries>, may_have_peers: bool) -> Self {
         Self {
-            cluster: cluster.clone(),
+            cluster: queries.cluster.clone(),
             gossip: gossip.clone(),
-            backends: backends.clone(),
+            backends: queries.backends.clone(),
             queries: queries.clone(),
             began: Instant::now(),
             may_have_peers,

@@ -253,22 +253,21 @@ impl Router {
             }
         }
 
-        match result {
-            ForwardOutcome::Response { mut response, sessions, upstream } => {
+        match &mut result {
+            ForwardOutcome::Response { response, sessions, upstream } => {
                 hop_encoding::decode_response(response.parts_mut().0);
-                if let Some(upstream) = &upstream {
+                if let Some(upstream) = upstream {
                     request_context::set_upstream(upstream.clone());
                 }
-                self.cluster.observe_load(node, sessions);
-                ForwardOutcome::Response { response, sessions, upstream }
+                self.cluster.observe_load(node, *sessions);
             }
             ForwardOutcome::NotHere(response) => {
                 let hint = response.hint.map(|node| node.to_string());
                 tracing::debug!(peer = %info.name, why = response.why.as_str(), hint, "the node did not accept the forwarded request");
-                ForwardOutcome::NotHere(response)
             }
-            other @ (ForwardOutcome::Refused(_) | ForwardOutcome::Unsent) => other,
+            ForwardOutcome::Refused(_) | ForwardOutcome::Unsent => {}
         }
+        result
     }
 
     /// Awaits a forwarded request while checking its owner's liveness. If the owner is declared dead, its connections

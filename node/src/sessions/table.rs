@@ -15,7 +15,6 @@ use crate::backends::upstream_session::{UpstreamSession, invalidate_address};
 use crate::timers::{BATCH_PAUSE, IDLE_AFTER};
 use ringway_runtime::MutexExt;
 
-use super::recovery_state::RecoveryState;
 use bytes::Bytes;
 use live_sessions::{CheckKey, LiveSessions};
 use proto::id::{NodeRef, Nonce, RouteId};
@@ -131,7 +130,9 @@ impl SessionTable {
     ) -> SessionGuard {
         let mut entries = self.entries.locked();
         let recovery = upstream.is_bridged().then(Box::default);
-        let live = self.new_live_session(&record, SessionOrigin::Born, route, Some(upstream), recovery);
+        let Record { nonce, renewals, .. } = record;
+        let live =
+            Arc::new(LiveSession::new(nonce, renewals, SessionOrigin::Born, route, Some(upstream), recovery));
         live.confirm();
         // The caller sends the first copies to the standbys. Unconfirmed copies are resent after this delay.
         entries.records.insert_owned(record, clock::now() + RESEND_AFTER_MS);
@@ -155,18 +156,6 @@ impl SessionTable {
             entries.records.insert_owned(record, clock::now());
             entries.live.insert(live);
         }
-    }
-
-    fn new_live_session(
-        &self,
-        record: &Record,
-        origin: SessionOrigin,
-        route: Arc<Route>,
-        upstream: Option<UpstreamSession>,
-        recovery: Option<Box<RecoveryState>>,
-    ) -> Arc<LiveSession> {
-        let Record { nonce, renewals, .. } = *record;
-        Arc::new(LiveSession::new(nonce, renewals, origin, route, upstream, recovery))
     }
 
     pub(super) fn acquire(&self, nonce: Nonce, is_stream: bool) -> Option<SessionGuard> {

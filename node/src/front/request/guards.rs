@@ -20,7 +20,7 @@ use ringway_config::{Endpoint, Route};
 use ringway_http::headers::Headers;
 use ringway_http::payload::RequestBody;
 use ringway_log::request_context;
-use ringway_mcp::{self as mcp, Calls, MessageInfo, RequestIntent};
+use ringway_mcp::{self as mcp, MessageInfo, RequestIntent};
 use ringway_runtime::out_of_line;
 use std::sync::Arc;
 
@@ -92,16 +92,17 @@ impl Front {
             }
             Some(Endpoint::Sse) => (routed_request::http_sse_affinity(&mut headers), Forward),
             Some(Endpoint::Messages) => {
-                (self.sse_post_affinity(route, &target, &mut headers, message.as_ref(), caller)?, Forward)
+                let seal = self.cluster.seal_keys();
+                let affinity = routed_request::messages_affinity(route, &target, &mut headers, &seal, caller)
+                    .map_err(|error| self.reject_id(error, message.as_ref()))?;
+                request_context::set_session(&headers); // the session id was in the query
+                (affinity, Forward)
             }
             // A path that is no MCP endpoint belongs to the upstream's own OAuth login, so any node can forward the
             // request.
             None => (Affinity::Anyone, Forward),
         };
 
-        if endpoint == Some(Endpoint::Messages) {
-            request_context::set_session(&headers); // the session id was in the query
-        }
         // GET and DELETE are idempotent.
         let kind = message.as_ref().map_or(RequestKind::Repeatable, |message| message.kind);
         let calls = message.map(|message| message.calls).unwrap_or_default();
@@ -158,45 +159,28 @@ impl Front {
                 let discover = message.is_some_and(|message| message.method == mcp::Method::Discover);
                 Ok((affinity, if discover { SessionlessPolicy::Discover } else { Forward }))
             }
-            Err(AffinityError::Gone(why)) => Err(self.reject_gone(why, calls())),
-            Err(AffinityError::NeedsNewerVersion) => Err(self.reject_newer_id(calls())),
             Err(AffinityError::NoSession) if route.is_bridged() => Err(Rejection::NoSession(calls())),
             Err(AffinityError::NoSession) => Ok((Affinity::Anyone, SessionlessPolicy::Unknown)),
+            Err(error) => Err(self.reject_id(error, message)),
         }
     }
 
-    /// Returns the affinity of an HTTP+SSE client's POST.
-    fn sse_post_affinity(
-        &self,
-        route: &Route,
-        target: &str,
-        headers: &mut Headers,
-        message: Option<&MessageInfo>,
-        caller: Caller,
-    ) -> Result<Affinity, Rejection> {
+    /// Rejects a request whose session id is missing or unusable.
+    fn reject_id(&self, error: AffinityError, message: Option<&MessageInfo>) -> Rejection {
         let calls = message.map(|message| message.calls.clone()).unwrap_or_default();
-        let seal = self.cluster.seal_keys();
-        match routed_request::messages_affinity(route, target, headers, &seal, caller) {
-            Ok(affinity) => Ok(affinity),
-            Err(AffinityError::NoSession) => Err(Rejection::NoSessionId(calls)),
-            Err(AffinityError::Gone(why)) => Err(self.reject_gone(why, calls)),
-            Err(AffinityError::NeedsNewerVersion) => Err(self.reject_newer_id(calls)),
+        match error {
+            AffinityError::NoSession => Rejection::NoSessionId(calls),
+            // A node that is still joining may have the wrong secret, so it can't call an id forged.
+            AffinityError::Gone(GoneReason::Forged) if self.cluster.phase() == Phase::Joining => {
+                Rejection::Undelivered(Reason::OwnerUnreachable, calls)
+            }
+            AffinityError::Gone(why) => Rejection::Gone(why, calls),
+            // Not a 404, since other nodes can serve the session.
+            AffinityError::NeedsNewerVersion => {
+                newer_version::warn_newer_version(&self.cluster.topology(), "a session id");
+                Rejection::Undelivered(Reason::OwnerUnreachable, calls)
+            }
         }
-    }
-
-    /// Rejects a request whose session is gone. A node that is still joining may have the wrong secret, so it can't
-    /// call an id forged.
-    fn reject_gone(&self, why: GoneReason, calls: Calls) -> Rejection {
-        if why == GoneReason::Forged && self.cluster.phase() == Phase::Joining {
-            return Rejection::Undelivered(Reason::OwnerUnreachable, calls);
-        }
-        Rejection::Gone(why, calls)
-    }
-
-    /// Rejects a session id from a newer version without a 404, since other nodes can serve the session.
-    fn reject_newer_id(&self, calls: Calls) -> Rejection {
-        newer_version::warn_newer_version(&self.cluster.topology(), "a session id");
-        Rejection::Undelivered(Reason::OwnerUnreachable, calls)
     }
 }
 

@@ -127,7 +127,7 @@ impl SessionTable {
             recovery.put_to_sleep(SleepCause::Inherited, &self.metrics.asleep);
             upstream = None;
         }
-        self.new_live_session(record, origin, route, upstream, Some(recovery))
+        Arc::new(LiveSession::new(record.nonce, record.renewals, origin, route, upstream, Some(recovery)))
     }
 
     /// Continues as a new incarnation, keeping the sessions that it inherits. Returns the lost sessions, on which
