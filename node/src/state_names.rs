@@ -2,6 +2,7 @@
 
 use crate::backends::Backends;
 use crate::cluster_queries::ClusterQueries;
+use crate::timers::ORPHAN_CHECK_INTERVAL;
 use proto::id::Principal;
 use proto::wire::CallerName;
 use ringway_auth::named::is_principal_of;
@@ -10,12 +11,6 @@ use ringway_runtime::{BoxFuture, boxed, periodic};
 use ringway_state::names::{NameSource, known_labels};
 use ringway_state::orphans::OrphanCheck;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
-use tokio::time::Instant;
-
-const RELOAD_POLL: Duration = Duration::from_secs(2);
-/// A node with an empty disk learns of states only after its start.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct ClusterNames(pub(crate) Weak<ClusterQueries>);
@@ -38,16 +33,13 @@ pub(crate) fn orphan_check(served: &ServedRoutes) -> OrphanCheck<'_> {
 pub(crate) async fn warn_of_orphans(backends: Arc<Backends>) -> anyhow::Result<()> {
     let mut logged = Vec::new();
     loop {
+        let reloaded = backends.configured.notified();
         let served = backends.served_routes();
         let warnings = orphan_check(&served).warnings(&known_labels(backends.states()));
         for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
             tracing::warn!("{warning}");
         }
         logged = warnings;
-
-        let checked_at = Instant::now();
-        while Arc::ptr_eq(&served, &backends.served_routes()) && checked_at.elapsed() < CHECK_INTERVAL {
-            periodic::sleep(RELOAD_POLL).await;
-        }
+        let _ = periodic::timeout(ORPHAN_CHECK_INTERVAL, reloaded).await;
     }
 }

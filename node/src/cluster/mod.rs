@@ -11,6 +11,7 @@ mod topology;
 
 pub(crate) use topology::Topology;
 
+use crate::timers::{LIVENESS_TIMEOUT, TAKEOVER_MARGIN, UNKNOWN_IS_GONE_AFTER, VIEW_SETTLED_AFTER};
 use arc_swap::{ArcSwap, Guard};
 use forgotten::ForgottenNodes;
 use join_status::JoinStatus;
@@ -20,7 +21,6 @@ use proto::wire::{LeaseMessage, LeaseMessageBody, NodeInfo, Phase, WireVersion};
 use ringway_decisions::lease::{Effect, Lease, LeaseRules, idle};
 use ringway_decisions::records::SessionHolding;
 use ringway_decisions::routing::{self, Hop, RoutingContext, RoutingDecision, RoutingTarget};
-use ringway_decisions::seeds::SILENT_SEED_TIMEOUT;
 use ringway_decisions::succession::Succession;
 use ringway_decisions::view::View;
 use ringway_gossip::Rooms;
@@ -31,19 +31,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, watch};
-
-/// How long a view must be unchanged before absent nodes count as dead. The nodes notice a change within about a
-/// second of each other.
-const SETTLED_AFTER: Duration = Duration::from_secs(5);
-
-/// Uptime after which a node found neither at a seed nor in gossip counts as permanently gone. Equals the seed timeout.
-const UNKNOWN_IS_GONE_AFTER: Duration = Duration::from_millis(SILENT_SEED_TIMEOUT);
-
-/// Timeout for a liveness probe: one worst-case intercontinental round trip.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// Time from the end of a node's `takeover_after` until every node has its verdict, if the first proposers are lost too.
-const TAKEOVER_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -68,6 +55,8 @@ pub(crate) struct Cluster {
     takeover_after: Mutex<Option<Duration>>,
     /// Signals an input to the lease from another task, which may have effects or end the lease's idle state.
     lease_changed: Notify,
+    /// Signals that the lease has handled a message or a tick.
+    lease_updated: Notify,
     /// Signals that a peer has acknowledged a beat.
     acknowledged: Notify,
     phase: watch::Sender<Phase>,
@@ -106,6 +95,7 @@ impl Cluster {
             is_learning_verdicts: AtomicBool::new(false),
             takeover_after: Mutex::new(me.takeover_after),
             lease_changed: Notify::new(),
+            lease_updated: Notify::new(),
             acknowledged: Notify::new(),
             phase: watch::Sender::new(me.phase),
             topology: watch::Sender::new(Arc::new(topology)),
@@ -284,7 +274,7 @@ impl Cluster {
     /// identified, and the view contains this node's current incarnation.
     pub(crate) fn is_settled(&self) -> bool {
         let is_stable = |topology: &Topology| {
-            topology.since.elapsed() >= SETTLED_AFTER && topology.view.get(self.me()).is_some()
+            topology.since.elapsed() >= VIEW_SETTLED_AFTER && topology.view.get(self.me()).is_some()
         };
         self.seeds_known.load(Ordering::Relaxed)
             && self.phase() != Phase::Joining
@@ -308,13 +298,8 @@ impl Cluster {
 
     /// Updates the view from gossip's nodes and their session counts.
     pub(crate) fn update_view(&self, nodes: Vec<(NodeInfo, u32)>) {
-        let (nodes, loads): (Vec<_>, Vec<_>) = nodes
-            .into_iter()
-            .map(|(info, sessions)| {
-                let node = info.node;
-                (info, (node, sessions))
-            })
-            .unzip();
+        let loads: Vec<_> = nodes.iter().map(|(info, sessions)| (info.node, *sessions)).collect();
+        let nodes = nodes.into_iter().map(|(info, _)| info).collect();
         let mut lease = self.lease.locked(); // held, so that no node ends in between
         let view = view_with_deaths(nodes, &lease);
         lease.set_node_settings(&view);
@@ -457,7 +442,7 @@ impl Cluster {
     }
 
     /// Returns whether the node is alive, so that a request sent to it won't be lost. Without a recent acknowledgement,
-    /// probes it and waits up to [`PROBE_TIMEOUT`].
+    /// probes it and waits up to [`LIVENESS_TIMEOUT`].
     pub(crate) async fn confirm_alive(&self, node: NodeRef) -> bool {
         self.is_responsive(node) || out_of_line(|| wait_for_probe(self, node)).await
     }
@@ -540,7 +525,19 @@ impl Cluster {
                 *topology = Arc::new(next);
             });
         }
+        self.lease_updated.notify_waiters();
         effects
+    }
+
+    /// Waits until a condition on the lease's state or the verdicts holds.
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let updated = self.lease_updated.notified(); // registers before the check
+            if condition() {
+                return;
+            }
+            updated.await;
+        }
     }
 
     /// Records the session count reported in a forwarded response.
@@ -582,11 +579,9 @@ impl Cluster {
 async fn wait_for_probe(cluster: &Cluster, node: NodeRef) -> bool {
     let is_responsive = || cluster.is_responsive(node);
     let mut topology_rx = cluster.watch_topology();
-    let deadline = tokio::time::Instant::now() + PROBE_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + LIVENESS_TIMEOUT;
     loop {
-        let acknowledged = cluster.acknowledged.notified();
-        tokio::pin!(acknowledged);
-        acknowledged.as_mut().enable();
+        let acknowledged = cluster.acknowledged.notified(); // registers before the check
         if is_responsive() {
             return true;
         }

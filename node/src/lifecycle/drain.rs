@@ -14,11 +14,11 @@ use crate::events::{Event, Events};
 use crate::front::ConnectionTable;
 use crate::membership::effects::EffectRunner;
 use crate::sessions::LeftoverSessionCounts;
+use crate::timers::{DRAIN_NOTICE_TIME, KILL_TIMEOUT, LAST_RESPONSES_TIMEOUT, NEWCOMERS_TIMEOUT};
 use handovers::{HandoverStatus, hand_over_sessions};
 use progress::Progress;
 use proto::wire::Phase;
 use ringway_gossip::Gossip;
-use ringway_metrics::Metrics;
 use ringway_offsite::Offsite;
 use ringway_state::handover;
 use std::sync::Arc;
@@ -30,16 +30,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-const POLL_EVERY: Duration = Duration::from_millis(20);
-/// Even with a deadline of 0, the other nodes get this long to learn of the drain, or they would report a death.
-const NOTICE_TIME: Duration = Duration::from_millis(200);
-/// Gossip lists a new node within this time, as alive or as dead.
-const NEWCOMERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for killed processes to exit, which normally takes milliseconds.
-const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for the admin endpoint to send its last responses, which carry the drain's outcome.
-const LAST_RESPONSES_TIMEOUT: Duration = Duration::from_millis(250);
-
 /// The components that a drain needs.
 pub(crate) struct Drain {
     /// Whether a cluster secret is configured.
@@ -48,7 +38,6 @@ pub(crate) struct Drain {
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) backends: Arc<Backends>,
     pub(crate) offsite: Option<Arc<Offsite>>,
-    pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Arc<Events>,
     pub(crate) drain_signal: Arc<DrainSignal>,
     pub(crate) clients: RunningListener,
@@ -129,7 +118,7 @@ impl Drain {
         let _ = tokio::time::timeout(schedule.step, self.clients.close()).await;
 
         if !is_alone {
-            tokio::time::sleep_until(began + NOTICE_TIME).await;
+            tokio::time::sleep_until(began + DRAIN_NOTICE_TIME).await;
         }
 
         let states = self.backends.states();
@@ -243,7 +232,7 @@ impl Drain {
         }
 
         self.clients.stop.cancel();
-        let streams = u32::try_from(self.metrics.streams.get()).unwrap_or(0);
+        let streams = u32::try_from(self.runner.metrics.streams.get()).unwrap_or(0);
         self.drain_signal.end_streams(schedule.stream_closing_period(streams));
         self.clients.close().await;
         self.background_tasks.close();
@@ -274,8 +263,9 @@ impl Drain {
     async fn wait_for_newcomers(&self) {
         let is_in_view =
             |peer: &_| self.runner.cluster.topology().view.nodes().iter().any(|info| info.peer == *peer);
+        let mut topology_rx = self.runner.cluster.watch_topology();
         while self.is_alone() && !self.gossip.peer_addresses().await.iter().all(is_in_view) {
-            tokio::time::sleep(POLL_EVERY).await;
+            let _ = topology_rx.changed().await;
         }
     }
 
@@ -286,8 +276,9 @@ impl Drain {
             let topology = cluster.topology();
             topology.view.nodes().iter().any(|info| info.node != cluster.me() && info.phase == phase)
         };
+        let mut topology_rx = cluster.watch_topology();
         while has_other(Phase::Joining) && !has_other(Phase::Active) {
-            tokio::time::sleep(POLL_EVERY).await;
+            let _ = topology_rx.changed().await;
         }
     }
 

@@ -2,11 +2,12 @@
 //!
 //! A joining node is not on the ring, so peers of any version give it no sessions, keys or states.
 
-use super::joining::CONTACT_TIMEOUT;
 use crate::backends::Backends;
 use crate::cluster::Cluster;
 use crate::cluster_queries::ClusterQueries;
 use crate::cluster_queries::upstreams::UpstreamStatus;
+use crate::newer_version::Feature;
+use crate::timers::{COMMAND_POLL, COMMAND_RETRY_MAX, CONTACT_TIMEOUT};
 use proto::id::RouteId;
 use proto::wire::{NodeInfo, Phase, ReplicaState};
 use ringway_config::Route;
@@ -15,12 +16,8 @@ use ringway_runtime::{Backoff, MutexExt};
 use ringway_text::escape_unprintable;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct CommandCheck {
     pub(super) cluster: Arc<Cluster>,
@@ -36,17 +33,11 @@ pub(crate) struct CommandCheck {
 }
 
 impl CommandCheck {
-    pub(crate) fn new(
-        cluster: &Arc<Cluster>,
-        gossip: &Arc<Gossip>,
-        backends: &Arc<Backends>,
-        queries: &Arc<ClusterQueries>,
-        may_have_peers: bool,
-    ) -> Self {
+    pub(crate) fn new(gossip: &Arc<Gossip>, queries: &Arc<ClusterQueries>, may_have_peers: bool) -> Self {
         Self {
-            cluster: cluster.clone(),
+            cluster: queries.cluster.clone(),
             gossip: gossip.clone(),
-            backends: backends.clone(),
+            backends: queries.backends.clone(),
             queries: queries.clone(),
             began: Instant::now(),
             may_have_peers,
@@ -59,7 +50,7 @@ impl CommandCheck {
     pub(crate) async fn run(self: Arc<Self>) {
         let probes = self.backends.probes();
         let mut phase = self.cluster.watch_phase();
-        let mut backoff = Backoff::new(POLL_INTERVAL, RETRY_DELAY_MAX);
+        let mut backoff = Backoff::new(COMMAND_POLL, COMMAND_RETRY_MAX);
         while !probes.startup.is_cancelled() {
             for route in self.unproven_routes() {
                 if !probes.is_checked(&route)
@@ -87,7 +78,7 @@ impl CommandCheck {
             blocking.is_empty() || blocking.iter().any(|other| other.id == route.id)
         };
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(COMMAND_POLL).await;
             if !is_relevant(&self.blocking.locked()) {
                 return;
             }
@@ -112,7 +103,7 @@ impl CommandCheck {
             tokio::select! {
                 _ = topology.changed() => {}
                 () = self.checked.notified() => {}
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep(COMMAND_POLL) => {}
             }
         }
     }
@@ -177,7 +168,7 @@ impl CommandCheck {
         let mut topology = self.cluster.watch_topology();
         let mut rechecked = BTreeSet::new();
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(COMMAND_POLL).await;
             let newcomers: Vec<_> = self.nodes_in(&[Phase::Joining]).collect();
             if newcomers.is_empty() {
                 rechecked.clear();
@@ -220,9 +211,7 @@ fn is_served(route: &Route, peers: &[NodeInfo], upstreams: &[UpstreamStatus]) ->
         .collect();
 
     let can_start = reports.iter().any(|(peer, report)| {
-        // Nodes before 0.5.0 also report `Up` for a command that they have never started.
-        let checks_commands = peer.version.split('.').map_while(|part| part.parse::<u32>().ok()).ge([0, 5]);
-        report.state == ReplicaState::Up && (checks_commands || report.sessions > 0)
+        report.state == ReplicaState::Up && (Feature::CommandCheck.is_on(peer) || report.sessions > 0)
     });
     let sessions: u32 = reports.iter().map(|(_, report)| report.sessions).sum();
     let has_server_per_session = !route.has_caller_state() && !route.has_shared_state();
