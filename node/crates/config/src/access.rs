@@ -91,7 +91,7 @@ pub(super) fn audience_warnings(routes: &[Arc<Route>]) -> impl Iterator<Item = S
 
 #[cfg(test)]
 mod tests {
-    use crate::{Config, ConfigErrors, Flags, load};
+    use crate::{Config, ConfigErrors, Flags, SharedSettings, load};
 
     fn config(top: &str, jwt: &str, route: &str) -> Result<Config, ConfigErrors> {
         let text = format!(
@@ -99,6 +99,17 @@ mod tests {
              {jwt}\n[[route]]\npath = '/a'\nupstream = 'http://127.0.0.1:1'\nauthorization = 'drop'\n{route}"
         );
         load(Some(("node.toml".as_ref(), &text)), Flags::default())
+    }
+
+    #[test]
+    fn empty_redirects_drift_only_with_consent() {
+        for (consent, differs) in [("", false), ("consent = false", false), ("consent = true", true)] {
+            let [unset, empty] = ["", "redirects = []"].map(|redirects| {
+                let jwt = format!("client_id = 'c'\n{consent}\n{redirects}");
+                SharedSettings::new(&config("", &jwt, "").expect(&jwt).routes).routes
+            });
+            assert_eq!(unset != empty, differs, "{consent}");
+        }
     }
 
     #[test]

@@ -78,6 +78,9 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
         first_with_same_auth,
     ]);
 
+    // Only with consent does an empty `redirects` differ from the default.
+    let client = route.auth.as_deref().and_then(|auth| auth.jwt()?.client.as_ref());
+    let redirects = client.and_then(|client| client.redirects.as_ref()).filter(|_| route.asks_consent);
     with_settings(
         released,
         [
@@ -85,6 +88,7 @@ fn route_json(route: &Route, all: &[Arc<Route>]) -> Value {
             ("sessionless", route.sessionless.map(Value::from)),
             ("list_timeout", route.list_timeout.map(|time| json!(time))),
             ("consent", route.asks_consent.then_some(json!(true))),
+            ("redirects", redirects.is_some_and(Vec::is_empty).then(|| json!([]))),
             (
                 "recheck_streams",
                 (route.rechecks_streams != route.speaks_mcp()).then(|| json!(route.rechecks_streams)),
