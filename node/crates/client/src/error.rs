@@ -21,6 +21,8 @@ pub enum Error {
     Rpc(Value),
     /// The text of a result with `isError`.
     Tool(String),
+    /// Like `Tool`, for a call that Ringway has refused because of `calls_per_minute`.
+    RateLimited(String),
     /// A response that this client can't use.
     Invalid(String),
     Timeout(Duration),
@@ -50,7 +52,9 @@ impl fmt::Display for Error {
                 let message = error["message"].as_str().unwrap_or_default();
                 write!(f, "{} (error {})", abridge(message), error["code"])
             }
-            Self::Tool(text) => write!(f, "the tool reported an error: {}", abridge(text)),
+            Self::Tool(text) | Self::RateLimited(text) => {
+                write!(f, "the tool reported an error: {}", abridge(text))
+            }
             Self::Invalid(problem) => f.write_str(&abridge(problem)),
             Self::Timeout(limit) => write!(f, "no response within {limit:?}"),
         }

@@ -20,6 +20,8 @@ pub(super) struct Period {
     pub(super) failed: usize,
     /// The first of these failures on each route.
     pub(super) errors: BTreeMap<String, String>,
+    /// The routes whose first failure was a rate limit.
+    pub(super) rate_limited: BTreeSet<String>,
     pub(super) has_timeouts: bool,
     pub(super) lost_state: BTreeSet<usize>,
     pub(super) lost_sessions: BTreeSet<usize>,
@@ -146,6 +148,9 @@ impl Tally {
 
         period.failed += 1;
         period.has_timeouts |= matches!(error, Error::Timeout(_));
+        if matches!(error, Error::RateLimited(_)) && !period.errors.contains_key(&session.path) {
+            period.rate_limited.insert(session.path.clone());
+        }
         period.errors.entry(session.path.clone()).or_insert_with(|| error.to_string());
         if matches!(error, Error::Status { status: 404, .. }) {
             period.lost_sessions.insert(index);

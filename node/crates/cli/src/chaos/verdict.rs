@@ -4,7 +4,7 @@ use super::tally::{Period, Tally};
 use crate::survey::Listing;
 use proto::protocol::OnLoss;
 use ringway_chaos::schedule::FaultKind;
-use ringway_config::{Config, Route, TOO_MANY_CALLS};
+use ringway_config::{Config, Route};
 use ringway_text::join_list;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -199,7 +199,7 @@ impl Evidence<'_> {
     }
 
     fn failure_advice(&self, period: &Period, path: &str) -> Option<Advice> {
-        if period.errors.get(path).is_some_and(|error| error.contains(TOO_MANY_CALLS)) {
+        if period.rate_limited.contains(path) {
             return Some(RATE_LIMIT);
         }
         let route = self.route(path).filter(|_| period.fault.is_some())?;
@@ -254,7 +254,7 @@ mod tests {
             (FaultKind::Freeze, 0, Error::Timeout(SLOW_START), Some("takeover_after")),
             (FaultKind::Kill, 0, status(404), Some("on_loss")),
             (FaultKind::Restart, 29, status(503), Some("drain_timeout")),
-            (FaultKind::Kill, 0, Error::Tool(format!("{TOO_MANY_CALLS} add.")), Some("calls_per_minute")),
+            (FaultKind::Kill, 0, Error::RateLimited(String::new()), Some("calls_per_minute")),
             (FaultKind::Restart, 1, status(503), None),
         ] {
             let mut tally = Tally::default();

@@ -34,6 +34,8 @@ pub(super) async fn invoke(client: &mut McpClient, call: &ToolCall, id: &str) ->
     let result = client.call_tool(&call.tool, &arguments).await?;
     let text = result_text(&result);
     match result.get("structuredContent") {
+        // The refusal is meant for a model, and has no code.
+        _ if result["isError"] == true && text.starts_with(TOO_MANY_CALLS) => Err(Error::RateLimited(text)),
         _ if result["isError"] == true => Err(Error::Tool(text)),
         Some(structured) if text.trim().parse::<i64>().is_err() => Ok(format!("{text}\n{structured}")),
         _ => Ok(text),
@@ -53,8 +55,7 @@ pub(super) async fn try_read(
 }
 
 pub(super) fn is_from_server(error: &Error) -> bool {
-    let is_limited = matches!(error, Error::Tool(text) if text.starts_with(TOO_MANY_CALLS));
-    matches!(error, Error::Tool(_) | Error::Rpc(_)) && !is_limited && error.gateway_reason().is_none()
+    matches!(error, Error::Tool(_) | Error::Rpc(_)) && error.gateway_reason().is_none()
 }
 
 /// Writes twice, and reads before and after.
