@@ -3,6 +3,7 @@
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::format_cell;
+use crate::timers::{ADMIN_TIMEOUT, TRANSFER_TIMEOUT};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -15,11 +16,7 @@ use ringway_http::client;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-/// Request timeout. An admin endpoint waits up to 3 s for other nodes.
-const TIMEOUT: Duration = Duration::from_secs(10);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 const DEFAULT_URL: &str = "http://127.0.0.1:9400";
 const TOKEN_VARIABLE: &str = "RINGWAY_ADMIN_TOKEN";
 
@@ -95,8 +92,8 @@ impl AdminClient {
             let response = self.send(method, path, full(body), &[]).await?;
             Ok((response.status(), response.into_body().collect().await?.to_bytes()))
         };
-        let result = tokio::time::timeout(TIMEOUT, exchange).await;
-        result.with_context(|| format!("{} did not answer within {TIMEOUT:?}", self.redacted_url()))?
+        let result = tokio::time::timeout(ADMIN_TIMEOUT, exchange).await;
+        result.with_context(|| format!("{} did not answer within {ADMIN_TIMEOUT:?}", self.redacted_url()))?
     }
 
     /// Sends a GET whose response is a stream.
@@ -105,9 +102,10 @@ impl AdminClient {
         path: &str,
         headers: &[(header::HeaderName, HeaderValue)],
     ) -> anyhow::Result<Incoming> {
-        let result = tokio::time::timeout(TIMEOUT, self.send(Method::GET, path, full(""), headers)).await;
+        let result =
+            tokio::time::timeout(ADMIN_TIMEOUT, self.send(Method::GET, path, full(""), headers)).await;
         let response = result
-            .with_context(|| format!("{} did not answer within {TIMEOUT:?}", self.redacted_url()))??;
+            .with_context(|| format!("{} did not answer within {ADMIN_TIMEOUT:?}", self.redacted_url()))??;
         self.body_of(response).await
     }
 

@@ -1,5 +1,6 @@
 //! Command-line flags.
 
+use crate::timers::FLAG_TIME_MAX;
 use clap::Args;
 use ringway_config::{BadDuration, LogFormat, parse_duration};
 use std::net::SocketAddr;
@@ -81,7 +82,7 @@ pub(crate) enum TimeError {
 /// Parses seconds, or a duration with a unit.
 pub(crate) fn parse_time(text: &str) -> Result<Duration, TimeError> {
     let time = text.parse().map(Duration::from_secs).or_else(|_| parse_duration(text))?;
-    if time <= Duration::from_secs(86_400) { Ok(time) } else { Err(TimeError::TooLong) }
+    if time <= FLAG_TIME_MAX { Ok(time) } else { Err(TimeError::TooLong) }
 }
 
 #[derive(Debug, Args)]

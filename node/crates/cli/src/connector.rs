@@ -4,6 +4,7 @@ use crate::admin::AdminClient;
 use crate::args::parse_time;
 use crate::local::{Logs, Setup};
 use crate::runtime::CliError;
+use crate::timers::{SESSION_CLOSE_TIMEOUT, START_GRACE};
 use clap::{Args, ValueEnum};
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, InvalidHeaderValue};
 use hyper::{HeaderMap, Method};
@@ -13,10 +14,6 @@ use ringway_text::{DecodeError, decode_text, join_list};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// Added to `start_timeout`, so that the node reports a server that does not start.
-const START_GRACE: Duration = Duration::from_secs(5);
-const CLOSE_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) type McpClient = Client<HttpTransport>;
 
@@ -163,7 +160,7 @@ pub(crate) async fn with_timeout<T>(
 
 /// Ends a session if possible. Servers need not support that.
 pub(crate) async fn close(client: &mut McpClient) {
-    let _ = with_timeout(CLOSE_TIME, client.close()).await;
+    let _ = with_timeout(SESSION_CLOSE_TIMEOUT, client.close()).await;
 }
 
 /// Describes an error with its remedy, or with the cause that the node has recorded for the route at `path`.

@@ -5,17 +5,16 @@ mod guide;
 use super::local::{LocalCluster, Logs, ServerArgs, Setup, shutdown_signal};
 use super::process::{ChildProcess, stop_all};
 use super::runtime::{CliError, build_runtime};
+use crate::timers::EARLY_EXIT;
 use anyhow::{Context, ensure};
 use clap::Args;
 use ringway_config::Edition;
 use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
-use std::time::Duration;
 
 /// The first node's ports for clients, peers and operators. The other nodes get the following ones.
 const FIRST_PORTS: [u16; 3] = [8080, 7400, 9400];
-/// A process that exits this quickly, this many times in a row, is not restarted.
-const EARLY_EXIT: Duration = Duration::from_secs(1);
+/// A process that exits early this many times in a row is not restarted.
 const EARLY_EXITS_MAX: u32 = 5;
 
 #[derive(Debug, Args)]

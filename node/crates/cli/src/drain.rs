@@ -4,6 +4,7 @@ use super::admin::AdminClient;
 use super::args::{AdminArgs, TimeError, parse_time};
 use super::runtime::{CliError, build_runtime};
 use super::table;
+use crate::timers::{DRAIN_GRACE, DRAIN_POLL_EVERY};
 use anyhow::{Context, bail};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -12,9 +13,6 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-const POLL_EVERY: Duration = Duration::from_millis(200);
-/// Grace period beyond the deadline, for a busy machine.
-const GRACE: Duration = Duration::from_secs(5);
 /// What a drain waits for: the keys in the node's status, and their nouns.
 const AWAITED: [(&str, &str); 5] = [
     ("busy_sessions", "busy session"),
@@ -75,8 +73,8 @@ async fn drain(admin: &AdminClient, deadline_s: Option<u64>, style: ProgressStyl
             () = &mut following => request.await,
         }
     };
-    let Ok(response) = timeout(Duration::from_secs(deadline_s) + GRACE, draining).await else {
-        bail!("{name} is still running {} s after its deadline", GRACE.as_secs());
+    let Ok(response) = timeout(Duration::from_secs(deadline_s) + DRAIN_GRACE, draining).await else {
+        bail!("{name} is still running {} s after its deadline", DRAIN_GRACE.as_secs());
     };
     let response = response.with_context(|| format!("{name} has not confirmed the end of its drain"))?;
 
@@ -130,7 +128,7 @@ async fn follow(admin: &AdminClient, node: &Value, style: ProgressStyle, kept: &
             print_progress(style, &progress, began.elapsed().as_secs_f64());
             printed = progress;
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(DRAIN_POLL_EVERY).await;
     }
 }
 
@@ -146,7 +144,7 @@ async fn wait_own_entry(admin: &AdminClient) -> anyhow::Result<Value> {
     loop {
         match fetch_own_entry(admin).await? {
             Some(node) => return Ok(node),
-            None if began.elapsed() < GRACE => tokio::time::sleep(POLL_EVERY).await,
+            None if began.elapsed() < DRAIN_GRACE => tokio::time::sleep(DRAIN_POLL_EVERY).await,
             None => bail!("{} does not list itself as a node of the cluster", admin.redacted_url()),
         }
     }

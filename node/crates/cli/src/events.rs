@@ -4,17 +4,15 @@ use super::admin::AdminClient;
 use super::args::AdminArgs;
 use super::runtime::{CliError, build_runtime};
 use super::table::{self, colourize, format_cell};
+use crate::timers::EVENTS_SILENCE_MAX;
 use anyhow::bail;
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use ringway_mcp as mcp;
 use serde_json::Value;
-use std::time::Duration;
 
 /// Size limit of an event. A typical one has about 300 bytes.
 const EVENT_LEN_MAX: usize = 64 * 1024;
-/// Read timeout. A node sends at least a comment every 15 s.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 pub(super) fn run(args: &AdminArgs) -> Result<(), CliError> {
     let admin = AdminClient::new(args)?;
@@ -52,12 +50,14 @@ async fn follow(admin: &AdminClient, json: bool) -> anyhow::Result<()> {
     let colours = table::is_coloured();
     let mut buffer = BytesMut::new();
     loop {
-        let frame = match tokio::time::timeout(SILENCE_MAX, body.frame()).await {
+        let frame = match tokio::time::timeout(EVENTS_SILENCE_MAX, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
             Ok(Some(Err(_)) | None) => {
                 bail!("{} stopped sending events: the node has ended", admin.redacted_url())
             }
-            Err(_) => bail!("{} stopped sending events: silent for {SILENCE_MAX:?}", admin.redacted_url()),
+            Err(_) => {
+                bail!("{} stopped sending events: silent for {EVENTS_SILENCE_MAX:?}", admin.redacted_url())
+            }
         };
         buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
         while let Some(end) = buffer.windows(2).position(|pair| pair == b"\n\n") {
@@ -112,14 +112,8 @@ fn other_fields(event: &Value, except: &[&str]) -> String {
 
 /// Formats milliseconds since the Unix epoch as RFC 3339 in UTC.
 pub(super) fn format_time(ms: u64) -> String {
-    let time = std::time::UNIX_EPOCH + Duration::from_millis(ms);
-    let date = httpdate::HttpDate::from(time).to_string();
-    // `Sun, 06 Nov 1994 08:49:37 GMT`: RFC 9110 fixes the length.
-    let word = |from: usize, to: usize| date.get(from..to).unwrap_or_default();
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let month = MONTHS.iter().position(|month| *month == word(8, 11)).map_or(0, |index| index + 1);
-    format!("{}-{month:02}-{}T{}.{:03}Z", word(12, 16), word(5, 7), word(17, 25), ms % 1_000)
+    let time = jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default();
+    format!("{time:.3}")
 }
 
 #[cfg(test)]

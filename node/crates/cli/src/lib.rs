@@ -30,6 +30,7 @@ mod state;
 mod stderr;
 mod survey;
 mod table;
+mod timers;
 mod tool_call;
 mod top;
 mod upstreams;

@@ -1,5 +1,6 @@
 //! A process of a local cluster.
 
+use crate::timers::{PROCESS_START_TIMEOUT, PROCESS_STOP_TIMEOUT};
 use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -8,17 +9,12 @@ use ringway_os::sys;
 use std::io;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Startup timeout. Binding the sockets takes milliseconds, and probing absent seeds a second.
-const READY_TIME: Duration = Duration::from_secs(15);
-/// Timeout for stopping a process. An idle node drains in about a second.
-const END_TIME: Duration = Duration::from_secs(5);
-const REAP_EVERY: Duration = Duration::from_millis(20);
 /// The environment variables that child processes inherit, since they describe this machine and not one node.
 const INHERITED: [&str; 3] = [sys::SYSTEM_ENV_VAR, "RINGWAY_OUTGOING_PROXY", "RINGWAY_NO_PROXY"];
 
@@ -56,7 +52,7 @@ impl ChildProcess {
         let mut child = command.spawn().with_context(|| format!("can't start ringway {}", args[0]))?;
         let stdout = child.stdout.take().context("the child has no stdout")?;
         let mut lines = BufReader::new(stdout).lines();
-        match tokio::time::timeout(READY_TIME, lines.next_line()).await {
+        match tokio::time::timeout(PROCESS_START_TIMEOUT, lines.next_line()).await {
             Ok(Ok(Some(line))) => Ok(Self {
                 _stdin: child.stdin.take(),
                 started: Instant::now(),
@@ -64,7 +60,7 @@ impl ChildProcess {
                 ready: line.split_whitespace().map(str::to_owned).collect(),
             }),
             Ok(_) => bail!("ringway {} ended before it was ready", args[0]),
-            Err(_) => bail!("ringway {} is not ready after {READY_TIME:?}", args[0]),
+            Err(_) => bail!("ringway {} is not ready after {PROCESS_START_TIMEOUT:?}", args[0]),
         }
     }
 
@@ -92,10 +88,10 @@ impl ChildProcess {
         Ok(self.child.wait().await?)
     }
 
-    /// Sends SIGTERM, and SIGKILL after [`END_TIME`].
+    /// Sends SIGTERM, and SIGKILL after [`PROCESS_STOP_TIMEOUT`].
     async fn terminate(mut self) {
         let _ = self.signal(Signal::SIGTERM);
-        if tokio::time::timeout(END_TIME, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(PROCESS_STOP_TIMEOUT, self.child.wait()).await.is_err() {
             let _ = self.child.kill().await;
         }
     }
@@ -109,10 +105,10 @@ pub(super) async fn stop_all(groups: impl IntoIterator<Item = Vec<ChildProcess>>
     for group in groups {
         group.into_iter().map(ChildProcess::terminate).collect::<JoinSet<()>>().join_all().await;
     }
-    let deadline = Instant::now() + END_TIME;
-    while sys::reap(|_, _| ()) && Instant::now() < deadline {
-        tokio::time::sleep(REAP_EVERY).await;
-    }
+    // Subscribe before reaping, so that no exit is missed.
+    let Ok(mut exits) = signal(SignalKind::child()) else { return };
+    let reaping = async { while sys::reap(|_, _| ()) && exits.recv().await.is_some() {} };
+    let _ = tokio::time::timeout(PROCESS_STOP_TIMEOUT, reaping).await;
 }
 
 /// Exits when standard input is closed, which tells a [`ChildProcess`] that the command has died.

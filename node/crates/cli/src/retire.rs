@@ -5,16 +5,12 @@ use super::args::RetireArgs;
 use super::confirm::confirm;
 use super::runtime::{CliError, build_runtime};
 use super::table::{self, format_cell};
+use crate::timers::{RETIRE_POLL_EVERY, RETIRE_SILENCE_MAX};
 use anyhow::bail;
 use hyper::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::Duration;
 use tokio::time::Instant;
-
-const POLL_EVERY: Duration = Duration::from_millis(500);
-/// How long to wait for an unresponsive node before giving up.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn run(args: &RetireArgs) -> Result<(), CliError> {
     let admin = AdminClient::new(&args.admin)?;
@@ -107,10 +103,10 @@ async fn wait_until_unused(args: &RetireArgs, admin: &AdminClient) -> anyhow::Re
         }
         match sessions {
             0 if silent.is_empty() && are_retired => return Ok(()),
-            0 if answered.elapsed() > SILENCE_MAX => {
+            0 if answered.elapsed() > RETIRE_SILENCE_MAX => {
                 bail!("these nodes don't answer, and may have sessions there: {}", silent.join(", "))
             }
-            _ => tokio::time::sleep(POLL_EVERY).await,
+            _ => tokio::time::sleep(RETIRE_POLL_EVERY).await,
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::admin::AdminClient;
 use crate::connector::{Connector, McpClient, close, explain, with_timeout};
 use crate::runtime::CliError;
+use crate::timers::RELIST_EVERY;
 use crate::tool_call::UnresolvedCall;
 use hyper::Method;
 use ringway_client::{Error, Tool};
@@ -12,8 +13,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-const RELIST_EVERY: Duration = Duration::from_millis(250);
 
 /// A node at which routes can be opened.
 pub(crate) struct Gateway {

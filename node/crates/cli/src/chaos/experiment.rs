@@ -10,6 +10,7 @@ use super::tally::{Outcome, Tally};
 use super::testbed::Testbed;
 use super::workload::Workload;
 use crate::survey::Gateway;
+use crate::timers::{FAULT_DELAY, FAULT_HOLD_TIME, SETTLE_TIME};
 use anyhow::{Context, ensure};
 use ringway_chaos::dice::SeededRng;
 use ringway_chaos::nodes::{self, DrainBy, Nodes};
@@ -18,15 +19,10 @@ use ringway_chaos::schedule::{Fault, Schedule};
 use ringway_runtime::MutexExt;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-/// How long a node stays killed or frozen after every session has been answered without it.
-const HOLD_TIME: Duration = Duration::from_secs(2);
-/// The time for a node to rejoin.
-const REJOIN_TIME: Duration = Duration::from_secs(60);
 /// Recovery may take the current round of calls and the next one, of five requests each.
 const REQUESTS_TO_RECOVER: u32 = 10;
-const POLL_EVERY: Duration = Duration::from_millis(50);
 
 pub(super) struct ServerExperiment<'a> {
     pub(super) args: &'a ChaosArgs,
@@ -55,8 +51,8 @@ impl ServerExperiment<'_> {
         let timing = Timing {
             count: Some(self.args.faults.len() * usize::from(self.args.rounds)),
             pause: self.args.pause,
-            down: HOLD_TIME,
-            hold: Some(HOLD_TIME),
+            down: FAULT_HOLD_TIME,
+            hold: Some(FAULT_HOLD_TIME),
             recovery_timeout: self.recovery_timeout(),
             ..Timing::default()
         };
@@ -69,7 +65,7 @@ impl ServerExperiment<'_> {
     }
 
     fn recovery_timeout(&self) -> Duration {
-        self.gateway.connector.timeout * REQUESTS_TO_RECOVER + self.args.interval + REJOIN_TIME
+        self.gateway.connector.timeout * REQUESTS_TO_RECOVER + self.args.interval + SETTLE_TIME
     }
 
     async fn open_session(&mut self, workload: &Arc<Workload>, node: &str) -> anyhow::Result<()> {
@@ -88,13 +84,10 @@ impl ServerExperiment<'_> {
     /// Waits until every session has made a new round of calls.
     async fn wait_for_round_of_calls(&mut self) -> anyhow::Result<()> {
         self.since = Instant::now();
-        while self.awaiting_service() > 0 {
-            ensure!(
-                self.since.elapsed() < self.recovery_timeout(),
-                "timed out waiting for all sessions to complete a round of calls"
-            );
-            sleep(POLL_EVERY).await;
-        }
+        let mut rounds = self.testbed.traffic.round_ended.subscribe();
+        let completed = async { while self.awaiting_service() > 0 && rounds.changed().await.is_ok() {} };
+        let result = timeout(self.recovery_timeout(), completed).await;
+        ensure!(result.is_ok(), "timed out waiting for all sessions to complete a round of calls");
         Ok(())
     }
 
@@ -126,7 +119,7 @@ impl ServerExperiment<'_> {
         let locks = host_locks::find(&self.testbed.cluster, &self.gateway.routes).await?;
         self.tally().host_locks.extend(locks);
         // A round has just ended, so wait for the next one. The fault should hit running calls.
-        sleep(self.args.interval + POLL_EVERY).await;
+        sleep(self.args.interval + FAULT_DELAY).await;
         Ok(())
     }
 }

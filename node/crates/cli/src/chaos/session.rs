@@ -22,6 +22,8 @@ pub(super) struct Traffic {
     /// The origins of the nodes that get new requests, by name, as behind a balancer with health checks.
     pub(super) rotation: Mutex<BTreeMap<String, String>>,
     pub(super) frozen: watch::Sender<Option<String>>,
+    /// Signals each change of a session's `last_round`.
+    pub(super) round_ended: watch::Sender<()>,
     pub(super) timeout: Duration,
 }
 
@@ -70,6 +72,7 @@ impl Session {
         let outcome = Box::pin(self.send_requests()).await.err().unwrap_or(Outcome::Served);
         if outcome != Outcome::Interrupted {
             self.traffic.tally.locked().sessions[self.index].last_round = Some((began, outcome));
+            self.traffic.round_ended.send_replace(());
         }
         outcome
     }

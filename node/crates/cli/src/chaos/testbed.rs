@@ -2,6 +2,7 @@
 
 use super::session::Traffic;
 use crate::local::LocalCluster;
+use crate::timers::LEAVE_GRACE;
 use anyhow::{Context, ensure};
 use hyper::Method;
 use nix::sys::signal::Signal;
@@ -11,9 +12,6 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
-
-/// How long a node may need to exit after its drain's deadline.
-const LEAVE_GRACE: Duration = Duration::from_secs(15);
 
 pub(super) struct Testbed {
     pub(super) cluster: LocalCluster,

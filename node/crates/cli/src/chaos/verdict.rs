@@ -2,16 +2,13 @@
 
 use super::tally::{Period, Tally};
 use crate::survey::Listing;
+use crate::timers::SLOW_START;
 use proto::protocol::OnLoss;
 use ringway_chaos::schedule::FaultKind;
 use ringway_config::{Config, Route};
 use ringway_text::join_list;
 use serde::Serialize;
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// A server that takes this long to start gets a note.
-const SLOW_START: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
 pub(super) struct Finding {
@@ -231,6 +228,7 @@ mod tests {
     use ringway_client::Error;
     use ringway_config::{Flags, load};
     use std::path::Path;
+    use std::time::Duration;
     use tokio::time::Instant;
 
     #[test]

@@ -10,16 +10,14 @@ use crate::query::print_json;
 use crate::runtime::{CliError, build_runtime};
 use crate::survey::Gateway;
 use crate::table::print_line;
+use crate::timers::METADATA_TIMEOUT;
 use clap::Args;
 use hyper::{Request, Uri};
 use ringway_config::{Auth, Config, Flags, Variables, redacted};
 use ringway_http::{body, client};
 use serde_json::json;
-use std::time::Duration;
 
 const DEFAULT_ORIGIN: &str = "http://127.0.0.1:8080";
-/// `--settings` also works for a node that is not running yet.
-const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy)]
 enum Credentials {

@@ -4,6 +4,7 @@ use super::setup::Setup;
 use crate::admin::AdminClient;
 use crate::process::ChildProcess;
 use crate::runtime::random_hex;
+use crate::timers::{SETTLE_POLL_EVERY, SETTLE_TIME};
 use anyhow::{Context, anyhow, ensure};
 use hyper::Method;
 use serde_json::Value;
@@ -12,11 +13,8 @@ use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const SETTLE_TIME: Duration = Duration::from_secs(60);
-const POLL_EVERY: Duration = Duration::from_millis(50);
 const LISTENERS: [&str; 3] = ["listen", "peer", "admin"];
 
 /// How much of the nodes' logs goes to stderr.
@@ -106,7 +104,7 @@ impl LocalCluster {
         let deadline = Instant::now() + SETTLE_TIME;
         loop {
             match self.check_settled().await {
-                Err(_) if Instant::now() < deadline => sleep(POLL_EVERY).await,
+                Err(_) if Instant::now() < deadline => sleep(SETTLE_POLL_EVERY).await,
                 result => return result.context("the nodes have not formed a cluster"),
             }
         }
