@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::query::QueryError;
-use super::respond::{error_response, json_response, text_response};
+use super::respond::{error_response, ok_response, text_response};
 use super::state::names;
 use crate::cluster::seconds_since_epoch;
 use hyper::{Method, StatusCode};
@@ -26,11 +26,8 @@ struct BackupQuery {
 
 /// Serves the state `name`, which is percent-encoded, or the list if `name` is empty.
 pub(super) async fn handle(admin: &Admin, method: &Method, name: &str, query: &str) -> Response {
-    respond(admin, |offsite| async move {
-        execute(admin, offsite, method, name, parse_query(query).map_err(|error| anyhow::anyhow!("{error}"))?)
-            .await
-    })
-    .await
+    respond(admin, |offsite| async move { execute(admin, offsite, method, name, parse_query(query)?).await })
+        .await
 }
 
 /// Reports whether this cluster writes the backup. `POST` makes it the writer first.
@@ -45,7 +42,7 @@ pub(super) async fn handle_role(admin: &Admin, method: &Method) -> Response {
                 }
             }
         }
-        Ok(json_response(StatusCode::OK, &json!({ "role": offsite.election.role() })))
+        Ok(ok_response(&json!({ "role": offsite.election.role() })))
     })
     .await
 }
@@ -101,7 +98,7 @@ async fn execute(
 ) -> anyhow::Result<Response> {
     let Offsite { repository, election, .. } = &**offsite;
     if name.is_empty() {
-        return Ok(json_response(StatusCode::OK, &json!(offsite.list(query.verifies).await?)));
+        return Ok(ok_response(&json!(offsite.list(query.verifies).await?)));
     }
     let id = resolve(admin, repository, &names::decode(name)).await?;
     repository.open().await?;
@@ -119,7 +116,7 @@ async fn execute(
         _ if query.verifies => json!(offsite.verify(id).await?),
         _ => json!(repository.list_state(id).await?),
     };
-    Ok(json_response(StatusCode::OK, &body))
+    Ok(ok_response(&body))
 }
 
 /// Resolves a state's name. Only the backup may know a state whose route is not configured.

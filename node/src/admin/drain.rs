@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::query::has_flag;
-use super::respond::{error_response, json_response};
+use super::respond::{error_response, json_response, ok_response};
 use crate::drain_signal::DrainOutcome;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
@@ -33,7 +33,7 @@ pub(super) fn status(admin: &Admin) -> Response {
         "default_deadline_s": default_deadline_s(admin),
         "waits_for": admin.drain_signal.backlog(),
     });
-    json_response(StatusCode::OK, &status)
+    ok_response(&status)
 }
 
 /// Starts the drain, after which the process exits. With `wait=1` in the query, responds with the drain's outcome.
@@ -54,8 +54,7 @@ pub(super) async fn drain(admin: &Admin, query: &str, body: IncomingBody) -> Res
             if has_flag(query, "wait") {
                 let DrainOutcome { lost, kept, is_standalone, has_cut_work } =
                     admin.drain_signal.wait_outcome().await;
-                return json_response(
-                    StatusCode::OK,
+                return ok_response(
                     &json!({ "draining": false, "lost": lost, "kept": kept, "standalone": is_standalone, "cut_off": has_cut_work }),
                 );
             }

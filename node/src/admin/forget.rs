@@ -1,7 +1,7 @@
 //! `POST /v1/forget`: declares a node permanently gone, so that the others take over its sessions.
 
 use super::Admin;
-use super::respond::{error_response, json_response};
+use super::respond::{error_response, ok_response};
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use proto::id::{NodeName, Tag};
@@ -40,5 +40,5 @@ pub(super) async fn forget(admin: &Admin, body: IncomingBody) -> Response {
         return error_response(StatusCode::CONFLICT, &message);
     }
     cluster.forgotten().declare_gone(Tag::from_name(admin.peers.cluster_name().as_str(), &name));
-    json_response(StatusCode::OK, &json!({ "forgotten": name, "was_known": info.is_some() }))
+    ok_response(&json!({ "forgotten": name, "was_known": info.is_some() }))
 }

@@ -2,7 +2,7 @@
 //! query the owner.
 
 use super::Admin;
-use super::query::QueryError;
+use super::query::{QueryError, parameter};
 use proto::id::{NodeName, NodeRef, Nonce, OpenError, SessionId, short_id};
 use proto::protocol::{FORWARDS_MAX, OnLoss};
 use proto::wire::{
@@ -26,11 +26,7 @@ pub(crate) enum LookupQuery {
 
 /// Parses `session=ID` or `key=K`.
 pub(crate) fn lookup_query(query: &str) -> Result<LookupQuery, QueryError> {
-    let value = |name: &str| {
-        let mut pairs = form_urlencoded::parse(query.as_bytes());
-        pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
-    };
-    match (value("session"), value("key")) {
+    match (parameter(query, "session"), parameter(query, "key")) {
         (Some(id), None) => Ok(LookupQuery::Session(id)),
         (None, Some(key)) => Ok(LookupQuery::Key(key)),
         (None, None) | (Some(_), Some(_)) => Err(QueryError::Expected("either session=ID or key=KEY")),

@@ -1,33 +1,23 @@
 //! Reads the query strings of admin requests.
 
 use crate::cluster_queries::PAGE_LEN_MAX;
-use std::fmt;
 
 /// Why a query string is invalid.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum QueryError {
     /// The query does not have this form.
+    #[error("expected {0}")]
     Expected(&'static str),
-    InvalidValue {
-        key: &'static str,
-        expected: &'static str,
-    },
+    #[error("{key} must be {expected}")]
+    InvalidValue { key: &'static str, expected: &'static str },
+    #[error("limit must be a number from 1 to {PAGE_LEN_MAX}")]
     InvalidLimit,
-    UnknownKey {
-        key: String,
-        known: &'static str,
-    },
+    #[error("unknown key {key:?}; known are {known}")]
+    UnknownKey { key: String, known: &'static str },
 }
 
-impl fmt::Display for QueryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Expected(form) => write!(f, "expected {form}"),
-            Self::InvalidValue { key, expected } => write!(f, "{key} must be {expected}"),
-            Self::InvalidLimit => write!(f, "limit must be a number from 1 to {PAGE_LEN_MAX}"),
-            Self::UnknownKey { key, known } => write!(f, "unknown key {key:?}; known are {known}"),
-        }
-    }
+pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
+    form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
 /// Returns whether the query contains `name=1`.

@@ -21,6 +21,10 @@ pub(super) fn denied_response(refused: AccessDenied) -> Response {
     }
 }
 
+pub(super) fn ok_response(value: &Value) -> Response {
+    json_response(StatusCode::OK, value)
+}
+
 pub(super) fn json_response(status: StatusCode, value: &Value) -> Response {
     text_response(status, "application/json", format!("{value}\n"))
 }

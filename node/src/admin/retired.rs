@@ -1,7 +1,7 @@
 //! `POST /v1/retired` takes a server out of service in the whole cluster, `DELETE /v1/retired` puts it back.
 
 use super::Admin;
-use super::respond::{error_response, json_response};
+use super::respond::{error_response, ok_response};
 use crate::events::Event;
 use crate::membership::retired_upstreams::TooManyRetired;
 use http_body_util::{BodyExt, Limited};
@@ -68,7 +68,7 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
         // These nodes did not respond. They will still retire the upstream, unless their version lacks the feature.
         "unreachable": unreachable,
     });
-    json_response(StatusCode::OK, &answer)
+    ok_response(&answer)
 }
 
 /// Returns the number of sessions at the upstream, or why it can't be retired.
@@ -161,7 +161,7 @@ pub(super) fn restore(admin: &Admin, target: Option<RetireTarget>) -> Response {
     }
     let answer = json!({ "restored": upstream, "address": address });
     admin.events.emit(Event::UpstreamRestored { upstream, address });
-    json_response(StatusCode::OK, &answer)
+    ok_response(&answer)
 }
 
 #[cfg(test)]

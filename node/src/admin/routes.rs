@@ -42,96 +42,39 @@ pub(super) enum Resource {
     Metrics,
 }
 
+/// Each resource with its path or path prefix, and its methods.
+static RESOURCES: [(Resource, &str, &[Method]); 24] = [
+    (Resource::Livez, "/livez", &[Method::GET]),
+    (Resource::Readyz, "/readyz", &[Method::GET]),
+    (Resource::Members, "/v1/members", &[Method::GET]),
+    (Resource::Ring, "/v1/ring", &[Method::GET]),
+    (Resource::Lookup, "/v1/ring/lookup", &[Method::GET]),
+    (Resource::Sessions, "/v1/sessions", &[Method::GET]),
+    (Resource::Session, "/v1/sessions/", &[Method::GET, Method::DELETE]),
+    (Resource::Traffic, "/v1/traffic", &[Method::GET]),
+    (Resource::Events, "/v1/events", &[Method::GET]),
+    (Resource::Drain, "/v1/drain", &[Method::GET, Method::POST]),
+    (Resource::Forget, "/v1/forget", &[Method::POST]),
+    (Resource::Backups, "/v1/backup", &[Method::GET]),
+    (Resource::Backup, "/v1/backup/", &[Method::GET, Method::POST, Method::DELETE]),
+    (Resource::BackupRole, "/v1/backup-role", &[Method::GET, Method::POST]),
+    (Resource::Routes, "/v1/routes", &[Method::GET]),
+    (Resource::Servers, "/v1/servers", &[Method::GET]),
+    (Resource::Stderr, "/v1/stderr", &[Method::GET]),
+    (Resource::Upstreams, "/v1/upstreams", &[Method::GET]),
+    (Resource::Retired, "/v1/retired", &[Method::POST, Method::DELETE]),
+    (Resource::States, "/v1/state", &[Method::GET]),
+    (Resource::State, "/v1/state/", &[Method::GET, Method::PUT, Method::DELETE]),
+    (Resource::StateHistory, "/v1/state-history/", &[Method::GET, Method::POST]),
+    (Resource::StateMove, "/v1/state-move", &[Method::GET, Method::POST]),
+    (Resource::Metrics, "/metrics", &[Method::GET]),
+];
+
 impl Resource {
-    pub(super) const ALL: [Self; 24] = [
-        Self::Livez,
-        Self::Readyz,
-        Self::Members,
-        Self::Ring,
-        Self::Lookup,
-        Self::Sessions,
-        Self::Session,
-        Self::Traffic,
-        Self::Events,
-        Self::Drain,
-        Self::Forget,
-        Self::Backups,
-        Self::Backup,
-        Self::BackupRole,
-        Self::Routes,
-        Self::Servers,
-        Self::Stderr,
-        Self::Upstreams,
-        Self::Retired,
-        Self::States,
-        Self::State,
-        Self::StateHistory,
-        Self::StateMove,
-        Self::Metrics,
-    ];
-
-    /// Returns the resource's path or path prefix.
-    pub(super) fn path(self) -> &'static str {
-        match self {
-            Self::Livez => "/livez",
-            Self::Readyz => "/readyz",
-            Self::Members => "/v1/members",
-            Self::Ring => "/v1/ring",
-            Self::Lookup => "/v1/ring/lookup",
-            Self::Sessions => "/v1/sessions",
-            Self::Session => "/v1/sessions/",
-            Self::Traffic => "/v1/traffic",
-            Self::Events => "/v1/events",
-            Self::Drain => "/v1/drain",
-            Self::Forget => "/v1/forget",
-            Self::Backups => "/v1/backup",
-            Self::Backup => "/v1/backup/",
-            Self::BackupRole => "/v1/backup-role",
-            Self::Routes => "/v1/routes",
-            Self::Servers => "/v1/servers",
-            Self::Stderr => "/v1/stderr",
-            Self::Upstreams => "/v1/upstreams",
-            Self::Retired => "/v1/retired",
-            Self::States => "/v1/state",
-            Self::State => "/v1/state/",
-            Self::StateHistory => "/v1/state-history/",
-            Self::StateMove => "/v1/state-move",
-            Self::Metrics => "/metrics",
-        }
-    }
-
-    pub(super) fn methods(self) -> &'static [Method] {
-        match self {
-            Self::Livez
-            | Self::Readyz
-            | Self::Members
-            | Self::Ring
-            | Self::Lookup
-            | Self::Sessions
-            | Self::Traffic
-            | Self::Events
-            | Self::Backups
-            | Self::Routes
-            | Self::Servers
-            | Self::Stderr
-            | Self::Upstreams
-            | Self::States
-            | Self::Metrics => &[Method::GET],
-            Self::Session => &[Method::GET, Method::DELETE],
-            Self::State => &[Method::GET, Method::PUT, Method::DELETE],
-            Self::BackupRole | Self::Drain | Self::StateHistory | Self::StateMove => {
-                &[Method::GET, Method::POST]
-            }
-            Self::Forget => &[Method::POST],
-            Self::Backup => &[Method::GET, Method::POST, Method::DELETE],
-            Self::Retired => &[Method::POST, Method::DELETE],
-        }
-    }
-
     /// Returns the response to a method that this resource does not serve. `HEAD` is served like `GET`, and balancers'
     /// health checks may use `OPTIONS`.
     pub(super) fn check_method(self, method: &Method) -> Option<Response> {
-        let methods = self.methods();
+        let (.., methods) = RESOURCES.iter().find(|(resource, ..)| *resource == self).expect("found by path");
         let is_read = methods.contains(&Method::GET);
         if methods.contains(method) || (is_read && *method == Method::HEAD) {
             return None;
@@ -161,20 +104,20 @@ impl Resource {
 
     /// Returns the resource at `path`, and the remainder after its prefix.
     pub(super) fn from_path(path: &str) -> Option<(Self, &str)> {
-        Self::ALL.into_iter().find_map(|resource| {
-            let rest = path.strip_prefix(resource.path())?;
-            let matches = if resource.path().ends_with('/') { !rest.is_empty() } else { rest.is_empty() };
+        RESOURCES.iter().find_map(|&(resource, prefix, _)| {
+            let rest = path.strip_prefix(prefix)?;
+            let matches = if prefix.ends_with('/') { !rest.is_empty() } else { rest.is_empty() };
             matches.then_some((resource, rest))
         })
     }
 
     /// Lists all paths, for the body of a 404.
     pub(super) fn not_found_message() -> String {
-        let paths = Self::ALL.iter().flat_map(|resource| {
-            let id = if resource.path().ends_with('/') { "ID" } else { "" };
-            resource.methods().iter().map(move |method| match *method {
-                Method::GET => format!("{}{id}", resource.path()),
-                _ => format!("{}{id} ({method})", resource.path()),
+        let paths = RESOURCES.iter().flat_map(|&(_, prefix, methods)| {
+            let id = if prefix.ends_with('/') { "ID" } else { "" };
+            methods.iter().map(move |method| match *method {
+                Method::GET => format!("{prefix}{id}"),
+                _ => format!("{prefix}{id} ({method})"),
             })
         });
         format!("known are {}", paths.collect::<Vec<_>>().join(", "))
@@ -200,11 +143,11 @@ mod tests {
 
     #[test]
     fn each_path_maps_to_one_resource() {
-        for resource in Resource::ALL {
-            let rest = if resource.path().ends_with('/') { "rw1.x" } else { "" };
-            let path = format!("{}{rest}", resource.path());
+        for (resource, prefix, _) in RESOURCES {
+            let rest = if prefix.ends_with('/') { "rw1.x" } else { "" };
+            let path = format!("{prefix}{rest}");
             assert_eq!(Resource::from_path(&path), Some((resource, rest)), "{path}");
-            assert!(Resource::not_found_message().contains(resource.path()));
+            assert!(Resource::not_found_message().contains(prefix));
         }
         for unknown in ["", "/", "/v1", "/v1/sessions/", "/v1/members/", "/metrics2"] {
             assert_eq!(Resource::from_path(unknown), None, "{unknown:?}");

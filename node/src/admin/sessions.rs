@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::query::QueryError;
-use super::respond::{error_response, json_response};
+use super::respond::{error_response, ok_response};
 use super::{callers, lookup};
 use crate::cluster::seconds_since_epoch;
 use crate::cluster_queries::groups::{SessionGroup, group_sessions};
@@ -160,9 +160,7 @@ pub(super) async fn end_session(admin: &Admin, text: &str) -> Response {
     };
     let sealed = admin.cluster.seal_keys().seal(id.nonce, &id.birth).unwrap_or_default();
     match admin.queries.end_session(id.nonce, &id.birth).await {
-        Some(EndOutcome::Ended) => {
-            json_response(StatusCode::OK, &json!({ "ended": true, "id": short_id(&sealed) }))
-        }
+        Some(EndOutcome::Ended) => ok_response(&json!({ "ended": true, "id": short_id(&sealed) })),
         Some(EndOutcome::Gone(_) | EndOutcome::Elsewhere(None)) => {
             let found = lookup::by_session(admin, &sealed, &id).await;
             error_response(

@@ -7,7 +7,7 @@ pub(super) mod names;
 
 use super::Admin;
 use super::query::has_flag;
-use super::respond::{error_response, json_response, text_response};
+use super::respond::{error_response, ok_response, text_response};
 use crate::backends::Backends;
 use crate::cluster::seconds_since_epoch;
 use crate::state_names::orphan_check;
@@ -151,10 +151,6 @@ fn invalid(why: &str) -> StateError {
     io::Error::new(io::ErrorKind::InvalidData, why).into()
 }
 
-fn parameter(query: &str, name: &str) -> Option<String> {
-    form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
-}
-
 async fn execute(
     admin: &Admin,
     method: &Method,
@@ -190,7 +186,7 @@ async fn execute(
     tracing::info!(state = %id, "an operator has {done} a state");
     result["id"] = id.to_string().into();
     result[done] = true.into();
-    Ok(json_response(StatusCode::OK, &result))
+    Ok(ok_response(&result))
 }
 
 /// Restores a state from the backup if a call would, so that a command sees what the caller sees.

@@ -1,7 +1,7 @@
 //! `GET /v1/stderr?route=PATH`: the recent stderr of a stdio route's servers on all nodes.
 
 use super::Admin;
-use super::respond::{error_response, json_response};
+use super::respond::{error_response, ok_response};
 use hyper::StatusCode;
 use ringway_http::response::Response;
 use ringway_text::{escape_unprintable, join_list};
@@ -30,7 +30,7 @@ pub(super) async fn recent_stderr(admin: &Admin, query: &str) -> Response {
         json!({ "at": line.at_ms, "node": node, "child": line.child, "text": plain_text(&line.text) })
     });
     let body = json!({ "route": route.path, "lines": lines.collect::<Value>(), "unreachable": unreachable });
-    json_response(StatusCode::OK, &body)
+    ok_response(&body)
 }
 
 /// Removes colour codes, which many loggers write even to a pipe, and escapes other control characters.

@@ -1,39 +1,23 @@
 //! Finds tool rules that another rule of the same route makes ineffective.
 
 use super::ToolRule;
-use std::fmt;
 use wildmatch::WildMatch;
 
 /// A tool rule made ineffective by another. Rules are numbered from 1.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, thiserror::Error)]
 pub(super) enum Conflict {
     /// An earlier rule decides for all callers and tools of a rule.
+    #[error("rule {rule} never applies to {tools:?}, because rule {by} matches first: move it up")]
     Shadowed { rule: usize, by: usize, tools: String },
     /// An earlier rule allows some of the tools that a rule denies, and does not look like an exception.
+    #[error("rule {rule} denies {tools:?}, but rule {by} allows some of these tools first")]
     Preempted { rule: usize, by: usize, tools: String },
     /// Callers that a rule leaves out get the same tools from a later rule.
+    #[error(
+        "rule {rule} restricts {tools:?}, but rule {by} allows other callers too: \
+         add {{ name = {tools:?}, deny = true }} before rule {by}"
+    )]
     Voided { rule: usize, by: usize, tools: String },
-}
-
-impl fmt::Display for Conflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Shadowed { rule, by, tools } => {
-                write!(
-                    f,
-                    "rule {rule} never applies to {tools:?}, because rule {by} matches first: move it up"
-                )
-            }
-            Self::Preempted { rule, by, tools } => {
-                write!(f, "rule {rule} denies {tools:?}, but rule {by} allows some of these tools first")
-            }
-            Self::Voided { rule, by, tools } => write!(
-                f,
-                "rule {rule} restricts {tools:?}, but rule {by} allows other callers too: \
-                 add {{ name = {tools:?}, deny = true }} before rule {by}"
-            ),
-        }
-    }
 }
 
 pub(super) fn find_conflicts(rules: &[ToolRule]) -> Vec<Conflict> {

@@ -1,9 +1,9 @@
 //! `/v1/state-history/ID`: lists, exports and restores the earlier versions of a state.
 
-use super::{Admin, archive_response, invalid, names, parameter, recover};
-use crate::admin::query::has_flag;
-use crate::admin::respond::json_response;
-use hyper::{Method, StatusCode};
+use super::{Admin, archive_response, invalid, names, recover};
+use crate::admin::query::{has_flag, parameter};
+use crate::admin::respond::ok_response;
+use hyper::Method;
 use proto::wire::{PastVersion, StateHead};
 use ringway_http::response::Response;
 use ringway_state::names::display_name;
@@ -32,7 +32,7 @@ pub(in crate::admin) async fn handle(
             versions::restore(states, id, at_ms.ok_or_else(bad_time)?, is_exact).await?;
         tracing::info!(state = %id, saved_ms, has_changed, "an operator has restored a state");
         let result = json!({ "id": id.to_string(), "restored": has_changed, "saved_ms": saved_ms, "kept_ms": undo.kept_ms, "not_kept": undo.not_kept });
-        return Ok(json_response(StatusCode::OK, &result));
+        return Ok(ok_response(&result));
     }
     if has_flag(query, "export") {
         let export =
@@ -59,7 +59,7 @@ pub(in crate::admin) async fn handle(
         "unreachable": versions.unreachable,
         "problem": problem,
     });
-    Ok(json_response(StatusCode::OK, &list))
+    Ok(ok_response(&list))
 }
 
 fn version_json(past: Option<PastVersion>, current: &StateHead) -> Value {

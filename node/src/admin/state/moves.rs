@@ -1,10 +1,10 @@
 //! `/v1/state-move`: `GET` lists the states that a move concerns, and `POST` moves one of them.
 
-use super::{Admin, invalid, names, parameter};
-use crate::admin::query::has_flag;
-use crate::admin::respond::json_response;
+use super::{Admin, invalid, names};
+use crate::admin::query::{has_flag, parameter};
+use crate::admin::respond::ok_response;
 use crate::state_names::orphan_check;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use proto::wire::{StateId, StateLabel};
 use ringway_auth::named::{is_principal_of, needs_prefix};
 use ringway_config::{Route, ServedRoutes};
@@ -34,7 +34,7 @@ pub(in crate::admin) async fn handle(admin: &Admin, method: &Method, query: &str
     } else {
         plan(admin, &from, &to).await?
     };
-    Ok(json_response(StatusCode::OK, &result))
+    Ok(ok_response(&result))
 }
 
 async fn plan(admin: &Admin, from: &str, to: &Destination) -> Result<Value> {
